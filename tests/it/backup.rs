@@ -267,18 +267,11 @@ async fn a_backup_says_how_fast_sequences_rose_and_a_restore_makes_a_suggestion_
     let guard = tempfile::tempdir().unwrap();
     let (_node, url) = leased_from(guard.path()).await;
     let file = guard.path().join("photos.backup");
-    let advance = [
-        "sequence",
-        "advance",
-        "photos",
-        "1000000000000000",
-        "--url",
-        &url,
-    ];
-    assert_eq!(highwater(&advance).exit, 0);
+    let largest = format!("{url}/v1/sequences/photos/leases?count=1000000");
 
     // In its first second a node knows no rate.
     wait_until("rates are known", async || {
+        assert_eq!(send("POST", &largest, "", &[]).await.status, 201);
         let path = file.to_str().unwrap();
         let said = highwater(&["backup", path, "--force", "--url", &url]);
         assert_eq!(said.exit, 0, "{}", said.err);
@@ -286,9 +279,9 @@ async fn a_backup_says_how_fast_sequences_rose_and_a_restore_makes_a_suggestion_
     })
     .await;
 
-    let suggested = advice(&file)["suggested_advance"].as_u64().unwrap();
-    assert!(
-        1_000_000 < suggested,
-        "more than a largest lease: {suggested}"
-    );
+    // The suggestion grows with the backup's age, and without a rate it would not.
+    wait_until("more than a largest lease is suggested", async || {
+        1_000_000 < advice(&file)["suggested_advance"].as_u64().unwrap()
+    })
+    .await;
 }
