@@ -8,11 +8,14 @@ use highwater::chaos::{ClusterSize, LocalCluster};
 
 use crate::world;
 
+/// The script finds its nodes again whatever their program is called.
+const BINARY: &str = "candidate";
+
 /// Runs the script on a cluster file of its own, and returns what it printed.
 fn script(directory: &Path, arguments: &[&str]) -> String {
     let said = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/cluster"))
         .args(arguments)
-        .env("HIGHWATER_BIN", env!("CARGO_BIN_EXE_highwater"))
+        .env("HIGHWATER_BIN", directory.join(BINARY))
         .env("HIGHWATER_CLUSTER", directory.join("cluster.toml"))
         .env("HIGHWATER_DATA", directory.join("data"))
         .output()
@@ -31,6 +34,8 @@ async fn a_local_cluster_goes_up_survives_a_kill_and_goes_down() {
     // Only for its file and free ports: the script starts the nodes.
     let cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, world::program()).unwrap();
+    let binary = directory.path().join(BINARY);
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_highwater"), binary).unwrap();
 
     script(directory.path(), &["up"]);
     script(directory.path(), &["up"]);
