@@ -196,9 +196,8 @@ impl Table {
 
     /// Puts back one sequence of a snapshot.
     pub(crate) fn restore(&mut self, name: SequenceName, sequence: Sequence) {
-        self.replaced(&name, None, Some(&sequence));
-        let before = self.sequences.insert(name.clone(), sequence);
-        self.replaced(&name, before.as_ref(), None);
+        let before = self.sequences.insert(name.clone(), sequence.clone());
+        self.replaced(&name, before.as_ref(), Some(&sequence));
     }
 
     /// What is counted over all sequences follows one of them.

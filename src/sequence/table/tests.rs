@@ -841,6 +841,17 @@ fn a_lease_looks_at_a_few_names_however_many_sequences_are_idle() {
 }
 
 #[test]
+fn a_cached_sequence_that_is_put_back_over_itself_is_still_cached() {
+    let mut table = Table::default();
+    let cached = Sequence::new(Settings::default().with_cache(10));
+    table.restore(name("a"), cached.clone());
+
+    table.restore(name("a"), cached);
+
+    assert!(table.is_cached(&name("a")));
+}
+
+#[test]
 fn a_page_costs_the_same_wherever_it_begins() {
     let table = many(50_000);
     let page = |after: &SequenceName| {
