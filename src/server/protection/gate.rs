@@ -159,7 +159,9 @@ impl Gate {
 }
 
 /// Bytes that only the two ends of this connection have, and of no other one.
-fn session<S: SideData>(connection: &ConnectionCommon<S>) -> Result<[u8; 32], GateError> {
+pub(super) fn session<S: SideData>(
+    connection: &ConnectionCommon<S>,
+) -> Result<[u8; 32], GateError> {
     let derived = connection.export_keying_material([0; 32], SESSION, None);
     derived.map_err(|error| GateError::Tls {
         reason: error.to_string(),
@@ -200,20 +202,10 @@ mod tests {
     use tokio::io::{copy_bidirectional, duplex};
 
     use super::*;
-    use crate::server::config::{CertificateFiles, PeerProtection, Protection};
-    use crate::server::metrics::Metrics;
-    use crate::server::protection::Guards;
+    use crate::server::config::{CertificateFiles, PeerProtection};
     use crate::server::protection::peers::PeerTls;
     use crate::server::protection::secret::Secrets;
-    use crate::server::protection::testing::{Authority, write};
-
-    fn gate(peers: PeerProtection) -> Gate {
-        let files = Protection {
-            peers,
-            ..Protection::default()
-        };
-        Guards::load(&files, Metrics::default()).unwrap().gate
-    }
+    use crate::server::protection::testing::{Authority, gate, write};
 
     fn secret(directory: &Path, text: &str) -> Gate {
         let path = directory.join(text.replace('\n', "+"));

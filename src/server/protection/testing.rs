@@ -1,12 +1,21 @@
-//! Authorities and certificates for tests.
+//! Authorities, certificates, gates and intruders for tests.
 
 use std::fs;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use tokio::io::{AsyncWriteExt, join, split};
+use tokio_rustls::TlsConnector;
 
-use crate::server::config::CertificateFiles;
+use super::gate::session;
+use super::peers::PeerTls;
+use super::secret::{End, PROOF_BYTES, SECRET_BYTES_MIN, Secrets};
+use super::{Gate, Guards};
+use crate::server::config::{CertificateFiles, PeerProtection, Protection};
+use crate::server::host::Socket;
+use crate::server::metrics::Metrics;
 
 /// One that tests believe.
 pub(crate) struct Authority {
@@ -60,6 +69,91 @@ pub(crate) fn write(path: &Path, text: &str) -> PathBuf {
     std::io::Write::write_all(&mut options.open(path).unwrap(), text.as_bytes()).unwrap();
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     path.to_owned()
+}
+
+/// What those have whose secret is made of this letter.
+pub(crate) fn secret_gate(letter: &str) -> Gate {
+    let directory = tempfile::tempdir().unwrap();
+    let secret = letter.repeat(SECRET_BYTES_MIN);
+    let file = write(&directory.path().join("secret"), &secret);
+    gate(PeerProtection::Secret(file))
+}
+
+/// What those have whose certificates are of one new authority.
+pub(crate) fn certificate_gate() -> Gate {
+    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new("ours"));
+    gate(PeerProtection::Certificates {
+        own: authority.node(directory.path(), "node"),
+        authorities: authority.file(directory.path(), "ca.crt"),
+    })
+}
+
+pub(super) fn gate(peers: PeerProtection) -> Gate {
+    let files = Protection {
+        peers,
+        ..Protection::default()
+    };
+    Guards::load(&files, Metrics::default()).unwrap().gate
+}
+
+/// A stranger who speaks TLS as peers do, with a certificate that nobody signed, and goes on whatever the answer is.
+pub(crate) struct Intruder {
+    own: PeerTls,
+    /// Only to make the proofs that a stranger may have come by.
+    theirs: Secrets,
+}
+
+/// What an intruder shows instead of the secret.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Pretence {
+    Nothing,
+    Zeros,
+    OtherSecret,
+    /// What a peer showed on another connection.
+    Replayed,
+    /// What the node itself would show on this one.
+    Reflected,
+}
+
+impl Pretence {
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Nothing,
+        Self::Zeros,
+        Self::OtherSecret,
+        Self::Replayed,
+        Self::Reflected,
+    ];
+}
+
+impl Intruder {
+    /// Of a cluster whose secret is made of this letter.
+    pub(crate) fn against(letter: &str) -> Self {
+        let of = |letter: &str| Secrets::parse(letter.repeat(SECRET_BYTES_MIN).as_bytes()).unwrap();
+        Self {
+            own: PeerTls::with_secrets(of("?")),
+            theirs: of(letter),
+        }
+    }
+
+    /// The connection inside TLS, behind the pretence.
+    pub(crate) async fn enter(&self, socket: Socket, pretence: Pretence) -> Socket {
+        let connector = TlsConnector::from(Arc::clone(&self.own.dials));
+        let name = "highwater".try_into().unwrap();
+        let connected = connector.connect(name, join(socket.reads, socket.writes));
+        let mut stream = connected.await.unwrap();
+        let session = session(stream.get_ref().1).unwrap();
+        let own = self.own.secrets.as_ref().unwrap();
+        let shown: &[u8] = match pretence {
+            Pretence::Nothing => &[],
+            Pretence::Zeros => &[0; PROOF_BYTES],
+            Pretence::OtherSecret => &own.proof(End::Dials, &session),
+            Pretence::Replayed => &self.theirs.proof(End::Dials, &[0; 32]),
+            Pretence::Reflected => &self.theirs.proof(End::Listens, &session),
+        };
+        // A node that asks for certificates may have closed already.
+        stream.write_all(shown).await.ok();
+        Socket::new(split(stream), socket.peer)
+    }
 }
 
 mod tests {

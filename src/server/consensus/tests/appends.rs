@@ -12,7 +12,7 @@ use crate::server::consensus::network::PeerClient;
 use crate::server::types::{Entry, Payload, Proposal};
 
 /// An append of one entry behind this index.
-fn append_behind(prev: u64) -> AppendEntriesRequest<TypeConfig> {
+pub(super) fn append_behind(prev: u64) -> AppendEntriesRequest<TypeConfig> {
     append_of(prev, 100)
 }
 

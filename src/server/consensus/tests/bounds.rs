@@ -17,7 +17,7 @@ const READ: Call = Call::ReadIndex { left_ms: 60_000 };
 /// A node that is in no hurry to find anyone silent, and node 1's connection to it.
 async fn dialed(purpose: Purpose) -> (Node, Connection) {
     let (socket, _) = free_socket().await;
-    let node = Node::start_with(socket, Timing::from_heartbeat_ms(10_000).unwrap());
+    let node = Node::start_with(socket, patient());
     let hello = Caller::new().peers.hello(id(NODE), &node.member(), purpose);
     let connection = handshake::dial(&Gate::default(), &node.address.into(), hello)
         .await

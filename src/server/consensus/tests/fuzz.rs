@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 use super::*;
 use crate::server::consensus::handshake::{self, Purpose};
-use crate::server::consensus::protocol::{Call, Reply};
+use crate::server::consensus::protocol::{Call, PROTOCOL_VERSION, Reply};
 use crate::server::host::{Reads, Writes};
 
 /// Sends these bytes, waits until the node closes, and asks it how it is.
@@ -44,7 +44,10 @@ fn first_bytes() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         bytes(),
         bytes().prop_map(|body| with_length(&body)),
-        bytes().prop_map(|body| with_length(&[b"highwatr\x01\0".as_slice(), &body].concat())),
+        bytes().prop_map(|body| {
+            let version = PROTOCOL_VERSION.to_le_bytes();
+            with_length(&[b"highwatr".as_slice(), &version, &body].concat())
+        }),
         (any::<u32>(), bytes())
             .prop_map(|(length, body)| [&length.to_be_bytes()[..], &body].concat()),
     ]
@@ -101,9 +104,8 @@ fn no_frames_of_a_peer_hurt_a_node() {
 
 #[tokio::test]
 async fn a_frame_above_the_limit_ends_its_connection_only() {
-    // Patient: nothing else ends a connection here before the test gives up.
     let (socket, _) = free_socket().await;
-    let node = Node::start_with(socket, Timing::from_heartbeat_ms(10_000).unwrap());
+    let node = Node::start_with(socket, patient());
     let too_long = 4097_u32.to_be_bytes();
 
     let mut stream = TcpStream::connect(node.address).await.unwrap();

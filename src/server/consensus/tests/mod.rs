@@ -4,6 +4,7 @@ mod appends;
 mod bounds;
 mod calls;
 mod cluster;
+mod forgeries;
 mod fuzz;
 mod installs;
 mod levels;
@@ -61,6 +62,11 @@ const AT_MOST: Duration = Duration::from_secs(20);
 
 fn deadline() -> Instant {
     Instant::now() + AT_MOST
+}
+
+/// With which no time limit ends a connection before the test gives up.
+fn patient() -> Timing {
+    Timing::from_heartbeat_ms(10_000).unwrap()
 }
 
 /// The value, or the end of the test.
@@ -239,9 +245,13 @@ struct Caller {
 
 impl Caller {
     fn new() -> Self {
+        Self::behind(Gate::default(), Timing::default())
+    }
+
+    fn behind(gate: Gate, timing: Timing) -> Self {
         let tasks = Tasks::default();
         Self {
-            peers: Peers::new(local(1), Timing::default(), tasks.clone(), Gate::default()),
+            peers: Peers::new(local(1), timing, tasks.clone(), gate),
             tasks,
         }
     }
