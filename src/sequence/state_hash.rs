@@ -3,15 +3,19 @@
 //! Each part has a hash of its own, and the table's is their sum, so a changed sequence costs two hashes however
 //! many others there are, and the order of insertion means nothing. The hashed bytes are written by hand: a change of
 //! any layout elsewhere must not look like a change of state.
+//!
+//! The hash is XXH3, whose values are fixed by its specification. It is to find a node that went wrong, and not one that lies, and
+//! every node computes two for nearly each grant where sequences are many.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_128;
 
 use super::table::{Credential, Kept, KnownNode, NodeCard, Sequence, Session, TableHeader, Token};
 use super::{Answered, BatchHash, SequenceName, SessionId, TokenLimits, TokenName, Window};
 
-/// 128 bits of BLAKE3 over the table, written as 32 hexadecimal digits.
+/// 128 bits over the table, written as 32 hexadecimal digits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct StateHash(u128);
@@ -230,12 +234,15 @@ fn token_hash(name: &TokenName, token: &Token) -> u128 {
 }
 
 /// Bytes from which their parts can be told again: numbers have eight, texts and options say what follows.
-struct Layout(blake3::Hasher);
+struct Layout(Vec<u8>);
 
 impl Layout {
+    /// Room for a sequence with the longest name.
+    const BYTES: usize = 256;
+
     /// Begins with what kind of thing it is.
     fn of(kind: u8) -> Self {
-        let mut layout = Self(blake3::Hasher::new());
+        let mut layout = Self(Vec::with_capacity(Self::BYTES));
         layout.byte(kind);
         layout
     }
@@ -260,13 +267,11 @@ impl Layout {
 
     /// So many as the kind of thing has.
     fn bytes(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
+        self.0.extend_from_slice(bytes);
     }
 
     fn hash(&self) -> u128 {
-        let mut bytes = [0; 16];
-        self.0.finalize_xof().fill(&mut bytes);
-        u128::from_le_bytes(bytes)
+        XxHash3_128::oneshot(&self.0)
     }
 }
 
@@ -318,8 +323,7 @@ mod tests {
             let bytes: Vec<u8> = bytes
                 .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap())
                 .collect();
-            let first: [u8; 16] = blake3::hash(&bytes).as_bytes()[..16].try_into().unwrap();
-            u128::from_le_bytes(first)
+            XxHash3_128::oneshot(&bytes)
         };
 
         let table = table_of(&[("ab", sequence())], header);

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use axum::http::StatusCode;
+use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::IntoResponse;
 use serde::de::{DeserializeOwned, Deserializer, SeqAccess, Visitor};
 use serde::forward_to_deserialize_any;
@@ -20,7 +21,10 @@ const GRANT_BYTES: usize = 320;
 pub(super) fn written(value: &impl Serialize) -> impl IntoResponse {
     let mut bytes = Vec::with_capacity(GRANT_BYTES);
     match serde_json::to_writer(&mut bytes, value) {
-        Ok(()) => Ok(([(CONTENT_TYPE, "application/json")], bytes)),
+        Ok(()) => Ok((
+            [(CONTENT_TYPE, HeaderValue::from_static("application/json"))],
+            Body::from(bytes),
+        )),
         Err(error) => Err((StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
     }
 }

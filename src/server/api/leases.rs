@@ -350,18 +350,17 @@ fn part(
 
 /// The count of the query or of the body; one where neither names it.
 fn count(query: Option<String>, body: Option<Number>) -> Result<RangeCount, ApiError> {
-    let (value, text) = match (query, body) {
+    let within = |value: Option<u64>| RangeCount::try_from(value?).ok();
+    let count = match (query, body) {
         (Some(_), Some(_)) => return Err(ApiError::CountTwice),
-        (None, None) => return Ok(RangeCount::ONE),
+        (None, None) => Ok(RangeCount::ONE),
         (Some(text), None) => {
             let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-            (text.parse::<u64>().ok().filter(|_| digits), text)
+            within(text.parse().ok().filter(|_| digits)).ok_or(text)
         }
-        (None, Some(number)) => (number.get(), number.to_string()),
+        (None, Some(number)) => within(number.get()).ok_or_else(|| number.to_string()),
     };
-    value
-        .and_then(|value| RangeCount::try_from(value).ok())
-        .ok_or(ApiError::InvalidCount { count: text })
+    count.map_err(|count| ApiError::InvalidCount { count })
 }
 
 /// An outcome of another command's kind. The outcomes of an entry are in the order of its commands, so this

@@ -163,7 +163,7 @@ impl Relay {
     /// Relays until every handle is gone.
     pub(crate) async fn run(self) {
         let consensus = self.consensus.clone();
-        self.serve(|batch| relay(consensus.clone(), batch)).await;
+        self.serve(|batch| relay(&consensus, batch)).await;
     }
 
     async fn serve<C: Future<Output = ()>>(mut self, call: impl Fn(Vec<Asked>) -> C) {
@@ -198,7 +198,7 @@ impl Relay {
 }
 
 /// One call to whoever leads, and the replies to all who asked.
-async fn relay(consensus: Consensus, batch: Vec<Asked>) {
+async fn relay(consensus: &Consensus, batch: Vec<Asked>) {
     let Some(deadline) = batch.iter().map(|asked| asked.deadline).max() else {
         return;
     };
@@ -208,7 +208,7 @@ async fn relay(consensus: Consensus, batch: Vec<Asked>) {
         waiting.push((leases.len(), reply));
         all.extend(leases);
     }
-    let mut replies = call(&consensus, all, deadline).await.into_iter();
+    let mut replies = call(consensus, all, deadline).await.into_iter();
     for (count, reply) in waiting {
         let own = replies.by_ref().take(count).collect();
         // Who is gone was told at its deadline that the outcome is unknown.

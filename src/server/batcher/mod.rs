@@ -232,7 +232,7 @@ impl Batcher {
                     // More turns than one brought nothing: a batch waits at the leader for others anyway.
                     gather(1).await;
                     let (waiting, place) = (self.queue.fill(first), counting.next());
-                    let courier = self.courier.clone();
+                    let courier = &self.courier;
                     in_flight.push(async move {
                         (place.number, courier.deliver(waiting, place).await)
                     });

@@ -61,11 +61,11 @@ impl Proposer {
     /// Proposes until every sender of the queue is gone. One entry is in flight at a time: on the machines measured,
     /// more of them were no faster, because what waits for the first one shares the second.
     pub(crate) async fn run(mut self) {
+        let consensus = self.consensus.clone();
         while let Some(first) = self.next().await {
             gather(self.crowd).await;
             let group = self.collect(first);
             // While leadership is being handed over nothing new is proposed: whoever asks waits for the next leader.
-            let consensus = self.consensus.clone();
             let Some(_turn) = consensus.turn.try_take() else {
                 answer_all(group, &ForwardReply::NotLeader { leader: None });
                 continue;

@@ -146,22 +146,22 @@ async fn who_speaks_another_version_is_told_both() {
     let node = Node::start().await;
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     // What a later version says behind its version is not known here.
-    let from_the_future = b"\0\0\0\x0ehighwatr\x0a\0abcd";
+    let from_the_future = b"\0\0\0\x0ehighwatr\x0b\0abcd";
 
     stream.write_all(from_the_future).await.unwrap();
     let mut answer = Vec::new();
     within(stream.read_to_end(&mut answer)).await.unwrap();
 
-    assert_eq!(answer[4..14], *b"highwatr\x09\0");
+    assert_eq!(answer[4..14], *b"highwatr\x0a\0");
     let told = crate::server::codec::decode::<Answer, 64>(&answer[14..]).unwrap();
     let refusal = Refusal::OtherVersion {
-        theirs: 9,
-        yours: 10,
+        theirs: 10,
+        yours: 11,
     };
     assert_eq!(told, Answer::Refused(refusal));
     assert_eq!(
         refusal.to_string(),
-        "it speaks peer protocol 9, this node 10: run the same version of highwater on both"
+        "it speaks peer protocol 10, this node 11: run the same version of highwater on both"
     );
 }
 
@@ -171,7 +171,7 @@ async fn a_peer_of_another_version_is_not_understood() {
     let answer = async {
         let (mut stream, _) = socket.accept().await.unwrap();
         stream
-            .write_all(b"\0\0\0\x0ehighwatr\x0a\0abcd")
+            .write_all(b"\0\0\0\x0ehighwatr\x0b\0abcd")
             .await
             .unwrap();
         stream
@@ -186,8 +186,8 @@ async fn a_peer_of_another_version_is_not_understood() {
     assert_eq!(
         refusal,
         Refusal::OtherVersion {
-            theirs: 10,
-            yours: 9
+            theirs: 11,
+            yours: 10
         }
     );
 }
@@ -284,7 +284,7 @@ async fn a_vote_does_not_reach_raft_once_its_id_is_known_with_other_disks() {
 /// A node that waits for minutes before it gives up on anyone.
 async fn patient_node() -> Node {
     let (socket, _) = free_socket().await;
-    Node::start_with(socket, Timing::from_heartbeat_ms(10_000).unwrap())
+    Node::start_with(socket, patient())
 }
 
 #[tokio::test]

@@ -55,8 +55,8 @@ fn two_members() -> Membership {
 }
 
 #[test]
-fn the_protocol_version_is_9() {
-    assert_eq!(PROTOCOL_VERSION, 9);
+fn the_protocol_version_is_10() {
+    assert_eq!(PROTOCOL_VERSION, 10);
 }
 
 #[test]
