@@ -12,13 +12,7 @@ const NOT_RECORDED: &str = "0af7651916cd43dd8448eb211c80319c";
 #[tokio::test]
 async fn a_recorded_request_is_told_of_by_the_node_that_was_asked_and_by_the_leader() {
     let directory = tempfile::tempdir().unwrap();
-    let program = Program {
-        path: "env".into(),
-        arguments: vec![
-            "HIGHWATER_LOG=info,traces=debug".into(),
-            world::program().path.into(),
-        ],
-    };
+    let program = logging("traces");
     let mut cluster = three_nodes_of(directory.path(), program).await;
     world::sequence(&cluster, "p").await;
     let leader = cluster.leader(PATIENCE).await.unwrap();
@@ -57,6 +51,32 @@ async fn a_recorded_request_is_told_of_by_the_node_that_was_asked_and_by_the_lea
         field(at_leader, " parent_id="),
         field(at_asked, " span_id=")
     );
+}
+
+#[tokio::test]
+async fn a_request_that_was_not_served_is_found_in_the_log_by_its_clients_name_for_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let program = logging("highwater::server::api");
+    let mut cluster = three_nodes_of(directory.path(), program).await;
+    let url = format!("{}/v1/sequences/p?timeout=50ms", cluster.urls()[0]);
+    cluster.kill(&[2, 3]).await.unwrap();
+
+    let answer = send("GET", &url, "", &[&format!("X-Request-Id: {RECORDED}")]).await;
+
+    assert_eq!(answer.status, 503, "{}", answer.text);
+    let told = told(directory.path(), 1).concat();
+    assert!(told.contains("request not served"), "{told}");
+}
+
+/// The program, which logs each request of this target.
+fn logging(target: &str) -> Program {
+    Program {
+        path: "env".into(),
+        arguments: vec![
+            format!("HIGHWATER_LOG=info,{target}=debug").into(),
+            world::program().path.into(),
+        ],
+    }
 }
 
 /// What the node's log has of either trace.

@@ -126,6 +126,18 @@ pub(super) struct Told {
 }
 
 impl Told {
+    /// Logs what is the node's fault, under the name that the answer has: the client's own, where it gave one.
+    pub(super) fn log(&self, named: Option<&str>) {
+        if self.code.status().is_server_error() {
+            let request_id = named.unwrap_or(&self.problem.request_id);
+            tracing::debug!(
+                request_id,
+                error = self.problem.detail,
+                "request not served"
+            );
+        }
+    }
+
     /// The body, of a request that has this name.
     pub(super) fn body_for(mut self, request_id: String) -> Body {
         self.problem.request_id = request_id;
@@ -322,9 +334,6 @@ impl ApiError {
     pub(super) fn problem(&self) -> Problem {
         let Kind { code, hint } = self.kind();
         let problem = code.problem(shortened(self.to_string()), hint);
-        if code.status().is_server_error() {
-            tracing::debug!(request_id = %problem.request_id, error = %self, "request not served");
-        }
         Problem {
             position: self.position(),
             retryable: problem.retryable || self.retry_after().is_some(),

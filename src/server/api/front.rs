@@ -124,8 +124,10 @@ impl Api {
     fn signed(&self, mut answer: Response, request_id: Option<RequestId>) -> Response {
         if let Some(told) = answer.extensions_mut().remove::<Told>() {
             self.shared.metrics.leases.refused(told.code.name());
-            if let Some(id) = &request_id {
-                *answer.body_mut() = told.body_for(id.text());
+            let named = request_id.as_ref().map(RequestId::text);
+            told.log(named.as_deref());
+            if let Some(id) = named {
+                *answer.body_mut() = told.body_for(id);
                 // It was that of the other.
                 answer.headers_mut().remove(CONTENT_LENGTH);
             }
