@@ -1,10 +1,11 @@
 //! `highwater top`: the cluster as it goes on, on a terminal; an object a look for programs.
 
 mod draw;
+mod events;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -39,6 +40,8 @@ const PAGE: NonZeroU32 = NonZeroU32::new(1_000).unwrap();
 const NEAR_END_INTERVAL: Duration = Duration::from_secs(60);
 /// More than a screen has lines.
 const SHOWN_MAX: usize = 100;
+/// More than a chart has columns.
+const LOADS_MAX: usize = 300;
 /// Each look asks all members.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
@@ -48,6 +51,9 @@ pub(super) struct Args {
     /// From one look to the next, 100ms or more
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_interval)]
     interval: Duration,
+    /// Only the sequences whose names begin so
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<SequenceName>,
     #[command(flatten)]
     connect: Connect,
 }
@@ -71,14 +77,16 @@ struct Look {
 /// Looks at a cluster again and again.
 struct Watch {
     client: Client,
+    prefix: Option<SequenceName>,
     /// Those near their end, where there are more sequences than a page has, and since when that is known.
     near_end: (Vec<SequenceBody>, Option<Instant>),
 }
 
 impl Watch {
-    fn new(client: Client) -> Self {
+    fn new(client: Client, prefix: Option<SequenceName>) -> Self {
         Self {
             client,
+            prefix,
             near_end: (Vec::new(), None),
         }
     }
@@ -87,6 +95,7 @@ impl Watch {
         // Without a leader there is something to be seen, too.
         let reads = self.client.reads(Consistency::Local);
         let page = ListQuery {
+            prefix: self.prefix.clone(),
             limit: Some(PAGE),
             ..ListQuery::default()
         };
@@ -128,7 +137,7 @@ fn ending(known: impl Iterator<Item = SequenceBody>) -> Vec<SequenceBody> {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let watch = Watch::new(args.connect.client()?);
+    let watch = Watch::new(args.connect.client()?, args.prefix.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -167,11 +176,12 @@ impl Args {
             CliError::usage("there is no terminal to show it on: --json prints an object a look")
         })?;
         let (looks, seen) = channel(Seen::default());
-        let interval = self.interval;
+        let (client, interval) = (watch.client.clone(), self.interval);
         runtime.spawn(async move {
             tokio::select! {
                 () = interrupted => {}
                 () = look_on(watch, interval, &looks) => {}
+                () = events::follow(&client, interval, &looks) => {}
             }
         });
         follow(screen, &seen).map_err(|source| CliError::Output { source })
@@ -184,6 +194,34 @@ struct Seen {
     look: Option<Look>,
     /// Why there is none since.
     trouble: Option<String>,
+    /// Of the last looks, the newest first.
+    loads: VecDeque<Load>,
+    /// The newest first.
+    events: VecDeque<String>,
+}
+
+/// What all nodes did together.
+#[derive(Debug, Clone, Copy, Default)]
+struct Load {
+    grants_per_second: u64,
+    /// Of the slowest node.
+    p99: Duration,
+}
+
+impl Seen {
+    fn add(&mut self, look: Look) {
+        let members = || look.cluster.members.iter();
+        let rates = members().filter_map(|member| member.grants_per_second);
+        let p99 =
+            members().filter_map(|member| Duration::try_from_secs_f64(member.p99_ms? / 1e3).ok());
+        self.loads.push_front(Load {
+            grants_per_second: rates.fold(0, u64::saturating_add),
+            p99: p99.max().unwrap_or_default(),
+        });
+        self.loads.truncate(LOADS_MAX);
+        self.look = Some(look);
+        self.trouble = None;
+    }
 }
 
 async fn look_on(mut watch: Watch, interval: Duration, looks: &Sender<Seen>) {
@@ -191,12 +229,7 @@ async fn look_on(mut watch: Watch, interval: Duration, looks: &Sender<Seen>) {
         let next = Instant::now() + interval;
         let look = watch.look().await;
         looks.send_modify(|seen| match look {
-            Ok(look) => {
-                *seen = Seen {
-                    look: Some(look),
-                    trouble: None,
-                }
-            }
+            Ok(look) => seen.add(look),
             Err(error) => seen.trouble = Some(error.to_string()),
         });
         sleep_until(next).await;

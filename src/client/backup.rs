@@ -1,4 +1,4 @@
-//! A backup on its way from a node: bytes that are passed on as they come.
+//! A backup or events on their way from a node: bytes that are passed on as they come.
 
 use std::time::Duration;
 
@@ -26,7 +26,17 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unavailable`] where no node begins to answer within the deadline.
     pub async fn backup(&self) -> Result<Download, ClientError> {
-        let request = Request::new(Method::GET, "/v1/backup".to_owned(), Effect::None);
+        self.download("/v1/backup").await
+    }
+
+    /// Asks for what happened lately and what happens, as server-sent events.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn events(&self) -> Result<Download, ClientError> {
+        self.download("/v1/events").await
+    }
+
+    async fn download(&self, path: &str) -> Result<Download, ClientError> {
+        let request = Request::new(Method::GET, path.to_owned(), Effect::None);
         let (node, response) = self.call(request.with_long_answer()).await?.begun()?;
         Ok(Download { node, response })
     }

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::world::three_nodes;
+use crate::world::{sequence, three_nodes};
 use terminal::Terminal;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
@@ -37,6 +37,11 @@ async fn a_terminal_shows_what_changes_until_q_puts_it_back() {
     terminal.wait_for("that there is one less", |sight| {
         sight.row(" No node may be lost now: 2 of 3 voters answer.")
     });
+    terminal.wait_for("the event, from a node that is left", |sight| {
+        let screen = sight.screen();
+        let mut others = (1..=3).filter(|node| *node != leader);
+        others.find(|node| screen.contains(&format!("  leader  leader={node}  term=")))
+    });
     terminal.press("q");
     let (status, sight) = terminal.ended();
 
@@ -52,11 +57,16 @@ async fn a_terminal_shows_what_changes_until_q_puts_it_back() {
 async fn programs_get_an_object_a_look_for_as_long_as_they_read() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
+    for name in ["albums", "photos"] {
+        sequence(&cluster, name).await;
+    }
     let top = format!(
-        "{PROGRAM} top --json --interval 100ms --url {}",
+        "{PROGRAM} top --json --prefix ph --interval 100ms --url {}",
         cluster.urls()[0]
     );
-    let script = format!("{top} | head -n 2; exit ${{PIPESTATUS[0]}}");
+    // After a read that is proved, the node's own table has both.
+    let listed = format!("{PROGRAM} sequence list --url {} >&2", cluster.urls()[0]);
+    let script = format!("{listed}; {top} | head -n 2; exit ${{PIPESTATUS[0]}}");
 
     let said = Command::new("bash").args(["-c", &script]).output().unwrap();
 
@@ -66,5 +76,6 @@ async fn programs_get_an_object_a_look_for_as_long_as_they_read() {
     let looks: Vec<Value> = looks.map(Result::unwrap).collect();
     assert_eq!(looks.len(), 2);
     assert_eq!(looks[1]["cluster"]["tolerates_loss_of"], 1);
-    assert_eq!(looks[1]["sequences"], Value::Array(Vec::new()));
+    assert_eq!(looks[1]["sequences"].as_array().unwrap().len(), 1);
+    assert_eq!(looks[1]["sequences"][0]["sequence"], "photos");
 }

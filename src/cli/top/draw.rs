@@ -1,15 +1,20 @@
 //! One look at a cluster, drawn.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
-use ratatui::widgets::{Block, Borders, Cell, Paragraph, Row, Table};
+use ratatui::widgets::{Block, Borders, Cell, Paragraph, RenderDirection, Row, Sparkline, Table};
 
-use super::{Look, Seen};
+use super::{Load, Look, Seen};
 use crate::cli::output::or_dash;
 use crate::cli::screen::Colours;
 use crate::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceBody};
+
+/// From here on a sync is told as slow, as on the status page.
+const SYNC_SLOW_MS: f64 = 100.0;
 
 /// Draws what is known over all of the frame.
 pub(super) fn draw(frame: &mut Frame<'_>, seen: &Seen, colours: Colours) {
@@ -19,17 +24,22 @@ pub(super) fn draw(frame: &mut Frame<'_>, seen: &Seen, colours: Colours) {
         frame.render_widget(Paragraph::new(lines), frame.area());
         return;
     };
-    let members = u16::try_from(look.cluster.members.len()).unwrap_or(u16::MAX);
+    let lines = |count: usize| Constraint::Length(u16::try_from(count).unwrap_or(u16::MAX));
     let heights = [
-        Constraint::Length(5),
-        Constraint::Length(members.saturating_add(2)),
-        Constraint::Min(0),
-        Constraint::Length(1),
+        lines(5),
+        lines(look.cluster.members.len() + 2),
+        Constraint::Min(3),
+        lines(3),
+        lines(seen.events.len() + 1),
+        lines(1),
     ];
-    let [top, middle, rest, bottom] = Layout::vertical(heights).areas(frame.area());
+    let [top, members, sequences, charts, events, bottom] =
+        Layout::vertical(heights).areas(frame.area());
     frame.render_widget(Paragraph::new(summary(look, seen, colours)), top);
-    draw_members(frame, middle, &look.cluster, colours);
-    draw_sequences(frame, rest, look, colours);
+    draw_members(frame, members, &look.cluster, colours);
+    draw_sequences(frame, sequences, look, colours);
+    draw_charts(frame, charts, &seen.loads);
+    draw_events(frame, events, &seen.events);
     frame.render_widget(keys(), bottom);
 }
 
@@ -127,11 +137,19 @@ fn disks(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
     }
     let syncs = members().filter_map(|member| Some((member.sync_ms?, member.id)));
     match syncs.max_by(|(one, _), (other, _)| one.total_cmp(other)) {
+        Some((ms @ SYNC_SLOW_MS.., node)) => Line::styled(
+            format!(" The disk of node {node} is slow: a sync takes {ms:.0} ms."),
+            colours.style(Color::Yellow),
+        ),
         Some((ms, node)) => Line::raw(format!(
             " The disks are well. The slowest sync takes {ms:.1} ms, at node {node}."
         )),
         None => Line::raw(" The disks are well."),
     }
+}
+
+fn rule(title: &str) -> Block<'_> {
+    Block::new().borders(Borders::TOP).title_top(title)
 }
 
 /// A rule with a title above a table with a heading.
@@ -142,8 +160,7 @@ fn table<'a, const N: usize>(
 ) -> Table<'a> {
     let heading = Row::new(columns.map(|(name, _)| name)).style(Modifier::DIM);
     let widths = columns.map(|(_, width)| Constraint::Length(width));
-    let block = Block::new().borders(Borders::TOP).title_top(title);
-    Table::new(rows, widths).header(heading).block(block)
+    Table::new(rows, widths).header(heading).block(rule(title))
 }
 
 fn draw_members(frame: &mut Frame<'_>, place: Rect, cluster: &ClusterBody, colours: Colours) {
@@ -154,7 +171,7 @@ fn draw_members(frame: &mut Frame<'_>, place: Rect, cluster: &ClusterBody, colou
             format!(" {}", member.id),
             role.to_owned(),
             or_dash(member.lag),
-            disk(member.disk).to_owned(),
+            disk(member).to_owned(),
             ms(member.sync_ms),
             or_dash(member.grants_per_second),
             ms(member.p99_ms),
@@ -173,7 +190,13 @@ fn draw_members(frame: &mut Frame<'_>, place: Rect, cluster: &ClusterBody, colou
         ("API", 20),
     ];
     let rows = cluster.members.iter().map(row).collect();
-    frame.render_widget(table(" members ", columns, rows), place);
+    let versions = cluster
+        .members
+        .iter()
+        .filter_map(|member| member.version.as_deref());
+    let versions = Vec::from_iter(versions.collect::<BTreeSet<_>>());
+    let title = format!(" members: highwater {} ", versions.join(" and "));
+    frame.render_widget(table(&title, columns, rows), place);
 }
 
 fn role(member: &MemberBody, colours: Colours) -> (&'static str, Style) {
@@ -185,9 +208,10 @@ fn role(member: &MemberBody, colours: Colours) -> (&'static str, Style) {
     }
 }
 
-fn disk(disk: Option<MemberDisk>) -> &'static str {
-    match disk {
+fn disk(member: &MemberBody) -> &'static str {
+    match member.disk {
         None => "-",
+        Some(MemberDisk::Fit) if Some(SYNC_SLOW_MS) <= member.sync_ms => "slow",
         Some(MemberDisk::Fit) => "ok",
         Some(MemberDisk::Full) => "full",
         Some(MemberDisk::Stuck) => "no answer",
@@ -220,6 +244,31 @@ fn draw_sequences(frame: &mut Frame<'_>, place: Rect, look: &Look, colours: Colo
     let rows = look.sequences.iter().map(row).collect();
     let title = " sequences: those that end first ";
     frame.render_widget(table(title, columns, rows), place);
+}
+
+/// A column a look, the newest at the right.
+fn draw_charts(frame: &mut Frame<'_>, place: Rect, loads: &VecDeque<Load>) {
+    let [left, right] = Layout::horizontal([Constraint::Fill(1); 2])
+        .spacing(2)
+        .areas(place);
+    let mut chart = |place: Rect, title: String, height: fn(&Load) -> u64| {
+        let heights = loads.iter().take(place.width.into()).map(height);
+        let chart = Sparkline::default().data(heights).block(rule(&title));
+        frame.render_widget(chart.direction(RenderDirection::RightToLeft), place);
+    };
+    let now = loads.front().copied().unwrap_or_default();
+    let rate = format!(" grants/s: {} ", now.grants_per_second);
+    chart(left, rate, |load| load.grants_per_second);
+    let p99 = format!(" p99: {:.1} ms ", now.p99.as_secs_f64() * 1e3);
+    chart(right, p99, |load| {
+        u64::try_from(load.p99.as_micros()).unwrap_or(u64::MAX)
+    });
+}
+
+fn draw_events(frame: &mut Frame<'_>, place: Rect, events: &VecDeque<String>) {
+    let lines = events.iter().map(|event| Line::raw(format!(" {event}")));
+    let list = Paragraph::new(lines.collect::<Vec<_>>());
+    frame.render_widget(list.block(rule(" events (UTC) ")), place);
 }
 
 fn percent(sequence: &SequenceBody) -> String {

@@ -64,7 +64,7 @@ fn look() -> Look {
 
 /// What stands on a terminal of 80 columns.
 fn shown(seen: &Seen) -> String {
-    let mut terminal = Terminal::new(TestBackend::new(80, 15)).unwrap();
+    let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
     let draw = |frame: &mut ratatui::Frame<'_>| draw::draw(frame, seen, Colours::None);
     terminal.draw(draw).unwrap();
     let buffer = terminal.backend().buffer();
@@ -77,7 +77,7 @@ fn shown(seen: &Seen) -> String {
 fn who_leads_what_may_be_lost_and_what_is_fullest_stand_on_one_screen() {
     let seen = Seen {
         look: Some(look()),
-        trouble: None,
+        ..Seen::default()
     };
 
     let shown = shown(&seen);
@@ -111,6 +111,7 @@ fn what_is_wrong_is_said_in_words() {
     let seen = Seen {
         look: Some(look),
         trouble: Some("no node serves this".to_owned()),
+        ..Seen::default()
     };
 
     let shown = shown(&seen);
@@ -123,6 +124,47 @@ fn what_is_wrong_is_said_in_words() {
     ] {
         assert!(shown.contains(text), "{shown}");
     }
+}
+
+#[test]
+fn a_slow_disk_is_not_called_well() {
+    let (mut seen, mut look) = (Seen::default(), look());
+    look.cluster.members[1].sync_ms = Some(100.0);
+    seen.add(look);
+
+    let lines: Vec<String> = shown(&seen).lines().map(words).collect();
+
+    assert_eq!(lines[4], "The disk of node 2 is slow: a sync takes 100 ms.");
+    assert!(lines[8].starts_with("2 leader 0 slow "), "{}", lines[8]);
+}
+
+#[test]
+fn charts_have_a_column_for_each_of_the_last_looks() {
+    let mut seen = Seen::default();
+    for rate in std::iter::repeat_n(0, LOADS_MAX).chain([100, 400]) {
+        let mut look = look();
+        for member in &mut look.cluster.members {
+            member.grants_per_second = Some(rate);
+        }
+        seen.add(look);
+    }
+
+    let lines: Vec<String> = shown(&seen).lines().map(words).collect();
+
+    assert_eq!(seen.loads.len(), LOADS_MAX);
+    assert!(lines[19].starts_with("grants/s: 1200 "), "{lines:#?}");
+    assert_eq!(lines[20..22], ["█", "▄█"]);
+}
+
+#[test]
+fn an_event_is_told_with_its_facts_and_other_lines_of_a_stream_are_not() {
+    let event =
+        r#"data: {"at":"2026-03-01T09:30:00.12Z","event":"member_left","node":2,"why":null}"#;
+
+    let told = [event, "id: 17-1", ":", "", "data: {"].map(events::in_words);
+
+    let told: Vec<String> = told.into_iter().flatten().collect();
+    assert_eq!(told, ["2026-03-01 09:30:00  member left  node=2"]);
 }
 
 #[test]

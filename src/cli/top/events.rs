@@ -1,0 +1,66 @@
+//! What happened lately, as the node that is asked tells it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::sync::watch::Sender;
+use tokio::time::sleep;
+use tokio_util::codec::{Decoder, LinesCodec};
+
+use super::Seen;
+use crate::client::{Client, Download};
+
+/// What a screen of 24 lines has room for.
+const EVENTS_MAX: usize = 4;
+/// Many times the longest event.
+const LINE_BYTES_MAX: usize = 4096;
+
+/// Any event, also one of a later version.
+#[derive(Deserialize)]
+struct Event {
+    at: String,
+    event: String,
+    #[serde(flatten)]
+    facts: BTreeMap<String, Value>,
+}
+
+/// Follows one node's events, and the next one's where they end.
+pub(super) async fn follow(client: &Client, interval: Duration, seen: &Sender<Seen>) {
+    loop {
+        // Why no node answers is told by the looks.
+        if let Ok(stream) = client.events().await {
+            read(stream, seen).await;
+        }
+        sleep(interval).await;
+    }
+}
+
+/// Each stream begins with all that its node remembers.
+async fn read(mut stream: Download, seen: &Sender<Seen>) {
+    let mut lines = LinesCodec::new_with_max_length(LINE_BYTES_MAX);
+    let (mut bytes, mut newest) = (BytesMut::new(), VecDeque::new());
+    while let Ok(Some(piece)) = stream.piece().await {
+        bytes.extend_from_slice(&piece);
+        while let Some(line) = lines.decode(&mut bytes).transpose() {
+            if let Some(event) = line.ok().as_deref().and_then(in_words) {
+                newest.push_front(event);
+                newest.truncate(EVENTS_MAX);
+            }
+        }
+        seen.send_modify(|seen| seen.events.clone_from(&newest));
+    }
+}
+
+/// The event in a line of the stream, where it has one.
+pub(super) fn in_words(line: &str) -> Option<String> {
+    let Event { at, event, facts } = serde_json::from_str(line.strip_prefix("data:")?).ok()?;
+    let second = at.split(['.', 'Z']).next()?.replace('T', " ");
+    let facts = facts.iter().filter(|(_, value)| !value.is_null());
+    let facts: String = facts
+        .map(|(name, value)| format!("  {name}={value}"))
+        .collect();
+    Some(format!("{second}  {}{facts}", event.replace('_', " ")))
+}
