@@ -7,7 +7,7 @@ use highwater::chaos::ProcessUse;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
+use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
 use crate::crowd::{Crowd, Taken, check_order};
@@ -47,6 +47,19 @@ const MANNERS: [Manner; 6] = [
     Manner::Silent,
     Manner::HalfClosed,
 ];
+
+/// So many, on a thread of their own: an honest worker's time is to be the nodes', and not that of waiting behind these in one queue
+/// of the test.
+fn hostile_clients(count: usize, urls: &[String]) -> Runtime {
+    let mut builder = Builder::new_multi_thread();
+    let runtime = builder.worker_threads(1).enable_all().build().unwrap();
+    for (number, url) in (0..count).zip(urls.iter().cycle()) {
+        let address = url.trim_start_matches("http://").to_owned();
+        // A whole round of manners at each node in turn.
+        runtime.spawn(misbehave(MANNERS[number / 3 % MANNERS.len()], address));
+    }
+    runtime
+}
 
 /// Connects, misbehaves until it is thrown out, and comes again.
 async fn misbehave(manner: Manner, address: String) {
@@ -152,13 +165,7 @@ async fn hundreds_of_clients_that_misbehave_cost_honest_workers_no_error_and_nod
     for _ in 0..setting("HOSTILE_ROUNDS").unwrap_or(1) {
         let (taken, quiet) = window(&world, grants).await;
         all.extend(taken);
-        let mut others = JoinSet::new();
-        let addresses: Vec<String> = world.cluster.urls();
-        for (number, url) in (0..hostile).zip(addresses.iter().cycle()) {
-            let address = url.trim_start_matches("http://").to_owned();
-            // A whole round of manners at each node in turn.
-            others.spawn(misbehave(MANNERS[number / 3 % MANNERS.len()], address));
-        }
+        let others = hostile_clients(hostile, &world.cluster.urls());
         let (taken, disturbed) = window(&world, grants).await;
         all.extend(taken);
         let grown = memory(&world).into_iter().zip(&before);
@@ -167,7 +174,7 @@ async fn hundreds_of_clients_that_misbehave_cost_honest_workers_no_error_and_nod
             .max()
             .unwrap()
             .max(growth);
-        others.shutdown().await;
+        others.shutdown_background();
         ratios.push(disturbed.as_secs_f64() / quiet.as_secs_f64());
     }
 
