@@ -3,11 +3,15 @@
 //! A connection costs memory and an open file for as long as its client likes. So a new one is not turned away for the
 //! sake of one that does nothing: it takes the place of the one that has done nothing for longest, first of those that
 //! never sent a whole request. Only where every connection waits for an answer the new one is closed, unread.
+//!
+//! A client that sends requests by the hundred without waiting for answers (pipelining, RFC 9112 §9.3.2) never has to wait for its
+//! socket, and would have the node for itself. All such clients take turns, at a pace that leaves the others their time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use axum::http::Request;
 use axum::http::header::AUTHORIZATION;
@@ -15,9 +19,16 @@ use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
 use tower_service::Service;
 
 use super::quota::{Place, Quota, QuotaError};
+
+/// Requests of one connection that came together and are served at once.
+pub(super) const PIPELINED_MAX: u64 = 8;
+/// Between two further ones, of whichever connections: some hundredths of one thread's time go to them.
+const PIPELINED_INTERVAL: Duration = Duration::from_millis(1);
 
 /// All connections of one listener. Clones are of the same listener.
 #[derive(Debug, Clone)]
@@ -32,6 +43,8 @@ struct Shared {
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     /// Numbers connections, and moments at which one became quiet.
     last: AtomicU64,
+    /// One permit, for which pipelined requests stand in line: at most one of each connection.
+    line: Semaphore,
 }
 
 /// What is known of the client at the other end.
@@ -59,6 +72,7 @@ impl Connections {
                 max,
                 open: Mutex::default(),
                 last: AtomicU64::new(0),
+                line: Semaphore::new(1),
             }),
         }
     }
@@ -80,6 +94,7 @@ impl Connections {
         Some(Seat {
             id,
             place: Mutex::default(),
+            pipelined: AtomicU64::new(0),
             client,
             shared: Arc::clone(&self.shared),
         })
@@ -129,6 +144,8 @@ pub(super) struct Seat {
     id: u64,
     /// Among the connections of the token that was shown last, where those are limited.
     place: Mutex<Option<Place>>,
+    /// Requests since something was last read from the socket.
+    pipelined: AtomicU64,
     client: Arc<Client>,
     shared: Arc<Shared>,
 }
@@ -142,6 +159,22 @@ impl Seat {
         } else {
             Poll::Pending
         }
+    }
+
+    /// Something was read from the socket.
+    pub(super) fn heard(&self) {
+        self.pipelined.store(0, Ordering::Relaxed);
+    }
+
+    /// Counts a request; whether it came together with too many before it.
+    fn floods(&self) -> bool {
+        PIPELINED_MAX <= self.pipelined.fetch_add(1, Ordering::Relaxed)
+    }
+
+    async fn take_turn(&self) {
+        // It is never closed.
+        let _turn = self.shared.line.acquire().await;
+        sleep(PIPELINED_INTERVAL).await;
     }
 
     /// Counts this connection among those of a token.
@@ -214,6 +247,12 @@ where
             request.extensions_mut().insert(Arc::clone(&self.seat));
         }
         let answer = self.service.call(request);
+        if self.seat.floods() {
+            return Box::pin(async move {
+                working.seat.take_turn().await;
+                answer.await
+            });
+        }
         answer.inspect(move |_| drop(working)).boxed()
     }
 }

@@ -157,7 +157,11 @@ impl AsyncRead for Counted {
             // As if the client had closed it.
             return Poll::Ready(Ok(()));
         }
-        Pin::new(&mut self.stream).poll_read(context, into)
+        let read = Pin::new(&mut self.stream).poll_read(context, into);
+        if read.is_ready() {
+            self.seat.heard();
+        }
+        read
     }
 }
 
@@ -197,7 +201,9 @@ impl AsyncWrite for Counted {
 #[cfg(test)]
 mod tests {
     use axum::Router;
+    use axum::extract::Request;
     use axum::routing::get;
+    use futures::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::sync::{Notify, Semaphore, watch};
     use tokio::task::JoinSet;
@@ -205,8 +211,10 @@ mod tests {
 
     use rustls::ClientConfig;
     use tokio_rustls::TlsConnector;
+    use tower_service::Service;
 
     use super::*;
+    use crate::server::api::connections::PIPELINED_MAX;
     use crate::server::api::tls::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
     use crate::server::config::Protection;
     use crate::server::events::Events;
@@ -374,6 +382,32 @@ mod tests {
         let received = end(&mut stream).await;
 
         assert!(received < 64 * 1024 * 1024, "the answer came whole");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn of_requests_that_came_together_eight_are_served_at_once_and_the_others_in_turn() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let bounded = Bounded {
+            connections: Connections::at_most(1),
+            tls: None,
+        };
+        let routes: Router = Router::new().route("/", get(async || "ok"));
+        let accepted = bounded.accept(listener.accept().await.unwrap().0, routes);
+        let (mut stream, mut service) = accepted.await.unwrap();
+        let mut ask = || service.call(Request::<String>::default());
+
+        for _ in 0..PIPELINED_MAX {
+            assert!(ask().now_or_never().is_some());
+        }
+        let mut further = ask();
+        assert!((&mut further).now_or_never().is_none());
+        assert_eq!(further.await.unwrap().status(), 200);
+
+        client.write_u8(b'G').await.unwrap();
+        stream.read_u8().await.unwrap();
+        assert!(ask().now_or_never().is_some(), "this one came by itself");
     }
 
     #[tokio::test]
