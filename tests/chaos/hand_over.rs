@@ -20,14 +20,6 @@ async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
     (answer, body)
 }
 
-/// The same, and once more where nobody was fit in time: a sync that takes longer than an election is the machine's doing.
-async fn transfer_when_fit(url: &str, body: &Value) -> (RawAnswer, Value) {
-    match transfer(url, body).await {
-        (_, refused) if refused["code"] == "no_successor" => transfer(url, body).await,
-        answered => answered,
-    }
-}
-
 // tikv/pd#3303: leadership goes round, and values only rise.
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_goes_to_whom_it_is_asked_to_go_under_load_whichever_node_is_asked() {
@@ -39,12 +31,12 @@ async fn leadership_goes_to_whom_it_is_asked_to_go_under_load_whichever_node_is_
         crowd.wait_until_granted(20).await;
         of_cached.wait_until_granted(20).await;
         let (asked, to) = (&urls[round % 2], round % 3 + 1);
-        let (answer, body) = transfer_when_fit(asked, &json!({ "to": to })).await;
+        let (answer, body) = transfer(asked, &json!({ "to": to })).await;
         assert_eq!((answer.status, body), (200, json!({ "leader": to })));
         assert_eq!(world.leader().await, u64::try_from(to).unwrap());
     }
     let before = world.leader().await;
-    let (_, anybody) = transfer_when_fit(&urls[0], &json!({})).await;
+    let (_, anybody) = transfer(&urls[0], &json!({})).await;
     let now = anybody["leader"].as_u64().unwrap();
     assert_ne!(now, before);
     assert_eq!(world.leader().await, now);
