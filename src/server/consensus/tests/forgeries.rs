@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::appends::append_behind;
+use super::fuzz::say;
 use super::strangers::start;
 use super::*;
 use crate::server::host::Socket;
@@ -99,16 +100,6 @@ async fn connect(node: &Node) -> Socket {
     stream.try_into().unwrap()
 }
 
-/// Says this, closes, and waits until the node has closed too; what it answered.
-async fn say(mut socket: Socket, bytes: &[u8]) -> Vec<u8> {
-    // The node may close before it has read everything.
-    socket.writes.write_all(bytes).await.ok();
-    socket.writes.shutdown().await.ok();
-    let mut answer = Vec::new();
-    within(socket.reads.read_to_end(&mut answer)).await.ok();
-    answer
-}
-
 /// How often the node has judged who calls, voted, appended and installed.
 fn deeds(node: &Node) -> [usize; 4] {
     let recorded = &node.service.shared;
@@ -144,7 +135,10 @@ async fn votes_appends_snapshots_and_handshakes_that_are_forged_or_replayed_chan
     let words = overheard(&Gate::default()).await;
     let mut targets = Vec::new();
     for gate in [secret_gate("a"), certificate_gate()] {
-        targets.push((start(&gate).await, overheard(&gate).await, gate));
+        let (node, encrypted) = (start(&gate).await, overheard(&gate).await);
+        let replayed = say(connect(&node).await, &encrypted[0]).await;
+        assert!(!replayed.is_empty(), "it shakes hands with everybody");
+        targets.push((node, encrypted, gate));
     }
     let intruder = Intruder::against("a");
 

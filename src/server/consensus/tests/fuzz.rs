@@ -8,15 +8,25 @@ use tokio::net::TcpStream;
 use super::*;
 use crate::server::consensus::handshake::{self, Purpose};
 use crate::server::consensus::protocol::{Call, PROTOCOL_VERSION, Reply};
-use crate::server::host::{Reads, Writes};
+use crate::server::host::{Reads, Socket, Writes};
+
+/// Says this, closes, and waits until the node has closed too; what it answered.
+pub(super) async fn say(mut socket: Socket, bytes: &[u8]) -> Vec<u8> {
+    // The node may close before it has read everything.
+    socket.writes.write_all(bytes).await.ok();
+    socket.writes.shutdown().await.ok();
+    let mut answer = Vec::new();
+    within(socket.reads.read_to_end(&mut answer)).await.ok();
+    answer
+}
 
 /// Sends these bytes, waits until the node closes, and asks it how it is.
-async fn survives(node: &Node, (mut reads, mut writes): (impl Reads, impl Writes), bytes: &[u8]) {
-    // The node may close before it has read everything.
-    writes.write_all(bytes).await.ok();
-    writes.shutdown().await.ok();
-    let mut answer = Vec::new();
-    within(reads.read_to_end(&mut answer)).await.ok();
+async fn survives(
+    node: &Node,
+    halves: (impl Reads + 'static, impl Writes + 'static),
+    bytes: &[u8],
+) {
+    say(Socket::new(halves, node.address), bytes).await;
     is_well(node).await;
 }
 
