@@ -7,6 +7,7 @@ mod applying;
 mod keys;
 mod nodes;
 mod sequence;
+mod sequences;
 mod sessions;
 mod tokens;
 mod trial;
@@ -32,6 +33,7 @@ pub(crate) use tokens::{Credential, Token, TokenChange, TokenHash, TokenId, Toke
 
 use applying::Applying;
 use nodes::Nodes;
+use sequences::Sequences;
 
 /// The most sequences, retired ones among them: each takes some hundred bytes at every node, and nobody's memory may
 /// grow with other people's typing errors (I9).
@@ -74,7 +76,7 @@ impl Default for TableHeader {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     header: TableHeader,
-    sequences: OrdMap<SequenceName, Sequence>,
+    sequences: Sequences,
     /// Which of them have a cache. Every lease asks, and most tables have few: those are found sooner than one of a million.
     cached: OrdSet<SequenceName>,
     /// Of the sequences whose latest command is a reservation.
@@ -98,6 +100,8 @@ impl Table {
             self.header.state_time_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         }
         self.keys.expire(self.header.state_time_ms, &mut self.sum);
+        let commands = batches.iter().flat_map(|batch| &batch.commands);
+        self.sequences.prefetch(commands);
         let mut applying = Applying::new(self, position.entry);
         #[cfg(test)]
         if Bug::HashOrder.is_planted() {
@@ -291,7 +295,7 @@ impl Table {
             (None, None) => Bound::Unbounded,
         };
         self.sequences
-            .range::<_, SequenceName>((from, Bound::Unbounded))
+            .iter_from(from)
             .take_while(move |(name, _)| name.as_str().starts_with(begins))
     }
 

@@ -1,7 +1,7 @@
 //! One entry's way into the table: its batches in order, each command by itself.
 
+#[cfg(test)]
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 #[cfg(test)]
 use std::hash::{BuildHasher, RandomState};
 
@@ -21,12 +21,13 @@ use crate::sequence::{
 pub(super) struct Applying<'table> {
     table: &'table mut Table,
     entry: EntryId,
-    /// What the entry touched, so that no sequence is looked for among a million others again.
-    touched: BTreeMap<SequenceName, Touched>,
+    /// What it touched last: a run of grants of one sequence is hashed once.
+    touched: Option<Touched>,
 }
 
 /// A sequence that an entry touched.
 struct Touched {
+    name: SequenceName,
     /// What it was, if it was there.
     before: Option<Sequence>,
     now: Sequence,
@@ -37,16 +38,16 @@ impl<'table> Applying<'table> {
         Self {
             table,
             entry,
-            touched: BTreeMap::new(),
+            touched: None,
         }
     }
 
-    /// Brings what is counted over all sequences, the state hash above all, up to what the entry has left.
-    pub(super) fn settle(self) {
-        for (name, Touched { before, now }) in self.touched {
-            if before.as_ref() != Some(&now) {
-                self.table.replaced(&name, before.as_ref(), Some(&now));
-            }
+    /// Brings what is counted over all sequences, the state hash above all, up to what the entry has done so far.
+    pub(super) fn settle(&mut self) {
+        if let Some(Touched { name, before, now }) = self.touched.take()
+            && before.as_ref() != Some(&now)
+        {
+            self.table.replaced(&name, before.as_ref(), Some(&now));
         }
     }
 
@@ -381,10 +382,12 @@ impl<'table> Applying<'table> {
     }
 
     fn touch(&mut self, name: &SequenceName, before: Option<Sequence>, now: Sequence) {
-        match self.touched.entry(name.clone()) {
-            Entry::Occupied(mut touched) => touched.get_mut().now = now,
-            Entry::Vacant(place) => {
-                place.insert(Touched { before, now });
+        match &mut self.touched {
+            Some(touched) if touched.name == *name => touched.now = now,
+            _ => {
+                self.settle();
+                let name = name.clone();
+                self.touched = Some(Touched { name, before, now });
             }
         }
     }

@@ -748,9 +748,10 @@ fn a_full_table_takes_no_other_name_not_even_for_a_retired_one() {
         ..Sequence::new(Settings::default())
     };
     // Not by `restore`: a million hashes take their time.
-    table.sequences = (0..SEQUENCES_MAX - 1)
-        .map(|number| (name(&format!("s{number:06}")), retired.clone()))
-        .collect();
+    for number in 0..SEQUENCES_MAX - 1 {
+        let name = name(&format!("s{number:06}"));
+        table.sequences.insert(name, retired.clone());
+    }
     let full = Refusal::TooManySequences { limit: 1_000_000 };
     let new = Some(Settings::default());
 
@@ -836,8 +837,7 @@ fn a_lease_looks_at_a_few_names_however_many_sequences_are_idle() {
 
     let [few, many] = [100, 50_000].map(|sequences| lease(&mut many(sequences)));
 
-    // A table that is five hundred times as large is nine times halved more.
-    assert!(many <= few + 4 * 9, "{many} comparisons, of few {few}");
+    assert_eq!(many, few, "comparisons");
 }
 
 #[test]
