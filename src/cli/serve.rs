@@ -4,6 +4,7 @@ mod numbers;
 mod protection;
 
 use std::io;
+use std::mem::ManuallyDrop;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -12,6 +13,7 @@ use clap::builder::BoolishValueParser;
 use futures::future::{Either, select};
 use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process, setrlimit};
 use serde::Deserialize;
+use tokio::runtime::{Builder, Runtime};
 use tokio::signal::{self, unix::SignalKind};
 use tokio::sync::oneshot;
 
@@ -175,19 +177,25 @@ pub(super) fn run(args: Args) -> Result<Exit, CliError> {
     telemetry::start(args.log_format);
     raise_open_files_limit();
     let config = config(args)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(config.threads.count())
+    let runtime = runtime(config.threads.count()).map_err(|source| CliError::Runtime { source })?;
+    // It ends with the process: a thread or a task that waits for a disk which hangs is not waited for.
+    let runtime = ManuallyDrop::new(runtime);
+    // A task like all else: what this thread polls itself would wake it many times for each commit.
+    let serving = runtime.spawn(serve(config));
+    runtime
+        .block_on(serving)
+        .unwrap_or_else(|ended| resume_unwind(ended.into_panic()))
+}
+
+/// One thread has nobody to share its tasks with, and is a twentieth faster where it knows that.
+fn runtime(threads: usize) -> io::Result<Runtime> {
+    if threads == 1 {
+        return Builder::new_current_thread().enable_all().build();
+    }
+    Builder::new_multi_thread()
+        .worker_threads(threads)
         .enable_all()
         .build()
-        .map_err(|source| CliError::Runtime { source })?;
-    // On a worker like all else: what this thread polls itself would wake it many times for each commit.
-    let serving = runtime.spawn(serve(config));
-    let ended = runtime
-        .block_on(serving)
-        .unwrap_or_else(|ended| resume_unwind(ended.into_panic()));
-    // A thread that waits for a disk which hangs is not waited for.
-    runtime.shutdown_background();
-    ended
 }
 
 /// Serves until the first signal, and to its end or the second one.

@@ -228,9 +228,7 @@ impl Node {
             }
         };
         let record = consensus::form(&mut self.dir, &plan, &identity).await?;
-        // Opening reads and checks the whole log, so it may take seconds. Probes are answered meanwhile.
-        let open = || Store::open(&self.dir, self.config.level_max);
-        let store = tokio::task::block_in_place(open)?;
+        let store = Store::open_aside(&self.dir, self.config.level_max).await?;
         // A directory that is refused is left as it was, so this comes after all that may refuse it.
         self.sockets.write_ready_file(self.dir.path(), plan.node)?;
         supervisor::started(&format!("node {}", plan.node));

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
@@ -60,14 +61,14 @@ pub(super) enum StoreState {
     Made,
 }
 
-/// A data directory, locked for as long as this value lives.
-#[derive(Debug)]
+/// A data directory, locked for as long as this value or a clone of it lives.
+#[derive(Debug, Clone)]
 pub(crate) struct DataDir {
     path: PathBuf,
     identity: Identity,
-    store_made: AtomicBool,
+    store_made: Arc<AtomicBool>,
     /// Holds the lock.
-    _lock: File,
+    _lock: Arc<File>,
 }
 
 impl DataDir {
@@ -84,8 +85,8 @@ impl DataDir {
         Ok(Self {
             path: path.to_path_buf(),
             identity,
-            store_made: AtomicBool::new(store == StoreState::Made),
-            _lock: lock,
+            store_made: Arc::new(AtomicBool::new(store == StoreState::Made)),
+            _lock: Arc::new(lock),
         })
     }
 

@@ -156,6 +156,19 @@ impl Store {
         Self::open_with(dir, level_max, Probe::default())
     }
 
+    /// The same on a thread of its own: it reads and checks the whole log, which may take seconds.
+    ///
+    /// # Errors
+    /// Those of [`Store::open`].
+    pub(crate) async fn open_aside(
+        dir: &DataDir,
+        level_max: FeatureLevel,
+    ) -> Result<Self, StoreError> {
+        let locked = dir.clone();
+        let opened = super::host::blocking(move || Self::open(&locked, level_max)).await;
+        opened.map_err(StoreError::io("open", dir.path()))?
+    }
+
     /// Refuses what is there of another store beside an identity that is in no cluster: before that joins one.
     ///
     /// # Errors
