@@ -44,15 +44,24 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        let Ok(Path(text)) = Path::<String>::from_request_parts(parts, state).await else {
+        let name = if let Some(name) = leased_from(parts.uri.path()) {
+            name
+        } else if let Ok(Path(text)) = Path::<String>::from_request_parts(parts, state).await {
+            text.parse().map_err(ApiError::InvalidName)?
+        } else {
             return Err(ApiError::NameEncoding);
         };
-        let name = text.parse().map_err(ApiError::InvalidName)?;
         if let Some(caller) = parts.extensions.get::<Caller>() {
             caller.check_path(&name)?;
         }
         Ok(Self(name))
     }
+}
+
+/// The sequence, where this is the path of its leases with nothing in it to decode or to refuse.
+pub(super) fn leased_from(path: &str) -> Option<SequenceName> {
+    let name = path.strip_prefix("/v1/sequences/")?;
+    name.strip_suffix("/leases")?.parse().ok()
 }
 
 /// The query, with nothing in it that the route does not know.
@@ -117,7 +126,7 @@ where
         let service = api.service()?;
         let caller = parts.extensions.remove::<Caller>();
         if let Some(caller) = &caller {
-            api.check_change(caller, &service, deadline).await?;
+            Box::pin(api.check_change(caller, &service, deadline)).await?;
         }
         let key = KeyText::of(&parts.headers, caller.as_ref().map(Caller::name))?;
         let bytes = read(&parts.headers, body).await?;

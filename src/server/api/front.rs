@@ -20,6 +20,7 @@ use tower_service::Service;
 use super::Api;
 use super::audited::Question;
 use super::error::{ApiError, Told};
+use super::routes::is_lease;
 use super::told::{RequestId, ToLog};
 use crate::server::audit::Audit;
 use crate::server::trace::Span;
@@ -92,16 +93,20 @@ where
         let told = audit.map(|audit| (audit, Question::new(&mut request, self.client)));
         let client = self.client;
         let recorded = recorded(&request);
-        let answer = self.routes.call(request.map(Body::new));
+        let request = request.map(Body::new);
+        let answer = if is_lease(&request) {
+            Either::Left(api.clone().lease(request))
+        } else {
+            Either::Right(self.routes.call(request).map(|Ok(answer)| answer).boxed())
+        };
         let answer = match recorded {
             None => Either::Left(answer),
-            Some((span, asked)) => Either::Right(async move {
-                let served = answer.map(|Ok(answer)| answer);
+            Some((span, asked)) => Either::Right(Box::pin(async move {
                 let status = |answer: &Response| answer.status().as_u16();
-                Ok(span.serve(&asked, served, status).await)
-            }),
+                span.serve(&asked, answer, status).await
+            })),
         };
-        Box::pin(answer.map(move |Ok(mut answer)| {
+        Box::pin(answer.map(move |mut answer| {
             drop(room);
             if let Some(to_log) = answer.extensions_mut().remove::<ToLog>() {
                 to_log.write(client, id.as_ref());

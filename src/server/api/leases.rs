@@ -55,7 +55,7 @@ pub(super) async fn lease(
         Some(key) => {
             let parts = GrantParts::from(part.clone());
             let key = key.of_lease(&parts);
-            service.lease_all(Some(key), parts, by).await?
+            Box::pin(service.lease_all(Some(key), parts, by)).await?
         }
         None if cached => service.lease_cached(&part, by).await?,
         None => service.lease(&part, by).await?,
@@ -162,7 +162,7 @@ impl Service {
         let By { deadline, token } = by;
         match self.cached.lease(part.clone(), token, deadline).await? {
             Some(leased) => Ok(leased),
-            None => self.lease(part, by).await,
+            None => Box::pin(self.lease(part, by)).await,
         }
     }
 
@@ -176,7 +176,7 @@ impl Service {
         let unknown = committed.outcome == Outcome::Refused(Refusal::UnknownSequence);
         if unknown && self.auto_create == AutoCreate::On {
             // In one command: what is refused has created nothing (I5).
-            return self.lease_all(None, part.clone().into(), by).await;
+            return Box::pin(self.lease_all(None, part.clone().into(), by)).await;
         }
         Ok(committed)
     }

@@ -2,11 +2,15 @@
 //! nothing.
 
 use axum::Router;
+use axum::extract::Request;
 use axum::handler::Handler;
+use axum::http::Method;
+use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
 use super::access::{Guarded, Need};
 use super::error::ApiError;
+use super::extract::leased_from;
 use super::{
     Api, backup, cluster, events, import, leases, members, metrics, openapi, page, reads,
     sequences, tokens,
@@ -95,7 +99,17 @@ pub(super) fn all() -> [Route; 29] {
     ]
 }
 
+/// Whether the router would take this to `leases::lease`, and that can be told at a glance.
+pub(super) fn is_lease(request: &Request) -> bool {
+    request.method() == Method::POST && leased_from(request.uri().path()).is_some()
+}
+
 impl Api {
+    /// Serves such a request, guarded as its route is, without what the router clones and boxes.
+    pub(super) fn lease(self, request: Request) -> impl Future<Output = Response> {
+        Guarded::new(Need::Lease, leases::lease).call(request, self)
+    }
+
     pub(super) fn routes(self, audience: Audience) -> Router {
         let nowhere = async || ApiError::UnknownPath;
         let otherwise = async || ApiError::MethodNotAllowed;
@@ -111,5 +125,34 @@ impl Api {
             .fallback(Guarded::new(Need::Token, nowhere))
             .method_not_allowed_fallback(Guarded::new(Need::Token, otherwise))
             .with_state(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::*;
+
+    #[test]
+    fn only_a_lease_with_a_plain_name_passes_the_router_by() {
+        let passes = |method: &str, path: &str| {
+            let request = Request::builder().method(method).uri(path);
+            is_lease(&request.body(Body::empty()).unwrap())
+        };
+
+        assert!(passes("POST", "/v1/sequences/a:b/leases?count=2"));
+        assert!(!passes("GET", "/v1/sequences/a/leases"));
+        for rest in [
+            "leases",
+            "/leases",
+            "a/b/leases",
+            "a%3Ab/leases",
+            "../leases",
+            "a/leases/",
+            "a/advance",
+        ] {
+            assert!(!passes("POST", &format!("/v1/sequences/{rest}")), "{rest}");
+        }
     }
 }
