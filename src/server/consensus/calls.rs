@@ -118,6 +118,10 @@ async fn carry_out<S: PeerService>(service: &S, from: NodeId, call: Call) -> Rep
             let proof = timeout(within, service.read_index(within)).await;
             Reply::ReadIndex(proof.unwrap_or(ReadIndexReply::Unproved))
         }
+        Call::Heard => match service.heard().await {
+            Some(heard) => Reply::Heard(heard.into()),
+            None => failed("raft has stopped"),
+        },
         Call::Status => Reply::Status(service.status()),
         call @ (Call::HandOver { .. }
         | Call::ChangeMember { .. }

@@ -20,7 +20,7 @@ use super::protocol::{Call, NodeStatus, ReadIndexReply, Reply};
 use super::service::{Forwarded, PeerService, Snapshot};
 use super::{ClusterView, Consensus};
 use crate::server::store::{FormationRecord, SnapshotInbox};
-use crate::server::types::{Incarnation, Member, NodeId, TypeConfig, Vote};
+use crate::server::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};
 
 /// When this node last accepted an append from a leader. openraft's known leader never expires; this does.
 #[derive(Debug, Clone, Default)]
@@ -154,6 +154,10 @@ impl PeerService for Inbound {
 
     fn status(&self) -> NodeStatus {
         self.consensus.status()
+    }
+
+    async fn heard(&self) -> Option<Leadership> {
+        self.consensus.heard().await
     }
 
     async fn serve_as_leader(&self, from: NodeId, call: Call) -> Reply {

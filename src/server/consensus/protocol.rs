@@ -16,14 +16,14 @@ use super::membership::MemberReply;
 use super::status::ClusterView;
 use super::transfer::HandOverReply;
 use crate::sequence::{Answered, FeatureLevel, StateHash};
-use crate::server::formats::{LogIdFormat, VoteFormat};
+use crate::server::formats::{LeadershipFormat, LogIdFormat, VoteFormat};
 use crate::server::metrics::Load;
 use crate::server::store::DiskState;
 use crate::server::trace::Span;
 use crate::server::types::{Member, NodeId, TypeConfig};
 
 /// The version of everything on the peer port. Nodes of different versions refuse each other.
-pub(crate) const PROTOCOL_VERSION: u16 = 10;
+pub(crate) const PROTOCOL_VERSION: u16 = 11;
 
 /// A question to a peer that has one answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +90,8 @@ pub(crate) enum Call {
         /// Milliseconds that the longest of them still waits.
         left_ms: u32,
     },
+    /// Which is the latest leadership that you have heard of, or voted for?
+    Heard,
 }
 
 /// The answer to a [`Call`].
@@ -127,6 +129,8 @@ pub(crate) enum Reply {
     AllKnow(LevelReply),
     /// To [`Call::LeaseCached`].
     LeaseCached(CachedReplies),
+    /// To [`Call::Heard`].
+    Heard(LeadershipFormat),
 }
 
 /// Why leadership stays where it is.

@@ -6,6 +6,7 @@
 mod line;
 mod proofs;
 mod windows;
+mod witness;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -8,9 +8,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use super::witness::Witness;
 #[cfg(test)]
 use crate::planted::Bug;
-use crate::server::consensus::{Consensus, ReadIndexReply};
+use crate::server::consensus::{Call, Consensus, ReadIndexReply, Reply};
 use crate::server::tasks::gather;
 use crate::server::types::{Leadership, LogId, NodeId};
 
@@ -40,7 +41,7 @@ impl Proofs {
     }
 
     /// One round after the other: who asks while one is under way shares the next.
-    async fn serve<P: Future<Output = Option<Leadership>>>(self, prove: impl Fn() -> P) {
+    async fn serve(self, mut prove: impl AsyncFnMut() -> Option<Leadership>) {
         let mut crowd = 0;
         loop {
             self.0.asked.notified().await;
@@ -90,8 +91,10 @@ impl Consensus {
     /// Proves leadership for all who ask.
     pub(crate) async fn prove_leases(self) {
         let proofs = self.cached.proofs.clone();
-        let consensus = &self;
-        proofs.serve(move || consensus.prove_lead()).await;
+        let mut witness = Witness::default();
+        proofs
+            .serve(async move || self.prove_lead(&mut witness).await)
+            .await;
     }
 
     /// Whether this node leads by this leadership, and is a majority together with that one.
@@ -108,19 +111,56 @@ impl Consensus {
 
     /// Whether this node has heard of no later leadership, nor voted for one.
     pub(super) async fn knows_none_after(&self, leadership: Leadership) -> bool {
+        self.heard().await.is_some_and(|heard| heard <= leadership)
+    }
+
+    /// The latest leadership that this node has heard of, or voted for; `None` once Raft has ended.
+    pub(in crate::server::consensus) async fn heard(&self) -> Option<Leadership> {
         let heard = self
             .raft
             .with_raft_state(|state| *state.vote_ref().leader_id());
-        heard.await.is_ok_and(|heard| heard <= leadership)
+        heard.await.ok()
     }
 
-    async fn prove_lead(&self) -> Option<Leadership> {
+    /// By a witness where there is one, else by a round of heartbeats.
+    async fn prove_lead(&self, witness: &mut Witness) -> Option<Leadership> {
         let deadline = Instant::now() + self.timing().election_max();
+        let known = self.raft.with_raft_state(|state| {
+            (
+                *state.vote_ref(),
+                Arc::clone(state.membership_state.effective()),
+            )
+        });
+        let (vote, members) = known.await.ok()?;
+        let (own, members) = (*vote.leader_id(), members.membership());
+        if !vote.is_committed() || own.node_id != self.node() {
+            return None;
+        }
+        let ask = |node| async move {
+            match self
+                .call(node, members.get_node(&node)?, Call::Heard, deadline)
+                .await
+            {
+                Ok(Reply::Heard(heard)) => Some(heard.into()),
+                Ok(_) | Err(_) => None,
+            }
+        };
+        let partners = partners(self.node(), members.get_joint_config());
+        if witness.confirms(own, &partners, ask).await {
+            return Some(own);
+        }
         match self.read_index(deadline).await {
             ReadIndexReply::Leads { read } => Some(*LogId::from(read).committed_leader_id()),
             ReadIndexReply::NotLeader { .. } | ReadIndexReply::Unproved => None,
         }
     }
+}
+
+/// The other voters of which each is a majority together with this node.
+fn partners(node: NodeId, voters: &[BTreeSet<NodeId>]) -> Vec<NodeId> {
+    let all: BTreeSet<NodeId> = voters.iter().flatten().copied().collect();
+    let decides = |other: &NodeId| *other != node && are_majority([node, *other], voters);
+    all.into_iter().filter(decides).collect()
 }
 
 /// Whether these two alone decide: in both sets of voters, where they are about to change.
@@ -142,13 +182,25 @@ mod tests {
     use super::*;
     use crate::server::tasks::run_until_it_waits;
 
+    fn sets(voters: &[&[u64]]) -> Vec<BTreeSet<NodeId>> {
+        let set = |ids: &&[u64]| ids.iter().copied().map(NodeId::from).collect();
+        voters.iter().map(set).collect()
+    }
+
+    #[test]
+    fn a_node_is_not_its_own_witness_and_of_five_nobody_is_enough() {
+        let of = |voters: &[&[u64]]| partners(1.into(), &sets(voters));
+
+        assert_eq!(of(&[&[1, 2, 3]]), [2, 3].map(NodeId::from));
+        assert_eq!(of(&[&[1, 2, 3], &[1, 3, 4]]), [NodeId::from(3)]);
+        for voters in [&[1][..], &[2, 3, 4], &[1, 2, 3, 4, 5]] {
+            assert!(of(&[voters]).is_empty(), "{voters:?}");
+        }
+    }
+
     #[test]
     fn two_nodes_are_a_majority_of_three_and_not_of_four_nor_of_others() {
-        let with = |voters: &[&[u64]]| {
-            let set = |ids: &&[u64]| ids.iter().copied().map(NodeId::from).collect();
-            let voters: Vec<BTreeSet<NodeId>> = voters.iter().map(set).collect();
-            are_majority([1, 2].map(NodeId::from), &voters)
-        };
+        let with = |voters: &[&[u64]]| are_majority([1, 2].map(NodeId::from), &sets(voters));
 
         assert!(with(&[&[1]]));
         assert!(with(&[&[1, 2]]));

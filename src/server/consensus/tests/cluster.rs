@@ -108,6 +108,10 @@ impl PeerService for RaftService {
         }
     }
 
+    async fn heard(&self) -> Option<Leadership> {
+        None
+    }
+
     async fn serve_as_leader(&self, _from: NodeId, _call: Call) -> Reply {
         Reply::HandOver(HandOverReply::NotLeader)
     }

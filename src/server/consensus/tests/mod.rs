@@ -446,6 +446,10 @@ impl PeerService for Recorder {
         }
     }
 
+    async fn heard(&self) -> Option<Leadership> {
+        None
+    }
+
     async fn serve_as_leader(&self, _from: NodeId, _call: Call) -> Reply {
         Reply::HandOver(HandOverReply::NotLeader)
     }

@@ -146,22 +146,22 @@ async fn who_speaks_another_version_is_told_both() {
     let node = Node::start().await;
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     // What a later version says behind its version is not known here.
-    let from_the_future = b"\0\0\0\x0ehighwatr\x0b\0abcd";
+    let from_the_future = b"\0\0\0\x0ehighwatr\x0c\0abcd";
 
     stream.write_all(from_the_future).await.unwrap();
     let mut answer = Vec::new();
     within(stream.read_to_end(&mut answer)).await.unwrap();
 
-    assert_eq!(answer[4..14], *b"highwatr\x0a\0");
+    assert_eq!(answer[4..14], *b"highwatr\x0b\0");
     let told = crate::server::codec::decode::<Answer, 64>(&answer[14..]).unwrap();
     let refusal = Refusal::OtherVersion {
-        theirs: 10,
-        yours: 11,
+        theirs: 11,
+        yours: 12,
     };
     assert_eq!(told, Answer::Refused(refusal));
     assert_eq!(
         refusal.to_string(),
-        "it speaks peer protocol 10, this node 11: run the same version of highwater on both"
+        "it speaks peer protocol 11, this node 12: run the same version of highwater on both"
     );
 }
 
@@ -171,7 +171,7 @@ async fn a_peer_of_another_version_is_not_understood() {
     let answer = async {
         let (mut stream, _) = socket.accept().await.unwrap();
         stream
-            .write_all(b"\0\0\0\x0ehighwatr\x0b\0abcd")
+            .write_all(b"\0\0\0\x0ehighwatr\x0c\0abcd")
             .await
             .unwrap();
         stream
@@ -186,8 +186,8 @@ async fn a_peer_of_another_version_is_not_understood() {
     assert_eq!(
         refusal,
         Refusal::OtherVersion {
-            theirs: 11,
-            yours: 10
+            theirs: 12,
+            yours: 11
         }
     );
 }

@@ -55,8 +55,8 @@ fn two_members() -> Membership {
 }
 
 #[test]
-fn the_protocol_version_is_10() {
-    assert_eq!(PROTOCOL_VERSION, 10);
+fn the_protocol_version_is_11() {
+    assert_eq!(PROTOCOL_VERSION, 11);
 }
 
 #[test]
@@ -521,6 +521,13 @@ fn leases_of_cached_sequences_keep_their_bytes() {
         &Outcome::Reserved(reserved),
         "0d000000 0400000000000000 0600000000000000 0100000000000000 00000000 07000000",
     );
+}
+
+#[test]
+fn the_question_to_a_witness_keeps_its_bytes() {
+    keeps(&Call::Heard, "0c000000");
+    let heard = Reply::Heard(Leadership::new(3, 4.into()).into());
+    keeps(&heard, "0d000000 0300000000000000 0400000000000000");
 }
 
 #[test]
