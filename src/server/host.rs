@@ -7,11 +7,16 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::panic::resume_unwind;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::types::Address;
+
+/// How much less of the processor background work gets: about a tenth of what anybody else does who wants it at that time. It has
+/// to end: the log grows until a snapshot is built.
+const NICENESS: i32 = 10;
 
 /// Whether this thread is a simulated machine.
 pub(crate) fn is_simulated() -> bool {
@@ -34,6 +39,26 @@ pub(crate) async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work)
         .await
         .map_err(io::Error::other)
+}
+
+/// Does what takes long on a thread of this name, which leaves the processor to those for whom somebody waits.
+///
+/// # Errors
+/// Where no thread can be started.
+pub(crate) async fn in_background<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    if is_simulated() {
+        return Ok(work());
+    }
+    let thread = std::thread::Builder::new().name(name.to_owned());
+    let thread = thread.spawn(move || {
+        // Linux counts it for the thread alone. Where it is not allowed the thread only takes more.
+        rustix::process::nice(NICENESS).ok();
+        work()
+    })?;
+    blocking(move || thread.join().unwrap_or_else(|panic| resume_unwind(panic))).await
 }
 
 /// Where bytes come from.

@@ -58,7 +58,7 @@ struct Look {
 }
 
 /// The marks of those sequences that have one, in the order of their names.
-type Marks = Arc<[(SequenceName, Mark)]>;
+type Marks = Arc<Vec<(SequenceName, Mark)>>;
 
 #[derive(Debug, Clone, Copy)]
 struct Mark {
@@ -120,11 +120,11 @@ impl Pace {
             // One that comes between the two is missed here, and not taken for a rise later.
             let (at, leaps, table) = (Instant::now(), self.tables.leaps(), self.tables.table());
             let last = self.lock().last.clone();
-            // Elsewhere: a large table takes its time.
-            let Ok(look) = host::blocking(move || look(at, &table, &leaps, last)).await else {
-                return;
-            };
-            self.lock().push(look);
+            // Elsewhere: a large table takes its time. Where there is no thread now, the next look tells of both intervals.
+            let looked = host::in_background("pace", move || look(at, &table, &leaps, last));
+            if let Ok(look) = looked.await {
+                self.lock().push(look);
+            }
             sleep(INTERVAL).await;
         }
     }
@@ -243,10 +243,13 @@ fn look(at: Instant, table: &Table, leaps: &Leaps, last: Option<Look>) -> Look {
         let mean = (mean + (now - mean) * weight) as f32;
         Some((name.clone(), Mark { risen, mean }))
     });
+    // Tens of megabytes, which are not to be copied as they grow.
+    let mut marks = Vec::with_capacity(table.len());
+    marks.extend(marked);
     Look {
         at,
         age,
-        marks: marked.collect(),
+        marks: Arc::new(marks),
         burning: burning.into(),
     }
 }

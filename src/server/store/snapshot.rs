@@ -28,8 +28,8 @@ use crate::server::types::{LogId, SnapshotMeta};
 
 /// After so many bytes of a file that is built the disk is given them, and the build rests.
 const STRETCH_BYTES: u64 = 1024 * 1024;
-/// How long it rests: a stretch takes a tenth of that where nothing else is to do, and a full table ten seconds.
-const REST: Duration = Duration::from_millis(100);
+/// How long it rests: a stretch takes a twentieth of that, and a full table of short names thirteen seconds.
+const REST: Duration = Duration::from_millis(200);
 
 pub(super) const COMPLETE_EXTENSION: &str = "snapshot";
 const TEMPORARY_EXTENSION: &str = "new";

@@ -2,7 +2,7 @@
 //! session and what its batches were answered, one piece each, then the request keys in pieces, the oldest first.
 //!
 //! `magic | length, header | length, piece | …`, lengths as 32-bit little-endian numbers. The BLAKE3 of all of it
-//! stands in the superblock and travels with the snapshot. Neither side holds more than a piece in memory.
+//! stands in the superblock and travels with the snapshot. Neither side holds more than a few pieces in memory.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -23,6 +23,8 @@ use crate::server::codec::{self, DecodeError};
 use crate::server::formats::MembershipFormatError;
 use crate::server::types::SnapshotMeta;
 
+/// Hashed and written at once: both cost less by the byte in large pieces.
+const BUFFER_BYTES: usize = 256 * 1024;
 const PIECE_SEQUENCES_MAX: usize = 256;
 /// A sequence takes at most 256 bytes.
 const PIECE_BYTES_MAX: usize = PIECE_SEQUENCES_MAX * 256 + 8;
@@ -107,7 +109,7 @@ type AnswerFormat = (u64, Answer);
 
 /// Writes a snapshot.
 pub(super) fn write(state: &State, file: impl Write) -> io::Result<Digest> {
-    let mut file = Hashing::new(io::BufWriter::new(file));
+    let mut file = io::BufWriter::with_capacity(BUFFER_BYTES, Hashing::new(file));
     let tokens = state.table.tokens();
     let header = HeaderFormat {
         level: state.table.header().level,
@@ -135,7 +137,7 @@ pub(super) fn write(state: &State, file: impl Write) -> io::Result<Digest> {
     // Without any, it is what it was before there were windows, of which a node that knows no caches has none.
     write_pieces(&mut file, state.table.windows(), PIECE_SEQUENCES_MAX)?;
     file.flush()?;
-    Ok(file.digest())
+    Ok(file.get_ref().digest())
 }
 
 /// Reads a snapshot whole.

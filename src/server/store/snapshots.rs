@@ -15,10 +15,6 @@ use super::writer::Command;
 use crate::server::host;
 use crate::server::types::{LogId, TypeConfig};
 
-/// How much less of the processor a build gets: about a tenth of what anybody else does who wants it at that time. It has
-/// to end, because the log grows until then.
-const NICENESS: i32 = 10;
-
 /// Writes the state of one moment to a file, while the state machine goes on.
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
@@ -33,28 +29,12 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // Moved: what it alone holds is freed where it is written.
         let state = std::mem::take(&mut self.state);
         let directory = self.snapshots.directory.clone();
-        let file = in_background(move || directory.build(&state))
+        let file = host::in_background("snapshot", move || directory.build(&state))
             .await
+            .flatten()
             .inspect_err(|error| self.snapshots.failed.send(error))?;
         Ok(described(self.snapshots.name(file).await?))
     }
-}
-
-/// Does what takes long on a thread of its own, which leaves the processor to those for whom somebody waits.
-async fn in_background<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    if host::is_simulated() {
-        return work();
-    }
-    let (done, result) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("snapshot".to_owned());
-    thread.spawn(move || {
-        // Linux counts it for the thread alone. Where it is not allowed the thread only takes more.
-        rustix::process::nice(NICENESS).ok();
-        done.send(work()).ok();
-    })?;
-    result.await.map_err(io::Error::other)?
 }
 
 /// The snapshot that the superblock names, and how it comes to name another. Clones share it.
