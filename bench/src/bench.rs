@@ -23,8 +23,8 @@ pub(crate) struct Bench {
     /// How many grants were judged.
     pub(crate) verified: u64,
     pub(crate) samples: Vec<Sample>,
-    warm: Duration,
-    measured: Duration,
+    /// How long each load runs before it is measured, and then.
+    pub(crate) times: (Duration, Duration),
 }
 
 impl Bench {
@@ -34,8 +34,7 @@ impl Bench {
             marks: BTreeMap::new(),
             verified: 0,
             samples: Vec::new(),
-            warm,
-            measured,
+            times: (warm, measured),
         }
     }
 
@@ -69,10 +68,11 @@ impl Bench {
         let subject = work.subject;
         let workers = Workers::begin(Arc::clone(&offer.source), work.workers).await;
         let workers = workers.map_err(|fault| BenchError::Worker { subject, fault })?;
-        workers.go_on(self.warm).await;
+        let (warm, measured) = self.times;
+        workers.go_on(warm).await;
         let begin_ns = workers.now_ns();
         let begin = read(&meter, Meter::read).await?;
-        workers.go_on(self.measured).await;
+        workers.go_on(measured).await;
         let end_ns = workers.now_ns();
         let end = read(&meter, Meter::read).await?;
         let memory = read(&meter, Meter::memory).await?;
@@ -113,6 +113,9 @@ fn line(load: &Load) -> String {
             ", {} of {} sequences",
             work.sequences, work.existing
         ));
+    }
+    if work.saving {
+        what.push_str(", saving");
     }
     let faults: u64 = load.faults.values().sum();
     format!(

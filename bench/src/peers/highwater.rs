@@ -36,6 +36,8 @@ pub(crate) struct Highwater {
     apis: Vec<SocketAddr>,
     /// Whether it has a cached sequence.
     cached: Created,
+    /// What the nodes are told at their next start, beside who they are.
+    pub(crate) options: &'static [&'static str],
 }
 
 enum Created {
@@ -81,6 +83,7 @@ impl Highwater {
             file,
             apis,
             cached: Created::NotYet,
+            options: &[],
         })
     }
 
@@ -102,6 +105,19 @@ impl Highwater {
         let mut addresses = self.apis.clone();
         addresses.rotate_left(node % NODES);
         addresses
+    }
+
+    fn data(&self, node: usize) -> PathBuf {
+        self.directory.join(format!("node-{}", node + 1))
+    }
+
+    /// The files of the snapshots that are being built.
+    pub(crate) fn unfinished_snapshots(&self) -> Vec<PathBuf> {
+        let directories = (0..NODES).flat_map(|node| self.data(node).join("snapshots").read_dir());
+        let files = directories.flatten().flatten().map(|file| file.path());
+        files
+            .filter(|file| file.extension() == Some("new".as_ref()))
+            .collect()
     }
 
     /// Makes a sequence where it is not there.
@@ -152,7 +168,7 @@ impl Peer for Highwater {
         let mut command = process::command(&self.program, User::Own);
         command.arg("serve").arg("--cluster").arg(&self.file);
         command.args(["--node", &id.to_string(), "--data-dir"]);
-        command.arg(self.directory.join(format!("node-{id}")));
+        command.arg(self.data(node)).args(self.options);
         Server::start(&format!("node-{id}"), &self.directory, command)
     }
 

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::sync::OnceCell;
@@ -24,8 +25,14 @@ use crate::load::{Fault, Source};
 use crate::plan::{Plan, Who};
 use crate::process::{self, PATIENCE, POLL_INTERVAL, Server};
 use crate::report::data::Subject;
+use crate::usage::Meter;
 
 pub(crate) use highwater::Highwater;
+
+/// A virtual machine gives freed memory back to its host, and its disk stands still for that: after 1.3 GB, for up to half a second
+/// at a time over the next seven. Who is measured next would pay for it.
+const REST_PER_MIB: Duration = Duration::from_millis(10);
+const REST_MAX: Duration = Duration::from_secs(7);
 
 /// What will be there, or ends the run.
 pub(crate) type Soon<'a, T> = Pin<Box<dyn Future<Output = Result<T, BenchError>> + 'a>>;
@@ -125,17 +132,20 @@ pub(crate) async fn leader(peer: &dyn Peer) -> Result<usize, BenchError> {
     }
 }
 
-/// Ends all nodes.
+/// Ends all nodes, and lets the machine rest for the memory that they had.
 ///
 /// # Errors
 /// The system's.
 pub(crate) async fn end(peer: &dyn Peer, servers: Vec<Server>) -> Result<(), BenchError> {
+    let memory = Meter::new(&servers, &std::env::temp_dir()).memory();
+    let mebibytes = u32::try_from(memory >> 20).unwrap_or(u32::MAX);
     for server in &servers {
         server.signal(peer.end_signal())?;
     }
     for server in servers {
         server.end(peer.end_signal()).await?;
     }
+    sleep((REST_PER_MIB * mebibytes).min(REST_MAX)).await;
     Ok(())
 }
 

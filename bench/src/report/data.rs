@@ -118,6 +118,9 @@ pub(crate) struct Work {
     pub(crate) existing: u32,
     /// Leases in one request.
     pub(crate) leases: u32,
+    /// Whether all nodes built a snapshot meanwhile.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub(crate) saving: bool,
 }
 
 impl Work {
@@ -129,6 +132,7 @@ impl Work {
             sequences: 1,
             existing: 1,
             leases: 1,
+            saving: false,
         }
     }
 }

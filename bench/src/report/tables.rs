@@ -214,17 +214,22 @@ fn cell(run: &Run, work: Work, figure: impl Fn(&Load) -> f64) -> String {
 fn sequences(run: &Run) -> String {
     let mut rows = vec![row([
         "sequences",
-        "asked",
+        "meanwhile",
         "c",
         "grants/s",
         "p50, ms",
         "p99, ms",
         "memory of all nodes, MiB",
     ])];
-    for work in works(run, |work| 1 < work.existing) {
+    for work in works(run, |work| 1 < work.sequences) {
         rows.push(vec![
             count(work.existing.into()),
-            count(work.sequences.into()),
+            if work.saving {
+                "all nodes build a snapshot"
+            } else {
+                ""
+            }
+            .to_owned(),
             work.workers.to_string(),
             cell(run, work, |load| load.grants_per_second),
             cell(run, work, |load| load.p50_us / 1000.0),

@@ -211,11 +211,13 @@ fn batched(run: &Run) -> Vec<Target> {
     let several = works(run, |work| work.leases == LEASES).into_iter();
     let several = several.filter_map(|work| run.spread(work, rate));
     let best = several.max_by(|one, other| one.median.total_cmp(&other.median));
-    let million = works(run, |work| work.existing == MILLION && 1 < work.sequences);
-    let million = million
-        .into_iter()
-        .next()
-        .and_then(|work| run.ratio((work, Work::plain(work.subject, work.workers)), rate));
+    let million = |saving| {
+        let work = works(run, |work| {
+            work.existing == MILLION && work.saving == saving
+        })
+        .pop()?;
+        run.ratio((work, Work::plain(work.subject, work.workers)), rate)
+    };
     let starts = starts_by_table(run).into_iter();
     let start = starts.filter(|(existing, _)| *existing == MILLION);
     vec![
@@ -229,7 +231,13 @@ fn batched(run: &Run) -> Vec<Target> {
             "over a million sequences, grants/s ÷ one sequence's",
             AtLeast(0.9),
             Some(AtLeast(0.97)),
-            million,
+            million(false),
+        ),
+        target(
+            "over a million sequences while all nodes build a snapshot, the same",
+            AtLeast(0.9),
+            Some(AtLeast(0.97)),
+            million(true),
         ),
         target(
             "a million sequences, start in s",
