@@ -6,14 +6,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use crate::checker::{Marks, Received};
 use crate::error::BenchError;
-use crate::load::Workers;
+use crate::load::{Seen, Workers};
 use crate::measured::Window;
 use crate::peers::Offer;
 use crate::process::Server;
 use crate::report::data::{Load, Sample, Work};
 use crate::usage::Meter;
+
+/// Shorter than the silence after which nodes elect another leader.
+const TURN: Duration = Duration::from_millis(100);
 
 /// A run that goes on.
 pub(crate) struct Bench {
@@ -24,7 +29,7 @@ pub(crate) struct Bench {
     pub(crate) verified: u64,
     pub(crate) samples: Vec<Sample>,
     /// How long each load runs before it is measured, and then.
-    pub(crate) times: (Duration, Duration),
+    times: (Duration, Duration),
 }
 
 impl Bench {
@@ -57,38 +62,114 @@ impl Bench {
     ///
     /// # Errors
     /// Where no worker can begin, a server ends, or a grant is not unique and rising.
-    pub(crate) async fn load(
+    pub(crate) async fn load(&mut self, asked: Asked<'_>, round: u32) -> Result<(), BenchError> {
+        let (warm, measured) = self.times;
+        let mut load = Running::begin(asked, &self.directory).await?;
+        load.workers.go_on(warm).await;
+        let begin_ns = load.workers.now_ns();
+        let begin = read(&load.meter, Meter::read).await?;
+        load.workers.go_on(measured).await;
+        let end_ns = load.workers.now_ns();
+        let end = read(&load.meter, Meter::read).await?;
+        load.window.add(begin_ns..end_ns, end.since(&begin));
+        let (window, seen) = load.stop().await?;
+        self.keep(asked, &window, seen, round)
+    }
+
+    /// Measures two loads that take turns, each for so many times as long as others, and keeps their samples. A machine whose speed
+    /// changes by the second is then the same for both. Servers stand still outside their turns, with all that they do beside grants.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub(crate) async fn loads_in_turns(
         &mut self,
-        offer: &Offer,
-        work: Work,
-        servers: &[Server],
+        [one, other]: [Asked<'_>; 2],
+        longer: u32,
         round: u32,
     ) -> Result<(), BenchError> {
-        let meter = Arc::new(Meter::new(servers, &self.directory));
-        let subject = work.subject;
-        let workers = Workers::begin(Arc::clone(&offer.source), work.workers).await;
-        let workers = workers.map_err(|fault| BenchError::Worker { subject, fault })?;
         let (warm, measured) = self.times;
-        workers.go_on(warm).await;
-        let begin_ns = workers.now_ns();
-        let begin = read(&meter, Meter::read).await?;
-        workers.go_on(measured).await;
-        let end_ns = workers.now_ns();
-        let end = read(&meter, Meter::read).await?;
-        let memory = read(&meter, Meter::memory).await?;
-        let mut seen = workers.stop().await;
+        let mut first = Running::begin(one, &self.directory).await?;
+        let mut second = Running::begin(other, &self.directory).await?;
+        second.workers.go_on(warm).await;
+        let both = |signal| one.signal(signal).and_then(|()| other.signal(signal));
+        both(Signal::STOP)?;
+        for _ in 0..(measured * longer).as_millis().div_ceil(TURN.as_millis()) {
+            first.take_turn(one).await?;
+            second.take_turn(other).await?;
+        }
+        both(Signal::CONT)?;
+        let stopped = [(one, first.stop().await?), (other, second.stop().await?)];
+        for (asked, (window, seen)) in stopped {
+            self.keep(asked, &window, seen, round)?;
+        }
+        Ok(())
+    }
 
-        self.check(offer, &mut seen.received)?;
-        let window = Window {
-            begin_ns,
-            end_ns,
-            used: end.since(&begin),
-            memory,
-        };
-        let load = window.sample(round, work, seen);
+    fn keep(
+        &mut self,
+        asked: Asked<'_>,
+        window: &Window,
+        mut seen: Seen,
+        round: u32,
+    ) -> Result<(), BenchError> {
+        self.check(asked.offer, &mut seen.received)?;
+        let load = window.sample(round, asked.work, seen);
         tell(&line(&load));
         self.samples.push(Sample::Load(load));
         Ok(())
+    }
+}
+
+/// What a load asks for, and of whom.
+#[derive(Clone, Copy)]
+pub(crate) struct Asked<'a> {
+    pub(crate) offer: &'a Offer,
+    pub(crate) work: Work,
+    pub(crate) servers: &'a [Server],
+}
+
+impl Asked<'_> {
+    fn signal(self, signal: Signal) -> Result<(), BenchError> {
+        self.servers
+            .iter()
+            .try_for_each(|server| server.signal(signal))
+    }
+}
+
+/// A load that goes on, and what of it was measured so far.
+struct Running {
+    workers: Workers,
+    meter: Arc<Meter>,
+    window: Window,
+}
+
+impl Running {
+    async fn begin(asked: Asked<'_>, directory: &Path) -> Result<Self, BenchError> {
+        let subject = asked.work.subject;
+        let workers = Workers::begin(Arc::clone(&asked.offer.source), asked.work.workers).await;
+        Ok(Self {
+            workers: workers.map_err(|fault| BenchError::Worker { subject, fault })?,
+            meter: Arc::new(Meter::new(asked.servers, directory)),
+            window: Window::default(),
+        })
+    }
+
+    /// All of a turn counts: what fell due meanwhile is done at its beginning.
+    async fn take_turn(&mut self, asked: Asked<'_>) -> Result<(), BenchError> {
+        let begin = read(&self.meter, Meter::read).await?;
+        let begin_ns = self.workers.now_ns();
+        asked.signal(Signal::CONT)?;
+        self.workers.go_on(TURN).await;
+        asked.signal(Signal::STOP)?;
+        let end_ns = self.workers.now_ns();
+        let end = read(&self.meter, Meter::read).await?;
+        self.window.add(begin_ns..end_ns, end.since(&begin));
+        Ok(())
+    }
+
+    async fn stop(mut self) -> Result<(Window, Seen), BenchError> {
+        self.window.memory = read(&self.meter, Meter::memory).await?;
+        Ok((self.window, self.workers.stop().await))
     }
 }
 

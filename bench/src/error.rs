@@ -55,6 +55,8 @@ pub(crate) enum BenchError {
     NoGrant { subject: Subject, within: Duration },
     #[error("no node says within {} s that it leads", within.as_secs())]
     NoLeader { within: Duration },
+    #[error("a node built no snapshot during a load that was to show their cost: give more --secs")]
+    NoSnapshot,
     #[error("{path} is no data of a run")]
     Data {
         path: PathBuf,

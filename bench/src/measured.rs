@@ -1,5 +1,6 @@
 //! What a window of a load comes to.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::checker::Received;
@@ -31,28 +32,41 @@ impl Latencies {
     }
 }
 
-/// From when to when it was measured, in the workers' nanoseconds, and what was used meanwhile.
-#[derive(Debug)]
+/// When it was measured, in the workers' nanoseconds, and what was used meanwhile.
+#[derive(Debug, Default)]
 pub(crate) struct Window {
-    pub(crate) begin_ns: u64,
-    pub(crate) end_ns: u64,
-    pub(crate) used: Used,
+    /// Rising. Between them the servers stood still.
+    turns: Vec<Range<u64>>,
+    used: Used,
     /// Of all servers at the end, in bytes.
     pub(crate) memory: u64,
 }
 
 impl Window {
+    pub(crate) fn add(&mut self, turn: Range<u64>, used: Used) {
+        self.turns.push(turn);
+        self.used.add(used);
+    }
+
+    /// How long the servers ran while it was waited for; nothing where it came outside the turns.
+    fn latency(&self, grant: &Received) -> Option<Duration> {
+        let (sent, received) = (grant.sent_ns, grant.received_ns);
+        self.turns.iter().find(|turn| turn.contains(&received))?;
+        let pauses = self.turns.iter().zip(self.turns.iter().skip(1));
+        let paused =
+            pauses.map(|(last, next)| next.start.min(received).saturating_sub(last.end.max(sent)));
+        Some(Duration::from_nanos(received - sent - paused.sum::<u64>()))
+    }
+
     /// The sample of a load whose grants were checked.
     pub(crate) fn sample(&self, round: u32, work: Work, seen: Seen) -> Load {
-        let within = |grant: &&Received| {
-            self.begin_ns <= grant.received_ns && grant.received_ns < self.end_ns
-        };
-        let grants = seen.received.iter().filter(within).count();
         let mut latencies = Latencies::default();
-        for grant in seen.received.iter().filter(within) {
-            latencies.add(Duration::from_nanos(grant.received_ns - grant.sent_ns));
+        for latency in seen.received.iter().filter_map(|grant| self.latency(grant)) {
+            latencies.add(latency);
         }
-        let seconds = Duration::from_nanos(self.end_ns - self.begin_ns).as_secs_f64();
+        let grants = latencies.0.len();
+        let lengths = self.turns.iter().map(|turn| turn.end - turn.start);
+        let seconds = Duration::from_nanos(lengths.sum()).as_secs_f64();
         let per_grant = |used: u64| rounded(wide(used) / float(grants).max(1.0));
         let processors = float(std::thread::available_parallelism().map_or(1, usize::from));
         let used = &self.used;
@@ -94,4 +108,42 @@ pub(crate) fn wide(count: u64) -> f64 {
 
 fn float(count: usize) -> f64 {
     wide(u64::try_from(count).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::data::Subject;
+
+    #[test]
+    fn what_lies_between_turns_counts_neither_as_time_nor_as_grants() {
+        const MS: u64 = 1_000_000;
+        let mut window = Window::default();
+        for turn in [100 * MS..200 * MS, 300 * MS..400 * MS] {
+            window.add(
+                turn,
+                Used {
+                    servers_us: 30,
+                    ..Used::default()
+                },
+            );
+        }
+        let times = [(80, 90), (110, 112), (199, 201), (198, 303), (399, 400)];
+        let received = times.map(|(sent, received)| Received {
+            sequence: 0,
+            first: sent,
+            last: sent,
+            sent_ns: sent * MS,
+            received_ns: received * MS,
+        });
+        let seen = Seen {
+            received: received.into(),
+            ..Seen::default()
+        };
+
+        let load = window.sample(1, Work::plain(Subject::Highwater, 1), seen);
+
+        assert_eq!((load.grants_per_second, load.server_cpu_us), (10.0, 30.0));
+        assert_eq!((load.p50_us, load.p99_us), (2_000.0, 5_000.0));
+    }
 }

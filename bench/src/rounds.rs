@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::bench::{Bench, tell};
+use crate::bench::{Asked, Bench, tell};
 use crate::error::BenchError;
 use crate::limits;
 use crate::peers::{self, Peer};
@@ -64,13 +64,18 @@ async fn measure(
     let servers = peers::start(peer).await?;
     let leader = peers::leader(peer).await?;
     for offer in peer.offers(leader) {
-        let asked = |workers: &&usize| offer.workers.contains(workers);
-        for workers in plan.conc.iter().filter(asked).copied() {
+        let taken = |workers: &&usize| offer.workers.contains(workers);
+        for workers in plan.conc.iter().filter(taken).copied() {
             let work = Work {
                 leases: offer.leases,
                 ..Work::plain(offer.subject, workers)
             };
-            bench.load(&offer, work, &servers, round).await?;
+            let asked = Asked {
+                offer: &offer,
+                work,
+                servers: &servers,
+            };
+            bench.load(asked, round).await?;
         }
     }
     peers::end(peer, servers).await

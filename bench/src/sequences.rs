@@ -1,18 +1,20 @@
 //! Many sequences: what a large table costs in grants, memory and time to start.
 
+use std::iter::zip;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::bench::{Bench, tell};
+use crate::bench::{Asked, Bench, tell};
 use crate::error::BenchError;
 use crate::http::{HttpConnection, request};
 use crate::leases::{Form, HttpSource, spread_name};
 use crate::load::Fault;
 use crate::measured::{mebibytes, rounded};
-use crate::peers::{self, Highwater, Offer, Peer};
+use crate::peers::{self, Highwater, Offer};
 use crate::plan::Plan;
 use crate::process::Server;
 use crate::report::data::{Sample, Subject, Work};
@@ -22,8 +24,10 @@ use crate::usage::Meter;
 const WORKERS: usize = 64;
 /// A table between one sequence and all of them.
 const SOME: u32 = 1000;
-/// These loads are so many times as long as others, and so is their warming up: what is looked for is a difference of a tenth.
+/// These loads are so many times as long as others: what is looked for is a difference of a tenth.
 const LONGER: u32 = 3;
+/// The same while snapshots are built: a whole one of a million fits in, with its sync and what is freed after it.
+const LONGER_SAVING: u32 = 14;
 /// Between a start and its load: a node first looks at all marks.
 const SETTLING: Duration = Duration::from_secs(1);
 /// Nodes that are told so build one snapshot after the other.
@@ -32,25 +36,41 @@ const SAVING: &[&str] = &["--snapshot-entries", "100"];
 const MADE_AT_ONCE: u32 = 128;
 const MAKERS: u32 = 16;
 
-/// Measures tables of one, a thousand and as many sequences as asked for, in turn. Its rounds are counted on from those
-/// that went before, so that a figure is compared with its neighbours only.
+/// Measures tables of a thousand and of as many sequences as asked for, each in turns with a table of one. Each such pair is a round
+/// by itself.
 ///
 /// # Errors
 /// Where a node does not serve, or a grant is not unique and rising.
 pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError> {
-    let mut one = Table::made(bench, plan, 1, "the only sequence").await?;
-    let mut some = Table::made(bench, plan, SOME, "some sequences").await?;
+    let one = Table::made(bench, plan, 1, "the only sequence").await?;
+    let some = Table::made(bench, plan, SOME, "some sequences").await?;
     let mut many = Table::made(bench, plan, plan.sequences, "many sequences").await?;
-    let longer = (plan.warm() * LONGER, plan.measured() * LONGER);
-    let times = std::mem::replace(&mut bench.times, longer);
-    for round in plan.rounds + 1..=2 * plan.rounds {
-        many.measure(bench, round, SAVING).await?;
-        for table in [&mut one, &mut many, &mut some] {
-            table.measure(bench, round, &[]).await?;
+    let mut rounds = plan.rounds + 1..;
+    let tables = (0..plan.rounds).flat_map(|_| [&some, &many]);
+    for (table, round) in tables.zip(&mut rounds) {
+        let (base, table) = (one.start(bench).await?, table.start(bench).await?);
+        bench
+            .loads_in_turns([base.asked(), table.asked()], LONGER, round)
+            .await?;
+        base.end().await?;
+        table.end().await?;
+    }
+
+    many.cluster.options = SAVING;
+    let (base, table) = (one.start(bench).await?, many.start(bench).await?);
+    for (_, round) in (0..plan.rounds).zip(rounds) {
+        let before = many.cluster.snapshots();
+        bench
+            .loads_in_turns([base.asked(), table.asked()], LONGER_SAVING, round)
+            .await?;
+        if zip(before, many.cluster.snapshots())
+            .any(|(before, now)| before == now && !now.iter().any(|file| is_unfinished(file)))
+        {
+            return Err(BenchError::NoSnapshot);
         }
     }
-    bench.times = times;
-    Ok(())
+    base.end().await?;
+    table.end().await
 }
 
 /// A cluster that has so many sequences and no other, and does not run.
@@ -84,17 +104,11 @@ impl Table {
         })
     }
 
-    /// Measures a start with these options, and a load.
-    async fn measure(
-        &mut self,
-        bench: &mut Bench,
-        round: u32,
-        options: &'static [&'static str],
-    ) -> Result<(), BenchError> {
-        self.cluster.options = options;
+    /// Starts it, and measures that.
+    async fn start(&self, bench: &mut Bench) -> Result<Serving<'_>, BenchError> {
         let (cluster, existing) = (&self.cluster, self.existing);
         let begun = Instant::now();
-        let mut servers = started(cluster).await?;
+        let servers = started(cluster).await?;
         let seconds = rounded(begun.elapsed().as_secs_f64());
         let memory_mib = mebibytes(Meter::new(&servers, &bench.directory).memory());
         tell(&format!(
@@ -113,25 +127,56 @@ impl Table {
         let work = Work {
             sequences: existing,
             existing,
-            saving: options == SAVING,
+            saving: cluster.options == SAVING,
+            in_turns: true,
             ..Work::plain(Subject::Highwater, WORKERS)
         };
-        bench.load(&offer, work, &servers, round).await?;
-        // A snapshot that is given up would be begun again under the next load.
-        let unfinished = cluster.unfinished_snapshots();
-        tell(&format!("{} nodes build a snapshot", unfinished.len()));
-        for server in &mut servers {
-            server
-                .ready(async || !unfinished.iter().any(|file| file.exists()))
-                .await?;
-        }
-        peers::end(cluster, servers).await
+        Ok(Serving {
+            cluster,
+            servers,
+            offer,
+            work,
+        })
     }
 }
 
+/// The same while it runs.
+struct Serving<'a> {
+    cluster: &'a Highwater,
+    servers: Vec<Server>,
+    offer: Offer,
+    work: Work,
+}
+
+impl Serving<'_> {
+    fn asked(&self) -> Asked<'_> {
+        Asked {
+            offer: &self.offer,
+            work: self.work,
+            servers: &self.servers,
+        }
+    }
+
+    async fn end(mut self) -> Result<(), BenchError> {
+        // A snapshot that is given up would be begun again under the next load.
+        for (server, files) in zip(&mut self.servers, self.cluster.snapshots()) {
+            let builds = || {
+                files
+                    .iter()
+                    .any(|file| is_unfinished(file) && file.exists())
+            };
+            server.ready(async || !builds()).await?;
+        }
+        peers::end(self.cluster, self.servers).await
+    }
+}
+
+fn is_unfinished(snapshot: &Path) -> bool {
+    snapshot.extension() == Some("new".as_ref())
+}
+
 async fn started(cluster: &Highwater) -> Result<Vec<Server>, BenchError> {
-    let servers = (0..cluster.nodes()).map(|node| cluster.start(node));
-    let mut servers = servers.collect::<Result<Vec<_>, _>>()?;
+    let mut servers = peers::launch(cluster)?;
     cluster.serving(&mut servers).await?;
     Ok(servers)
 }

@@ -22,20 +22,33 @@ pub(crate) struct Usage {
 }
 
 /// What a disk was told to do.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Disk {
     pub(crate) flushes: u64,
     pub(crate) written_bytes: u64,
 }
 
 /// What was used between two moments. Times are those of processors.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Used {
     pub(crate) servers_us: u64,
     pub(crate) own_us: u64,
     /// By neither of them.
     pub(crate) others_us: u64,
     pub(crate) disk: Option<Disk>,
+}
+
+impl Used {
+    pub(crate) fn add(&mut self, more: Self) {
+        self.servers_us += more.servers_us;
+        self.own_us += more.own_us;
+        self.others_us += more.others_us;
+        if let Some(more) = more.disk {
+            let disk = self.disk.get_or_insert_default();
+            disk.flushes += more.flushes;
+            disk.written_bytes += more.written_bytes;
+        }
+    }
 }
 
 impl Usage {

@@ -1,5 +1,6 @@
 //! Three nodes of Highwater, with the settings that they have by themselves.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -111,13 +112,17 @@ impl Highwater {
         self.directory.join(format!("node-{}", node + 1))
     }
 
-    /// The files of the snapshots that are being built.
-    pub(crate) fn unfinished_snapshots(&self) -> Vec<PathBuf> {
-        let directories = (0..NODES).flat_map(|node| self.data(node).join("snapshots").read_dir());
-        let files = directories.flatten().flatten().map(|file| file.path());
-        files
-            .filter(|file| file.extension() == Some("new".as_ref()))
-            .collect()
+    /// The files of each node's snapshots, finished or not.
+    pub(crate) fn snapshots(&self) -> [BTreeSet<PathBuf>; NODES] {
+        std::array::from_fn(|node| {
+            let files = self.data(node).join("snapshots").read_dir();
+            files
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|file| file.path())
+                .collect()
+        })
     }
 
     /// Makes a sequence where it is not there.

@@ -125,6 +125,12 @@ impl Peer for Mariadb {
 
     fn offers(&self, _leader: usize) -> Vec<Offer> {
         vec![
+            Offer::new(
+                Subject::MariadbSegment,
+                "mariadb segments",
+                self.source(Form::Segment),
+            ),
+            // Last: the server is busy with its deadlocks after its workers have gone.
             Offer {
                 workers: 1..=REPLACE_WORKERS_MAX,
                 ..Offer::new(
@@ -133,11 +139,6 @@ impl Peer for Mariadb {
                     self.source(Form::Replace),
                 )
             },
-            Offer::new(
-                Subject::MariadbSegment,
-                "mariadb segments",
-                self.source(Form::Segment),
-            ),
         ]
     }
 }

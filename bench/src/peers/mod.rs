@@ -103,14 +103,20 @@ impl Offer {
     }
 }
 
+/// Starts all nodes.
+///
+/// # Errors
+/// Where one cannot be started.
+pub(crate) fn launch(peer: &dyn Peer) -> Result<Vec<Server>, BenchError> {
+    (0..peer.nodes()).map(|node| peer.start(node)).collect()
+}
+
 /// Starts all nodes and waits until they serve.
 ///
 /// # Errors
 /// Where one does not.
 pub(crate) async fn start(peer: &mut dyn Peer) -> Result<Vec<Server>, BenchError> {
-    let mut servers = (0..peer.nodes())
-        .map(|node| peer.start(node))
-        .collect::<Result<Vec<_>, _>>()?;
+    let mut servers = launch(peer)?;
     peer.ready(&mut servers).await?;
     Ok(servers)
 }

@@ -121,6 +121,9 @@ pub(crate) struct Work {
     /// Whether all nodes built a snapshot meanwhile.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub(crate) saving: bool,
+    /// Whether it took turns with the other load of its round.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub(crate) in_turns: bool,
 }
 
 impl Work {
@@ -133,6 +136,17 @@ impl Work {
             existing: 1,
             leases: 1,
             saving: false,
+            in_turns: false,
+        }
+    }
+
+    /// What a load of many sequences is compared with.
+    pub(crate) const fn of_one_sequence(self) -> Self {
+        Self {
+            sequences: 1,
+            existing: 1,
+            saving: false,
+            ..self
         }
     }
 }

@@ -217,11 +217,15 @@ fn sequences(run: &Run) -> String {
         "meanwhile",
         "c",
         "grants/s",
+        "÷ one sequence's",
         "p50, ms",
         "p99, ms",
         "memory of all nodes, MiB",
     ])];
     for work in works(run, |work| 1 < work.sequences) {
+        let ratio = run.ratio((work, work.of_one_sequence()), |load| {
+            load.grants_per_second
+        });
         rows.push(vec![
             count(work.existing.into()),
             if work.saving {
@@ -232,6 +236,7 @@ fn sequences(run: &Run) -> String {
             .to_owned(),
             work.workers.to_string(),
             cell(run, work, |load| load.grants_per_second),
+            ratio.map_or_else(String::new, |ratio| ratio.written(number)),
             cell(run, work, |load| load.p50_us / 1000.0),
             cell(run, work, |load| load.p99_us / 1000.0),
             cell(run, work, |load| load.memory_mib),

@@ -216,7 +216,7 @@ fn batched(run: &Run) -> Vec<Target> {
             work.existing == MILLION && work.saving == saving
         })
         .pop()?;
-        run.ratio((work, Work::plain(work.subject, work.workers)), rate)
+        run.ratio((work, work.of_one_sequence()), rate)
     };
     let starts = starts_by_table(run).into_iter();
     let start = starts.filter(|(existing, _)| *existing == MILLION);
