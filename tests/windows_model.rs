@@ -45,6 +45,8 @@ enum Broken {
     NoProof,
     /// The node that a lease came to answers it whatever it has heard of.
     NoLastWord,
+    /// A witness confirms whatever it has heard of.
+    AnyWitness,
 }
 
 /// Leaderships are numbered as they are won: the node does not matter for their order.
@@ -149,6 +151,7 @@ enum Action {
     Open(usize),
     Take(usize, usize),
     Acknowledge(usize, usize),
+    Witness(usize, usize),
     Prove(usize),
     LastWord(usize, usize),
     GiveUp(usize),
@@ -316,6 +319,7 @@ impl Cluster {
             Action::Open(node) => self.open(state, node),
             Action::Take(node, lease) => self.lease(state, node, lease),
             Action::Acknowledge(from, to) => state.acknowledge(from, to),
+            Action::Witness(node, witness) => self.witness(state, node, witness),
             Action::Prove(node) => self.prove(state, node),
             Action::LastWord(node, lease) => self.last_word(state, node, lease),
             Action::GiveUp(node) => self.give_up(state, node),
@@ -373,6 +377,16 @@ impl Cluster {
             in_round,
         };
         state.begin_round(node);
+        Some(())
+    }
+
+    /// The witness says what it has heard of. Unlike a heartbeat, the question tells it of nothing.
+    fn witness(&self, state: &mut State, node: usize, witness: usize) -> Option<()> {
+        let (by, _) = state.nodes[node].round?;
+        if by < state.nodes[witness].vote && !self.is(Broken::AnyWitness) {
+            return None;
+        }
+        state.nodes[node].round = Some((by, true));
         Some(())
     }
 
@@ -590,6 +604,7 @@ impl Model for Cluster {
                     Action::Elect(node, other),
                     Action::Append(node, other),
                     Action::Acknowledge(node, other),
+                    Action::Witness(node, other),
                 ]);
             }
             actions.extend([
@@ -645,6 +660,7 @@ fn without_any_one_of_the_rules_a_state_is_reached_in_which_they_are_not() {
         (Broken::AnyReservation, Second::Keyed),
         (Broken::NoProof, Second::Lease),
         (Broken::NoLastWord, Second::Lease),
+        (Broken::AnyWitness, Second::Lease),
     ] {
         let found = check(broken, second).discovery("unique and ordered");
         assert!(found.is_some(), "{broken:?} is not found");
