@@ -27,9 +27,9 @@ pub(crate) enum Form {
     Count,
 }
 
-/// What the sequences are called that requests are spread over.
+/// What the sequences are called that requests are spread over. Names are as long in a small table as in a large one.
 pub(crate) fn spread_name(number: u32) -> String {
-    format!("s{number}")
+    format!("s{number:06}")
 }
 
 impl Form {
