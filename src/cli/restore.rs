@@ -228,7 +228,7 @@ impl Report {
     fn new(args: &Args, backup: &Backup, restored: &Restored) -> Self {
         let row = |(name, sequence)| {
             let before = backup.table.get(name).and_then(|before| before.high);
-            Row::of((name, sequence), before)
+            Row::of((name, &sequence), before)
         };
         Self {
             cluster: restored.cluster.to_string(),

@@ -131,7 +131,7 @@ impl Table {
     }
 
     /// The sequence of this name.
-    pub(crate) fn get(&self, name: &SequenceName) -> Option<&Sequence> {
+    pub(crate) fn get(&self, name: &SequenceName) -> Option<Sequence> {
         self.sequences.get(name)
     }
 
@@ -141,7 +141,7 @@ impl Table {
     }
 
     /// All sequences in the order of their names.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&SequenceName, &Sequence)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&SequenceName, Sequence)> {
         self.sequences.iter()
     }
 
@@ -171,7 +171,7 @@ impl Table {
             ..Self::with_header(header)
         };
         for (name, sequence) in self.iter() {
-            restored.replaced(name, None, Some(sequence));
+            restored.replaced(name, None, Some(&sequence));
         }
         let tokens = self.tokens.iter();
         let tokens = tokens.map(|(name, token)| (name.clone(), token.clone()));
@@ -218,6 +218,12 @@ impl Table {
                 self.cached.insert(name.clone());
             }
         }
+    }
+
+    /// Where the first marks stand in memory.
+    #[cfg(test)]
+    pub(crate) fn address_of_marks(&self) -> usize {
+        self.sequences.address_of_marks()
     }
 
     /// Ends all sessions.
@@ -286,7 +292,7 @@ impl Table {
         &self,
         prefix: Option<&SequenceName>,
         after: Option<&SequenceName>,
-    ) -> impl Iterator<Item = (&SequenceName, &Sequence)> {
+    ) -> impl Iterator<Item = (&SequenceName, Sequence)> {
         let begins = prefix.map_or("", SequenceName::as_str);
         let from = match (prefix, after) {
             (Some(prefix), Some(after)) if after < prefix => Bound::Included(prefix),

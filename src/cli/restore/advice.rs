@@ -47,9 +47,9 @@ impl Advice {
 
     fn at(backup: &Backup, age: Option<Duration>) -> Self {
         let rows = backup.table.iter().map(|(name, sequence)| {
-            let suggested_advance = suggested(backup, (name, sequence), age.unwrap_or_default());
+            let suggested_advance = suggested(backup, (name, &sequence), age.unwrap_or_default());
             AdviceRow {
-                row: Row::of((name, sequence), sequence.high),
+                row: Row::of((name, &sequence), sequence.high),
                 suggested_advance,
             }
         });

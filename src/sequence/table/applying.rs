@@ -366,11 +366,11 @@ impl<'table> Applying<'table> {
         name: &SequenceName,
         work: impl FnOnce(&mut Sequence) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let found = self.table.sequences.get_mut(name);
-        let found = found.ok_or(Refusal::UnknownSequence)?;
-        let before = found.clone();
-        let done = work(found)?;
-        let now = found.clone();
+        let changed = self.table.sequences.change(name, |found| {
+            let before = found.clone();
+            work(found).map(|done| (done, before, found.clone()))
+        });
+        let (done, before, now) = changed.ok_or(Refusal::UnknownSequence)??;
         self.touch(name, Some(before), now);
         Ok(done)
     }

@@ -4,9 +4,12 @@
 //! sequences stand in rows, in the order in which they came, and are never moved: no name is ever removed. A tree tells the row of
 //! each name, and their order. A hash index tells it sooner, but only as a hint which is checked: no outcome depends on a hash (I8),
 //! and names that were made to collide cost what the tree costs.
+//!
+//! A row has two columns, which lie apart: while a snapshot holds a clone, grants copy only marks, which are a third of it.
 
 use std::fmt;
 use std::hint::black_box;
+use std::mem::replace;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -15,12 +18,11 @@ use imbl::OrdMap;
 use twox_hash::XxHash3_128;
 
 use super::{SEQUENCES_MAX, Sequence};
-use crate::sequence::{Command, SequenceName};
+use crate::sequence::{Command, SequenceName, Settings};
 
-/// Rows that are copied together, where one changes while a clone has it.
-const PAGE_ROWS: usize = 8;
-/// Pages whose addresses are copied together. A full table has about twice as many shelves.
-const SHELF_PAGES: usize = 256;
+/// Rows that are copied together, where one changes while a clone has it: 32 KiB of marks. A full table has about as many pages, whose
+/// addresses stay in the processor's cache. Small pages would be strewn all over memory by copies, for the next snapshot to collect.
+const PAGE_ROWS: usize = 1024;
 /// So many sequences stay in the processor's cache by themselves.
 const FEW_ROWS: usize = 256;
 /// Parts of the index. Each grows, and is copied, by itself: at once that would hold up an entry for milliseconds.
@@ -28,13 +30,35 @@ const SHARDS: usize = 256;
 /// The most hints of one, which is twice its share. Further names are found by the tree.
 const SHARD_HINTS_MAX: usize = 2 * SEQUENCES_MAX / SHARDS;
 
-type Row = (SequenceName, Sequence);
-type Page = Arc<[Row]>;
+/// What no grant changes of a sequence.
+#[derive(Clone)]
+struct Definition {
+    name: SequenceName,
+    settings: Settings,
+    retired: bool,
+}
+
+/// What every grant changes.
+#[derive(Clone, Copy)]
+struct Mark {
+    high: Option<u64>,
+    last_grant_index: Option<u64>,
+}
+
+impl Mark {
+    fn of(sequence: &Sequence) -> Self {
+        Self {
+            high: sequence.high,
+            last_grant_index: sequence.last_grant_index,
+        }
+    }
+}
 
 /// An ordered map. A clone shares structure with the original and costs next to nothing.
 #[derive(Clone, Default)]
 pub(super) struct Sequences {
-    rows: Rows,
+    definitions: Column<Definition>,
+    marks: Column<Mark>,
     order: OrdMap<SequenceName, usize>,
     index: Index,
 }
@@ -44,30 +68,50 @@ impl Sequences {
         self.order.len()
     }
 
-    pub(super) fn get(&self, name: &SequenceName) -> Option<&Sequence> {
-        let (_, sequence) = self.rows.get(self.find(name)?)?;
-        Some(sequence)
+    pub(super) fn get(&self, name: &SequenceName) -> Option<Sequence> {
+        self.row(self.find(name)?)
     }
 
-    pub(super) fn get_mut(&mut self, name: &SequenceName) -> Option<&mut Sequence> {
-        let (_, sequence) = self.rows.get_mut(self.find(name)?)?;
-        Some(sequence)
+    /// Does something to a sequence, if it is there.
+    pub(super) fn change<T>(
+        &mut self,
+        name: &SequenceName,
+        work: impl FnOnce(&mut Sequence) -> T,
+    ) -> Option<T> {
+        let number = self.find(name)?;
+        let mut sequence = self.row(number)?;
+        let defined = (sequence.settings, sequence.retired);
+        let done = work(&mut sequence);
+        *self.marks.get_mut(number)? = Mark::of(&sequence);
+        if defined != (sequence.settings, sequence.retired) {
+            let definition = self.definitions.get_mut(number)?;
+            (definition.settings, definition.retired) = (sequence.settings, sequence.retired);
+        }
+        Some(done)
     }
 
     /// Returns what the name had before.
     pub(super) fn insert(&mut self, name: SequenceName, sequence: Sequence) -> Option<Sequence> {
-        if let Some(found) = self.get_mut(&name) {
-            return Some(std::mem::replace(found, sequence));
+        if let Some(before) = self.change(&name, |found| replace(found, sequence.clone())) {
+            return Some(before);
         }
         let number = self.len();
         self.index.add(Digest::of(&name), number);
         self.order.insert(name.clone(), number);
-        self.rows.push(number, (name, sequence));
+        self.marks.push(Mark::of(&sequence));
+        let Sequence {
+            settings, retired, ..
+        } = sequence;
+        self.definitions.push(Definition {
+            name,
+            settings,
+            retired,
+        });
         None
     }
 
     /// All, in the order of their names.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&SequenceName, &Sequence)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&SequenceName, Sequence)> {
         self.iter_from(Bound::Unbounded)
     }
 
@@ -75,13 +119,11 @@ impl Sequences {
     pub(super) fn iter_from<'a>(
         &'a self,
         from: Bound<&SequenceName>,
-    ) -> impl Iterator<Item = (&'a SequenceName, &'a Sequence)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a SequenceName, Sequence)> + use<'a> {
         let names = self
             .order
             .range::<_, SequenceName>((from, Bound::Unbounded));
-        names.filter_map(|(name, number)| {
-            self.rows.get(*number).map(|(_, sequence)| (name, sequence))
-        })
+        names.filter_map(|(name, number)| Some((name, self.row(*number)?)))
     }
 
     /// Brings what these commands will look for into the processor's cache. One search waits for memory step after step; the same
@@ -95,25 +137,49 @@ impl Sequences {
         for command in commands {
             command.each_closed(|name| digests.push(Digest::of(name)));
         }
-        let hints = digests
+        let hints: Vec<_> = digests
             .into_iter()
-            .filter_map(|digest| self.index.hint(digest));
-        let numbers: Vec<usize> = hints.collect();
-        let with_page = |number| Some((self.rows.page(number)?, number % PAGE_ROWS));
-        let pages: Vec<_> = numbers.into_iter().filter_map(with_page).collect();
-        for (page, row) in pages {
-            black_box((Arc::strong_count(page), page.get(row).cloned()));
+            .filter_map(|digest| self.index.likely(digest))
+            .collect();
+        let numbers: Vec<usize> = hints.into_iter().filter_map(Hint::number).collect();
+        let row = |number| self.definitions.get(number).zip(self.marks.get(number));
+        let rows: Vec<_> = numbers.into_iter().filter_map(row).collect();
+        // Little is done for each, so that the processor gets far ahead.
+        for (definition, mark) in rows {
+            black_box(
+                definition.retired ^ definition.name.as_str().is_empty() ^ mark.high.is_some(),
+            );
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn address_of_marks(&self) -> usize {
+        self.marks.0[0].as_ptr().addr()
+    }
+
     fn find(&self, name: &SequenceName) -> Option<usize> {
-        let is_there = |number: &usize| {
-            self.rows
-                .get(*number)
-                .is_some_and(|(there, _)| there == name)
+        let digest = Digest::of(name);
+        let is_there = |number| {
+            self.definitions
+                .get(number)
+                .is_some_and(|there| there.name == *name)
         };
-        let hinted = self.index.hint(Digest::of(name)).filter(is_there);
-        hinted.or_else(|| self.order.get(name).copied())
+        match self.index.hint(digest) {
+            Some(number) if is_there(number) => Some(number),
+            // The name would have left one. A start asks this of each that it reads.
+            None if self.index.has_room(digest) => None,
+            Some(_) | None => self.order.get(name).copied(),
+        }
+    }
+
+    fn row(&self, number: usize) -> Option<Sequence> {
+        let (definition, mark) = (self.definitions.get(number)?, self.marks.get(number)?);
+        Some(Sequence {
+            settings: definition.settings,
+            high: mark.high,
+            last_grant_index: mark.last_grant_index,
+            retired: definition.retired,
+        })
     }
 }
 
@@ -132,40 +198,31 @@ impl fmt::Debug for Sequences {
     }
 }
 
-/// Rows by their numbers, in pages on shelves. imbl's `Vector` has twice as many steps to a page.
-#[derive(Clone, Default)]
-struct Rows(Arc<Vec<Arc<Vec<Page>>>>);
+/// A part of each row by its number, in pages. imbl's `Vector` has twice as many steps to a row.
+#[derive(Clone)]
+struct Column<T>(Arc<Vec<Arc<Vec<T>>>>);
 
-impl Rows {
-    fn page(&self, number: usize) -> Option<&Page> {
-        let page = number / PAGE_ROWS;
-        self.0.get(page / SHELF_PAGES)?.get(page % SHELF_PAGES)
+impl<T> Default for Column<T> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<T: Clone> Column<T> {
+    fn get(&self, number: usize) -> Option<&T> {
+        self.0.get(number / PAGE_ROWS)?.get(number % PAGE_ROWS)
     }
 
-    fn page_mut(&mut self, number: usize) -> Option<&mut Page> {
-        let page = number / PAGE_ROWS;
-        let shelf = Arc::make_mut(&mut self.0).get_mut(page / SHELF_PAGES)?;
-        Arc::make_mut(shelf).get_mut(page % SHELF_PAGES)
+    fn get_mut(&mut self, number: usize) -> Option<&mut T> {
+        let page = Arc::make_mut(&mut self.0).get_mut(number / PAGE_ROWS)?;
+        Arc::make_mut(page).get_mut(number % PAGE_ROWS)
     }
 
-    fn get(&self, number: usize) -> Option<&Row> {
-        self.page(number)?.get(number % PAGE_ROWS)
-    }
-
-    fn get_mut(&mut self, number: usize) -> Option<&mut Row> {
-        Arc::make_mut(self.page_mut(number)?).get_mut(number % PAGE_ROWS)
-    }
-
-    /// Adds the row that has the next number.
-    fn push(&mut self, number: usize, row: Row) {
-        if let Some(page) = self.page_mut(number) {
-            *page = page.iter().cloned().chain([row]).collect();
-            return;
-        }
-        let (shelves, page) = (Arc::make_mut(&mut self.0), Page::from([row]));
-        match shelves.last_mut().filter(|last| last.len() < SHELF_PAGES) {
-            Some(last) => Arc::make_mut(last).push(page),
-            None => shelves.push(Arc::new(vec![page])),
+    fn push(&mut self, part: T) {
+        let pages = Arc::make_mut(&mut self.0);
+        match pages.last_mut().filter(|last| last.len() < PAGE_ROWS) {
+            Some(last) => Arc::make_mut(last).push(part),
+            None => pages.push(Arc::new(vec![part])),
         }
     }
 }
@@ -178,6 +235,12 @@ struct Index(Arc<[Arc<HashTable<Hint>>]>);
 struct Hint {
     tag: u32,
     row: u32,
+}
+
+impl Hint {
+    fn number(&self) -> Option<usize> {
+        self.row.try_into().ok()
+    }
 }
 
 /// Forty bits of a name's hash.
@@ -204,13 +267,23 @@ impl Default for Index {
 impl Index {
     fn hint(&self, Digest { shard, tag }: Digest) -> Option<usize> {
         let hints = self.0.get(usize::from(shard))?;
-        let hint = hints.find(widened(tag), |hint| hint.tag == tag)?;
-        hint.row.try_into().ok()
+        hints.find(widened(tag), |hint| hint.tag == tag)?.number()
     }
 
-    fn add(&mut self, Digest { shard, tag }: Digest, row: usize) {
-        if let Some(hints) = Arc::make_mut(&mut self.0).get_mut(usize::from(shard))
-            && hints.len() < SHARD_HINTS_MAX
+    /// Where it nearly always is, found without a look at it.
+    fn likely(&self, Digest { shard, tag }: Digest) -> Option<&Hint> {
+        self.0.get(usize::from(shard))?.find(widened(tag), |_| true)
+    }
+
+    /// Where it has, it always had: no hint is removed.
+    fn has_room(&self, digest: Digest) -> bool {
+        let hints = self.0.get(usize::from(digest.shard));
+        hints.is_some_and(|hints| hints.len() < SHARD_HINTS_MAX)
+    }
+
+    fn add(&mut self, digest @ Digest { shard, tag }: Digest, row: usize) {
+        if self.has_room(digest)
+            && let Some(hints) = Arc::make_mut(&mut self.0).get_mut(usize::from(shard))
             && let Ok(row) = row.try_into()
         {
             let is_it = |hint: &Hint| hint.tag == tag;
@@ -230,7 +303,6 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::sequence::Settings;
 
     fn name(number: u64) -> SequenceName {
         format!("s{number}").parse().unwrap()
@@ -256,7 +328,7 @@ mod tests {
         let (mut sequences, mut model) = (Sequences::default(), BTreeMap::new());
         let mut clones = Vec::new();
 
-        // More than two shelves, each name twice, and clones at all places of a page.
+        // Several pages, each name twice, and clones at many places of a page.
         for step in 0..10_000 {
             let name = name(step * 7_919 % 5_000);
             let before = sequences.insert(name.clone(), at(step));
@@ -267,11 +339,31 @@ mod tests {
         }
 
         for (sequences, model) in clones {
-            assert!(sequences.iter().eq(&model));
+            let all = model.iter().map(|(name, found)| (name, found.clone()));
+            assert!(sequences.iter().eq(all));
             for name in (0..=5_000).map(name) {
-                assert_eq!(sequences.get(&name), model.get(&name));
+                assert_eq!(sequences.get(&name), model.get(&name).cloned());
             }
         }
+    }
+
+    #[test]
+    fn beside_a_clone_a_grant_copies_no_definition_and_a_retirement_does() {
+        let mut sequences = of([1]);
+        let clone = sequences.clone();
+
+        sequences.change(&name(1), |found| found.high = Some(2));
+        assert!(Arc::ptr_eq(&sequences.definitions.0, &clone.definitions.0));
+        sequences.change(&name(1), |found| found.retired = true);
+
+        assert_eq!(
+            sequences.get(&name(1)),
+            Some(Sequence {
+                retired: true,
+                ..at(2)
+            })
+        );
+        assert_eq!(clone.get(&name(1)), Some(at(1)));
     }
 
     #[test]
@@ -288,8 +380,8 @@ mod tests {
 
         assert_eq!(sequences.insert(name(2), at(2)), None);
 
-        assert_eq!(sequences.get(&name(1)), Some(&at(1)));
-        assert_eq!(sequences.get(&name(2)), Some(&at(2)));
+        assert_eq!(sequences.get(&name(1)), Some(at(1)));
+        assert_eq!(sequences.get(&name(2)), Some(at(2)));
     }
 
     #[test]
@@ -303,6 +395,6 @@ mod tests {
         sequences.insert(name(2), at(2));
 
         assert_eq!(sequences.index.hint(digest), None);
-        assert_eq!(sequences.get(&name(2)), Some(&at(2)));
+        assert_eq!(sequences.get(&name(2)), Some(at(2)));
     }
 }

@@ -158,7 +158,7 @@ fn creating_again_with_the_same_settings_finds_the_sequence_as_it_is() {
 
     let outcomes = run(&mut table, vec![create("p", Settings::default())]);
 
-    let sequence = table.get(&name("p")).unwrap().clone();
+    let sequence = table.get(&name("p")).unwrap();
     assert_eq!(sequence.high, Some(3));
     assert_eq!(
         outcomes,

@@ -28,7 +28,7 @@ impl<'part> Trial<'part> {
             Entry::Vacant(place) => place,
         };
         let copy = match (table.get(name), create) {
-            (Some(found), _) => found.clone(),
+            (Some(found), _) => found,
             (None, Some(settings)) => {
                 table.check_room(self.fresh)?;
                 self.fresh += 1;

@@ -45,10 +45,15 @@ pub(super) struct Headroom {
 
 impl Headroom {
     pub(super) fn of(name: &SequenceName, sequence: &Sequence, speeds: Option<&Speeds>) -> Self {
+        Self::rising(sequence, speeds.map(|speeds| speeds.of(name, sequence)))
+    }
+
+    /// Of one whose mark rises by so much a second.
+    fn rising(sequence: &Sequence, speed: Option<f64>) -> Self {
         let settings = &sequence.settings;
         let remaining = settings.remaining_above(sequence.high);
         let increment = float(settings.increment().get().into());
-        let ids_per_second = speeds.map(|speeds| speeds.of(name, sequence) / increment);
+        let ids_per_second = speed.map(|speed| speed / increment);
         let moving = ids_per_second.filter(|speed| 0.0 < *speed);
         Self {
             high: sequence.high,
@@ -87,8 +92,10 @@ impl Overview {
     fn of(table: &Table, speeds: Option<&Speeds>) -> Self {
         let (mut fullest, mut busiest) = (Top::default(), Top::default());
         let (mut count, mut ids_per_second) = (0, 0.0);
+        let mut in_order = speeds.map(Speeds::in_order);
         for (name, sequence) in table.iter().filter(|(_, sequence)| !sequence.retired) {
-            let headroom = Headroom::of(name, sequence, speeds);
+            let rise = in_order.as_mut().map(|speed| speed(name, &sequence));
+            let headroom = Headroom::rising(&sequence, rise);
             let speed = headroom.ids_per_second.unwrap_or(0.0);
             count += 1;
             ids_per_second += speed;
@@ -97,7 +104,7 @@ impl Overview {
         }
         let names = fullest.names().chain(busiest.names());
         let told = names.filter_map(|name| {
-            let headroom = Headroom::of(&name, table.get(&name)?, speeds);
+            let headroom = Headroom::of(&name, &table.get(&name)?, speeds);
             Some((name, headroom))
         });
         let told: BTreeMap<_, _> = told.collect();

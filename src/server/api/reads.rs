@@ -36,7 +36,7 @@ pub(super) async fn show(
     let found = table.get(&sequence);
     let found = found.ok_or(ApiError::Refused(Refusal::UnknownSequence))?;
     let speeds = service.lookout.speeds();
-    Ok(Json(describe(&sequence, found, speeds.as_ref())))
+    Ok(Json(describe(&sequence, &found, speeds.as_ref())))
 }
 
 #[derive(Debug, Deserialize)]
@@ -114,13 +114,13 @@ pub(super) async fn list(
 fn page(table: &Table, options: &ListOptions, speeds: Option<&Speeds>) -> SequencesBody {
     let (NameOrNothing(prefix), NameOrNothing(after)) = (&options.prefix, &options.after);
     let rest = table.page(prefix.as_ref(), after.as_ref());
-    let is_asked_for = |(name, found): &(&SequenceName, &Sequence)| {
+    let is_asked_for = |(name, found): &(&SequenceName, Sequence)| {
         !options.near_end || !found.retired && Headroom::of(name, found, speeds).is_near_end()
     };
     let mut rest = rest.filter(is_asked_for).peekable();
     let Limit(limit) = options.limit;
     let page = rest.by_ref().take(limit);
-    let page = page.map(|(name, found)| describe(name, found, speeds));
+    let page = page.map(|(name, found)| describe(name, &found, speeds));
     let sequences: Vec<SequenceBody> = page.collect();
     let last = sequences.last().map(|last| last.sequence.clone());
     let next = last.filter(|_| rest.peek().is_some());

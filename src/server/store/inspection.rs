@@ -207,7 +207,7 @@ pub(super) fn table_view(state: &State) -> TableView {
 }
 
 pub(super) fn marks(state: &State) -> Vec<MarkView> {
-    let mark = |(name, sequence): (&SequenceName, &Sequence)| {
+    let mark = |(name, sequence): (&SequenceName, Sequence)| {
         let settings = &sequence.settings;
         MarkView {
             name: name.clone(),

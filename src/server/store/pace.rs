@@ -134,8 +134,9 @@ impl Pace {
         let Some(speeds) = self.speeds() else {
             return Rises::default();
         };
-        let risen = |(name, sequence): (&SequenceName, &Sequence)| {
-            let rise = speeds.rise(name, sequence);
+        let mut then = speeds.then.marks_in_order();
+        let risen = |(name, sequence): (&SequenceName, Sequence)| {
+            let rise = speeds.rise(name, &sequence, then(name));
             (0 < rise).then(|| (name.clone(), rise))
         };
         Rises {
@@ -179,10 +180,19 @@ impl Looks {
 }
 
 impl Look {
-    fn risen(&self, name: &SequenceName) -> Option<u64> {
+    fn mark(&self, name: &SequenceName) -> Option<Mark> {
         let place = self.marks.binary_search_by(|(then, _)| then.cmp(name));
-        let (_, mark) = self.marks.get(place.ok()?)?;
-        Some(mark.risen)
+        self.marks.get(place.ok()?).map(|(_, mark)| *mark)
+    }
+
+    /// The same for names that rise from call to call, without a search.
+    fn marks_in_order(&self) -> impl FnMut(&SequenceName) -> Option<Mark> {
+        let mut rest = self.marks.iter().peekable();
+        move |name| {
+            while rest.next_if(|(then, _)| then < name).is_some() {}
+            rest.next_if(|(then, _)| then == name)
+                .map(|(_, mark)| *mark)
+        }
     }
 }
 
@@ -197,12 +207,22 @@ pub(crate) struct Speeds {
 impl Speeds {
     /// By how much the mark of this sequence rises a second.
     pub(crate) fn of(&self, name: &SequenceName, sequence: &Sequence) -> f64 {
-        float(self.rise(name, sequence)) / self.window.as_secs_f64()
+        self.per_second(self.rise(name, sequence, self.then.mark(name)))
     }
 
-    fn rise(&self, name: &SequenceName, sequence: &Sequence) -> u64 {
-        let (now, then) = (self.leaps.risen(name, sequence), self.then.risen(name));
-        now.unwrap_or(0).saturating_sub(then.unwrap_or(0))
+    /// The same for who goes through a table, in the order of its names.
+    pub(crate) fn in_order(&self) -> impl FnMut(&SequenceName, &Sequence) -> f64 {
+        let mut then = self.then.marks_in_order();
+        move |name, sequence| self.per_second(self.rise(name, sequence, then(name)))
+    }
+
+    fn rise(&self, name: &SequenceName, sequence: &Sequence, then: Option<Mark>) -> u64 {
+        let now = self.leaps.risen(name, sequence).unwrap_or(0);
+        now.saturating_sub(then.map_or(0, |then| then.risen))
+    }
+
+    fn per_second(&self, rise: u64) -> f64 {
+        float(rise) / self.window.as_secs_f64()
     }
 }
 
@@ -214,12 +234,11 @@ fn look(at: Instant, table: &Table, leaps: &Leaps, last: Option<Look>) -> Look {
         .map_or(Duration::ZERO, |last| last.age + passed);
     // A plain mean until it is a day's; then the older a rate is, the less it counts.
     let weight = passed.as_secs_f64() / age.clamp(Duration::from_secs(1), MEAN_TIME).as_secs_f64();
-    let mut before = last.iter().flat_map(|last| last.marks.iter()).peekable();
+    let mut before = last.as_ref().map(Look::marks_in_order);
     let mut burning = Vec::new();
     let marked = table.iter().filter_map(|(name, sequence)| {
-        let risen = leaps.risen(name, sequence)?;
-        while before.next_if(|(then, _)| then < name).is_some() {}
-        let Some((_, then)) = before.next_if(|(then, _)| then == name) else {
+        let risen = leaps.risen(name, &sequence)?;
+        let Some(then) = before.as_mut().and_then(|mark| mark(name)) else {
             return Some((name.clone(), Mark { risen, mean: 0.0 }));
         };
         let given = risen.saturating_sub(then.risen) / sequence.settings.increment();

@@ -70,12 +70,9 @@ impl Raise {
             if floor.is_none() && self.by.is_none() {
                 return Err(RaiseError::Undecided { name: name.clone() });
             }
-            let high = floor.max(self.advanced(sequence)).max(sequence.high);
+            let high = floor.max(self.advanced(&sequence)).max(sequence.high);
             assert!(sequence.high <= high, "I1: the mark of {name} would fall");
-            let sequence = Sequence {
-                high,
-                ..sequence.clone()
-            };
+            let sequence = Sequence { high, ..sequence };
             raised.restore(name.clone(), sequence);
         }
         Ok(raised)

@@ -26,10 +26,10 @@ use crate::server::formats::LogIdFormat;
 use crate::server::host;
 use crate::server::types::{LogId, SnapshotMeta};
 
-/// After so many bytes of a file that is built the disk is given them, and the build rests.
-const STRETCH_BYTES: u64 = 1024 * 1024;
-/// How long it rests: a stretch takes a twentieth of that, and a full table of short names thirteen seconds.
-const REST: Duration = Duration::from_millis(200);
+/// After so many bytes of a file that is built the disk is given them, and the build rests. Just less than one write of `snapshot_format`.
+const STRETCH_BYTES: u64 = 224 * 1024;
+/// How long it rests: a stretch takes a millisecond, and a full table of short names thirteen seconds.
+const REST: Duration = Duration::from_millis(50);
 
 pub(super) const COMPLETE_EXTENSION: &str = "snapshot";
 const TEMPORARY_EXTENSION: &str = "new";
@@ -369,7 +369,7 @@ mod tests {
         let mut paced = Paced::new(&file, |_| rests += 1);
 
         for _ in 0..7 {
-            paced.write_all(&[1; 512 * 1024]).unwrap();
+            paced.write_all(&[1; 112 * 1024]).unwrap();
         }
 
         assert_eq!(rests, 3);

@@ -99,6 +99,8 @@ impl Snapshots {
         let before = self.current.lock().replace(file.clone());
         if let Some(before) = before {
             before.release();
+            // Its file goes with it, which takes milliseconds for a large one.
+            host::blocking(move || drop(before)).await?;
         }
         Ok(file)
     }

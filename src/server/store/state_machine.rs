@@ -224,7 +224,7 @@ impl StateMachine {
             }
             for (name, mark) in leaping.into_iter().zip(marks) {
                 if let Some(sequence) = state.table.get(&name) {
-                    self.shared.lock_leaps().add(name, sequence, mark);
+                    self.shared.lock_leaps().add(name, &sequence, mark);
                 }
             }
             if index.is_multiple_of(CHECKPOINT_ENTRIES) {

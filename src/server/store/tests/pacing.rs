@@ -30,6 +30,15 @@ async fn create(store: &mut Store, index: u64, text: &str, start: u64) {
     apply(store, [entry_of(1, index, vec![command])]).await;
 }
 
+/// Of a node that has recovered.
+fn looking(store: &Store) -> (Pace, tokio::task::JoinSet<()>) {
+    let pace = Pace::new(store.tables.clone());
+    let (_recovered, seen) = watch::channel(true);
+    let mut looking = tokio::task::JoinSet::new();
+    looking.spawn(pace.clone().run(seen));
+    (pace, looking)
+}
+
 #[tokio::test(start_paused = true)]
 async fn marks_are_compared_with_those_of_5_to_10_minutes_ago() {
     let (_guard, mut store) = new_store();
@@ -83,10 +92,7 @@ async fn an_advance_and_an_import_are_no_pace() {
     let (_guard, mut store) = new_store();
     create(&mut store, 1, "s", 1).await;
     advance(&mut store, 2, 1000).await;
-    let pace = Pace::new(store.tables.clone());
-    let (_recovered, seen) = watch::channel(true);
-    let mut looking = tokio::task::JoinSet::new();
-    looking.spawn(pace.clone().run(seen));
+    let (pace, _looking) = looking(&store);
     tokio::time::sleep(Duration::from_secs(10)).await;
 
     lease(&mut store, 3, "s", 30).await;
@@ -120,4 +126,24 @@ async fn an_advance_and_an_import_are_no_pace() {
         assert_eq!(table.get(&name("s")).unwrap().high, Some(700_000));
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn speeds_in_order_are_right_behind_a_name_that_is_left_out_and_one_that_is_new() {
+    let (_guard, mut store) = new_store();
+    for (index, text) in [(1, "a"), (3, "c")] {
+        create(&mut store, index, text, 1).await;
+        lease(&mut store, index + 1, text, 100 * index).await;
+    }
+    let (pace, _looking) = looking(&store);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    create(&mut store, 5, "b", 1).await;
+    lease(&mut store, 6, "b", 20).await;
+    lease(&mut store, 7, "c", 50).await;
+
+    let (table, speeds) = (store.tables.table(), pace.speeds().unwrap());
+    let mut speed = speeds.in_order();
+    let found = table.iter().skip(1).map(|(name, one)| speed(name, &one));
+
+    assert_eq!(found.collect::<Vec<_>>(), [2.0, 5.0]);
 }

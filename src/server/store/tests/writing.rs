@@ -450,7 +450,7 @@ async fn an_entry_changes_a_sequence_where_it_stands() {
     let place = || {
         tables.while_read(|table| {
             let found = table.get(&name("s")).unwrap();
-            (std::ptr::from_ref(found).addr(), found.high)
+            (table.address_of_marks(), found.high)
         })
     };
     store.machine.apply(one(0)).await.unwrap();
