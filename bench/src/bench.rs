@@ -61,7 +61,7 @@ impl Bench {
     /// Measures one load and keeps its sample.
     ///
     /// # Errors
-    /// Where no worker can begin, a server ends, or a grant is not unique and rising.
+    /// Where no worker can begin, or a grant is not unique and rising.
     pub(crate) async fn load(&mut self, asked: Asked<'_>, round: u32) -> Result<(), BenchError> {
         let (warm, measured) = self.times;
         let mut load = Running::begin(asked, &self.directory).await?;

@@ -27,6 +27,7 @@ mod usage;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser as _;
@@ -60,9 +61,14 @@ fn measured(plan: &Plan) -> Result<(), BenchError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let run = runtime
-        .map_err(BenchError::file("a runtime", "started"))?
-        .block_on(run(plan))?;
+    let runtime = runtime.map_err(BenchError::file("a runtime", "started"))?;
+    let directory =
+        tempfile::tempdir().map_err(BenchError::file("a temporary directory", "made"))?;
+    let run = runtime.block_on(run(plan, directory.path()));
+    let run = run.inspect_err(|_| {
+        let kept = directory.keep();
+        tell(&format!("logs and data are kept in {}", kept.display()));
+    })?;
     let written = std::io::stdout().write_all(report::tables(&run).as_bytes());
     written.map_err(BenchError::file("standard output", "written"))?;
     match &plan.docs {
@@ -71,10 +77,7 @@ fn measured(plan: &Plan) -> Result<(), BenchError> {
     }
 }
 
-async fn run(plan: &Plan) -> Result<Run, BenchError> {
-    let directory =
-        tempfile::tempdir().map_err(BenchError::file("a temporary directory", "made"))?;
-    let directory = directory.path();
+async fn run(plan: &Plan, directory: &Path) -> Result<Run, BenchError> {
     let mut versions = BTreeMap::new();
     let mut all = Vec::new();
     for who in plan.all() {

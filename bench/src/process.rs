@@ -1,11 +1,13 @@
 //! Servers as processes on loopback: started, waited for, and ended by their process id.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rand::Rng as _;
@@ -27,15 +29,17 @@ const LAST_LINES: usize = 15;
 /// Whom databases run as where the benchmark is root's, which they do not serve.
 const NOBODY: &str = "nobody";
 
-/// An address of loopback on which nobody listens.
+/// An address of loopback on which nobody listens, and which was not given before: who has that one may not run at the moment.
 ///
 /// # Errors
 /// Where every port that is tried is taken.
 pub(crate) fn free_address() -> Result<SocketAddr, BenchError> {
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
     for _ in 0..PORT_TRIES {
         let port = rand::rng().random_range(PORT_MIN..=PORT_MAX);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if TcpListener::bind(address).is_ok() {
+        if TcpListener::bind(address).is_ok() && given.insert(port) {
             return Ok(address);
         }
     }
@@ -162,13 +166,7 @@ impl Server {
     ) -> Result<(), BenchError> {
         let deadline = Instant::now() + PATIENCE;
         while !is_ready().await {
-            if self.has_ended()? {
-                return Err(BenchError::Ended {
-                    name: self.name.clone(),
-                    log: self.log.clone(),
-                    last_lines: self.last_lines(),
-                });
-            }
+            self.check_running()?;
             if deadline <= Instant::now() {
                 return Err(BenchError::NotReady {
                     name: self.name.clone(),
@@ -178,6 +176,19 @@ impl Server {
                 });
             }
             sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// Where it has ended.
+    pub(crate) fn check_running(&mut self) -> Result<(), BenchError> {
+        if self.has_ended()? {
+            return Err(BenchError::Ended {
+                name: self.name.clone(),
+                log: self.log.clone(),
+                last_lines: self.last_lines(),
+            });
         }
         Ok(())
     }
@@ -226,5 +237,17 @@ impl Drop for Server {
         // One that has ended already cannot be killed, which is what was wanted.
         let _killed = self.child.kill();
         let _waited = self.child.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_port_is_given_twice_although_nobody_listens_on_it() {
+        let given: BTreeSet<_> = (0..1_000).map(|_| free_address().unwrap()).collect();
+
+        assert_eq!(given.len(), 1_000);
     }
 }

@@ -141,8 +141,9 @@ pub(crate) async fn leader(peer: &dyn Peer) -> Result<usize, BenchError> {
 /// Ends all nodes, and lets the machine rest for the memory that they had.
 ///
 /// # Errors
-/// The system's.
-pub(crate) async fn end(peer: &dyn Peer, servers: Vec<Server>) -> Result<(), BenchError> {
+/// Where one has ended by itself: what was measured is then not of the whole cluster.
+pub(crate) async fn end(peer: &dyn Peer, mut servers: Vec<Server>) -> Result<(), BenchError> {
+    servers.iter_mut().try_for_each(Server::check_running)?;
     let memory = Meter::new(&servers, &std::env::temp_dir()).memory();
     let mebibytes = u32::try_from(memory >> 20).unwrap_or(u32::MAX);
     for server in &servers {
