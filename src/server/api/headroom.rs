@@ -49,7 +49,7 @@ impl Headroom {
     }
 
     /// Of one whose mark rises by so much a second.
-    fn rising(sequence: &Sequence, speed: Option<f64>) -> Self {
+    pub(super) fn rising(sequence: &Sequence, speed: Option<f64>) -> Self {
         let settings = &sequence.settings;
         let remaining = settings.remaining_above(sequence.high);
         let increment = float(settings.increment().get().into());

@@ -114,8 +114,10 @@ pub(super) async fn list(
 fn page(table: &Table, options: &ListOptions, speeds: Option<&Speeds>) -> SequencesBody {
     let (NameOrNothing(prefix), NameOrNothing(after)) = (&options.prefix, &options.after);
     let rest = table.page(prefix.as_ref(), after.as_ref());
+    let mut in_order = speeds.map(Speeds::in_order);
     let is_asked_for = |(name, found): &(&SequenceName, Sequence)| {
-        !options.near_end || !found.retired && Headroom::of(name, found, speeds).is_near_end()
+        let mut rise = || in_order.as_mut().map(|speed| speed(name, found));
+        !options.near_end || !found.retired && Headroom::rising(found, rise()).is_near_end()
     };
     let mut rest = rest.filter(is_asked_for).peekable();
     let Limit(limit) = options.limit;
