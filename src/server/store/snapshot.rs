@@ -27,7 +27,7 @@ use crate::server::host;
 use crate::server::types::{LogId, SnapshotMeta};
 
 /// After so many bytes of a file that is built the disk is given them, and the build rests. Just less than one write of `snapshot_format`.
-const STRETCH_BYTES: u64 = 224 * 1024;
+const STRETCH_BYTES: u64 = snapshot_format::BUFFER_BYTES as u64 / 8 * 7;
 /// How long it rests: a stretch takes a millisecond, and a full table of short names thirteen seconds.
 const REST: Duration = Duration::from_millis(50);
 

@@ -24,7 +24,7 @@ use crate::server::formats::MembershipFormatError;
 use crate::server::types::SnapshotMeta;
 
 /// Hashed and written at once: both cost less by the byte in large pieces.
-const BUFFER_BYTES: usize = 256 * 1024;
+pub(super) const BUFFER_BYTES: usize = 256 * 1024;
 const PIECE_SEQUENCES_MAX: usize = 256;
 /// A sequence takes at most 256 bytes.
 const PIECE_BYTES_MAX: usize = PIECE_SEQUENCES_MAX * 256 + 8;
