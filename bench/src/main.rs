@@ -88,6 +88,7 @@ async fn run(plan: &Plan, directory: &Path) -> Result<Run, BenchError> {
     let mut bench = Bench::new(directory, plan.warm(), plan.measured());
     if plan.asks(Part::Load) {
         rounds::run(&mut bench, plan, &mut all).await?;
+        rounds::back_to_back(&mut bench, plan, &mut all).await?;
     }
     if plan.asks(Part::Sequences) && plan.all().any(|who| who == Who::Ours) {
         sequences::run(&mut bench, plan).await?;

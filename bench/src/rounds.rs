@@ -8,10 +8,12 @@ use crate::error::BenchError;
 use crate::limits;
 use crate::peers::{self, Peer};
 use crate::plan::{Plan, Who};
-use crate::report::data::{LimitKind, Sample, Work};
+use crate::report::data::{LimitKind, Sample, Subject, Work};
 
 /// Nothing is gained by measuring those as long as a load.
 const LIMIT_TIME_MAX: Duration = Duration::from_millis(500);
+/// Of loads back to back, for each round: one ratio is off by a sixth, and the target is nearer than that.
+const PAIRS: u32 = 5;
 
 /// Measures all of them in turn.
 ///
@@ -35,6 +37,50 @@ pub(crate) async fn run(
             let what = subject.title().to_owned();
             bench.samples.push(Sample::Skipped { what, why });
         }
+    }
+    Ok(())
+}
+
+/// Measures Highwater and etcd once more, each right after the other: in a round the machine has half a minute to change between
+/// them. Both run all the while, and neither is stopped, which would have etcd's timers fall due more often for each grant.
+///
+/// # Errors
+/// As [`run`].
+pub(crate) async fn back_to_back(
+    bench: &mut Bench,
+    plan: &Plan,
+    peers: &mut [(Who, Box<dyn Peer>)],
+) -> Result<(), BenchError> {
+    let is_compared = |who| matches!(who, Who::Ours | Who::Etcd);
+    if plan.all().filter(|who| is_compared(*who)).count() < 2 {
+        return Ok(());
+    }
+    let mut running = Vec::new();
+    for (_, peer) in peers.iter_mut().filter(|(who, _)| is_compared(*who)) {
+        let servers = peers::start(peer.as_mut()).await?;
+        running.push((&**peer, servers));
+    }
+    for round in 1..=plan.rounds * PAIRS {
+        for (peer, servers) in &running {
+            for offer in &peer.offers(peers::leader(*peer).await?) {
+                if let (Subject::Highwater | Subject::EtcdPut, 1) = (offer.subject, offer.leases) {
+                    let work = Work::back_to_back(offer.subject);
+                    bench
+                        .load(
+                            Asked {
+                                offer,
+                                work,
+                                servers,
+                            },
+                            round,
+                        )
+                        .await?;
+                }
+            }
+        }
+    }
+    for (peer, servers) in running {
+        peers::end(peer, servers).await?;
     }
     Ok(())
 }

@@ -124,6 +124,9 @@ pub(crate) struct Work {
     /// Whether it took turns with the other load of its round.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub(crate) in_turns: bool,
+    /// Whether it came right before or after the other load of its round, with the servers of both running.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub(crate) back_to_back: bool,
 }
 
 impl Work {
@@ -137,6 +140,15 @@ impl Work {
             leases: 1,
             saving: false,
             in_turns: false,
+            back_to_back: false,
+        }
+    }
+
+    /// What Highwater and etcd are asked for back to back.
+    pub(crate) const fn back_to_back(subject: Subject) -> Self {
+        Self {
+            back_to_back: true,
+            ..Self::plain(subject, 64)
         }
     }
 

@@ -179,6 +179,12 @@ fn speed(run: &Run) -> Vec<Target> {
             rate_by(run, Highwater, EtcdPut, 64),
         ),
         target(
+            "the same, back to back",
+            AtLeast(4.0),
+            None,
+            run.ratio([Highwater, EtcdPut].map(Work::back_to_back).into(), rate),
+        ),
+        target(
             "c=256, grants/s ÷ tsoracle's",
             AtLeast(1.2),
             None,
