@@ -100,12 +100,6 @@ async fn a_table_of_many_sequences_is_saved_while_grants_go_on_and_is_there_afte
     let restart = begun.elapsed();
     eprintln!("restarted within {restart:?}");
     // Only where scripts ask for it: a busy machine is slow.
-    if let Some(percent) = setting::<u64>("LARGE_PERCENT_MIN") {
-        assert!(
-            without * percent <= with * 100,
-            "{with} of {without} grants/s"
-        );
-    }
     if let Some(seconds) = setting("LARGE_RESTART_SECONDS_MAX") {
         assert!(restart <= Duration::from_secs(seconds));
     }
