@@ -8,6 +8,7 @@ use crate::error::BenchError;
 use crate::limits;
 use crate::peers::{self, Peer};
 use crate::plan::{Plan, Who};
+use crate::process::Server;
 use crate::report::data::{LimitKind, Sample, Subject, Work};
 
 /// Nothing is gained by measuring those as long as a load.
@@ -62,25 +63,30 @@ pub(crate) async fn back_to_back(
     }
     for round in 1..=plan.rounds * PAIRS {
         for (peer, servers) in &running {
-            for offer in &peer.offers(peers::leader(*peer).await?) {
-                if let (Subject::Highwater | Subject::EtcdPut, 1) = (offer.subject, offer.leases) {
-                    let work = Work::back_to_back(offer.subject);
-                    bench
-                        .load(
-                            Asked {
-                                offer,
-                                work,
-                                servers,
-                            },
-                            round,
-                        )
-                        .await?;
-                }
-            }
+            half_of_pair(bench, *peer, servers, round).await?;
         }
     }
     for (peer, servers) in running {
         peers::end(peer, servers).await?;
+    }
+    Ok(())
+}
+
+async fn half_of_pair(
+    bench: &mut Bench,
+    peer: &dyn Peer,
+    servers: &[Server],
+    round: u32,
+) -> Result<(), BenchError> {
+    for offer in &peer.offers(peers::leader(peer).await?) {
+        if let (Subject::Highwater | Subject::EtcdPut, 1) = (offer.subject, offer.leases) {
+            let asked = Asked {
+                offer,
+                work: Work::back_to_back(offer.subject),
+                servers,
+            };
+            bench.load(asked, round).await?;
+        }
     }
     Ok(())
 }
