@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
+
+use super::delay::{self, Scope};
 
 /// Which node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,11 +43,14 @@ pub(super) enum Fault {
     HandOver,
     /// A machine that does not lead loses its store for good.
     LoseStore(u64),
+    /// Some flows of a machine are held for longer than an election, then released piece by piece.
+    /// The number seeds the timing.
+    Delay(Who, Scope, u64),
 }
 
 impl Fault {
     /// The kinds, as they are counted.
-    pub(super) const KINDS: [&str; 11] = [
+    pub(super) const KINDS: [&str; 13] = [
         "power cut",
         "power cut of all",
         "power cut within a write",
@@ -57,6 +62,8 @@ impl Fault {
         "slow disk",
         "hand over",
         "lost store",
+        "delayed flow",
+        "delayed replies",
     ];
 
     pub(super) fn kind(self) -> &'static str {
@@ -72,6 +79,8 @@ impl Fault {
             Self::SlowDisk(..) => 8,
             Self::HandOver => 9,
             Self::LoseStore(_) => 10,
+            Self::Delay(_, Scope::OneFlow, _) => 11,
+            Self::Delay(_, Scope::Replies, _) => 12,
         };
         Self::KINDS[at]
     }
@@ -104,6 +113,18 @@ pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<Ste
             begins: length * 2 / 3,
             ends: length,
             fault: Fault::LoseStore(chance.random_range(1..=nodes)),
+        });
+    }
+    // Every run has one delay of each scope, in different halves of the run.
+    let mut scopes = [Scope::OneFlow, Scope::Replies];
+    scopes.shuffle(chance);
+    for (scope, half) in scopes.into_iter().zip([Duration::ZERO, length / 2]) {
+        let earliest = half + Duration::from_millis(700);
+        let begins = chance.random_range(earliest..half + length / 2 - delay::LENGTH);
+        steps.push(Step {
+            begins,
+            ends: begins + delay::LENGTH,
+            fault: Fault::Delay(Who::Leader, scope, chance.random()),
         });
     }
     steps.sort_by_key(|step| step.begins);

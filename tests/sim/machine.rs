@@ -30,7 +30,7 @@ use crate::server::tasks::Tasks;
 use crate::server::types::NodeId;
 
 const API_PORT: u16 = 7100;
-const PEER_PORT: u16 = 7200;
+pub(super) const PEER_PORT: u16 = 7200;
 /// Few, so that logs are purged and snapshots sent.
 const SNAPSHOT_ENTRIES: u64 = 100;
 

@@ -9,6 +9,7 @@
 //! in a process of its own, in which a preloaded library (`tests/sim/seeded.c`) answers that question from the seed.
 
 mod bugs;
+mod delay;
 mod disks;
 mod faults;
 mod invariants;
@@ -31,6 +32,7 @@ fn one_seed_holds() {
 }
 
 /// `HIGHWATER_TEST_SIM_SEEDS` asks for more, `HIGHWATER_TEST_SIM_FIRST` for others.
+/// `HIGHWATER_TEST_SIM_NODES` fixes the cluster size, which the seed chooses otherwise.
 #[test]
 fn many_seeds_hold() {
     let first = processes::setting("FIRST").unwrap_or(1);

@@ -9,10 +9,12 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use turmoil::Sim;
 
+use super::delay::{Delay, Scope};
 use super::disks::MachineDisk;
 use super::faults::{self, Fault, Step, Who};
 use super::machine::{self, Machine};
 use super::operator::Operator;
+use super::processes::setting;
 use super::watch::{Board, End, Seen};
 use super::workers::Worker;
 
@@ -27,6 +29,7 @@ const LOOK_EVERY: u32 = 20;
 const OFF_TIME: Duration = Duration::from_millis(300);
 const WORKERS: u64 = 8;
 const OPERATOR: &str = "operator";
+const PROBER: &str = "prober";
 
 /// What was seen, and of what.
 #[derive(Debug)]
@@ -53,6 +56,7 @@ pub(super) fn run(seed: u64) -> Run {
     let directory = memory_directory();
     let mut chance = StdRng::seed_from_u64(seed);
     let nodes = if chance.random_bool(0.75) { 3 } else { 5 };
+    let nodes = setting("NODES").unwrap_or(nodes);
     let mut builder = turmoil::Builder::new();
     builder
         .rng_seed(seed)
@@ -74,6 +78,8 @@ pub(super) fn run(seed: u64) -> Run {
         cut_off: Vec::new(),
         happened: BTreeMap::new(),
         hand_overs: Rc::default(),
+        delay: None,
+        probing: Rc::default(),
         stop: Rc::default(),
     };
     for id in 1..=nodes {
@@ -119,6 +125,9 @@ struct World {
     happened: BTreeMap<&'static str, u64>,
     /// How many hand-overs the operator has still to ask for.
     hand_overs: Rc<Cell<u32>>,
+    delay: Option<Delay>,
+    /// Set during a delay, so that the prober keeps a request pending at every node.
+    probing: Rc<Cell<bool>>,
     /// Set when the faults are over.
     stop: Rc<Cell<bool>>,
 }
@@ -132,27 +141,24 @@ impl World {
     }
 
     fn add_workers(&mut self, chance: &mut StdRng, nodes: u64) {
-        let at_work = Rc::new(Cell::new(WORKERS));
+        // The workers and the prober.
+        let at_work = Rc::new(Cell::new(WORKERS + 1));
+        let worker = |name: &str, seed| Worker {
+            name: name.to_owned(),
+            nodes,
+            seed,
+            board: self.board.clone(),
+            stop: Rc::clone(&self.stop),
+            at_work: Rc::clone(&at_work),
+        };
         for number in 1..=WORKERS {
-            let worker = Worker {
-                name: format!("worker-{number}"),
-                nodes,
-                seed: chance.random(),
-                board: self.board.clone(),
-                stop: Rc::clone(&self.stop),
-                at_work: Rc::clone(&at_work),
-            };
+            let worker = worker(&format!("worker-{number}"), chance.random());
             self.sim.client(worker.name.clone(), worker.run());
         }
+        let probes = worker(PROBER, 0).probe(Rc::clone(&self.probing));
+        self.sim.client(PROBER, probes);
         let operator = Operator {
-            worker: Worker {
-                name: OPERATOR.to_owned(),
-                nodes,
-                seed: 0,
-                board: self.board.clone(),
-                stop: Rc::clone(&self.stop),
-                at_work,
-            },
+            worker: worker(OPERATOR, 0),
             hand_overs: Rc::clone(&self.hand_overs),
             patience: HEALING_MAX,
         };
@@ -187,6 +193,10 @@ impl World {
             }
             if LENGTH <= now && lasting.is_empty() && !self.stop.replace(true) {
                 self.heal_all();
+            }
+            self.probing.set(self.delay.is_some());
+            if let Some(delay) = &mut self.delay {
+                delay.deliver(&self.sim);
             }
             match self.sim.step() {
                 Ok(true) => return Ok(()),
@@ -223,6 +233,7 @@ impl World {
             | Fault::Isolate(who, _)
             | Fault::Mute(who)
             | Fault::Hold(who)
+            | Fault::Delay(who, ..)
             | Fault::SlowDisk(who, _) => Some(self.find(who)?),
             Fault::LoseStore(node) => Some(node),
             Fault::PowerCutAll | Fault::Split(_) | Fault::Lossy(_) | Fault::HandOver => None,
@@ -271,9 +282,14 @@ impl World {
                 true
             }
             (Fault::Hold(_), Some(node)) => {
+                // A delay in progress delivers from held links, also those of an isolated node.
+                if self.delay.is_some() {
+                    self.end_cut_offs();
+                }
                 self.around(node, |sim, one, other| sim.hold(one, other));
                 true
             }
+            (Fault::Delay(_, scope, seed), Some(node)) => self.delay(node, scope, seed),
             (Fault::SlowDisk(_, millis), Some(node)) => {
                 self.disk(node)
                     .slow_down(Some(Duration::from_millis(millis)));
@@ -289,10 +305,7 @@ impl World {
 
     /// Ends it, unless another of its kind lasts: then that one is shorter for it.
     fn heal(&mut self, fault: Fault, node: Option<u64>) {
-        let now_ns = self.now_ns();
-        for cut_off in &mut self.cut_off {
-            cut_off.ends_ns = cut_off.ends_ns.min(now_ns);
-        }
+        self.end_cut_offs();
         match (fault, node) {
             (Fault::CutWithin(..), Some(node)) => self.disk(node).keep_power(),
             (Fault::PowerCut(_) | Fault::LoseStore(_), Some(node)) => {
@@ -312,6 +325,10 @@ impl World {
             (Fault::Hold(_), Some(node)) => {
                 self.around(node, |sim, one, other| sim.release(one, other));
             }
+            (Fault::Delay(..), Some(node)) => {
+                self.delay = None;
+                self.around(node, |sim, one, other| sim.release(one, other));
+            }
             (Fault::Split(size), _) => {
                 self.between(1..=size, size + 1..=self.nodes(), |sim, one, other| {
                     sim.repair(one, other);
@@ -323,12 +340,28 @@ impl World {
         }
     }
 
+    fn delay(&mut self, node: u64, scope: Scope, seed: u64) -> bool {
+        // Holding a link replaces its partition, so an isolated node may reach a majority again.
+        self.end_cut_offs();
+        self.around(node, |sim, one, other| sim.hold(one, other));
+        let address = self.sim.lookup(machine::name(node));
+        self.delay = Some(Delay::new(address, scope, seed, self.sim.elapsed()));
+        true
+    }
+
+    fn end_cut_offs(&mut self) {
+        let now_ns = self.now_ns();
+        for cut_off in &mut self.cut_off {
+            cut_off.ends_ns = cut_off.ends_ns.min(now_ns);
+        }
+    }
+
     fn heal_all(&mut self) {
         self.sim.set_fail_rate(0.0);
         let hosts: Vec<String> = (1..=self.nodes())
             .map(machine::name)
             .chain((1..=WORKERS).map(|number| format!("worker-{number}")))
-            .chain([OPERATOR.to_owned()])
+            .chain([OPERATOR, PROBER].map(str::to_owned))
             .collect();
         for (at, one) in hosts.iter().enumerate() {
             for other in &hosts[..at] {

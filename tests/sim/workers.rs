@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::future::{join, join_all};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -15,7 +16,9 @@ use super::watch::{Board, now_ns, wait_ms};
 use crate::client::{Client, ClientError, Grant, SendError, Spread, simulated};
 use crate::history::{AdvanceOutcome, LeaseOutcome, Line, Mark, Operation};
 use crate::sequence::{RangeCount, SequenceName};
-use crate::wire::{AlterBody, GrantBody, IdempotencyKey, Number, Problem, ProblemOutcome};
+use crate::wire::{
+    AlterBody, GrantBody, IdempotencyKey, Number, Problem, ProblemOutcome, SequenceBody,
+};
 
 const SEQUENCES: [&str; 3] = ["photos", "videos", CACHED];
 /// Its cache is altered all the time; the others have none. So gaps in it are no fault, and its mark is ahead of grants.
@@ -24,6 +27,9 @@ const CACHES: [u64; 4] = [10, 30, 100, 0];
 /// How far from the mark advances go: often they end within a window.
 const ADVANCE_MAX: u64 = 40;
 const DEADLINE: Duration = Duration::from_secs(2);
+/// The deadline of a probe. It is short, so that a pending probe is always recent.
+const PROBE_DEADLINE: Duration = Duration::from_millis(100);
+const PROBE_PAUSE_MS: u64 = 30;
 const COUNT_MAX: u64 = 20;
 /// How often a request under a key is sent again where nobody knows what became of it.
 const TRIES: usize = 3;
@@ -69,7 +75,10 @@ impl Worker {
                     wait_ms(pause).await;
                     self.lease(&client, &sequence, count, Some(&key)).await;
                 }
-                2 | 3 => self.lease_bare(&mut chance, &sequence, count).await,
+                2 | 3 => {
+                    let node = chance.random_range(1..=self.nodes);
+                    self.lease_bare(node, &sequence, count, DEADLINE).await;
+                }
                 4..7 => {
                     let key: IdempotencyKey =
                         format!("{}-{}", self.name, now_ns()).parse().unwrap();
@@ -86,6 +95,39 @@ impl Worker {
             }
             wait_ms(chance.random_range(0..20)).await;
         }
+        self.at_work.set(self.at_work.get() - 1);
+        Ok(())
+    }
+
+    /// Sends reads and leases to every node while `probing` is set.
+    ///
+    /// Workers wait out their deadline at a deposed leader, so few of their requests reach it after
+    /// its successor has granted. Only such a request can expose a stale response.
+    pub(super) async fn probe(self, probing: Rc<Cell<bool>>) -> turmoil::Result {
+        let is_due = async || {
+            loop {
+                wait_ms(PROBE_PAUSE_MS).await;
+                if self.stop.get() || probing.get() {
+                    return !self.stop.get();
+                }
+            }
+        };
+        // The first sequence has no cache, so every grant raises its mark.
+        let [plain, cached] = [SEQUENCES[0], CACHED].map(|name| name.parse().unwrap());
+        let reads = (1..=self.nodes).map(async |node| {
+            while is_due().await {
+                self.read_bare(node, &plain).await;
+            }
+        });
+        let leases = (1..=self.nodes).map(async |node| {
+            while is_due().await {
+                for sequence in [&cached, &plain] {
+                    self.lease_bare(node, sequence, RangeCount::ONE, PROBE_DEADLINE)
+                        .await;
+                }
+            }
+        });
+        join(join_all(reads), join_all(leases)).await;
         self.at_work.set(self.at_work.get() - 1);
         Ok(())
     }
@@ -124,16 +166,21 @@ impl Worker {
     }
 
     /// One lease as anybody may ask for it: without a key, and of one node.
-    async fn lease_bare(&self, chance: &mut StdRng, sequence: &SequenceName, count: RangeCount) {
+    async fn lease_bare(
+        &self,
+        node: u64,
+        sequence: &SequenceName,
+        count: RangeCount,
+        deadline: Duration,
+    ) {
         let sent_ns = now_ns();
-        let node = chance.random_range(1..=self.nodes);
         let url = format!(
             "{}/v1/sequences/{sequence}/leases?count={count}&timeout={}ms",
             machine::url(node),
-            DEADLINE.as_millis()
+            deadline.as_millis()
         );
         let request = reqwest::Request::new(Method::POST, url.parse().unwrap());
-        let outcome = match timeout(DEADLINE * 2, simulated::send(request)).await {
+        let outcome = match timeout(deadline * 2, simulated::send(request)).await {
             Ok(Ok(answer)) => understood(answer).await,
             Ok(Err(SendError::NotConnected { .. })) => LeaseOutcome::NotApplied,
             Ok(Err(SendError::Lost { .. })) | Err(_) => LeaseOutcome::Unknown,
@@ -166,13 +213,25 @@ impl Worker {
         let Ok(body) = client.show_sequence(sequence).await else {
             return false;
         };
-        let mark = Mark {
-            high: body.high.and_then(Number::get),
-            start: body.start.get(),
-            cached: sequence.as_str() == CACHED,
-        };
-        self.record(None, sequence, sent_ns, to(mark));
+        self.record(None, sequence, sent_ns, to(mark(sequence, &body)));
         true
+    }
+
+    /// Reads at one node without retrying, and records the read if it succeeds.
+    async fn read_bare(&self, node: u64, sequence: &SequenceName) {
+        let sent_ns = now_ns();
+        let url = format!(
+            "{}/v1/sequences/{sequence}?timeout={}ms",
+            machine::url(node),
+            PROBE_DEADLINE.as_millis()
+        );
+        let request = reqwest::Request::new(Method::GET, url.parse().unwrap());
+        if let Ok(Ok(response)) = timeout(PROBE_DEADLINE * 2, simulated::send(request)).await
+            && let Ok(body) = response.json::<SequenceBody>().await
+        {
+            let read = Operation::Read(mark(sequence, &body));
+            self.record(Some(node), sequence, sent_ns, read);
+        }
     }
 
     /// One advance to somewhere about the mark, written down whatever becomes of it.
@@ -212,6 +271,14 @@ impl Worker {
             received_ns: now_ns(),
             operation,
         });
+    }
+}
+
+fn mark(sequence: &SequenceName, body: &SequenceBody) -> Mark {
+    Mark {
+        high: body.high.and_then(Number::get),
+        start: body.start.get(),
+        cached: sequence.as_str() == CACHED,
     }
 }
 
