@@ -52,11 +52,13 @@ pub(crate) enum Bug {
     WindowOpenAfterAdvance,
     /// Values that were taken without a proof of leadership are given again.
     UnprovedGivenAgain,
+    /// A delayed acknowledgement of an earlier append confirms leadership.
+    StaleAcknowledgement,
 }
 
 impl Bug {
     /// All of them.
-    pub(crate) const ALL: [Self; 19] = [
+    pub(crate) const ALL: [Self; 20] = [
         Self::RangeEnd,
         Self::ReplyBeforeCommit,
         Self::BatchRenumbered,
@@ -76,6 +78,7 @@ impl Bug {
         Self::LateReservation,
         Self::WindowOpenAfterAdvance,
         Self::UnprovedGivenAgain,
+        Self::StaleAcknowledgement,
     ];
 
     /// How it is asked for.

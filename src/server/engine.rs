@@ -47,7 +47,7 @@ impl Engine {
         self.tasks.spawn(batcher.run());
         let (relay, cached) = Relay::new(consensus.clone());
         self.tasks.spawn(relay.run());
-        self.tasks.spawn(consensus.clone().prove_leases());
+        self.tasks.spawn(consensus.clone().run_leader_checks());
         self.tasks
             .spawn(consensus.clone().reserve_windows(proposals.clone()));
 

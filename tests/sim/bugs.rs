@@ -8,7 +8,7 @@ const SEEDS_MAX: u64 = 200;
 
 /// The first seeds that found them. Any change of the program may change what a seed does: then others are tried. Those that seed 1
 /// finds nearly any seed finds: they are looked for with every change.
-const FOUND_BY: [(Bug, u64); 15] = [
+const FOUND_BY: [(Bug, u64); 16] = [
     (Bug::RangeEnd, 1),
     (Bug::ReplyBeforeCommit, 3),
     (Bug::BatchRenumbered, 13),
@@ -24,6 +24,7 @@ const FOUND_BY: [(Bug, u64); 15] = [
     (Bug::LinkNotReopened, 1),
     (Bug::WindowOpenAfterAdvance, 1),
     (Bug::WindowsKept, 1),
+    (Bug::StaleAcknowledgement, 1),
 ];
 
 /// Those that other tests find: no simulation has so many workers that a queue is full, and what comes of two leaders within a
@@ -35,7 +36,7 @@ const FOUND_BY_TEST: [(Bug, &str); 4] = [
     ),
     (
         Bug::ProofTooEarly,
-        "server::consensus::cached::proofs::tests::who_asks_while_a_proof_is_under_way_shares_the_next_one",
+        "server::consensus::leader_check::tests::requests_that_arrive_during_a_round_share_the_next_one",
     ),
     (
         Bug::UnprovedGivenAgain,

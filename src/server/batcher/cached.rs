@@ -357,7 +357,7 @@ mod tests {
         handle.submit(create, deadline).await.unwrap();
         wait_until_taken(&consensus).await;
 
-        tasks.spawn(consensus.clone().prove_leases());
+        tasks.spawn(consensus.clone().run_leader_checks());
 
         let replies = consensus.lease_cached(&[lease()], deadline).await;
         let [CachedReply::Given(grant, _)] = replies[..] else {

@@ -30,7 +30,7 @@ use super::handshake::Party;
 use super::service::PeerService;
 use crate::server::codec;
 use crate::server::formats::{EntryFormat, LogIdFormat, MembershipFormatError, VoteFormat};
-use crate::server::types::{Entry, LogId, TypeConfig};
+use crate::server::types::{Entry, LogId, TypeConfig, Vote};
 
 /// The most unanswered requests of one stream, which is also what Raft queues of them.
 const STREAM_IN_FLIGHT_MAX: usize = 64;
@@ -76,7 +76,9 @@ impl Append {
     }
 
     /// The request, if it is one that a leader can have sent: openraft takes that for granted.
-    fn into_request(self) -> Result<AppendEntriesRequest<TypeConfig>, AppendFormatError> {
+    pub(super) fn into_request(
+        self,
+    ) -> Result<AppendEntriesRequest<TypeConfig>, AppendFormatError> {
         let entries = self
             .entries
             .into_iter()
@@ -93,18 +95,22 @@ impl Append {
             }
             next = next.saturating_add(1);
         }
+        // A stale stream of openraft 0.10.0-alpha.37 can pair its old vote with the commit index of
+        // a later leadership. The follower would then apply entries that were overwritten (I8).
+        let vote = Vote::from(self.vote);
+        let leader_commit = self.leader_commit.map(LogId::from);
         Ok(AppendEntriesRequest {
-            vote: self.vote.into(),
+            vote,
             prev_log_id,
             entries,
-            leader_commit: self.leader_commit.map(Into::into),
+            leader_commit: leader_commit.filter(|id| id.committed_leader_id() <= vote.leader_id()),
         })
     }
 }
 
 /// An append that no leader sends.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-enum AppendFormatError {
+pub(super) enum AppendFormatError {
     /// Its entries do not follow each other.
     #[error("entry {found} stands where entry {expected} belongs")]
     Gap {

@@ -138,10 +138,21 @@ impl PeerService for Inbound {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
-        self.consensus
-            .raft()
-            .install_full_snapshot(vote, snapshot)
-            .await
+        let raft = self.consensus.raft();
+        // openraft 0.10.0-alpha.37 can apply log entries ahead of a queued snapshot that ends inside
+        // the local log. An empty append rules that case out. If the log has the snapshot's last
+        // entry, the append commits it and Raft skips the snapshot. Otherwise the append truncates
+        // the log below that entry.
+        let probe = AppendEntriesRequest {
+            vote,
+            prev_log_id: snapshot.meta.last_log_id,
+            entries: Vec::new(),
+            leader_commit: snapshot.meta.last_log_id,
+        };
+        if let Err(RaftError::Fatal(fatal)) = raft.append_entries(probe).await {
+            return Err(fatal);
+        }
+        raft.install_full_snapshot(vote, snapshot).await
     }
 
     fn forwards(&self) -> &mpsc::Sender<Forwarded> {

@@ -1,11 +1,8 @@
 //! Reads that show everything answered before they were sent: ReadIndex (Raft dissertation §6.4).
 
 use std::pin::pin;
-use std::time::Duration;
 
 use futures::future::{Either, select};
-use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::raft::linearizable_read::LinearizerOption;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Call, Consensus, Leader, ReadIndexReply, Reply, left_ms};
@@ -65,25 +62,16 @@ impl Consensus {
         }
     }
 
-    /// Proves that this node leads, by a quorum's answers to heartbeats sent after now.
+    /// Confirms that this node is the leader, and returns the entry that a read must wait for.
     pub(crate) async fn read_index(&self, deadline: Instant) -> ReadIndexReply {
-        let wait = deadline
-            .saturating_duration_since(Instant::now())
-            .min(self.timing.election_max());
-        let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(wait);
-        match self.raft.get_read_linearizer(option).await {
-            Ok(proof) => ReadIndexReply::Leads {
-                read: (*proof.read_log_id().log_id()).into(),
-            },
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                ReadIndexReply::NotLeader {
-                    leader: forward.leader_id,
-                }
-            }
-            Err(
-                RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))
-                | RaftError::Fatal(_),
-            ) => ReadIndexReply::Unproved,
+        if let Some(confirmed) = self.leader_check.confirm(deadline).await {
+            let read = confirmed.read_index.into();
+            return ReadIndexReply::Leads { read };
+        }
+        match self.leader() {
+            Leader::Here(_) => ReadIndexReply::Unproved,
+            Leader::There(id, _) => ReadIndexReply::NotLeader { leader: Some(id) },
+            Leader::Unknown => ReadIndexReply::NotLeader { leader: None },
         }
     }
 

@@ -11,6 +11,7 @@ mod belonging;
 mod cached;
 mod formation;
 mod inbound;
+mod leader_check;
 mod leaderships;
 mod level;
 mod linearize;
@@ -92,6 +93,7 @@ pub(crate) use transfer::HandOverError;
 
 use self::cached::Cached;
 use self::inbound::LastAppend;
+use self::leader_check::LeaderCheck;
 use self::reads::Reads;
 use self::relief::Relief;
 use self::retention::LagLimit;
@@ -133,6 +135,7 @@ pub(crate) struct Consensus {
     relief: Relief,
     reads: Reads,
     cached: Cached,
+    leader_check: LeaderCheck,
     metrics: Metrics,
     recent: Recent,
     /// Held while the members change.
@@ -183,6 +186,7 @@ impl Consensus {
             relief: Relief::default(),
             reads: Reads::default(),
             cached: Cached::new(metrics.windows.clone()),
+            leader_check: LeaderCheck::default(),
             recent: Recent::new(metrics.clone()),
             metrics,
             changing: Arc::new(Semaphore::new(1)),

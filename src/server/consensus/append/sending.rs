@@ -21,8 +21,8 @@ use crate::server::types::{Entry, TypeConfig};
 
 /// The most bytes of entries in a stream's unanswered requests: the follower holds them in memory until they are on its disk.
 const STREAM_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
-/// How long a request without entries waits for the next, which tells as much: how far is committed. Nobody waits for that at a
-/// follower but who reads there, and he brings a round of heartbeats that tells it too.
+/// How long a request that carries only the commit index waits to be merged with the next one. A
+/// read at a follower directly after a write may wait this long.
 const COMMIT_WAIT_MAX: Duration = Duration::from_millis(2);
 
 /// What openraft reads from a stream: results, ending at the first that is not a success.

@@ -4,9 +4,7 @@
 //! That every value is unique, and that values follow the order of requests, is argued in `docs/cached-sequences.md`.
 
 mod line;
-mod proofs;
 mod windows;
-mod witness;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -18,7 +16,6 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::line::TakenFor;
 
 use self::line::{Reply, Told};
-use self::proofs::Proofs;
 use self::windows::{Taking, Windows, Wish};
 use super::{Consensus, ForwardReply, Forwarded};
 #[cfg(test)]
@@ -71,12 +68,11 @@ pub(crate) struct CachedReplies {
     pub(crate) unless_after: Option<LeadershipFormat>,
 }
 
-/// A leader's windows, and who waits for a proof. Clones are the same.
+/// A leader's windows. Clones share them.
 #[derive(Debug, Clone)]
 pub(super) struct Cached {
     windows: Arc<Mutex<Windows>>,
     wished: Arc<Notify>,
-    proofs: Proofs,
 }
 
 impl Cached {
@@ -85,7 +81,6 @@ impl Cached {
         Self {
             windows: Arc::new(Mutex::new(Windows::new(metrics))),
             wished: Arc::default(),
-            proofs: Proofs::default(),
         }
     }
 
@@ -285,13 +280,15 @@ impl Consensus {
 
     /// Whether a quorum answered lately: else a proof would come to nothing, and what is taken would be lost.
     fn may_prove(&self) -> bool {
-        self.cached.proofs.within(self.timing().election_max()) || self.in_touch()
+        self.leader_check
+            .succeeded_within(self.timing().election_max())
+            || self.in_touch()
     }
 
     /// Whether this node still leads by this very leadership, proved after now.
     async fn still_leads(&self, owner: Leadership, deadline: Instant) -> bool {
-        let proved = timeout_at(deadline, self.cached.proofs.next()).await;
-        let proved = proved.ok().flatten();
+        let confirmed = self.leader_check.confirm(deadline).await;
+        let proved = confirmed.map(|confirmed| confirmed.leadership);
         #[cfg(test)]
         if Bug::WindowsKept.is_planted() {
             return proved.is_some();

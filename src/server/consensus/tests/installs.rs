@@ -1,14 +1,14 @@
-//! Snapshots that are installed while something else is under way.
+//! The order in which a follower installs snapshots and applies entries.
 
 use openraft::EntryPayload;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
 
 use tokio::task::JoinSet;
 
-use super::stored::{Reader, StoredNode, cluster};
+use super::stored::{Cluster, Reader, StoredNode, cluster};
 use super::*;
 use crate::server::consensus::Retention;
+use crate::server::consensus::append::Append;
 use crate::server::types::{Entry, Membership, Proposal, SnapshotMeta, StoredMembership};
 
 /// Node 2 leads.
@@ -34,18 +34,11 @@ async fn append(node: &StoredNode, entries: Vec<Entry>, committed: u64) {
     wait_until(|| node.applied() == Some(log_id(1, 2, committed))).await;
 }
 
-// openraft#2116, etcd-io/etcd#18055: the purges that belong to both wait for their installation, while there are entries between
-// them that are in the log and not applied.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_snapshot_that_comes_while_another_is_installed_is_installed_after_it() {
-    let cluster = cluster(3).await;
-    let place = &cluster.places[0];
-    let node = place.start(Retention::default()).await;
-    let membership = membership(&cluster.members);
-    let first = RaftEntry::new(
-        log_id(1, 2, 0),
-        EntryPayload::Membership(membership.clone()),
-    );
+/// Starts a follower whose log holds entries 0 to 100 of term 1, committed up to 20.
+async fn follower(cluster: &Cluster) -> StoredNode {
+    let node = cluster.places[0].start(Retention::default()).await;
+    let membership = EntryPayload::Membership(membership(&cluster.members));
+    let first = RaftEntry::new(log_id(1, 2, 0), membership);
     let proposal = Proposal {
         elapsed_ms: 0,
         batches: Vec::new(),
@@ -53,33 +46,93 @@ async fn a_snapshot_that_comes_while_another_is_installed_is_installed_after_it(
     let entry = |index| RaftEntry::new(log_id(1, 2, index), EntryPayload::Normal(proposal.clone()));
     let entries = std::iter::once(first).chain((1..=100).map(entry));
     append(&node, entries.collect(), 20).await;
-    let install = |last| {
-        let meta = SnapshotMeta {
-            last_log_id: Some(log_id(1, 2, last)),
-            last_membership: StoredMembership::new(Some(log_id(1, 2, 0)), membership.clone()),
-        };
-        let snapshot = testing::snapshot(&place.path.join("snapshots"), &meta, 1000);
-        let inbound = node.inbound.clone();
-        async move {
-            inbound
-                .install(led_in(2), Snapshot { meta, snapshot })
-                .await
-        }
+    node
+}
+
+/// Installs a snapshot that ends at `last`, as the leader of `term` would.
+fn install(
+    cluster: &Cluster,
+    node: &StoredNode,
+    term: u64,
+    last: u64,
+) -> impl Future<Output = ()> + use<> {
+    let membership = membership(&cluster.members);
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 2, last)),
+        last_membership: StoredMembership::new(Some(log_id(1, 2, 0)), membership),
     };
+    let snapshot = testing::snapshot(&cluster.places[0].path.join("snapshots"), &meta, 1000);
+    let inbound = node.inbound.clone();
+    async move {
+        let installed = inbound.install(led_in(term), Snapshot { meta, snapshot });
+        installed.await.unwrap();
+    }
+}
+
+// databendlabs/openraft#2116: the purge after each snapshot waits for its installation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_snapshot_that_comes_while_another_is_installed_is_installed_after_it() {
+    let cluster = cluster(3).await;
+    let node = follower(&cluster).await;
     let mut installed = JoinSet::new();
 
     let reader = Reader::of(&node.consensus);
-    installed.spawn(install(80));
-    let metrics = node.consensus.raft().metrics();
-    let begun = || metrics.borrow_watched().vote == led_in(2);
-    wait_until(begun).await;
-    installed.spawn(install(150));
+    installed.spawn(install(&cluster, &node, 2, 120));
+    wait_until_async(async || {
+        let raft = node.consensus.raft();
+        let accepted = raft.with_raft_state(|state| state.snapshot_meta.last_log_id);
+        accepted.await.unwrap() == Some(log_id(1, 2, 120))
+    })
+    .await;
+    installed.spawn(install(&cluster, &node, 2, 150));
     let early = tokio::time::timeout(Duration::from_millis(300), installed.join_next()).await;
     reader.end();
 
     assert!(early.is_err(), "{early:?}");
     while let Some(ended) = within(installed.join_next()).await {
-        ended.unwrap().unwrap();
+        ended.unwrap();
     }
     assert_eq!(node.applied(), Some(log_id(1, 2, 150)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_that_ends_inside_the_log_is_applied_from_the_log() {
+    let cluster = cluster(3).await;
+    let node = follower(&cluster).await;
+
+    within(install(&cluster, &node, 1, 80)).await;
+
+    wait_until(|| node.applied() == Some(log_id(1, 2, 80))).await;
+    let raft = node.consensus.raft();
+    let snapshot = raft.with_raft_state(|state| state.snapshot_meta.last_log_id);
+    assert_eq!(snapshot.await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_ignores_the_commit_index_of_a_later_leadership() {
+    let cluster = cluster(3).await;
+    let node = follower(&cluster).await;
+    let request = |leader_commit| AppendEntriesRequest {
+        vote: led_in(1),
+        prev_log_id: Some(log_id(1, 2, 100)),
+        entries: Vec::new(),
+        leader_commit: Some(leader_commit),
+    };
+    let raft = node.consensus.raft();
+    let committed_after = async |leader_commit| {
+        let received = Append::new(1, &request(leader_commit)).into_request();
+        raft.append_entries(received.unwrap()).await.unwrap();
+        let committed = raft.with_raft_state(|state| state.local_committed().copied());
+        committed.await.unwrap()
+    };
+
+    // Term 3 may have replaced every entry after 20.
+    assert_eq!(
+        committed_after(log_id(3, 2, 60)).await,
+        Some(log_id(1, 2, 20))
+    );
+    assert_eq!(
+        committed_after(log_id(1, 2, 30)).await,
+        Some(log_id(1, 2, 30))
+    );
 }

@@ -188,6 +188,7 @@ impl Place {
         };
         tasks.spawn(listener.serve(TcpListener::bind(self.address).await.unwrap()));
         consensus.run();
+        tasks.spawn(consensus.clone().run_leader_checks());
         tasks.spawn(consensus.clone().keep_peers());
         tasks.spawn(consensus.clone().keep_log_short());
         StoredNode {
