@@ -3,6 +3,8 @@
 //! What is a value of a sequence's number space (`first`, `last`, `start`, `increment`, `max_value`, `high`,
 //! `next`, `remaining`, `previous`, `to`, `at_least`) is a [`Number`]: written in the sequence's form, read in both.
 
+#[cfg(feature = "server")]
+mod admin;
 mod cluster;
 #[cfg(feature = "server")]
 mod code;
@@ -14,6 +16,10 @@ mod number;
 mod schema;
 mod token;
 
+#[cfg(feature = "server")]
+pub(crate) use admin::{
+    ClusterStatusBody, FinishedRestoreBody, RestoreBody, SequenceLimitBody, SetSequenceLimitBody,
+};
 pub use cluster::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, ClusterBody, MemberBody, MemberChangedBody,
     MemberDisk, MemberRole, MembersBody, ReplaceBody, TransferBody, TransferredBody,

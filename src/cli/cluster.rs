@@ -6,7 +6,8 @@ use super::args::{Connect, block_on};
 use super::can_stop::CanStop;
 use super::error::{CliError, Exit};
 use super::output::{Output, Table, or_dash};
-use crate::wire::{ClusterBody, MemberBody, MemberRole};
+use crate::sequence::SequenceName;
+use crate::wire::{ClusterBody, FinishedRestoreBody, MemberBody, MemberRole, RestoreBody};
 
 const STATUS_EXAMPLES: &str = "\
 Examples:
@@ -30,6 +31,14 @@ Examples:
 
 Requests wait for the new leader, and none fails. Before a node is stopped this
 is not needed: on SIGTERM it hands over by itself.";
+
+const FINISH_RESTORE_EXAMPLES: &str = "\
+Examples:
+  highwater cluster finish-restore
+
+A restored cluster advances every new sequence, because the old cluster may have
+used that name after the backup. Run this once all those sequences exist again.
+New sequences then begin at their start value. This cannot be undone.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -58,17 +67,25 @@ enum Verb {
         #[command(flatten)]
         connect: Connect,
     },
+    /// Declare that all sequences are accounted for after a restore
+    #[command(after_help = FINISH_RESTORE_EXAMPLES)]
+    FinishRestore {
+        #[command(flatten)]
+        connect: Connect,
+    },
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     match &args.verb {
         Verb::Status { can_stop, connect } => {
-            let cluster = block_on(connect.client()?.cluster())??;
+            let status = block_on(connect.client()?.cluster_status())??;
             let Some(node) = *can_stop else {
-                output.data(text(&cluster), &cluster)?;
+                let restore = status.restore.as_ref().map(restore_text);
+                let text = text(&status.cluster) + &restore.unwrap_or_default();
+                output.data(text, &status)?;
                 return Ok(Exit::Ok);
             };
-            let answer = CanStop::of(node, &cluster).ok_or(CliError::NoMember { node })?;
+            let answer = CanStop::of(node, &status.cluster).ok_or(CliError::NoMember { node })?;
             output.data(answer.text(), &answer)?;
             return Ok(answer.exit());
         }
@@ -77,8 +94,50 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
             let text = format!("node {} leads", transferred.leader);
             output.data(text, &transferred)?;
         }
+        Verb::FinishRestore { connect } => {
+            let finished = block_on(connect.client()?.finish_restore())??;
+            output.data(finished_text(&finished), &finished)?;
+        }
     }
     Ok(Exit::Ok)
+}
+
+fn restore_text(restore: &RestoreBody) -> String {
+    let mut text = String::new();
+    if restore.pending {
+        let skipped = match (restore.advance_by, restore.advance_percent) {
+            (by, 0) => by.to_string(),
+            (by, percent) if by.get() == Some(0) => format!("{percent}% of their ids"),
+            (by, percent) => format!("{by} and {percent}% of their ids"),
+        };
+        text = format!(
+            "restore pending: new sequences are advanced by {skipped} until you run highwater cluster finish-restore\n"
+        );
+    }
+    if 0 < restore.unused_floors {
+        let floors = restore.unused_floors;
+        text.push_str(&format!(
+            "restore floors whose sequence does not exist yet: {floors}\n"
+        ));
+    }
+    text
+}
+
+fn finished_text(finished: &FinishedRestoreBody) -> String {
+    let result = if finished.changed {
+        "restore finished: new sequences are no longer advanced"
+    } else {
+        "no restore is pending"
+    };
+    if finished.unused_floors == 0 {
+        return result.to_owned();
+    }
+    let names = finished.unused_floor_names.iter().map(SequenceName::as_str);
+    format!(
+        "{result}\nfloors that stay in effect until their sequence is created ({}): {}",
+        finished.unused_floors,
+        names.collect::<Vec<_>>().join(", ")
+    )
 }
 
 fn text(cluster: &ClusterBody) -> String {

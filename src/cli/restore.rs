@@ -2,6 +2,7 @@
 
 mod advice;
 mod floors;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,6 +14,7 @@ use serde::Serialize;
 
 use self::advice::Advice;
 use self::floors::Floor;
+use self::warnings::Warnings;
 use super::error::{CliError, Exit};
 use super::output::{Output, Table, or_dash};
 use super::serve::address;
@@ -28,16 +30,18 @@ Examples:
   highwater restore photos.backup --data-dir ./restored
                                      shows what it holds, and refuses
   highwater restore photos.backup --data-dir ./restored \\
-      --advance-by 1000000 --old-cluster-is-stopped
+      --advance-suggested --old-cluster-is-stopped
   highwater restore photos.backup --data-dir ./restored \\
       --floor photos=5120000 --floors other-floors.csv --old-cluster-is-stopped
   highwater serve --data-dir ./restored
 
-What was granted after the backup is not in it. So each sequence has to be
-raised: all by --advance-by, single ones at least to a --floor, such as the
-highest id in your tables; where both are given, the higher counts, and no mark
-ever falls. --no-advance is for a cluster that granted nothing after the
-backup. A file of floors has lines NAME,VALUE.
+The backup lacks the ids granted after it, so every sequence must be raised: by
+--advance-suggested (an estimate), by --advance-by, or to a --floor such as the
+highest id in your tables. If a sequence has an advance and a floor, the higher
+result applies. Use --no-advance only if nothing was granted after the backup.
+
+The backup also lacks the sequences created after it. The restored cluster
+advances every new sequence until you run highwater cluster finish-restore.
 
 Exit codes: 0 restored, 1 the backup is damaged, cut off or of a later version,
 2 what has to be decided was not, or cannot be, 4 DIR is not empty";
@@ -62,18 +66,24 @@ pub(super) struct Args {
     /// Where its peers are to reach it; 127.0.0.1:7201 by default
     #[arg(long, value_name = "ADDR")]
     peer_listen: Option<Address>,
-    /// Raise every sequence by so much, at most to its last value
+    /// Raise every sequence by this distance, even beyond its max_value
     #[arg(long, value_name = "N")]
     advance_by: Option<u64>,
-    /// Raise a sequence at least to this value; may be given again
+    /// Raise each sequence by its suggested advance: at least 10% of its remaining ids
+    #[arg(long, conflicts_with = "advance_by")]
+    advance_suggested: bool,
+    /// Raise a sequence at least to this value, even if it is not in the backup; may be repeated
     #[arg(long = "floor", value_name = "NAME=VALUE")]
     floors: Vec<Floor>,
     /// The same from a file, a line NAME,VALUE for each sequence
     #[arg(long = "floors", value_name = "FILE")]
     floors_file: Option<PathBuf>,
     /// Raise nothing: the old cluster granted nothing after the backup
-    #[arg(long, conflicts_with_all = ["advance_by", "floors", "floors_file"])]
+    #[arg(long, conflicts_with_all = ["advance_by", "advance_suggested", "floors", "floors_file"])]
     no_advance: bool,
+    /// Do not advance new sequences: every sequence of the old cluster is in the backup or has a floor
+    #[arg(long)]
+    all_sequences_known: bool,
     /// No node of the old cluster runs, nor will again
     #[arg(long)]
     old_cluster_is_stopped: bool,
@@ -86,10 +96,15 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     let name = args.file.display().to_string();
     let file = File::open(&args.file).map_err(|source| CliError::Open { name, source })?;
     let backup = Backup::read(file, &args.file)?;
-    let raise = args.raise()?;
+    let raise = args.raise(&backup)?;
     let (Some(raise), true) = (&raise, args.old_cluster_is_stopped) else {
         let advice = Advice::of(&backup);
         output.data(advice.text(), &advice)?;
+        if let Some(raise) = &raise
+            && let Ok(raised) = raise.apply(&backup.table)
+        {
+            Warnings::new(&backup.table, &raised, raise).print(output);
+        }
         return Err(args.undecided(raise.as_ref()));
     };
     let addresses = (
@@ -102,8 +117,9 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         None => None,
     };
     let restored = restore(&args.data_dir, &backup, raise, addresses)?;
-    let report = Report::new(&args, &backup, &restored);
+    let report = Report::new(&args, &backup, &restored, raise);
     output.data(report.text(), &report)?;
+    report.warnings.print(output);
     if let Some((path, log)) = &mut log {
         let event = args.event(raise, &restored);
         log.append(&event).map_err(unwritable(path))?;
@@ -113,11 +129,13 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
 
 impl Args {
     /// What is to be raised, or `None` where nothing was said of it.
-    fn raise(&self) -> Result<Option<Raise>, CliError> {
+    fn raise(&self, backup: &Backup) -> Result<Option<Raise>, CliError> {
         if self.no_advance {
             let by = Some(0);
-            let floors = BTreeMap::new();
-            return Ok(Some(Raise { by, floors }));
+            return Ok(Some(Raise {
+                by,
+                ..Raise::default()
+            }));
         }
         let mut floors = BTreeMap::new();
         let from_file = match &self.floors_file {
@@ -129,8 +147,16 @@ impl Args {
             *floor = value.max(*floor);
         }
         let by = self.advance_by;
-        let said = by.is_some() || !self.floors.is_empty() || self.floors_file.is_some();
-        Ok(said.then_some(Raise { by, floors }))
+        let estimates = self
+            .advance_suggested
+            .then(|| Advice::of(backup).estimates());
+        let said = by.is_some() || estimates.is_some() || !floors.is_empty();
+        Ok(said.then_some(Raise {
+            by,
+            estimates,
+            floors,
+            all_sequences_known: self.all_sequences_known,
+        }))
     }
 
     /// What the audit log is told.
@@ -142,13 +168,14 @@ impl Args {
             cluster: restored.cluster.to_string(),
             epoch: restored.table.header().epoch,
             advance_by: raise.by,
+            advance_suggested: self.advance_suggested,
             floors: floors.map(|(name, floor)| (name.clone(), *floor)).collect(),
             floors_count: raise.floors.len(),
         }
     }
 
     fn undecided(&self, raise: Option<&Raise>) -> CliError {
-        let how_far = "how far the sequences are to be raised above the backup (--advance-by N, --floor NAME=VALUE or \
+        let how_far = "how far the sequences are to be raised above the backup (--advance-suggested, --advance-by N, --floor NAME=VALUE or \
             --floors FILE; --no-advance only where nothing was granted after it)";
         let stopped = "that no node of the old cluster runs any more (--old-cluster-is-stopped)";
         let missing = match (raise, self.old_cluster_is_stopped) {
@@ -184,6 +211,10 @@ struct Report {
     epoch: u64,
     data_dir: String,
     sequences: Vec<Row>,
+    /// Whether new sequences are advanced until the operator finishes the restore.
+    pending: bool,
+    #[serde(flatten)]
+    warnings: Warnings,
 }
 
 /// A sequence, as a person decides about it.
@@ -225,7 +256,7 @@ impl Row {
 }
 
 impl Report {
-    fn new(args: &Args, backup: &Backup, restored: &Restored) -> Self {
+    fn new(args: &Args, backup: &Backup, restored: &Restored, raise: &Raise) -> Self {
         let row = |(name, sequence)| {
             let before = backup.table.get(name).and_then(|before| before.high);
             Row::of((name, &sequence), before)
@@ -235,6 +266,8 @@ impl Report {
             epoch: restored.table.header().epoch,
             data_dir: args.data_dir.display().to_string(),
             sequences: restored.table.iter().map(row).collect(),
+            pending: !restored.table.restore_steps().pending().is_empty(),
+            warnings: Warnings::new(&backup.table, &restored.table, raise),
         }
     }
 
@@ -249,7 +282,12 @@ impl Report {
             data_dir,
             ..
         } = self;
-        let more = more(self.sequences.len());
+        let mut more = more(self.sequences.len());
+        if self.pending {
+            more.push_str(
+                "\nnew sequences are advanced too, until you run highwater cluster finish-restore",
+            );
+        }
         format!(
             "{table}{more}\nrestored as cluster {cluster}, epoch {epoch}: highwater serve --data-dir {data_dir}"
         )

@@ -55,6 +55,13 @@ Examples:
 
 Both secrets are good until the overlap ends. Who reads a token's file reads it
 again when the old one is refused.";
+const SEQUENCE_LIMIT_EXAMPLES: &str = "\
+Examples:
+  highwater token sequence-limit worker-7
+  highwater token sequence-limit worker-7 500000
+
+The limit applies to sequences that leases create under --auto-create, and not
+to admin tokens. The default is 100000. Setting it requires feature level 3.";
 const REVOKE_EXAMPLES: &str = "\
 Examples:
   highwater token revoke worker-7
@@ -104,6 +111,16 @@ enum Verb {
         overlap: Duration,
         #[command(flatten)]
         secret: SecretArgs,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Show or set how many sequences a token may create
+    #[command(after_help = SEQUENCE_LIMIT_EXAMPLES)]
+    SequenceLimit {
+        /// The token
+        name: TokenName,
+        /// The new limit
+        limit: Option<u64>,
         #[command(flatten)]
         connect: Connect,
     },
@@ -205,6 +222,18 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
                 overlap_seconds: Some(overlap.as_secs()),
             };
             put(&connect.client()?, (&name, wish), &secret, output)?;
+        }
+        Verb::SequenceLimit {
+            name,
+            limit,
+            connect,
+        } => {
+            let share = block_on(connect.client()?.sequence_limit(&name, limit))??;
+            let (created, limit) = (share.created, share.limit);
+            output.data(
+                format_args!("{name} has created {created} of at most {limit} sequences"),
+                &share,
+            )?;
         }
         Verb::Revoke { name, connect } => {
             let client = connect.client()?;

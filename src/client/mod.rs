@@ -21,6 +21,8 @@
 //! [`Client::sequence`] gives values one by one out of ranges that it leases ahead; [`Client::lease`] leases a range. A program's
 //! tests need no cluster: [`FakeCluster`].
 
+#[cfg(feature = "cli")]
+mod admin;
 mod answer;
 mod backup;
 mod builder;

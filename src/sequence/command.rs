@@ -5,9 +5,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    EntryId, FeatureLevel, GrantParts, IdForm, ImportParts, Imported, NodeCard, Origin, Range,
-    RangeCount, Refusal, Reserved, Sequence, SequenceName, SessionId, Settings, TokenChange,
-    TokenId, WindowParts,
+    EntryId, FeatureLevel, GrantParts, IdForm, ImportParts, Imported, NameShare, NodeCard, Origin,
+    Range, RangeCount, Refusal, Reserved, Sequence, SequenceName, SessionId, Settings, TokenChange,
+    TokenId, TokenName, WindowParts,
 };
 
 /// One change of the table.
@@ -131,6 +131,15 @@ pub(crate) enum Command {
         parts: WindowParts,
         /// What a sequence that is not there is created with; `None`: it is refused.
         create: Option<Settings>,
+    },
+    /// Stop applying the advance of a restore to new names.
+    FinishRestore,
+    /// Set how many names a token may create.
+    LimitNames {
+        /// The token.
+        token: TokenName,
+        /// The limit, which includes the names already counted.
+        limit: u64,
     },
 }
 
@@ -271,6 +280,13 @@ pub(crate) enum Outcome {
     Reserved(Reserved),
     /// The tokens are as they were to be.
     TokensChanged,
+    /// No restore is pending.
+    RestoreFinished {
+        /// False if none was pending before.
+        changed: bool,
+    },
+    /// The token's share with its new limit.
+    NamesLimited(NameShare),
 }
 
 /// What a request under a key was answered; refusals are not kept.

@@ -24,8 +24,10 @@ impl FeatureLevel {
     pub(crate) const CACHES: Self = Self::IMPORTS;
     /// [`Command::Token`], and the leases of those who show one. They are in the same release as well.
     pub(crate) const TOKENS: Self = Self::IMPORTS;
+    /// Rules for new names: the advance of a restore, and per-token limits. Snapshots have version 6.
+    pub(crate) const NEW_NAMES: Self = Self(3);
     /// The latest that this program knows.
-    pub(crate) const LATEST: Self = Self::CACHES;
+    pub(crate) const LATEST: Self = Self::NEW_NAMES;
 
     /// The level of this number; there is no level 0.
     pub(crate) fn from_number(number: u32) -> Option<Self> {
@@ -81,6 +83,7 @@ impl Command {
             Self::Token(_) | Self::GrantEntitled { .. } | Self::GrantAllEntitled { .. } => {
                 FeatureLevel::TOKENS
             }
+            Self::FinishRestore | Self::LimitNames { .. } => FeatureLevel::NEW_NAMES,
         }
     }
 }

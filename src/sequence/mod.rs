@@ -52,8 +52,8 @@ pub use settings::{IdForm, NUMBER_SAFE_MAX, Settings, SettingsError};
 pub(crate) use state_hash::StateHash;
 #[cfg(feature = "server")]
 pub(crate) use table::{
-    Answer, Credential, Kept, KnownNode, NodeCard, Position, Sequence, Session, Table, TableHeader,
-    Token, TokenChange, TokenHash, TokenId, Tokens,
+    Answer, Credential, Kept, KnownNode, NameShare, NodeCard, Position, RestoreStep, RestoreSteps,
+    Sequence, Session, Skip, Table, TableHeader, Token, TokenChange, TokenHash, TokenId, Tokens,
 };
 pub use token::{Scope, ScopeError, Scopes, ScopesError, TokenLimits, TokenName, TokenNameError};
 #[cfg(feature = "server")]

@@ -124,6 +124,28 @@ pub(crate) enum Refusal {
         /// How many fit.
         limit: u64,
     },
+    /// A restore would raise the mark of a new sequence to its end.
+    #[error(
+        "the cluster was restored, and this sequence may have granted ids up to {high}: none are left below max_value {max_value}"
+    )]
+    RestoreExhausts {
+        /// The mark that the sequence would get.
+        high: u64,
+        /// Its bound.
+        max_value: u64,
+    },
+    /// The token has used its share of the name table.
+    #[error("this token may create at most {limit} sequences")]
+    NameShareExceeded {
+        /// The token's limit.
+        limit: u64,
+    },
+    /// The remaining room in the name table is reserved.
+    #[error("only an admin token may create sequences beyond the first {limit}")]
+    NamesReserved {
+        /// The table size at which the reserve begins.
+        limit: u64,
+    },
 }
 
 /// What everybody is told who shows no token that counts, whatever the reason: it would help those who guess.

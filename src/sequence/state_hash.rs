@@ -12,7 +12,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
-use super::table::{Credential, Kept, KnownNode, NodeCard, Sequence, Session, TableHeader, Token};
+use super::table::{
+    Credential, Kept, KnownNode, NameShare, NodeCard, RestoreStep, Sequence, Session, Skip,
+    TableHeader, Token,
+};
 use super::{Answered, BatchHash, SequenceName, SessionId, TokenLimits, TokenName, Window};
 
 /// 128 bits over the table, written as 32 hexadecimal digits.
@@ -51,6 +54,10 @@ pub(super) enum Part<'a> {
     Token(&'a TokenName, &'a Token),
     /// How often the tokens were changed, where they were.
     TokenChanges(u64),
+    /// A restore step at this position, for one name or for all others.
+    RestoreStep(Option<&'a SequenceName>, usize, RestoreStep),
+    /// A token's share of the name table.
+    NameShare(&'a TokenName, NameShare),
 }
 
 /// The sum of all parts' hashes.
@@ -97,6 +104,24 @@ impl Part<'_> {
             Self::TokenChanges(changes) => {
                 let mut layout = Layout::of(b'C');
                 layout.number(changes);
+                layout.hash()
+            }
+            Self::RestoreStep(name, position, RestoreStep { skip, floor }) => {
+                let mut layout = Layout::of(b'R');
+                layout.text(name.map_or("", SequenceName::as_str));
+                layout.number(position as u64);
+                layout.optional(match skip {
+                    Skip::Distance(distance) => Some(distance),
+                    Skip::Share => None,
+                });
+                layout.optional(floor);
+                layout.hash()
+            }
+            Self::NameShare(token, NameShare { created, limit }) => {
+                let mut layout = Layout::of(b'L');
+                layout.text(token.as_str());
+                layout.number(created);
+                layout.number(limit);
                 layout.hash()
             }
         }

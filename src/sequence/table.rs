@@ -5,14 +5,16 @@
 
 mod applying;
 mod keys;
+mod name_shares;
 mod nodes;
+mod restore_steps;
 mod sequence;
 mod sequences;
 mod sessions;
 mod tokens;
 mod trial;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use imbl::{OrdMap, OrdSet};
@@ -20,13 +22,15 @@ use imbl::{OrdMap, OrdSet};
 use super::state_hash::{Part, PartsSum, StateHash};
 use super::{
     Applied, Batch, Command, EntryId, FeatureLevel, Outcome, Refusal, SequenceName, SessionId,
-    TokenName, Window,
+    TokenName, Window, WindowParts,
 };
 #[cfg(test)]
 use crate::planted::Bug;
 
 pub(crate) use keys::{Kept, Keys};
+pub(crate) use name_shares::NameShare;
 pub(crate) use nodes::{KnownNode, NodeCard};
+pub(crate) use restore_steps::{RestoreStep, RestoreSteps, Skip};
 pub(crate) use sequence::Sequence;
 pub(crate) use sessions::{Answer, Session, Sessions};
 pub(crate) use tokens::{Credential, Token, TokenChange, TokenHash, TokenId, Tokens};
@@ -85,6 +89,8 @@ pub(crate) struct Table {
     keys: Keys,
     nodes: Nodes,
     tokens: Tokens,
+    name_shares: OrdMap<TokenName, NameShare>,
+    restore_steps: RestoreSteps,
     /// Follows these, entry by entry.
     sum: PartsSum,
 }
@@ -158,7 +164,7 @@ impl Table {
         }
     }
 
-    /// The same sequences and tokens at the beginning of an epoch: sessions, request keys and whatever else belongs to one
+    /// The same sequences, tokens, name shares and restore steps at the beginning of an epoch: sessions, request keys and whatever else belongs to one
     /// cluster's life are no part of it. The feature level is, because of what these may hold.
     pub(crate) fn restored(&self, epoch: u64) -> Self {
         let header = TableHeader {
@@ -176,6 +182,12 @@ impl Table {
         let tokens = self.tokens.iter();
         let tokens = tokens.map(|(name, token)| (name.clone(), token.clone()));
         restored.restore_tokens(self.tokens.changes(), tokens);
+        for (token, share) in self.name_shares() {
+            restored.set_name_share(token, Some(*share));
+        }
+        for (name, step) in self.restore_steps.iter() {
+            restored.push_restore_step(name, step);
+        }
         restored
     }
 
@@ -303,6 +315,13 @@ impl Table {
         self.sequences
             .iter_from(from)
             .take_while(move |(name, _)| name.as_str().starts_with(begins))
+    }
+
+    /// Counts the distinct names in these leases that do not exist.
+    pub(crate) fn missing_names(&self, parts: &WindowParts) -> usize {
+        let names = parts.iter().map(|part| &part.part.sequence);
+        let missing: BTreeSet<_> = names.filter(|name| self.get(name).is_none()).collect();
+        missing.len()
     }
 
     /// Whether one more sequence fits beside `fresh` others that are about to come.

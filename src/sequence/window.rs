@@ -49,7 +49,9 @@ impl Command {
             | Self::OpenSession { .. }
             | Self::Admit { .. }
             | Self::RaiseLevel { .. }
-            | Self::Token(_) => {}
+            | Self::Token(_)
+            | Self::FinishRestore
+            | Self::LimitNames { .. } => {}
         }
     }
 }

@@ -271,6 +271,18 @@ mod tests {
     }
 
     #[test]
+    fn commands_of_level_3_keep_their_bytes() {
+        let token = "w".parse().unwrap();
+        let commands = (
+            Command::FinishRestore,
+            Command::LimitNames { token, limit: 5 },
+        );
+
+        let golden = "11000000 12000000 0100000000000000 77 0500000000000000";
+        assert_eq!(hex(&encode(&commands)), golden.replace(' ', ""));
+    }
+
+    #[test]
     fn what_is_not_exactly_one_value_is_refused() {
         let mut bytes = encode(&batch());
 

@@ -3,7 +3,7 @@
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Backups, Lookout, Quotas, Service};
+use super::api::{Backups, Lookout, NameGate, Quotas, Service};
 use super::audit::{Audit, GrantLog};
 use super::batcher::{Batcher, Relay};
 use super::config::AutoCreate;
@@ -71,6 +71,7 @@ impl Engine {
             cluster: self.record.cluster,
             cluster_text: self.record.cluster.to_string(),
             auto_create: self.auto_create,
+            names: NameGate::default(),
             grant_log: self.grant_log,
             quotas: self.quotas,
             stopping: self.stopping,

@@ -268,6 +268,7 @@ async fn a_backup_says_how_fast_sequences_rose_and_a_restore_makes_a_suggestion_
     let (_node, url) = leased_from(guard.path()).await;
     let file = guard.path().join("photos.backup");
     let largest = format!("{url}/v1/sequences/photos/leases?count=1000000");
+    let photos = format!("{url}/v1/sequences/photos");
 
     // In its first second a node knows no rate.
     wait_until("rates are known", async || {
@@ -279,8 +280,13 @@ async fn a_backup_says_how_fast_sequences_rose_and_a_restore_makes_a_suggestion_
     })
     .await;
 
-    // The suggestion grows with the backup's age, and without a rate it would not.
-    wait_until("more than a largest lease is suggested", async || {
+    // With one id left, only the rate can lead to a larger suggestion.
+    let high = send("GET", &photos, "", &[]).await.json()["high"].as_u64();
+    let narrow = format!("{{\"max_value\":{}}}", high.unwrap() + 1);
+    assert_eq!(send("PATCH", &photos, &narrow, &[]).await.status, 200);
+    std::fs::remove_file(&file).unwrap();
+    backed_up(&url, &file);
+    wait_until("the suggestion grows with the age", async || {
         1_000_000 < advice(&file)["suggested_advance"].as_u64().unwrap()
     })
     .await;

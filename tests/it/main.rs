@@ -102,11 +102,15 @@ mod restarts;
 #[cfg(test)]
 mod restore;
 #[cfg(test)]
+mod restore_advance;
+#[cfg(test)]
 mod scaling;
 #[cfg(test)]
 mod scripts;
 #[cfg(test)]
 mod secrecy;
+#[cfg(test)]
+mod sequence_limits;
 #[cfg(test)]
 mod settings;
 #[cfg(test)]

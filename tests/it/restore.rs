@@ -57,7 +57,7 @@ async fn nothing_is_restored_before_somebody_says_how_far_to_raise_and_that_the_
         let to = [target.to_str().unwrap()];
         highwater(&[&arguments, &to[..], choices].concat())
     };
-    let how_far = "how far the sequences are to be raised above the backup (--advance-by N, --floor NAME=VALUE or \
+    let how_far = "how far the sequences are to be raised above the backup (--advance-suggested, --advance-by N, --floor NAME=VALUE or \
         --floors FILE; --no-advance only where nothing was granted after it)";
     let stopped = "that no node of the old cluster runs any more (--old-cluster-is-stopped)";
 
@@ -84,9 +84,12 @@ async fn nothing_is_restored_before_somebody_says_how_far_to_raise_and_that_the_
             lines[2],
             "SEQUENCE  LAST IN BACKUP  NEXT  RETIRED  SUGGESTED ADVANCE"
         );
-        assert_eq!(lines[3], "photos    3               4     no       1000000");
+        assert_eq!(
+            lines[3],
+            "photos    3               4     no       900719925474099"
+        );
         assert!(
-            lines[5].ends_with("Suggested for all: --advance-by 1000000"),
+            lines[6].starts_with("It is an estimate: 10% of"),
             "{}",
             said.out
         );
@@ -111,27 +114,24 @@ async fn what_cannot_be_restored_so_is_told_and_makes_nothing() {
     fs::write(&csv, "photos,9\nphotos\n").unwrap();
     let csv = csv.to_str().unwrap();
     let target = guard.path().join("restored");
-    let largest = (1_u64 << 53).to_string();
-    let above = format!("photos={largest}");
+    let empty = guard.path().join("empty.csv");
+    fs::write(&empty, "sequence,at_least\n").unwrap();
+    let empty = empty.to_str().unwrap();
 
     for (choices, exit, code, line) in [
         (
-            &["--floor", "photo=9"][..],
+            &["--floors", empty][..],
             2,
-            "not_restored",
-            "the backup has no sequence photo: correct its name, or create it in the restored cluster with a start above its floor".to_owned(),
-        ),
-        (
-            &["--floor", &above],
-            2,
-            "not_restored",
-            format!("the floor {largest} of photos is above its max_value 9007199254740991: correct the floor"),
+            "usage",
+            format!("{empty} has no floors (--help tells more)"),
         ),
         (
             &["--floors", csv],
             2,
             "usage",
-            format!("{csv}: line 2: \"photos\" is not a floor: write a name, ',' and a number up to 2^64 - 1 (--help tells more)"),
+            format!(
+                "{csv}: line 2: \"photos\" is not a floor: write a name, ',' and a number up to 2^64 - 1 (--help tells more)"
+            ),
         ),
         (
             &["--floors", "/nowhere.csv"],
@@ -143,7 +143,8 @@ async fn what_cannot_be_restored_so_is_told_and_makes_nothing() {
             &["--no-advance", "--listen", "127.0.0.1:0"],
             2,
             "invalid_config",
-            "address 127.0.0.1:0 has port 0: the other nodes must know the port, so choose one".to_owned(),
+            "address 127.0.0.1:0 has port 0: the other nodes must know the port, so choose one"
+                .to_owned(),
         ),
     ] {
         let command = |more: &[&str]| {
@@ -304,7 +305,7 @@ async fn a_restored_cluster_has_the_settings_and_grants_above_what_was_named_for
     );
     let serves = format!(": highwater serve --data-dir {}\n", at("new").display());
     assert!(
-        last.starts_with("restored as cluster ") && last.ends_with(&serves),
+        last.contains("\nrestored as cluster ") && last.ends_with(&serves),
         "{last}"
     );
     let _node = Node::start(&at("log"), serve(&at("new")));

@@ -14,7 +14,7 @@ use crate::world::{Answer, PATIENCE, POLL_INTERVAL, program, send};
 
 /// Every route, as a token for leases of `p` sees it: a method, a path that has everything, and a body that would be served.
 /// A route that is missing here, or needs something else, fails the test below.
-const ROUTES: [(&str, &str, &str, &str); 29] = [
+const ROUTES: [(&str, &str, &str, &str); 32] = [
     ("ReadSequence", "GET", "/v1/sequences/{name}", ""),
     ("Admin", "PUT", "/v1/sequences/{name}", ""),
     (
@@ -42,6 +42,7 @@ const ROUTES: [(&str, &str, &str, &str); 29] = [
     ("Admin", "GET", "/v1/backup", ""),
     ("Token", "GET", "/v1/cluster", ""),
     ("Admin", "POST", "/v1/cluster/transfer-leader", ""),
+    ("Admin", "POST", "/v1/cluster/finish-restore", ""),
     ("Token", "GET", "/v1/cluster/members", ""),
     (
         "Admin",
@@ -67,6 +68,13 @@ const ROUTES: [(&str, &str, &str, &str); 29] = [
         r#"{"hash":"","scopes":["admin"]}"#,
     ),
     ("Admin", "DELETE", "/v1/tokens/{name}", ""),
+    ("Admin", "GET", "/v1/tokens/{name}/sequence-limit", ""),
+    (
+        "Admin",
+        "PUT",
+        "/v1/tokens/{name}/sequence-limit",
+        r#"{"limit":1}"#,
+    ),
     ("Nothing", "GET", "/livez", ""),
     ("Nothing", "GET", "/readyz", ""),
     ("Read", "GET", "/metrics", ""),

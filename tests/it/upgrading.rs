@@ -80,7 +80,7 @@ async fn what_one_member_does_not_know_is_refused_until_it_does_and_then_there_i
     let urls = cluster.urls();
     let lease = format!("{}/v1/sequences/p/leases", urls[0]);
     start_with(&mut cluster, 3, &HELD_BACK).await;
-    wait_until_known(&mut cluster, json!([2, 2, 1])).await;
+    wait_until_known(&mut cluster, json!([3, 3, 1])).await;
 
     for url in &urls {
         assert_refused(
@@ -92,7 +92,7 @@ async fn what_one_member_does_not_know_is_refused_until_it_does_and_then_there_i
     assert_eq!(send("POST", &lease, "", &[]).await.json()["first"], 1);
     let status = highwater(&["cluster", "status", "--url", &urls[1]]);
     let line =
-        "feature level 1 in use; node 1 knows 2, node 2 knows 2, node 3 knows 1\n".to_owned();
+        "feature level 1 in use; node 1 knows 3, node 2 knows 3, node 3 knows 1\n".to_owned();
     assert!(status.out.contains(&line), "{}", status.out);
     let list = directory.path().join("marks.csv");
     std::fs::write(&list, "sequence,at_least\nimported,5000\n").unwrap();
@@ -111,7 +111,7 @@ async fn what_one_member_does_not_know_is_refused_until_it_does_and_then_there_i
     );
 
     start_with(&mut cluster, 3, &[]).await;
-    wait_until_known(&mut cluster, json!([2, 2, 2])).await;
+    wait_until_known(&mut cluster, json!([3, 3, 3])).await;
     for (url, result) in urls.iter().zip(["created", "unchanged", "unchanged"]) {
         let imported = import(url).await;
         assert_eq!(imported.status, 200, "{}", imported.text);
@@ -125,7 +125,11 @@ async fn what_one_member_does_not_know_is_refused_until_it_does_and_then_there_i
         .await;
     }
     let status = highwater(&["cluster", "status", "--url", &urls[1]]);
-    assert!(!status.out.contains("level"), "{}", status.out);
+    assert!(
+        status.out.contains("feature level 2 in use;"),
+        "{}",
+        status.out
+    );
 
     start_with(&mut cluster, 3, &HELD_BACK).await;
     let ended = wait_until_one_ends(&mut cluster).await;
@@ -145,7 +149,7 @@ async fn a_member_that_does_not_answer_may_know_anything() {
         assert_refused(url, "feature level 2 is needed, and node 2 does not answer").await;
     }
     cluster.start(&[2]).unwrap();
-    wait_until_known(&mut cluster, json!([2, 2, 2])).await;
+    wait_until_known(&mut cluster, json!([3, 3, 3])).await;
     assert_eq!(import(&urls[0]).await.status, 200);
     // Once all know it, nobody is asked again.
     cluster.kill(&[2]).await.unwrap();
@@ -156,7 +160,7 @@ async fn a_member_that_does_not_answer_may_know_anything() {
 async fn imports_at_all_nodes_at_once_are_served_while_leadership_moves() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    wait_until_known(&mut cluster, json!([2, 2, 2])).await;
+    wait_until_known(&mut cluster, json!([3, 3, 3])).await;
     let urls = cluster.urls();
     let transfer = format!("{}/v1/cluster/transfer-leader", urls[0]);
 
@@ -251,7 +255,7 @@ async fn a_node_is_held_back_by_flag_environment_or_file() {
     let file = file.to_str().unwrap();
     let variable = "HIGHWATER_FEATURE_LEVEL_MAX";
     for (number, (flags, environment, level)) in (0..).zip([
-        (&[][..], None, 2),
+        (&[][..], None, 3),
         (&HELD_BACK, None, 1),
         (&[], Some("1"), 1),
         (&["--config", file], None, 1),
@@ -283,7 +287,7 @@ async fn a_level_that_the_program_does_not_know_cannot_be_asked_for() {
         let refused = ended(started(arguments)).await;
 
         let said = String::from_utf8(refused.stderr).unwrap();
-        let line = format!("highwater: feature level {level} is out of bounds: use 1 to 2\n");
+        let line = format!("highwater: feature level {level} is out of bounds: use 1 to 3\n");
         assert_eq!(said, line);
         assert_eq!(refused.status.code(), Some(2));
         assert!(!data_dir.exists(), "nothing is made before");

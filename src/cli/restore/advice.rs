@@ -1,13 +1,14 @@
 //! What a person needs to know before they restore: what the backup holds, how old it is, and how much may have been granted
 //! since, as far as that can be told.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
 use super::{HEADING, Row, SHOWN_MAX, more};
 use crate::cli::output::{Table, or_dash};
-use crate::sequence::{Sequence, SequenceName};
+use crate::sequence::{Sequence, SequenceName, Skip};
 use crate::server::offline::Backup;
 
 /// How many times what the rate makes of the age is suggested: rates change, and values that are skipped cost nothing.
@@ -25,7 +26,7 @@ pub(super) struct Advice {
     age_seconds: Option<u64>,
     /// The time over which rates were measured; none where there are none.
     window_seconds: Option<u64>,
-    /// What would do for every sequence.
+    /// The largest suggestion. As an advance for all sequences it may exhaust the small ones.
     suggested_advance: u64,
     sequences: Vec<AdviceRow>,
 }
@@ -68,6 +69,13 @@ impl Advice {
         }
     }
 
+    /// The suggested advance of each sequence.
+    pub(super) fn estimates(self) -> BTreeMap<SequenceName, u64> {
+        let rows = self.sequences.into_iter();
+        rows.map(|shown| (shown.row.sequence, shown.suggested_advance))
+            .collect()
+    }
+
     pub(super) fn text(&self) -> String {
         let heading = HEADING.into_iter().chain(["SUGGESTED ADVANCE"]);
         let shown = self.sequences.iter().take(SHOWN_MAX);
@@ -80,7 +88,6 @@ impl Advice {
             epoch,
             index,
             age_seconds,
-            suggested_advance,
             ..
         } = self;
         let index = or_dash(*index);
@@ -90,22 +97,23 @@ impl Advice {
         };
         let rates = match self.window_seconds {
             Some(window) => format!(
-                "{CAUTION} times what the rates of the {} before the backup make of its age",
+                "or, if that is more,\n{CAUTION} times the backup's age at the rate of the {} before it",
                 spoken(window)
             ),
-            None => "rates are not known".to_owned(),
+            None => "because the backup has no rates".to_owned(),
         };
         format!(
             "backup of cluster {cluster}, epoch {epoch}, up to log entry {index}, {taken}\n\n\
              {table}{more}\n\
-             What was granted since is not in it. Suggested for all: --advance-by {suggested_advance}\n\
-             ({rates}; the largest lease at least)",
+             Ids granted since then are not in the backup. --advance-suggested applies the last column.\n\
+             It is an estimate: {percent}% of each sequence's remaining ids, {rates}.",
+            percent = Skip::PERCENT,
             more = more(self.sequences.len()),
         )
     }
 }
 
-/// Rate × age × 10, and not less than one of the sequence's largest leases.
+/// The larger of rate × age × 10 and a share of the remaining ids.
 fn suggested(backup: &Backup, (name, sequence): (&SequenceName, &Sequence), age: Duration) -> u64 {
     let rise = backup.rises.by_name.get(name).copied().unwrap_or_default();
     let window_ms = u128::from(backup.rises.window_ms.max(1));
@@ -113,9 +121,8 @@ fn suggested(backup: &Backup, (name, sequence): (&SequenceName, &Sequence), age:
         .saturating_mul(age.as_millis())
         .saturating_mul(CAUTION)
         .div_ceil(window_ms);
-    let settings = &sequence.settings;
-    let lease = u64::from(settings.max_lease().get()).saturating_mul(settings.increment().get());
-    u64::try_from(since).unwrap_or(u64::MAX).max(lease)
+    let share = Skip::Share.distance(&sequence.settings, sequence.high);
+    u64::try_from(since).unwrap_or(u64::MAX).max(share)
 }
 
 /// A time in its two largest units.
@@ -131,8 +138,6 @@ fn spoken(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
     use crate::sequence::{RangeCount, Settings, Table as Sequences};
     use crate::server::offline::Rises;
@@ -170,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_times_rate_and_age_is_suggested_and_a_largest_lease_at_least() {
+    fn suggestion_is_the_larger_of_the_rate_estimate_and_a_share_of_the_remaining_ids() {
         let advice = Advice::at(&backup(), Some(HOUR));
         let young = Advice::at(&backup(), Some(Duration::from_secs(1)));
 
@@ -178,9 +183,9 @@ mod tests {
             let rows = advice.sequences.iter();
             rows.map(|row| row.suggested_advance).collect::<Vec<_>>()
         };
-        assert_eq!(suggested(&advice), [180_000, 100]);
+        assert_eq!(suggested(&advice), [180_000, 99_900]);
         assert_eq!(advice.suggested_advance, 180_000);
-        assert_eq!(suggested(&young), [100, 100]);
+        assert_eq!(suggested(&young), [99_900, 99_900]);
     }
 
     #[test]
@@ -195,9 +200,10 @@ mod tests {
             "backup of cluster 00000000000000000000000000000000, epoch 1, up to log entry -, taken 1 h 5 min ago\n\n\
              SEQUENCE  LAST IN BACKUP  NEXT  RETIRED  SUGGESTED ADVANCE\n\
              busy      1000            1001  no       195000\n\
-             idle      1000            1001  no       100\n\n\
-             What was granted since is not in it. Suggested for all: --advance-by 195000\n\
-             (10 times what the rates of the 1 min 40 s before the backup make of its age; the largest lease at least)"
+             idle      1000            1001  no       99900\n\n\
+             Ids granted since then are not in the backup. --advance-suggested applies the last column.\n\
+             It is an estimate: 10% of each sequence's remaining ids, or, if that is more,\n\
+             10 times the backup's age at the rate of the 1 min 40 s before it."
         );
         let text = Advice::at(&unknown, None).text();
         assert!(
@@ -205,7 +211,7 @@ mod tests {
             "{text}"
         );
         assert!(
-            text.ends_with("(rates are not known; the largest lease at least)"),
+            text.ends_with("remaining ids, because the backup has no rates."),
             "{text}"
         );
     }

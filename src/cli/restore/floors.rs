@@ -58,16 +58,38 @@ pub(super) fn read(path: &Path) -> Result<Vec<Floor>, CliError> {
         name: name.to_string(),
         source,
     })?;
-    parse(&text).map_err(|(line, error)| CliError::usage(&format!("{name}: line {line}: {error}")))
+    let floors = parse(&text)
+        .map_err(|(line, error)| CliError::usage(&format!("{name}: line {line}: {error}")))?;
+    if floors.is_empty() {
+        return Err(CliError::usage(&format!("{name} has no floors")));
+    }
+    Ok(floors)
 }
 
-/// Its lines but the empty ones, or which one is none.
+/// Parses lines separated by a comma or a tab. Skips blank lines and a header. An error has the line number.
 fn parse(text: &str) -> Result<Vec<Floor>, (usize, FloorError)> {
-    let lines = (1..).zip(text.lines());
-    let filled = lines.filter(|(_, line)| !line.trim().is_empty());
+    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+    let mut filled = lines.filter(|(_, line)| !line.trim().is_empty()).peekable();
+    filled.next_if(|(_, line)| is_header(line));
     filled
-        .map(|(number, line)| Floor::parse(line, ',').map_err(|error| (number, error)))
+        .map(|(number, line)| {
+            let between = if line.contains(',') || !line.contains('\t') {
+                ','
+            } else {
+                '\t'
+            };
+            Floor::parse(line, between).map_err(|error| (number, error))
+        })
         .collect()
+}
+
+/// A header names its first column and has no digit, so that a mistyped floor is not skipped.
+fn is_header(line: &str) -> bool {
+    let first = line.split([',', '\t']).next().unwrap_or(line).trim();
+    ["sequence", "name"]
+        .iter()
+        .any(|word| first.eq_ignore_ascii_case(word))
+        && !line.contains(|sign: char| sign.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -101,6 +123,19 @@ mod tests {
             "photos=many".parse::<Floor>().unwrap_err().to_string(),
             "\"photos=many\" is not a floor: write a name, '=' and a number up to 2^64 - 1"
         );
+    }
+
+    #[test]
+    fn floors_file_may_have_a_header_and_tabs() {
+        let both = Ok(vec![floor("photos", 17), floor("name", 3)]);
+
+        assert_eq!(
+            parse("\u{feff}sequence,at_least\nphotos,17\nname,3\n"),
+            both
+        );
+        assert_eq!(parse("photos\t17\nname\t3\n"), both);
+        assert!(parse("photos,many\n").is_err());
+        assert!(parse("name,3x\n").is_err());
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! One entry's way into the table: its batches in order, each command by itself.
 
+mod creating;
+
 #[cfg(test)]
 use std::collections::BTreeMap;
 #[cfg(test)]
@@ -12,9 +14,9 @@ use super::trial::Trial;
 #[cfg(test)]
 use crate::sequence::Applied;
 use crate::sequence::{
-    Answered, Batch, BatchOutcome, Changes, Command, EntryId, FeatureLevel, GrantPart, ImportPart,
-    Imported, KeyedAnswer, NodeCard, Origin, Outcome, RangeCount, Refusal, RequestKey,
-    SequenceName, SessionId, Settings, Taken, Window, WindowParts,
+    Answered, Batch, BatchOutcome, Changes, Command, EntryId, FeatureLevel, GrantPart, Imported,
+    KeyedAnswer, NodeCard, Origin, Outcome, RangeCount, Refusal, RequestKey, SequenceName,
+    SessionId, Settings, Taken, TokenChange, Window, WindowParts,
 };
 
 /// One entry while it is applied.
@@ -141,10 +143,7 @@ impl<'table> Applying<'table> {
                 };
             }
             Command::RaiseLevel { to } => Ok(self.raise_level(*to)),
-            Command::Token(change) => {
-                let Table { tokens, sum, .. } = &mut *self.table;
-                tokens.change(change, sum).map(|()| Outcome::TokensChanged)
-            }
+            Command::Token(change) => self.change_token(change),
             Command::GrantEntitled {
                 token,
                 sequence,
@@ -158,10 +157,9 @@ impl<'table> Applying<'table> {
                 key,
                 parts,
                 create,
-            } => match self.table.tokens.check(*token) {
-                Ok(()) => return self.grant_taken(*key, parts, create.as_ref()),
-                Err(refusal) => Err(refusal),
-            },
+            } => self.grant_all_entitled(*token, *key, parts, create.as_ref()),
+            Command::FinishRestore => Ok(self.finish_restore()),
+            Command::LimitNames { token, limit } => self.limit_names(token, *limit),
         };
         done.unwrap_or_else(Outcome::Refused)
     }
@@ -170,28 +168,6 @@ impl<'table> Applying<'table> {
         let index = self.entry.index;
         let granted = self.change(name, |found| found.living()?.grant(index, count));
         granted.map(Outcome::Granted)
-    }
-
-    fn create(&mut self, name: &SequenceName, settings: &Settings) -> Result<Outcome, Refusal> {
-        let created = self.change(name, |found| {
-            let fresh = found.retired;
-            if fresh {
-                found.revive(*settings)?;
-            } else if found.settings != *settings {
-                return Err(Refusal::SequenceExists);
-            }
-            Ok((fresh, found.clone()))
-        });
-        let (fresh, sequence) = match created {
-            Err(Refusal::UnknownSequence) => {
-                self.table.check_room(0)?;
-                let sequence = Sequence::new(*settings);
-                self.put(name, sequence.clone());
-                (true, sequence)
-            }
-            created => created?,
-        };
-        Ok(Outcome::Created { fresh, sequence })
     }
 
     fn advance(&mut self, name: &SequenceName, to: u64) -> Result<Outcome, Refusal> {
@@ -325,39 +301,21 @@ impl<'table> Applying<'table> {
         nodes.admit(node, sum).map(|id| Outcome::Admitted { id })
     }
 
+    fn change_token(&mut self, change: &TokenChange) -> Result<Outcome, Refusal> {
+        let Table { tokens, sum, .. } = &mut *self.table;
+        tokens.change(change, sum)?;
+        if let TokenChange::Revoke { name } = change {
+            self.table.set_name_share(name, None);
+        }
+        Ok(Outcome::TokensChanged)
+    }
+
     fn raise_level(&mut self, to: FeatureLevel) -> Outcome {
         let header = &mut self.table.header;
         header.level = header.level.max(to);
         Outcome::LevelRaised {
             level: header.level,
         }
-    }
-
-    fn import(&mut self, part: &ImportPart) -> Result<Imported, Refusal> {
-        let advanced = self.change(&part.sequence, |found| {
-            let found = found.living()?;
-            if !part.means(&found.settings) {
-                return Err(Refusal::SequenceExists);
-            }
-            Ok((found.advance(part.at_least)?, found.settings.id_form()))
-        });
-        let fresh = advanced == Err(Refusal::UnknownSequence);
-        let (Advance { previous, high }, id_form) = if fresh {
-            self.table.check_room(0)?;
-            let mut sequence = Sequence::new(part.settings);
-            let advance = sequence.advance(part.at_least)?;
-            self.put(&part.sequence, sequence);
-            (advance, part.settings.id_form())
-        } else {
-            advanced?
-        };
-        self.table.set_window(&part.sequence, None);
-        Ok(Imported::Done {
-            fresh,
-            previous,
-            high,
-            id_form,
-        })
     }
 
     /// Does something to a sequence. Where that is refused, it has changed nothing.
@@ -378,6 +336,9 @@ impl<'table> Applying<'table> {
     fn put(&mut self, name: &SequenceName, sequence: Sequence) {
         let now = sequence.clone();
         let before = self.table.sequences.insert(name.clone(), sequence);
+        if before.is_none() {
+            self.table.clear_restore_steps(Some(name));
+        }
         self.touch(name, before, now);
     }
 

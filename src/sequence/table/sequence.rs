@@ -13,7 +13,8 @@ use crate::sequence::{
 pub(crate) struct Sequence {
     /// What it was created with, or altered to.
     pub(crate) settings: Settings,
-    /// The highest value covered by a grant or an advance, `None` before the first. Never falls.
+    /// The highest value covered by a grant or an advance, `None` before the first. Never falls. A restore may raise it
+    /// above `max_value`.
     pub(crate) high: Option<u64>,
     /// The log index of its last grant.
     pub(crate) last_grant_index: Option<u64>,

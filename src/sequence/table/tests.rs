@@ -1170,6 +1170,8 @@ fn expected(model: &mut Model, command: &Command) -> Result<Vec<Vec<u64>>, usize
         | Command::GrantAllEntitled { .. }
         | Command::GrantAllKeyed { .. }
         | Command::GrantTaken { .. }
+        | Command::FinishRestore
+        | Command::LimitNames { .. }
         | Command::AdvanceKeyed { .. } => Ok(Vec::new()),
     }
 }
@@ -1189,6 +1191,8 @@ fn answered(outcome: &Outcome) -> Result<Vec<Vec<u64>>, usize> {
         | Outcome::Opened { .. }
         | Outcome::Admitted { .. }
         | Outcome::LevelRaised { .. }
+        | Outcome::RestoreFinished { .. }
+        | Outcome::NamesLimited(_)
         | Outcome::TokensChanged
         | Outcome::Replayed { .. } => Ok(Vec::new()),
         Outcome::Imported { parts } => match parts[..] {

@@ -32,7 +32,7 @@ impl<'part> Trial<'part> {
             (None, Some(settings)) => {
                 table.check_room(self.fresh)?;
                 self.fresh += 1;
-                Sequence::new(*settings)
+                table.new_sequence(name, *settings)?
             }
             (None, None) => return Err(Refusal::UnknownSequence),
         };

@@ -11,11 +11,14 @@ use tokio::time::Instant;
 use super::error::ApiError;
 use super::extract::{Options, Timeout, Write, WriteOptions};
 use super::json::Object;
-use super::{Api, Service};
+use super::{Api, Service, restore};
 use crate::server::consensus::{ClusterView, MemberView};
 use crate::server::store::DiskState;
 use crate::server::types::{LogId, NodeId};
-use crate::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, TransferBody, TransferredBody};
+use crate::wire::{
+    ClusterBody, ClusterStatusBody, MemberBody, MemberDisk, MemberRole, TransferBody,
+    TransferredBody,
+};
 
 /// How long the members are waited for: longer than a slow sync, shorter than a person's patience.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,10 +39,13 @@ impl WriteOptions for StatusOptions {
 pub(super) async fn show(
     State(api): State<Api>,
     Options(options): Options<StatusOptions>,
-) -> Result<Json<ClusterBody>, ApiError> {
+) -> Result<Json<ClusterStatusBody>, ApiError> {
     let deadline = options.timeout.deadline();
     let service = api.running()?;
-    Ok(Json(survey(&service, deadline).await?))
+    let cluster = survey(&service, deadline).await?;
+    let tables = service.consensus.tables();
+    let restore = tables.while_read(|table| restore::describe(table.restore_steps()));
+    Ok(Json(ClusterStatusBody { cluster, restore }))
 }
 
 /// The cluster as its members say it is just now.

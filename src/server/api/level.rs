@@ -27,12 +27,22 @@ impl Service {
         }
         // A token came after the level that it needs.
         let command = command.entitled(token);
+        if let Command::GrantAllEntitled {
+            create: Some(_), ..
+        } = command
+        {
+            return Box::pin(self.submit_auto_create(command, deadline)).await;
+        }
         Ok(self.batcher.submit(command, deadline).await?)
     }
 
     /// Has the log say first that it holds this level. Once that is applied, only nodes that know it go on; so a command of the
     /// level comes in a later entry, which no other node reads.
-    async fn raise_level(&self, to: FeatureLevel, deadline: Instant) -> Result<(), ApiError> {
+    pub(super) async fn raise_level(
+        &self,
+        to: FeatureLevel,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
         if to <= self.consensus.level() {
             return Ok(());
         }

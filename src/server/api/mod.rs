@@ -24,10 +24,12 @@ mod level;
 mod listener;
 mod members;
 mod metrics;
+mod names;
 mod openapi;
 mod page;
 mod quota;
 mod reads;
+mod restore;
 mod routes;
 mod sequences;
 mod tls;
@@ -46,6 +48,7 @@ pub(crate) use self::backup::Backups;
 pub(crate) use self::front::Front;
 pub(crate) use self::headroom::Lookout;
 pub(crate) use self::listener::{CONNECTIONS_MAX, serve};
+pub(crate) use self::names::NameGate;
 #[cfg(feature = "cli")]
 pub(crate) use self::openapi::OPENAPI;
 pub(crate) use self::quota::Quotas;
@@ -87,6 +90,8 @@ pub(crate) struct Service {
     pub(crate) grant_log: GrantLog,
     /// What a lease of a sequence that is not there does.
     pub(crate) auto_create: AutoCreate,
+    /// Limits auto-create by non-admin tokens.
+    pub(crate) names: NameGate,
     /// Cancelled once the node is asked to end.
     pub(crate) stopping: CancellationToken,
     /// Whether the table holds all that this node may have answered from in an earlier life (I6).

@@ -12,8 +12,8 @@ use super::access::{Guarded, Need};
 use super::error::ApiError;
 use super::extract::leased_from;
 use super::{
-    Api, backup, cluster, events, import, leases, members, metrics, openapi, page, reads,
-    sequences, tokens,
+    Api, backup, cluster, events, import, leases, members, metrics, names, openapi, page, reads,
+    restore, sequences, tokens,
 };
 
 pub(super) const GET: MethodFilter = MethodFilter::GET;
@@ -65,7 +65,7 @@ impl Route {
 
 // One line each: a test reads them here, and holds each against what it expects.
 #[rustfmt::skip]
-pub(super) fn all() -> [Route; 29] {
+pub(super) fn all() -> [Route; 32] {
     [
         route(Need::ReadSequence, GET, "/v1/sequences/{name}", reads::show),
         route(Need::Admin, PUT, "/v1/sequences/{name}", sequences::create),
@@ -79,6 +79,7 @@ pub(super) fn all() -> [Route; 29] {
         route(Need::Admin, GET, "/v1/backup", backup::download),
         route(Need::Token, GET, "/v1/cluster", cluster::show),
         route(Need::Admin, POST, "/v1/cluster/transfer-leader", cluster::transfer_leader),
+        route(Need::Admin, POST, "/v1/cluster/finish-restore", restore::finish),
         route(Need::Token, GET, "/v1/cluster/members", members::list),
         route(Need::Admin, POST, "/v1/cluster/members", members::admit),
         route(Need::Admin, DELETE, "/v1/cluster/members/{id}", members::remove),
@@ -89,6 +90,8 @@ pub(super) fn all() -> [Route; 29] {
         route(Need::Admin, GET, "/v1/tokens/{name}", tokens::show),
         route(Need::Admin, PUT, "/v1/tokens/{name}", tokens::put),
         route(Need::Admin, DELETE, "/v1/tokens/{name}", tokens::revoke),
+        route(Need::Admin, GET, "/v1/tokens/{name}/sequence-limit", names::show_limit),
+        route(Need::Admin, PUT, "/v1/tokens/{name}/sequence-limit", names::set_limit),
         route(Need::Nothing, GET, "/livez", cluster::live),
         route(Need::Nothing, GET, "/readyz", cluster::ready),
         route(Need::Read, GET, "/metrics", metrics::show),

@@ -25,7 +25,7 @@ use crate::server::types::NodeId;
 use crate::wire::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 
 /// The token in the path.
-pub(super) struct Name(TokenName);
+pub(super) struct Name(pub(super) TokenName);
 
 impl<S: Send + Sync> FromRequestParts<S> for Name {
     type Rejection = ApiError;

@@ -60,6 +60,8 @@ pub(crate) enum Event {
         epoch: u64,
         /// By how much all sequences were raised.
         advance_by: Option<u64>,
+        /// Whether each sequence was raised by its suggested advance instead.
+        advance_suggested: bool,
         /// To how much single ones were raised at least: the first of them.
         floors: BTreeMap<SequenceName, u64>,
         /// How many there are in all.

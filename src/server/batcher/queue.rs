@@ -97,7 +97,10 @@ pub(super) fn size(command: &Command) -> usize {
         | Command::Retire { sequence }
         | Command::Reserve { sequence, .. } => COMMAND_BYTES + sequence.as_str().len(),
         Command::AdvanceKeyed { sequence, .. } => KEYED_BYTES + sequence.as_str().len(),
-        Command::OpenSession { .. } | Command::RaiseLevel { .. } => COMMAND_BYTES,
+        Command::OpenSession { .. } | Command::RaiseLevel { .. } | Command::FinishRestore => {
+            COMMAND_BYTES
+        }
+        Command::LimitNames { token, .. } => COMMAND_BYTES + token.as_str().len(),
         Command::Admit { node } => COMMAND_BYTES + node.api.len() + node.peer.len(),
         Command::GrantAll { parts, .. } | Command::GrantAllKeyed { parts, .. } => {
             let sizes = parts.iter().map(|part| part.sequence.as_str().len());
@@ -296,6 +299,10 @@ mod tests {
                 key: KEY,
                 sequence,
                 to: u64::MAX,
+            },
+            Command::LimitNames {
+                token: "x".repeat(64).parse().unwrap(),
+                limit: u64::MAX,
             },
             largest_lease(),
             largest_taken(),

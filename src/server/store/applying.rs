@@ -8,7 +8,7 @@ use openraft::entry::RaftEntry;
 
 use super::snapshot_format::State;
 use super::state_machine::cards;
-use crate::sequence::{Applied, Batch, Command, EntryId, Position, SequenceName};
+use crate::sequence::{Applied, Batch, Command, EntryId, Position, SequenceName, Table};
 use crate::server::codec;
 use crate::server::types::{BATCH_BYTES_MAX, Entry, LogId, Membership, Proposal, StoredMembership};
 
@@ -66,9 +66,18 @@ impl Readable {
     }
 
     /// The sequences whose marks it may raise without that anybody is given values, each once.
-    pub(super) fn leaping(&self) -> BTreeSet<SequenceName> {
+    pub(super) fn leaping(&self, table: &Table) -> BTreeSet<SequenceName> {
         let mut names = BTreeSet::new();
+        let is_restored = !table.restore_steps().is_empty();
         for command in self.commands() {
+            // A restore advances the sequences that this command creates. That is not part of their rate.
+            if is_restored {
+                command.each_closed(|name| {
+                    if table.get(name).is_none_or(|sequence| sequence.retired) {
+                        names.insert(name.clone());
+                    }
+                });
+            }
             match command {
                 Command::Advance { sequence, .. } | Command::AdvanceKeyed { sequence, .. } => {
                     names.insert(sequence.clone());

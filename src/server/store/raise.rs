@@ -1,39 +1,25 @@
 //! How far a restore raises sequences above what a backup has of them: what was granted after the backup is not in it (I1).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::sequence::{Sequence, SequenceName, Table};
+use crate::sequence::{RestoreStep, Sequence, SequenceName, Skip, Table};
 
 /// What the operator decides. A mark is raised to the highest of what is named for it, and never falls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Raise {
-    /// Every mark by so much, up to the sequence's `max_value`.
+    /// The advance of every mark. It is not limited by `max_value`.
     pub(crate) by: Option<u64>,
-    /// Marks of single sequences to at least so much.
+    /// The suggested advance of each sequence in the backup, used if `by` is not given.
+    pub(crate) estimates: Option<BTreeMap<SequenceName, u64>>,
+    /// Marks of single sequences to at least so much. A name need not be in the backup.
     pub(crate) floors: BTreeMap<SequenceName, u64>,
+    /// The operator declares that every sequence created after the backup has a floor.
+    pub(crate) all_sequences_known: bool,
 }
 
 /// Why sequences are not raised so.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RaiseError {
-    /// A floor of a sequence that is not in the backup.
-    #[error(
-        "the backup has no sequence {name}: correct its name, or create it in the restored cluster with a start above its floor"
-    )]
-    Unknown {
-        /// Its name.
-        name: SequenceName,
-    },
-    /// A floor that leaves nothing to grant.
-    #[error("the floor {floor} of {name} is above its max_value {max_value}: correct the floor")]
-    AboveMaximum {
-        /// The sequence.
-        name: SequenceName,
-        /// What was asked for.
-        floor: u64,
-        /// Its last value.
-        max_value: u64,
-    },
     /// Nothing is said of a sequence.
     #[error(
         "nothing says how far {name} is to be raised: give it a --floor, or all an --advance-by"
@@ -45,45 +31,59 @@ pub(crate) enum RaiseError {
 }
 
 impl Raise {
-    /// The sequences of a table, raised.
+    /// Returns the table with raised marks, and with the steps that raise sequences created later.
     ///
     /// # Errors
-    /// [`RaiseError`] where a floor cannot be, or a sequence has neither a floor nor an advance.
+    /// [`RaiseError`] if a sequence has neither a floor nor an advance.
     pub(crate) fn apply(&self, table: &Table) -> Result<Table, RaiseError> {
-        for (name, floor) in &self.floors {
-            let (name, floor) = (name.clone(), *floor);
-            let Some(sequence) = table.get(&name) else {
-                return Err(RaiseError::Unknown { name });
-            };
-            let max_value = sequence.settings.max_value();
-            if max_value < floor {
-                return Err(RaiseError::AboveMaximum {
-                    name,
-                    floor,
-                    max_value,
-                });
-            }
-        }
         let mut raised = table.clone();
         for (name, sequence) in table.iter() {
             let floor = self.floors.get(name).copied();
-            if floor.is_none() && self.by.is_none() {
+            let estimate = || self.estimates.as_ref()?.get(name).copied();
+            let by = self.by.or_else(estimate);
+            if floor.is_none() && by.is_none() {
                 return Err(RaiseError::Undecided { name: name.clone() });
             }
-            let high = floor.max(self.advanced(&sequence)).max(sequence.high);
+            let skip = by.map_or(Skip::NONE, Skip::Distance);
+            let high = RestoreStep { skip, floor }.raise(&sequence.settings, sequence.high);
             assert!(sequence.high <= high, "I1: the mark of {name} would fall");
-            let sequence = Sequence { high, ..sequence };
-            raised.restore(name.clone(), sequence);
+            raised.restore(name.clone(), Sequence { high, ..sequence });
         }
+        self.add_steps(table, &mut raised);
         Ok(raised)
     }
 
-    /// Where a mark comes by the advance alone. Beyond the last value there is nothing that could have been granted.
-    fn advanced(&self, sequence: &Sequence) -> Option<u64> {
-        let by = self.by.filter(|by| 0 < *by)?;
-        let below_first = sequence.settings.start().saturating_sub(1);
-        let from = sequence.high.unwrap_or(below_first);
-        Some(from.saturating_add(by).min(sequence.settings.max_value()))
+    /// Adds the steps for names that are not in the backup, after those of earlier restores.
+    fn add_steps(&self, table: &Table, raised: &mut Table) {
+        let earlier = table.restore_steps();
+        let earlier_names: BTreeSet<_> = earlier.names().collect();
+        let mut names = earlier_names.clone();
+        names.extend(self.floors.keys().filter(|name| table.get(name).is_none()));
+        for name in names {
+            if !earlier_names.contains(name) {
+                for step in earlier.pending() {
+                    raised.push_restore_step(Some(name), *step);
+                }
+            }
+            if let Some(step) = self.step_of_unknown(self.floors.get(name).copied()) {
+                raised.push_restore_step(Some(name), step);
+            }
+        }
+        if let Some(step) = self.step_of_unknown(None) {
+            raised.push_restore_step(None, step);
+        }
+    }
+
+    /// Returns the step for a name that is not in the backup, unless it would change nothing.
+    fn step_of_unknown(&self, floor: Option<u64>) -> Option<RestoreStep> {
+        let skip = match (self.by, floor) {
+            (_, None) if self.all_sequences_known => Skip::NONE,
+            (Some(by), _) => Skip::Distance(by),
+            (None, Some(_)) if self.estimates.is_none() => Skip::NONE,
+            // Floors alone give no bound for a name without one, so that name gets the estimate.
+            (None, _) => Skip::Share,
+        };
+        (skip != Skip::NONE || floor.is_some()).then_some(RestoreStep { skip, floor })
     }
 }
 
@@ -124,6 +124,7 @@ mod tests {
         let raise = Raise {
             by,
             floors: floors.collect(),
+            ..Raise::default()
         };
         let table = raise.apply(&table())?;
         let high = |text| table.get(&name(text)).unwrap().high;
@@ -134,14 +135,14 @@ mod tests {
     fn every_mark_is_raised_to_the_highest_of_what_is_named_for_it_and_none_falls() {
         for (by, floors, marks) in [
             (Some(0), &[] as &[_], [Some(10), None, Some(3)]),
-            (Some(20), &[], [Some(30), Some(24), Some(4)]),
-            (Some(u64::MAX), &[], [Some(1_000), Some(1_000), Some(4)]),
-            (Some(20), &[("granted", 25)], [Some(30), Some(24), Some(4)]),
-            (Some(20), &[("granted", 35)], [Some(35), Some(24), Some(4)]),
+            (Some(20), &[], [Some(30), Some(24), Some(23)]),
+            (Some(u64::MAX), &[], [Some(u64::MAX); 3]),
+            (Some(20), &[("granted", 25)], [Some(30), Some(24), Some(23)]),
+            (Some(20), &[("granted", 35)], [Some(35), Some(24), Some(23)]),
             (
                 None,
-                &[("granted", 9), ("new", 0), ("short", 4)],
-                [Some(10), Some(0), Some(4)],
+                &[("granted", 9), ("new", 0), ("short", 5)],
+                [Some(10), Some(0), Some(5)],
             ),
         ] {
             assert_eq!(raised(by, floors), Ok(marks), "{by:?} {floors:?}");
@@ -149,23 +150,11 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
-        for (floors, line) in [
-            (
-                &[("granted", 11_u64)] as &[(&str, u64)],
-                "nothing says how far new is to be raised: give it a --floor, or all an --advance-by",
-            ),
-            (
-                &[("grated", 11)],
-                "the backup has no sequence grated: correct its name, or create it in the restored cluster with a start above its floor",
-            ),
-            (
-                &[("short", 5)],
-                "the floor 5 of short is above its max_value 4: correct the floor",
-            ),
-        ] {
-            assert_eq!(raised(None, floors).unwrap_err().to_string(), line);
-        }
+    fn sequence_without_floor_or_advance_is_an_error() {
+        assert_eq!(
+            raised(None, &[("granted", 11)]).unwrap_err().to_string(),
+            "nothing says how far new is to be raised: give it a --floor, or all an --advance-by"
+        );
     }
 
     #[test]

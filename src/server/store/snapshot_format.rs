@@ -1,5 +1,6 @@
 //! The layout of a snapshot: a header with the nodes, then the sequences in pieces, in the order of their names, then each
-//! session and what its batches were answered, one piece each, then the request keys in pieces, the oldest first.
+//! session and what its batches were answered, one piece each, then the request keys in pieces, the oldest first. Tokens,
+//! restore steps and name shares (from feature level 3 on) and windows follow.
 //!
 //! `magic | length, header | length, piece | …`, lengths as 32-bit little-endian numbers. The BLAKE3 of all of it
 //! stands in the superblock and travels with the snapshot. Neither side holds more than a few pieces in memory.
@@ -16,8 +17,8 @@ use super::snapshot_header::{
     self as header, HeaderFormat, HeaderWithoutLevel, NodesFormat, TokensFormat,
 };
 use crate::sequence::{
-    Answer, FeatureLevel, Kept, LaterLevel, Origin, Sequence, SequenceName, Session, SessionId,
-    Table, Token, TokenName, Window,
+    Answer, FeatureLevel, Kept, LaterLevel, NameShare, Origin, RestoreStep, Sequence, SequenceName,
+    Session, SessionId, Table, Token, TokenName, Window,
 };
 use crate::server::codec::{self, DecodeError};
 use crate::server::formats::MembershipFormatError;
@@ -127,6 +128,7 @@ pub(super) fn write(state: &State, file: impl Write) -> io::Result<Digest> {
             count: count(tokens.len()),
         },
     };
+    let has_name_rules = header.has_name_rules();
     header.write(&mut file)?;
     write_pieces(&mut file, state.table.iter(), PIECE_SEQUENCES_MAX)?;
     for (id, session) in state.table.sessions().iter() {
@@ -134,6 +136,9 @@ pub(super) fn write(state: &State, file: impl Write) -> io::Result<Digest> {
     }
     write_pieces(&mut file, state.table.keys().iter(), PIECE_KEYS_MAX)?;
     write_pieces(&mut file, tokens.iter(), PIECE_TOKENS_MAX)?;
+    if has_name_rules {
+        write_name_rules(&mut file, &state.table)?;
+    }
     // Without any, it is what it was before there were windows, of which a node that knows no caches has none.
     write_pieces(&mut file, state.table.windows(), PIECE_SEQUENCES_MAX)?;
     file.flush()?;
@@ -172,6 +177,9 @@ pub(super) fn read(file: impl Read) -> Result<(State, Digest), SnapshotError> {
         return Err(SnapshotError::Length);
     }
     read_tokens(&mut file, header.tokens, &mut table)?;
+    if header.has_name_rules() {
+        read_name_rules(&mut file, &mut table)?;
+    }
     read_windows(&mut file, &mut table)?;
     let state = State {
         meta: header.into_meta()?,
@@ -251,6 +259,39 @@ fn read_tokens(
         return Err(SnapshotError::Length);
     }
     Ok(())
+}
+
+/// Writes the restore steps, then the name shares. Each list ends with an empty piece.
+fn write_name_rules(file: &mut impl Write, table: &Table) -> io::Result<()> {
+    let end: &[u8] = &[];
+    // A step or a share takes fewer bytes than a sequence.
+    write_pieces(file, table.restore_steps().iter(), PIECE_SEQUENCES_MAX)?;
+    write_piece(file, &end)?;
+    write_pieces(file, table.name_shares(), PIECE_SEQUENCES_MAX)?;
+    write_piece(file, &end)
+}
+
+fn read_name_rules(file: &mut impl Read, table: &mut Table) -> Result<(), SnapshotError> {
+    read_list(file, |(name, step): (Option<SequenceName>, RestoreStep)| {
+        table.push_restore_step(name.as_ref(), step);
+    })?;
+    read_list(file, |(token, share): (TokenName, NameShare)| {
+        table.set_name_share(&token, Some(share));
+    })
+}
+
+/// Reads pieces up to the first empty one.
+fn read_list<T: DeserializeOwned>(
+    file: &mut impl Read,
+    mut add: impl FnMut(T),
+) -> Result<(), SnapshotError> {
+    loop {
+        let piece = required::<Vec<T>, PIECE_BYTES_MAX>(file)?;
+        if piece.is_empty() {
+            return Ok(());
+        }
+        piece.into_iter().for_each(&mut add);
+    }
 }
 
 /// The windows, to the end of the file.

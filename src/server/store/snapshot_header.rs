@@ -13,8 +13,10 @@ use crate::sequence::{FeatureLevel, KnownNode, Table, TableHeader};
 use crate::server::formats::{LogIdFormat, StoredMembershipFormat};
 use crate::server::types::{SnapshotMeta, StoredMembership};
 
-/// The last byte is the format's version.
-pub(super) const MAGIC: &[u8; 8] = b"HWsnap\0\x05";
+/// The last byte is the format's version. This one is written from feature level 3 on.
+pub(super) const MAGIC: &[u8; 8] = b"HWsnap\0\x06";
+/// The version before restore steps and name shares. It has the same header.
+const MAGIC_WITHOUT_NAME_RULES: &[u8; 8] = b"HWsnap\0\x05";
 /// The version before tokens. It is written as long as there never was any.
 const MAGIC_WITHOUT_TOKENS: &[u8; 8] = b"HWsnap\0\x04";
 /// The version before feature levels.
@@ -175,13 +177,22 @@ impl From<HeaderWithoutTokens> for HeaderFormat {
 impl HeaderFormat {
     /// Writes it, after the version that it needs.
     pub(super) fn write(self, file: &mut impl Write) -> io::Result<()> {
-        if self.tokens != TokensFormat::default() {
+        if self.has_name_rules() {
             file.write_all(MAGIC)?;
+            return write_piece(file, &self);
+        }
+        if self.tokens != TokensFormat::default() {
+            file.write_all(MAGIC_WITHOUT_NAME_RULES)?;
             return write_piece(file, &self);
         }
         let Self { level, rest, .. } = self;
         file.write_all(MAGIC_WITHOUT_TOKENS)?;
         write_piece(file, &HeaderWithoutTokens { level, rest })
+    }
+
+    /// Whether restore steps and name shares follow the tokens.
+    pub(super) fn has_name_rules(&self) -> bool {
+        FeatureLevel::NEW_NAMES <= self.level
     }
 
     pub(super) fn table(&self) -> TableHeader {
@@ -231,7 +242,7 @@ pub(super) fn read_level(file: &mut impl Read) -> Result<FeatureLevel, SnapshotE
 /// [`SnapshotError`] where there is none, or what follows it may not be known.
 pub(super) fn read(file: &mut impl Read) -> Result<HeaderFormat, SnapshotError> {
     let older = match &read_magic(file)? {
-        MAGIC => {
+        MAGIC | MAGIC_WITHOUT_NAME_RULES => {
             let header: HeaderFormat = required::<_, HEADER_BYTES_MAX>(file)?;
             FeatureLevel::LATEST.check(header.level)?;
             return Ok(header);

@@ -150,8 +150,7 @@ impl TableReader {
         self.table_at().1
     }
 
-    /// Does something while nothing can be applied.
-    #[cfg(test)]
+    /// Reads the table without cloning it. No entry is applied until `work` returns.
     pub(crate) fn while_read<T>(&self, work: impl FnOnce(&Table) -> T) -> T {
         self.read(|state| work(&state.table))
     }
@@ -208,8 +207,8 @@ impl StateMachine {
     fn apply_entry(&self, entry: Entry) -> io::Result<Applied> {
         let index = entry.index();
         let entry = Readable::try_from(entry)?;
-        let leaping = entry.leaping();
         self.shared.change(|state| {
+            let leaping = entry.leaping(&state.table);
             let before = entry.may_raise_level().then(|| state.clone());
             let high = |name| state.table.get(name).and_then(|sequence| sequence.high);
             let marks: Vec<_> = leaping.iter().map(high).collect();

@@ -42,6 +42,18 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
             ProblemCode::TooManySequences,
             "use a sequence that is there: the marks of retired ones are kept for ever",
         ),
+        Refusal::NameShareExceeded { .. } => (
+            ProblemCode::TooManySequences,
+            "use an existing sequence, or have an admin run highwater token sequence-limit",
+        ),
+        Refusal::NamesReserved { .. } => (
+            ProblemCode::TooManySequences,
+            "use an existing sequence, or have an admin create this one",
+        ),
+        Refusal::RestoreExhausts { .. } => (
+            ProblemCode::Exhausted,
+            "use a larger max_value; if the name has no floor, you can run highwater cluster finish-restore and import its last id",
+        ),
         Refusal::KeyReused => (
             ProblemCode::KeyReused,
             "make a new key for each request, and repeat it only with the same request",

@@ -182,6 +182,7 @@ fn settings() -> Vec<Operation> {
             .refuses(&[
                 SequenceExists,
                 BelowGranted,
+                Exhausted,
                 TooManySequences,
                 UpgradeUnfinished,
             ]),
@@ -234,13 +235,18 @@ fn cluster() -> Vec<Operation> {
         Operation::new((GET, "/v1/cluster"), "showCluster")
             .summary("Who leads, who the members are, and how each of them is")
             .options(&["timeout"])
-            .answers(200, Answer::Json(typed!(ClusterBody))),
+            .answers(200, Answer::Json(typed!(ClusterStatusBody))),
         Operation::new((POST, "/v1/cluster/transfer-leader"), "transferLeader")
             .summary("Has the leader hand over. Requests wait meanwhile, and none fails")
             .options(&["timeout"])
             .takes(Content::Maybe(typed!(TransferBody)))
             .answers(200, Answer::Json(typed!(TransferredBody)))
             .refuses(&[UnknownVoter, NoSuccessor, TimedOut]),
+        Operation::new((POST, "/v1/cluster/finish-restore"), "finishRestore")
+            .summary("Stops applying the advance of a restore to new sequences")
+            .options(&["timeout"])
+            .answers(200, Answer::Json(typed!(FinishedRestoreBody)))
+            .refuses(COMMITTED),
         Operation::new((GET, "/v1/backup"), "backup")
             .summary("Every sequence as it was at one moment after the request was sent")
             .options(&["timeout"])
@@ -296,6 +302,8 @@ fn members() -> Vec<Operation> {
 
 fn tokens() -> Vec<Operation> {
     const NAME: &str = "/v1/tokens/{name}";
+    const LIMIT: &str = "/v1/tokens/{name}/sequence-limit";
+    let limit = Answer::Json(typed!(SequenceLimitBody));
     let token = Answer::Json(typed!(TokenBody));
     vec![
         Operation::new((GET, "/v1/tokens"), "listTokens")
@@ -324,6 +332,18 @@ fn tokens() -> Vec<Operation> {
             .summary("Ends a token at every node at once")
             .options(&["timeout"])
             .answers(200, Answer::Json(typed!(RevokedTokenBody)))
+            .refuses(COMMITTED)
+            .refuses(&[UnknownToken, UpgradeUnfinished]),
+        Operation::new((GET, LIMIT), "showSequenceLimit")
+            .summary("How many sequences a token has created, and may create")
+            .options(&["timeout"])
+            .answers(200, limit)
+            .refuses(&[UnknownToken]),
+        Operation::new((PUT, LIMIT), "setSequenceLimit")
+            .summary("Sets how many sequences a token may create")
+            .options(&["timeout"])
+            .takes(Content::Object(typed!(SetSequenceLimitBody)))
+            .answers(200, limit)
             .refuses(COMMITTED)
             .refuses(&[UnknownToken, UpgradeUnfinished]),
     ]

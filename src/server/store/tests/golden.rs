@@ -514,6 +514,38 @@ fn tokens_keep_their_bytes_in_a_snapshot() {
     );
 }
 
+#[test]
+fn restore_steps_and_name_shares_keep_their_bytes_in_a_snapshot() {
+    use crate::sequence::{NameShare, RestoreStep, Skip};
+    let mut table = Table::default();
+    let step = |skip, floor| RestoreStep { skip, floor };
+    table.push_restore_step(None, step(Skip::Share, None));
+    let name = "ab".parse().unwrap();
+    table.push_restore_step(Some(&name), step(Skip::Distance(5), Some(6)));
+    let share = NameShare {
+        created: 7,
+        limit: 8,
+    };
+    table.set_name_share(&"w".parse().unwrap(), Some(share));
+    a_snapshot_is(
+        table,
+        "4857736e61700006
+         5e000000 03000000
+         00 00 0000000000000000 0000000000000000
+         0100000000000000 0000000000000000
+         0100000000000000 0000000000000000
+         0000000000000000 0000000000000000 0000000000000000
+         0000000000000000 0000000000000000
+         2e000000 0200000000000000
+         00 01000000 00
+         01 0200000000000000 6162 00000000 0500000000000000 01 0600000000000000
+         08000000 0000000000000000
+         21000000 0100000000000000
+         0100000000000000 77 0700000000000000 0800000000000000
+         08000000 0000000000000000",
+    );
+}
+
 #[tokio::test]
 async fn the_values_beside_the_log_keep_their_bytes() {
     let (guard, mut store) = new_store();

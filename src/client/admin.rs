@@ -1,0 +1,40 @@
+//! Calls that only the command line makes.
+
+use reqwest::Method;
+
+use super::call::{Effect, Request};
+use super::{Client, ClientError};
+use crate::sequence::TokenName;
+use crate::wire::{
+    ClusterStatusBody, FinishedRestoreBody, SequenceLimitBody, SetSequenceLimitBody,
+};
+
+impl Client {
+    /// Like [`Client::cluster`], with the state of a pending restore.
+    pub(crate) async fn cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
+        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
+        self.call(request).await?.understood(Some)
+    }
+
+    /// Declares that every sequence of the old cluster is accounted for.
+    pub(crate) async fn finish_restore(&self) -> Result<FinishedRestoreBody, ClientError> {
+        let path = "/v1/cluster/finish-restore".to_owned();
+        let request = Request::new(Method::POST, path, Effect::Idempotent);
+        self.call(request).await?.understood(Some)
+    }
+
+    /// Returns a token's sequence limit, after setting it if `limit` is given.
+    pub(crate) async fn sequence_limit(
+        &self,
+        token: &TokenName,
+        limit: Option<u64>,
+    ) -> Result<SequenceLimitBody, ClientError> {
+        let path = format!("/v1/tokens/{token}/sequence-limit");
+        let request = match limit {
+            None => Request::new(Method::GET, path, Effect::None),
+            Some(limit) => Request::new(Method::PUT, path, Effect::Idempotent)
+                .with_body(&SetSequenceLimitBody { limit }),
+        };
+        self.call(request).await?.understood(Some)
+    }
+}

@@ -1,0 +1,115 @@
+//! The commands that create names, and those that change the rules for new names.
+
+use super::Applying;
+use crate::sequence::table::sequence::Advance;
+use crate::sequence::{
+    FeatureLevel, ImportPart, Imported, NameShare, Outcome, Refusal, RequestKey, SequenceName,
+    Settings, TokenId, TokenName, WindowParts,
+};
+
+impl Applying<'_> {
+    pub(super) fn create(
+        &mut self,
+        name: &SequenceName,
+        settings: &Settings,
+    ) -> Result<Outcome, Refusal> {
+        let new = self.table.new_sequence(name, *settings);
+        let created = self.change(name, |found| {
+            let fresh = found.retired;
+            if fresh {
+                // After the backup, the old cluster may have created the name again with a higher `start`.
+                let restored_high = new.clone()?.high;
+                found.revive(*settings)?;
+                found.high = found.high.max(restored_high);
+            } else if found.settings != *settings {
+                return Err(Refusal::SequenceExists);
+            }
+            Ok((fresh, found.clone()))
+        });
+        let (fresh, sequence) = match created {
+            Err(Refusal::UnknownSequence) => {
+                self.table.check_room(0)?;
+                let sequence = new?;
+                self.put(name, sequence.clone());
+                (true, sequence)
+            }
+            created => created?,
+        };
+        Ok(Outcome::Created { fresh, sequence })
+    }
+
+    pub(super) fn import(&mut self, part: &ImportPart) -> Result<Imported, Refusal> {
+        let advanced = self.change(&part.sequence, |found| {
+            let found = found.living()?;
+            if !part.means(&found.settings) {
+                return Err(Refusal::SequenceExists);
+            }
+            Ok((found.advance(part.at_least)?, found.settings.id_form()))
+        });
+        let fresh = advanced == Err(Refusal::UnknownSequence);
+        let (Advance { previous, high }, id_form) = if fresh {
+            self.table.check_room(0)?;
+            let mut sequence = self.table.new_sequence(&part.sequence, part.settings)?;
+            let advance = sequence.advance(part.at_least)?;
+            self.put(&part.sequence, sequence);
+            (advance, part.settings.id_form())
+        } else {
+            advanced?
+        };
+        self.table.set_window(&part.sequence, None);
+        Ok(Imported::Done {
+            fresh,
+            previous,
+            high,
+            id_form,
+        })
+    }
+
+    /// Grants leases that carry a token, and charges the names they create to that token.
+    pub(super) fn grant_all_entitled(
+        &mut self,
+        token: TokenId,
+        key: Option<RequestKey>,
+        parts: &WindowParts,
+        create: Option<&Settings>,
+    ) -> Result<Outcome, Refusal> {
+        self.table.tokens.check(token)?;
+        // I8: below this level, older versions apply the same command without counting.
+        let is_counted = create.is_some() && FeatureLevel::NEW_NAMES <= self.table.header.level;
+        let names = if is_counted {
+            self.table.missing_names(parts)
+        } else {
+            0
+        };
+        let mut charge = None;
+        if 0 < names
+            && let Some(token) = self.table.non_admin_token(token)
+        {
+            charge = Some((token.clone(), self.table.charged_share(token, names)?));
+        }
+        let outcome = self.grant_taken(key, parts, create);
+        if let (Some((token, share)), Outcome::GrantedAll { .. }) = (charge, &outcome) {
+            self.table.set_name_share(&token, Some(share));
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn limit_names(
+        &mut self,
+        token: &TokenName,
+        limit: u64,
+    ) -> Result<Outcome, Refusal> {
+        self.table.tokens.get(token).ok_or(Refusal::UnknownToken)?;
+        let share = NameShare {
+            limit,
+            ..self.table.name_share(token)
+        };
+        self.table.set_name_share(token, Some(share));
+        Ok(Outcome::NamesLimited(share))
+    }
+
+    pub(super) fn finish_restore(&mut self) -> Outcome {
+        let changed = self.table.clear_restore_steps(None);
+        Outcome::RestoreFinished { changed }
+    }
+}

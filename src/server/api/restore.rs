@@ -1,0 +1,56 @@
+//! The pending state of a restored cluster, and `POST /v1/cluster/finish-restore`.
+
+use axum::Json;
+
+use super::cluster::StatusOptions;
+use super::error::ApiError;
+use super::extract::{Consistency, NoBody, Write};
+use super::leases::mismatched;
+use crate::sequence::{Command, Outcome, RestoreSteps, Skip};
+use crate::wire::{FinishedRestoreBody, RestoreBody};
+
+/// The most names listed in a response.
+const LISTED_FLOORS_MAX: usize = 100;
+
+/// Describes the steps without naming any sequence, because every token may read the cluster status.
+pub(super) fn describe(steps: &RestoreSteps) -> Option<RestoreBody> {
+    let (mut distance, mut advance_percent) = (0_u64, 0_u64);
+    for step in steps.pending() {
+        match step.skip {
+            Skip::Distance(more) => distance = distance.saturating_add(more),
+            // Each share is taken from the ids that the previous one left.
+            Skip::Share => advance_percent += (100 - advance_percent) * Skip::PERCENT / 100,
+        }
+    }
+    (!steps.is_empty()).then(|| RestoreBody {
+        pending: !steps.pending().is_empty(),
+        advance_by: distance.into(),
+        advance_percent,
+        unused_floors: steps.names().len() as u64,
+    })
+}
+
+/// Records that every sequence of the old cluster is accounted for.
+pub(super) async fn finish(
+    write: Write<StatusOptions, NoBody>,
+) -> Result<Json<FinishedRestoreBody>, ApiError> {
+    write.refuse_key()?;
+    let service = &write.service;
+    let table = service.read(Consistency::Linearizable, write.deadline);
+    let steps = table.await?.restore_steps().clone();
+    // Without a pending restore the command would only raise the feature level.
+    let changed = !steps.pending().is_empty()
+        && match service
+            .submit(Command::FinishRestore, write.by())
+            .await?
+            .outcome
+        {
+            Outcome::RestoreFinished { changed } => changed,
+            _ => return Err(mismatched()),
+        };
+    Ok(Json(FinishedRestoreBody {
+        changed,
+        unused_floors: steps.names().len() as u64,
+        unused_floor_names: steps.names().take(LISTED_FLOORS_MAX).cloned().collect(),
+    }))
+}
