@@ -9,6 +9,8 @@ mod cluster;
 #[cfg(feature = "server")]
 mod code;
 mod column;
+#[cfg(feature = "server")]
+mod column_type;
 mod import;
 mod key;
 mod number;
@@ -27,6 +29,8 @@ pub use cluster::{
 #[cfg(feature = "server")]
 pub(crate) use code::ProblemCode;
 pub use column::Column;
+#[cfg(feature = "server")]
+pub(crate) use column_type::{ColumnOverflow, ColumnType, WithColumn};
 pub use import::{ImportBody, ImportResult, ImportedBody, ImportsBody};
 pub use key::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError};
 pub(crate) use key::{KEY_HEADER, REPLAYED_HEADER};

@@ -1,6 +1,7 @@
 //! `highwater sequence`: create, show, list, alter, advance, retire, import, check.
 
 mod check;
+mod column;
 mod import;
 pub(super) mod marks;
 mod tables;
@@ -14,10 +15,8 @@ use super::error::{CliError, Exit};
 use super::output::{Output, or_dash};
 use crate::client::{Client, ClientError, Consistency, ListQuery, Reads, Run};
 use crate::sequence::SequenceName;
-use crate::wire::{
-    AdvancedBody, AlterBody, Column, CreateBody, Number, SequenceBody, SequencesBody,
-};
-use tables::{columns, ends, table};
+use crate::wire::{AlterBody, ColumnType, CreateBody, Number, SequenceBody, SequencesBody};
+use tables::{columns, ends, sentence, table};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -28,6 +27,7 @@ const CREATE_EXAMPLES: &str = "\
 Examples:
   highwater sequence create photos
   highwater sequence create even --start 2 --increment 2
+  highwater sequence create orders --column integer
   highwater sequence create wide --max-value 18446744073709551615
   highwater sequence create photos --dry-run
 
@@ -169,9 +169,10 @@ struct Create {
     /// No value above it is granted; 2^53 - 1 by default, up to 2^64 - 1
     #[arg(long)]
     max_value: Option<u64>,
-    /// The type of the column that stores the values, which ends the sequence: int4, js or int8 (2^31 - 1, 2^53 - 1, 2^63 - 1)
-    #[arg(long, value_name = "TYPE", hide_possible_values = true)]
-    column: Option<Column>,
+    /// Limit the values to the SQL type of the column that stores them, such as smallint, integer, bigint or "int unsigned"; js is
+    /// 2^53 - 1
+    #[arg(long, value_name = "TYPE")]
+    column: Option<ColumnType>,
     /// Values that the leader reserves at once, to grant them from memory: faster, and a change of the leader leaves a gap of what
     /// is left of them; 0 by default, every grant is committed by itself
     #[arg(long)]
@@ -196,9 +197,10 @@ struct Alterations {
     /// No value above it is granted; at or above the mark
     #[arg(long, value_name = "N")]
     max_value: Option<u64>,
-    /// The type of the column that stores the values, which ends the sequence: int4, js or int8 (2^31 - 1, 2^53 - 1, 2^63 - 1)
-    #[arg(long, value_name = "TYPE", hide_possible_values = true)]
-    column: Option<Column>,
+    /// Limit the values to the SQL type of the column that stores them, such as smallint, integer, bigint or "int unsigned"; js is
+    /// 2^53 - 1
+    #[arg(long, value_name = "TYPE")]
+    column: Option<ColumnType>,
     /// Values that the leader reserves at once; 0: every grant is committed by itself
     #[arg(long, value_name = "N")]
     cache: Option<u64>,
@@ -230,11 +232,12 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
 }
 
 fn create(args: &Create, output: &Output) -> Result<(), CliError> {
+    let (max_value, column) = column::limit(args.max_value, args.column)?;
     let settings = CreateBody {
         start: args.start.map(Number::from),
         increment: args.increment.map(Number::from),
-        max_value: args.max_value.map(Number::from),
-        column: args.column,
+        max_value,
+        column,
         cache: args.cache.map(Number::from),
         max_lease: args.max_lease.map(Number::from),
     };
@@ -276,9 +279,10 @@ fn list(args: &List, output: &Output) -> Result<(), CliError> {
 }
 
 fn alter(args: &Alter, output: &Output) -> Result<(), CliError> {
+    let (max_value, column) = column::limit(args.settings.max_value, args.settings.column)?;
     let body = AlterBody {
-        max_value: args.settings.max_value.map(Number::from),
-        column: args.settings.column,
+        max_value,
+        column,
         cache: args.settings.cache.map(Number::from),
         max_lease: args.settings.max_lease.map(Number::from),
         ..AlterBody::default()
@@ -385,16 +389,5 @@ impl List {
                 return Ok(listed);
             }
         }
-    }
-}
-
-fn sentence(advanced: &AdvancedBody, run: Run) -> String {
-    let name = &advanced.sequence;
-    let high = or_dash(advanced.high);
-    let previous = or_dash(advanced.previous);
-    match (advanced.changed, run) {
-        (true, Run::Real) => format!("{name} advanced from {previous} to {high}"),
-        (true, Run::Dry) => format!("{name} would advance from {previous} to {high}"),
-        (false, _) => format!("{name} stays at {high}"),
     }
 }

@@ -7,7 +7,6 @@ use crate::sequence::NUMBER_SAFE_MAX;
 /// The type of the column that stores a sequence's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(clap::ValueEnum))]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Column {
     /// 32 bits with a sign, `integer` in most databases: up to 2^31 - 1
@@ -26,16 +25,6 @@ impl Column {
             Self::Int4 => (1 << 31) - 1,
             Self::Js => NUMBER_SAFE_MAX,
             Self::Int8 => (1 << 63) - 1,
-        }
-    }
-
-    /// What it holds, in words.
-    #[cfg(feature = "server")]
-    pub(crate) const fn bounds(self) -> &'static str {
-        match self {
-            Self::Int4 => "0 to 2^31 - 1, which is what the column holds",
-            Self::Js => "0 to 2^53 - 1, which is what the column holds",
-            Self::Int8 => "0 to 2^63 - 1, which is what the column holds",
         }
     }
 }

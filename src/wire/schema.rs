@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
-use super::Number;
+use super::{Column, Number};
 use crate::sequence::{Scopes, SequenceName, TokenName};
 
 /// Gives a type a name and a schema.
@@ -30,6 +30,15 @@ schema!(Number, {
         {"type": "string", "pattern": "^[0-9]{1,20}$"},
     ],
     "examples": [1000],
+});
+
+schema!(Column, {
+    "description": "The SQL type of the column that stores a sequence's values, in any letter case: tinyint (int1), smallint (int2, \
+                    smallserial, serial2), mediumint (int3), integer (int, int4, serial, serial4) or bigint (int8, bigserial, \
+                    serial8), optionally with a display width and signed, unsigned or zerofill. js is a JavaScript number: up to \
+                    2^53 - 1.",
+    "type": "string",
+    "examples": ["int4", "js", "int8", "integer", "int(10) unsigned"],
 });
 
 schema!(SequenceName, {

@@ -31,6 +31,8 @@ mod clients;
 #[cfg(test)]
 mod cluster;
 #[cfg(test)]
+mod column_types;
+#[cfg(test)]
 mod compose;
 #[cfg(test)]
 mod crash;

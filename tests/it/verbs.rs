@@ -178,7 +178,7 @@ const ALTERATIONS: &[(&str, u16, &str, &str)] = &[
         r#"{"column":"int4","max_value":2147483648}"#,
         400,
         "invalid_body",
-        "max_value is out of bounds: 0 to 2^31 - 1, which is what the column holds",
+        "max_value is above 2147483647, the largest value that the column holds",
     ),
     (
         r#"{"column":"int8"}"#,
@@ -190,7 +190,7 @@ const ALTERATIONS: &[(&str, u16, &str, &str)] = &[
         r#"{"column":null}"#,
         400,
         "invalid_body",
-        "the body is not understood: column: expected value at line 1 column 11",
+        "the body is not understood: column: invalid type: null, expected a string at line 1 column 14",
     ),
     (
         r#"{"max_lease":0}"#,

@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use super::super::error::CliError;
 use crate::sequence::{NameError, RangeCount, SequenceName, Settings, SettingsError};
-use crate::wire::{ImportBody, Number};
+use crate::wire::{ColumnOverflow, ImportBody, Number, WithColumn};
 
 /// How a list is written, for the help of the verbs that read one.
 pub(super) const FORMATS: &str = "\
@@ -25,15 +25,17 @@ A list names sequences and marks, in one of three forms, which it is known by:
   JSON                     [{\"sequence\":\"photos\",\"at_least\":5000}]
   one JSON object a line   {\"sequence\":\"photos\",\"at_least\":5000}
 Whatever `sequence create` takes may stand there too: start, increment,
-max_value, cache, max_lease. Numbers are exact up to 2^64 - 1, also as strings.";
+max_value, column, cache, max_lease. Numbers are exact up to 2^64 - 1, also as
+strings.";
 
 /// The names of a CSV file's columns.
-const COLUMNS: [&str; 7] = [
+const COLUMNS: [&str; 8] = [
     "sequence",
     "at_least",
     "start",
     "increment",
     "max_value",
+    "column",
     "cache",
     "max_lease",
 ];
@@ -110,6 +112,9 @@ pub(in crate::cli) enum LineError {
     /// Settings that make no sequence.
     #[error(transparent)]
     Settings(#[from] SettingsError),
+    /// A `max_value` that overflows the line's `column`.
+    #[error(transparent)]
+    Column(#[from] ColumnOverflow),
     /// A `max_lease` that no lease could have.
     #[error("max_lease is out of bounds: 1 to 2^32 - 1")]
     MaxLease,
@@ -283,9 +288,9 @@ impl<'text> List<'text> {
         }
     }
 
-    fn add(&mut self, line: usize, body: ImportBody) {
-        match named(&body) {
-            Ok(sequence) => self.marks.push(Mark {
+    fn add(&mut self, line: usize, row: WithColumn<ImportBody>) {
+        match validated(row) {
+            Ok((sequence, body)) => self.marks.push(Mark {
                 place: Place {
                     file: Arc::clone(&self.file),
                     line,
@@ -298,8 +303,9 @@ impl<'text> List<'text> {
     }
 }
 
-/// The sequence that is meant, where its numbers are ones that a sequence may have.
-fn named(body: &ImportBody) -> Result<SequenceName, LineError> {
+/// Validates a line and resolves its `column` to a `max_value`.
+fn validated(row: WithColumn<ImportBody>) -> Result<(SequenceName, ImportBody), LineError> {
+    let WithColumn { mut body, column } = row;
     let numbers = [
         ("at_least", Some(body.at_least)),
         ("start", body.start),
@@ -312,8 +318,11 @@ fn named(body: &ImportBody) -> Result<SequenceName, LineError> {
     if let Some((field, _)) = numbers.into_iter().find(|(_, number)| !fits(*number)) {
         return Err(LineError::OutOfBounds { field });
     }
-    check_settings(body)?;
-    Ok(body.sequence.parse()?)
+    if let Some(column) = column {
+        body.max_value = Some(column.limit(body.max_value.and_then(Number::get))?.into());
+    }
+    check_settings(&body)?;
+    Ok((body.sequence.parse()?, body))
 }
 
 /// Refuses settings that make no sequence, so that nothing is imported of a list that has them.
@@ -453,8 +462,8 @@ mod tests {
             ("sequence,at_least\n", "f:1: the list names no sequence".to_owned()),
             (
                 "p,7\n",
-                "f:1: unknown column \"p\": columns are sequence, at_least, start, increment, max_value, cache, \
-                 max_lease"
+                "f:1: unknown column \"p\": columns are sequence, at_least, start, increment, max_value, column, \
+                 cache, max_lease"
                     .to_owned(),
             ),
             (

@@ -1,7 +1,8 @@
 //! Sequences as people read them.
 
 use super::super::output::{Table, or_dash, span};
-use crate::wire::{SequenceBody, SequencesBody};
+use crate::client::Run;
+use crate::wire::{AdvancedBody, SequenceBody, SequencesBody};
 
 /// Many sequences, one a row.
 pub(super) fn columns(listed: &SequencesBody) -> Table {
@@ -56,4 +57,16 @@ pub(super) fn table(sequence: &SequenceBody) -> Table {
         .row(["max_lease".to_owned(), sequence.max_lease.to_string()])
         .row(["retired", yes_or_no(sequence)])
         .row(["index".to_owned(), or_dash(sequence.index)])
+}
+
+/// Describes the result of an advance.
+pub(super) fn sentence(advanced: &AdvancedBody, run: Run) -> String {
+    let name = &advanced.sequence;
+    let high = or_dash(advanced.high);
+    let previous = or_dash(advanced.previous);
+    match (advanced.changed, run) {
+        (true, Run::Real) => format!("{name} advanced from {previous} to {high}"),
+        (true, Run::Dry) => format!("{name} would advance from {previous} to {high}"),
+        (false, _) => format!("{name} stays at {high}"),
+    }
 }

@@ -20,7 +20,9 @@ use crate::sequence::{
 };
 use crate::server::batcher::SubmitError;
 use crate::server::consensus::{HandOverError, LevelError, MemberError, ReadError};
-use crate::wire::{IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode, ProblemOutcome};
+use crate::wire::{
+    ColumnOverflow, IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode, ProblemOutcome,
+};
 
 /// The longest detail, in characters.
 const DETAIL_CHARS_MAX: usize = 500;
@@ -71,6 +73,8 @@ pub(super) enum ApiError {
         field: &'static str,
         limit: &'static str,
     },
+    #[error(transparent)]
+    ColumnOverflow(ColumnOverflow),
     #[error("the body is not read: {reason}")]
     UnsupportedMediaType { reason: String },
     #[error("the body has more than {limit} bytes")]
@@ -222,6 +226,7 @@ impl ApiError {
             | Self::InvalidLeases(_)
             | Self::InvalidImport(_)
             | Self::NothingToAlter
+            | Self::ColumnOverflow(_)
             | Self::OutOfBounds { .. } => kind(
                 ProblemCode::InvalidBody,
                 "correct the body and send it again",

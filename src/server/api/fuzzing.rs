@@ -12,13 +12,14 @@ use serde::de::DeserializeOwned;
 use super::json::{List, Object, parse};
 use crate::wire::{
     AdmitBody, AdvanceBody, AlterBody, CreateBody, ImportBody, LeaseBody, LeasePartBody,
-    ReplaceBody, TransferBody,
+    ReplaceBody, TransferBody, WithColumn,
 };
 
 /// Bodies of requests, of every kind.
 pub fn bodies(bytes: &[u8]) {
     stays::<CreateBody>(bytes);
     stays::<AlterBody>(bytes);
+    drop(parse::<Object<WithColumn<CreateBody>>>(bytes));
     stays::<LeaseBody>(bytes);
     stays::<AdvanceBody>(bytes);
     stays::<TransferBody>(bytes);

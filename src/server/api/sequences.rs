@@ -12,7 +12,9 @@ use super::keys::{CarriedOut, marked};
 use super::leases::mismatched;
 use super::reads::describe;
 use crate::sequence::{Changes, Command, KeyedAnswer, Outcome, RangeCount, SequenceName, Settings};
-use crate::wire::{AdvanceBody, AdvancedBody, AlterBody, Column, CreateBody, Number};
+use crate::wire::{
+    AdvanceBody, AdvancedBody, AlterBody, ColumnType, CreateBody, Number, WithColumn,
+};
 
 /// The header of an answer to what was only tried.
 pub(super) const DRY_RUN_HEADER: HeaderName = HeaderName::from_static("highwater-dry-run");
@@ -87,12 +89,12 @@ impl<B> Write<ChangeOptions, B> {
 
 pub(super) async fn create(
     Name(sequence): Name,
-    write: Write<ChangeOptions, Object<CreateBody>>,
+    write: Write<ChangeOptions, Object<WithColumn<CreateBody>>>,
 ) -> Result<Response, ApiError> {
     write.refuse_key()?;
     let command = Command::Create {
         sequence: sequence.clone(),
-        settings: settings(&write.body.0)?,
+        settings: settings(&write.body.0.body, write.body.0.column)?,
     };
     let Outcome::Created {
         fresh,
@@ -111,12 +113,12 @@ pub(super) async fn create(
 
 pub(super) async fn alter(
     Name(sequence): Name,
-    write: Write<ChangeOptions, Object<AlterBody>>,
+    write: Write<ChangeOptions, Object<WithColumn<AlterBody>>>,
 ) -> Result<Response, ApiError> {
     write.refuse_key()?;
     let command = Command::Alter {
         sequence: sequence.clone(),
-        changes: changes(&write.body.0)?,
+        changes: changes(&write.body.0.body, write.body.0.column)?,
     };
     match write.outcome(command).await? {
         Outcome::Altered { sequence: altered } => {
@@ -203,7 +205,10 @@ fn advance_command<B>(
     }
 }
 
-pub(super) fn settings(body: &CreateBody) -> Result<Settings, ApiError> {
+pub(super) fn settings(
+    body: &CreateBody,
+    column: Option<ColumnType>,
+) -> Result<Settings, ApiError> {
     let default = Settings::default();
     let cache = cache(body.cache)?.unwrap_or(default.cache());
     let max_lease = max_lease(body.max_lease)?.unwrap_or(default.max_lease());
@@ -213,15 +218,15 @@ pub(super) fn settings(body: &CreateBody) -> Result<Settings, ApiError> {
     };
     let start = value(body.start, "start", default.start())?;
     let increment = value(body.increment, "increment", default.increment().get())?;
-    let max_value = max_value(body.max_value, body.column)?.unwrap_or(default.max_value());
+    let max_value = max_value(body.max_value, column)?.unwrap_or(default.max_value());
     let settings = Settings::new(start, increment, max_value, max_lease);
     Ok(settings
         .map_err(ApiError::InvalidSettings)?
         .with_cache(cache))
 }
 
-fn changes(body: &AlterBody) -> Result<Changes, ApiError> {
-    if *body == AlterBody::default() {
+fn changes(body: &AlterBody, column: Option<ColumnType>) -> Result<Changes, ApiError> {
+    if *body == AlterBody::default() && column.is_none() {
         return Err(ApiError::NothingToAlter);
     }
     let value = |number: Option<Number>, field| {
@@ -231,7 +236,7 @@ fn changes(body: &AlterBody) -> Result<Changes, ApiError> {
     Ok(Changes {
         start: value(body.start, "start")?,
         increment: value(body.increment, "increment")?,
-        max_value: max_value(body.max_value, body.column)?,
+        max_value: max_value(body.max_value, column)?,
         cache: cache(body.cache)?,
         max_lease: max_lease(body.max_lease)?,
     })
@@ -239,20 +244,15 @@ fn changes(body: &AlterBody) -> Result<Changes, ApiError> {
 
 pub(super) const ANY_VALUE: &str = "0 to 2^64 - 1";
 
-fn max_value(number: Option<Number>, column: Option<Column>) -> Result<Option<u64>, ApiError> {
-    let held = column.map(Column::max_value);
-    let Some(number) = number else {
-        return Ok(held);
-    };
-    let limit = column.map_or(ANY_VALUE, Column::bounds);
-    let max_value = bounded(number, "max_value", limit)?;
-    if held.is_some_and(|held| held < max_value) {
-        return Err(ApiError::OutOfBounds {
-            field: "max_value",
-            limit,
-        });
+fn max_value(number: Option<Number>, column: Option<ColumnType>) -> Result<Option<u64>, ApiError> {
+    let number = number.map(|number| bounded(number, "max_value", ANY_VALUE));
+    match (number.transpose()?, column) {
+        (number, Some(column)) => column
+            .limit(number)
+            .map(Some)
+            .map_err(ApiError::ColumnOverflow),
+        (number, None) => Ok(number),
     }
-    Ok(Some(max_value))
 }
 
 fn cache(number: Option<Number>) -> Result<Option<u64>, ApiError> {
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_change_that_names_nothing_is_refused() {
-        let error = changes(&AlterBody::default()).unwrap_err();
+        let error = changes(&AlterBody::default(), None).unwrap_err();
 
         assert_eq!(error, ApiError::NothingToAlter);
         assert_eq!(
@@ -317,14 +317,6 @@ mod tests {
             ),
             (
                 AlterBody {
-                    max_value: Some(Number::from(1 << 31)),
-                    column: Some(Column::Int4),
-                    ..AlterBody::default()
-                },
-                "max_value is out of bounds: 0 to 2^31 - 1, which is what the column holds",
-            ),
-            (
-                AlterBody {
                     max_lease: Some(Number::from(1 << 32)),
                     ..AlterBody::default()
                 },
@@ -340,7 +332,7 @@ mod tests {
         ];
 
         for (body, text) in bodies {
-            assert_eq!(changes(&body).unwrap_err().to_string(), text);
+            assert_eq!(changes(&body, None).unwrap_err().to_string(), text);
         }
     }
 }
