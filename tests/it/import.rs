@@ -158,6 +158,10 @@ async fn marks_go_forward_only_and_what_is_refused_is_told_by_its_line() {
     let at = |line: u8| format!("{}:{line}", second.display());
     let refused = [
         format!(
+            "{}: p: warning: line 2 has the same name; both lines set one sequence, and the higher mark (60) is kept",
+            at(8)
+        ),
+        format!(
             "{}: odd: the sequence exists with other settings (sequence_exists)",
             at(3)
         ),
@@ -290,6 +294,7 @@ async fn lists_come_in_each_form_from_several_files_and_standard_input() {
     let read = highwater_reading(&["sequence", "import", "-", "--url", url], lines);
 
     assert_eq!((made.exit, pair.exit, read.exit), (0, 0, 0), "{}", pair.err);
+    assert_eq!(pair.err, "");
     assert_eq!(pair.out, "0 created, 2 advanced, 0 unchanged\n");
     assert_eq!(read.out, "1 created, 0 advanced, 1 unchanged\n");
     assert_eq!(world.high("photos").await, json!("72157623227190426"));

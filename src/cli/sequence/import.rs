@@ -1,5 +1,6 @@
 //! `highwater sequence import`: takes over the marks that other counters have reached.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -17,8 +18,11 @@ const EXAMPLES: &str = "\
 Examples:
   highwater sequence import marks.csv
   highwater sequence import odd.csv even.csv --dry-run
-  psql --csv -c \"SELECT 'photos' AS sequence, max(id) AS at_least FROM photos\" |
-    highwater sequence import -
+  highwater sequence import - < marks.csv
+
+Stop the old counter before you export its marks. MAX(id) can be below an id
+that was already handed out; docs/migrating.md has a safe export for each kind
+of counter.
 
 What is not there is created. A mark is raised to at least what the list says
 and never falls, so an import can be repeated, and one that was cut off is
@@ -44,6 +48,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let marks = read(&args.files)?;
+    warn_of_repeated_names(&marks, output);
     let client = args.connect.client()?;
     let run = if args.dry_run { Run::Dry } else { Run::Real };
     let answers = block_on(import(client.changes(run), run, &marks, output))??;
@@ -53,6 +58,33 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let report = Report::of(&marks, answers);
     output.data(report.text(), &report)?;
     Ok(report.exit())
+}
+
+/// Warns if one file lists a name twice, which may merge two unrelated counters. The same name in several files is normal: each
+/// server of a pair has its own file.
+fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
+    let mut highest: BTreeMap<_, &Mark> = BTreeMap::new();
+    for mark in marks {
+        let Mark {
+            place,
+            sequence,
+            body,
+        } = mark;
+        let Some(other) = highest.insert((&place.file, sequence), mark) else {
+            continue;
+        };
+        let kept = if other.body.at_least.get() < body.at_least.get() {
+            mark
+        } else {
+            other
+        };
+        highest.insert((&place.file, sequence), kept);
+        output.note(format_args!(
+            "{place}: {sequence}: warning: line {} has the same name; both lines set one sequence, and the higher mark \
+             ({}) is kept",
+            other.place.line, kept.body.at_least
+        ));
+    }
 }
 
 /// Part after part, each in one commit. What is refused is told at once: a later part may not be served.
