@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::{Child, Command};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, ChildStdout, Command};
+use tokio::time::timeout;
 
 use crate::node::{ended, wait_until};
 use crate::world::PATIENCE;
@@ -19,6 +21,12 @@ pub(crate) struct Database {
     /// Where its clients find it.
     pub(crate) socket: PathBuf,
     server: Child,
+    kind: Kind,
+}
+
+enum Kind {
+    MariaDb,
+    Postgres,
 }
 
 /// Runs a program to its end, which has to be a good one.
@@ -100,45 +108,191 @@ pub(crate) async fn maria_db(directory: &Path, name: &str) -> Database {
         .arg(format!("--pid-file={}", home.join("pid").display()))
         .args(&user);
     let server = spawned(server, &directory.join(format!("{name}.log")));
-    let database = Database { socket, server };
-    wait_until("MariaDB serves", async || {
-        let output = database.mysql().args(["-e", "SELECT 1"]).output().await;
-        output.unwrap().status.success()
-    })
-    .await;
+    let database = Database {
+        socket,
+        server,
+        kind: Kind::MariaDb,
+    };
+    database.wait_until_reachable().await;
     database
 }
 
 impl Database {
-    fn mysql(&self) -> Command {
-        let mut client = program("mariadb");
-        client.args(["--no-defaults", "--user=root"]);
-        client.arg(format!("--socket={}", self.socket.display()));
+    /// The database that exists on a new server.
+    fn system_database(&self) -> &'static str {
+        match self.kind {
+            Kind::MariaDb => "mysql",
+            Kind::Postgres => "postgres",
+        }
+    }
+
+    /// A client that reads SQL from standard input, prints only rows and exits at the first error.
+    fn client(&self, database: &str) -> Command {
+        let socket = self.socket.display();
+        let mut client;
+        match self.kind {
+            Kind::MariaDb => {
+                client = program("mariadb");
+                client.args([
+                    "--no-defaults",
+                    "--user=root",
+                    "--skip-column-names",
+                    "--unbuffered",
+                ]);
+                client.arg(format!("--socket={socket}"));
+            }
+            Kind::Postgres => {
+                client = program("psql");
+                client.args(["-XqAt", "--username=postgres", "--set=ON_ERROR_STOP=1"]);
+                client.arg(format!("--host={socket}"));
+            }
+        }
+        client
+            .arg(database)
+            .stdin(Stdio::piped())
+            .stderr(Stdio::piped());
         client
     }
 
-    /// Has MariaDB carry these statements out.
-    pub(crate) async fn maria_db_runs(&self, statements: &str) {
-        let mut client = self.mysql();
-        client.args(["-e", statements]);
-        done(client).await;
+    async fn wait_until_reachable(&self) {
+        wait_until("the database accepts connections", async || {
+            let session = self.session(self.system_database());
+            session.finish("").await.is_ok()
+        })
+        .await;
     }
 
-    /// Ends PostgreSQL. Killed, it would leave a little of the system's shared memory behind.
+    /// Opens a connection.
+    pub(crate) fn session(&self, database: &str) -> Session {
+        let mut client = self
+            .client(database)
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let rows = BufReader::new(client.stdout.take().unwrap());
+        Session { client, rows }
+    }
+
+    /// Runs statements that must succeed, and returns their rows.
+    pub(crate) async fn run(&self, database: &str, sql: &str) -> String {
+        self.session(database).finish(sql).await.unwrap()
+    }
+
+    /// Replaces a database with a new one and runs `sql` in it.
+    pub(crate) async fn recreate(&self, database: &str, sql: &str) {
+        let create = format!("DROP DATABASE IF EXISTS {database}; CREATE DATABASE {database};");
+        self.run(self.system_database(), &create).await;
+        self.run(database, sql).await;
+    }
+
+    /// Waits until a statement is waiting for a lock.
+    pub(crate) async fn wait_until_blocked(&self) {
+        let waiting = match self.kind {
+            Kind::MariaDb => {
+                "SELECT variable_value FROM information_schema.global_status
+                 WHERE variable_name = 'innodb_row_lock_current_waits'"
+            }
+            Kind::Postgres => "SELECT count(*) FROM pg_locks WHERE NOT granted",
+        };
+        wait_until("a statement waits for a lock", async || {
+            self.run(self.system_database(), waiting).await != "0"
+        })
+        .await;
+    }
+
+    /// Starts a client that repeats `sql`, which returns ids, until it fails. Deadlocks are retried, as an application would.
+    pub(crate) async fn writer(&self, database: &str, sql: &str) -> Writer {
+        let repeated = match self.kind {
+            Kind::MariaDb => format!(
+                "DELIMITER //\nBEGIN NOT ATOMIC LOOP BEGIN DECLARE EXIT HANDLER FOR 1213 BEGIN END; {sql}; END; END LOOP; END//\n"
+            ),
+            Kind::Postgres => format!("{sql} \\watch 0.001\n"),
+        };
+        let ids = tempfile::NamedTempFile::new().unwrap();
+        let mut client = self
+            .client(database)
+            .stdout(ids.reopen().unwrap())
+            .spawn()
+            .unwrap();
+        let mut input = client.stdin.take().unwrap();
+        input.write_all(repeated.as_bytes()).await.unwrap();
+        Writer { client, ids }
+    }
+
+    /// Shuts PostgreSQL down. If it were killed, it would leave a shared memory segment behind.
     pub(crate) async fn stop_postgres(mut self) {
         let server = i32::try_from(self.server.id().unwrap()).unwrap();
         kill_process(Pid::from_raw(server).unwrap(), Signal::INT).unwrap();
-        let ended = tokio::time::timeout(PATIENCE, self.server.wait()).await;
+        let ended = timeout(PATIENCE, self.server.wait()).await;
         assert!(ended.unwrap().unwrap().success());
     }
+}
 
-    /// Has PostgreSQL carry each of these statements out, in this database.
-    pub(crate) async fn postgres_runs(&self, database: &str, statements: &[&str]) {
-        let mut client = program("psql");
-        client.args(["--no-psqlrc", "--username=postgres", "--dbname", database]);
-        client.arg(format!("--host={}", self.socket.display()));
-        client.args(statements.iter().flat_map(|statement| ["-c", statement]));
-        done(client).await;
+/// A connection that stays open between statements, for example to hold a transaction open.
+pub(crate) struct Session {
+    client: Child,
+    rows: BufReader<ChildStdout>,
+}
+
+impl Session {
+    /// Runs statements that return exactly one id.
+    pub(crate) async fn id(&mut self, sql: &str) -> u64 {
+        self.send(sql).await;
+        let mut row = String::new();
+        let read = timeout(PATIENCE, self.rows.read_line(&mut row)).await;
+        read.unwrap().unwrap();
+        row.trim().parse().unwrap()
+    }
+
+    /// Runs the last statements and disconnects. Returns their rows, or the client's error message.
+    pub(crate) async fn finish(mut self, sql: &str) -> Result<String, String> {
+        if !sql.is_empty() {
+            self.send(sql).await;
+        }
+        drop(self.client.stdin.take());
+        let mut rows = String::new();
+        let read = timeout(PATIENCE, self.rows.read_to_string(&mut rows)).await;
+        read.unwrap().unwrap();
+        let output = self.client.wait_with_output().await.unwrap();
+        if output.status.success() {
+            Ok(rows.trim().to_owned())
+        } else {
+            Err(String::from_utf8_lossy(&output.stderr).into_owned())
+        }
+    }
+
+    async fn send(&mut self, sql: &str) {
+        let input = self.client.stdin.as_mut().unwrap();
+        input
+            .write_all(format!("{sql};\n").as_bytes())
+            .await
+            .unwrap();
+    }
+}
+
+/// A client that takes ids from the old counter in a loop.
+pub(crate) struct Writer {
+    client: Child,
+    ids: tempfile::NamedTempFile,
+}
+
+impl Writer {
+    pub(crate) async fn wait_until_running(&self) {
+        wait_until("the writer has an id", async || {
+            0 < self.ids.as_file().metadata().unwrap().len()
+        })
+        .await;
+    }
+
+    /// Waits until the writer fails with `error`, and returns the highest id that it received.
+    pub(crate) async fn wait_until_stopped_by(self, error: &str) -> u64 {
+        let output = timeout(PATIENCE, self.client.wait_with_output()).await;
+        let output = output.expect("the old counter is still running").unwrap();
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(message.contains(error), "{message}");
+        let ids = fs::read_to_string(self.ids.path()).unwrap();
+        let ids = ids.split_whitespace().map(|id| id.parse().unwrap());
+        ids.max().unwrap()
     }
 }
 
@@ -169,19 +323,8 @@ pub(crate) async fn postgres(directory: &Path, name: &str) -> Database {
     let database = Database {
         socket: home,
         server: running,
+        kind: Kind::Postgres,
     };
-    wait_until("PostgreSQL serves", async || {
-        let mut asked = program("psql");
-        asked.args([
-            "--username=postgres",
-            "-c",
-            "SELECT 1",
-            "postgres",
-            "--host",
-        ]);
-        asked.arg(&database.socket);
-        asked.output().await.unwrap().status.success()
-    })
-    .await;
+    database.wait_until_reachable().await;
     database
 }
