@@ -54,6 +54,8 @@ install_test_packages() {
     command -v systemd-analyze >/dev/null || wanted+=(systemd)
     # The languages of clients.
     command -v python3 >/dev/null || wanted+=(python3)
+    # Forks its workers from C. PyPI has no wheel of it.
+    command -v uwsgi_python3 >/dev/null || wanted+=(uwsgi-plugin-python3)
     command -v node >/dev/null || wanted+=(nodejs)
     # What operators look with.
     command -v chromium >/dev/null || wanted+=(chromium)
@@ -140,6 +142,23 @@ install_deny() {
     fi
 }
 
+# The virtual environment with the Python linters and the servers that tests run the Python client in.
+PYTHON_TOOLS=target/tools/python
+PYTHON_REQUIREMENTS=tests/it/python/requirements.txt
+
+install_python() {
+    python3 -c 'import ensurepip' 2>/dev/null || install_debian python3 python3-venv
+}
+
+install_python_tools() {
+    if ! cmp --silent "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"; then
+        python3 -m venv --clear "$PYTHON_TOOLS"
+        "$PYTHON_TOOLS/bin/python" -m pip install --quiet --disable-pip-version-check --only-binary :all: \
+            --requirement "$PYTHON_REQUIREMENTS"
+        cp "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"
+    fi
+}
+
 require_rust() {
     command -v cargo >/dev/null ||
         { echo "cargo is missing: install Rust from https://rustup.rs" >&2 && return 1; }
@@ -186,12 +205,30 @@ check_shell() {
     shellcheck --external-sources scripts/* .ci/run
 }
 
+# python_tool NAME ARGUMENT…: runs a tool from the virtual environment, or skips it if that is not installed.
+python_tool() {
+    if [[ ! -f $PYTHON_TOOLS/requirements.txt ]]; then
+        echo "skipped: $1 is not installed; scripts/test installs it"
+        return
+    fi
+    "$PYTHON_TOOLS/bin/python" -m "$@"
+}
+
+# Checks all Python source except tests.
+check_python_types() {
+    local sources
+    mapfile -t sources < <(find . \( -name target -o -name tests -o -name '.?*' \) -prune -o -name '*.py' ! -name 'test_*' -print)
+    python_tool mypy --strict --cache-dir target/mypy "${sources[@]}"
+}
+
 # What needs no test run. It writes nothing but cargo's target directory.
 checks() {
     step "format" cargo fmt --all --check
     step "format, benchmark" cargo fmt --manifest-path bench/Cargo.toml --check
     step "lock file, benchmark" check_bench_lock
     step "shell" check_shell
+    step "python, lints" python_tool ruff check --no-cache
+    step "python, types" check_python_types
     step "clippy" cargo clippy --locked --all-targets -- -D warnings
     step "clippy, client only" cargo clippy --locked --no-default-features -- -D warnings
     step "clippy, client and cluster" cargo clippy --locked --no-default-features --features testing -- -D warnings
