@@ -11,11 +11,16 @@ the child has nothing of its parent's ranges and connections, and leases its own
 
 Every error says by its `outcome` whether the request may have happened. A lease whose answer was lost is sent again under
 its key, to the next node, and granted once. A grant that cannot follow what this client was granted before is refused.
+
+Two rules keep this module correct under gevent and eventlet, which may patch the standard library at any time. Never subclass
+a socket or TLS class. Never do I/O, wait or start a thread while holding a lock: the lock may predate the patch, and a switch
+to another green thread would then deadlock the process.
 """
 
 from __future__ import annotations
 
 import http.client
+import io
 import ipaddress
 import itertools
 import json
@@ -30,11 +35,11 @@ import urllib.parse
 import uuid
 import weakref
 from collections import Counter, deque
-from concurrent.futures import Future, wait
+from concurrent.futures import Future, InvalidStateError, wait
 from concurrent.futures import TimeoutError as TimedOut
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Iterable, Iterator, Mapping, NamedTuple, Optional, Union
+from typing import Any, Callable, Iterable, Iterator, Mapping, NamedTuple, Optional, TypeVar, Union
 
 # All in seconds. Of a call's time one attempt gets a part: the first of several nodes that gives no answer is given up after
 # this one, each next after twice as much. A node's own deadline is somewhat earlier, so that its answer comes first.
@@ -51,10 +56,24 @@ MEMBERS_INTERVAL, NODES_MAX = 30.0, 64
 RANGE_SECONDS, AHEAD_PART, AHEAD_SECONDS = 10.0, 0.2, 2.0
 RANGE_FIRST, RANGE_MIN, RANGE_MAX = 100, 10, 1_000_000
 REFILL_PAUSE = 1.0  # after one that failed, as long as there are values
+# The client forgets a lease size limit after this many seconds, because an operator may have raised it.
+LIMIT_SECONDS = 30.0
+# The node list check, in seconds: how long a node may poll its peers, how long the client waits for starting or busy nodes,
+# and how often it repeats the check while no majority of the listed nodes has responded.
+CHECK_SURVEY_MAX, CHECK_WAIT_MAX, CHECK_INTERVAL = 0.05, 3.0, 1.0
 
 NAME, KEY = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,127}"), re.compile(r"(?! )[ -~]{1,255}(?<! )")
 NUMBERS = {"start", "increment", "max_value", "high", "next", "remaining", "previous", "first", "last", "count", "epoch"}
 GRANT_FIELDS = ("sequence", "first", "last", "count", "increment", "epoch", "cluster", "term", "index")
+CLUSTER_ID = re.compile(r"[0-9a-fA-F]{32}")
+# A `quota` error reports its limit only in its text.
+QUOTA_SIZE, QUOTA_RATE = re.compile(r"at most (\d+)"), re.compile(r"(\d+) (?:values|ids) (?:a|per) second")
+UNAVAILABLE_HINT = "does a majority of the nodes run, at these addresses?"
+
+_T = TypeVar("_T")
+# Has no state, so forked workers do not retry in lockstep.
+_jitter = random.SystemRandom()
+
 
 class HighwaterError(Exception):
     """Why a call has no result. Its outcome is `not_applied` if nothing changed, `unknown` if it may have happened."""
@@ -125,6 +144,9 @@ class Client:
     `token_file`, which is read again when a node does not take the token any more; HIGHWATER_TOKEN_FILE without both.
     `ca_file`: the authorities whose certificates nodes at https:// may have, in PEM; without it the file that HIGHWATER_CA_CERT
     names, or those that the system believes. It is read again when it changes.
+    `cluster_id`: the only cluster that this client accepts, as `highwater cluster status` prints it. Other nodes are skipped.
+
+    The first call checks that all reachable `nodes` belong to one cluster, and raises `Fenced` if they do not.
     """
 
     def __init__(
@@ -135,6 +157,7 @@ class Client:
         token: Optional[str] = None,
         token_file: Optional[str] = None,
         ca_file: Optional[str] = None,
+        cluster_id: Optional[str] = None,
     ) -> None:
         nodes = os.environ.get("HIGHWATER_URL", "http://127.0.0.1:7101") if nodes is None else nodes
         nodes = nodes.split(",") if isinstance(nodes, str) else nodes
@@ -143,14 +166,23 @@ class Client:
             raise ValueError(f"{len(self._given)} nodes are named: name 1 to {NODES_MAX}, as http://127.0.0.1:7101")
         if not DEADLINE_MIN <= deadline <= DEADLINE_MAX:
             raise ValueError(f"a deadline of {deadline} s is out of bounds: use {DEADLINE_MIN} to {DEADLINE_MAX} s")
+        if cluster_id is not None and not CLUSTER_ID.fullmatch(cluster_id):
+            raise ValueError(f"{cluster_id!r} is not a cluster id: use the 32 hex digits from `highwater cluster status`")
         self.deadline = deadline
         self._token_file = token_file or (None if token else os.environ.get("HIGHWATER_TOKEN_FILE"))
         self._token = _secret(self._token_file) if self._token_file else token
         self._nodes = self._given  # in the order of the next call
         self._lock = threading.Lock()
-        self._fence = _Fence()
+        self._pid = os.getpid()
+        self._fork_locks: dict[int, threading.Lock] = {}
+        self._fence = _Fence(cluster_id and cluster_id.lower())
+        self._checked = False  # whether the node list has passed its check
+        self._confirmed = False  # whether enough nodes responded to make that result final
+        self._foreign: set[str] = set()  # listed nodes that are not in the pinned cluster
+        self._probes: dict[str, _Task[Union[_Answer, _Setback]]] = {}  # the latest one per node
         self._sequences: dict[str, Sequence] = {}
         self._idle: list[_Connection] = []
+        self._in_use: set[_Connection] = set()
         self._members_after = self._retry_slot = 0.0
         self._trust = _Trust(ca_file or os.environ.get("HIGHWATER_CA_CERT"))
         if any(node.startswith("https:") for node in self._given):
@@ -159,6 +191,7 @@ class Client:
 
     def sequence(self, name: str) -> Sequence:
         """The sequence of this name, with what it has in memory: the same one however often it is asked for."""
+        self._detect_fork()
         with self._lock:
             found = self._sequences.get(name)
             if found is None or found._closed:
@@ -170,13 +203,20 @@ class Client:
         gives the same range for ten minutes, also in another process. `deadline`: in seconds, instead of the client's."""
         if key is not None and not KEY.fullmatch(key):
             raise ValueError(f"{key!r} is no key: use 1 to 255 visible characters, spaces between them")
+        return self._lease(sequence, count, key, deadline)
+
+    def _lease(self, sequence: str, count: int, key: Optional[str], deadline: Optional[float], shrinks: bool = False) -> Grant:
+        pid = os.getpid()
         highest, cached = self._fence.sequences.get(sequence, (None, False))
         # Nothing of a cached sequence's grant is in the log, so there is nothing to be found again under a key.
         own = None if cached else str(uuid.uuid4())
-        request = _Request("POST", _path(sequence) + "/leases", {"count": count}, key or own)
+        request = _Request("POST", _path(sequence) + "/leases", {"count": count}, key or own, shrinks=shrinks)
         if key is None:
             request = request._replace(way_out="lease again, which gives other values and leaves at the worst a gap")
-        body, headers = self._call(request, deadline)
+        body, headers, _ = self._call(request, deadline)
+        if pid != os.getpid():
+            # A green thread survives a fork, and both copies receive the same grant.
+            raise UnknownOutcome(f"the process forked during this lease, so the parent owns the range; {request.way_out}")
         grant = _grant(body, headers)
         if grant is None or (grant.sequence, grant.count) != (sequence, count):
             # A success that is not understood may have changed anything.
@@ -187,11 +227,25 @@ class Client:
 
     def create_sequence(self, sequence: str, **settings: int) -> dict[str, Any]:
         """Makes a sequence, or finds it there with the same settings: start, increment, max_value, cache, max_lease."""
-        return self._call(_Request("PUT", _path(sequence), settings)).body
+        return self._change(sequence, _Request("PUT", _path(sequence), settings))
 
     def advance(self, sequence: str, to: int) -> dict[str, Any]:
-        """Raises the sequence's mark to at least `to`: no value up to it is granted afterwards. It never falls."""
-        return self._call(_Request("POST", _path(sequence) + "/advance", {"to": to})).body
+        """Raises the sequence's mark to at least `to`: no value up to it is granted afterwards. It never falls.
+        This client discards its buffered ids of the sequence. Other clients keep theirs."""
+        return self._change(sequence, _Request("POST", _path(sequence) + "/advance", {"to": to}))
+
+    def retire(self, sequence: str) -> dict[str, Any]:
+        """Retires the sequence, so that it grants nothing until it is created again.
+        This client discards its buffered ids of the sequence. Other clients keep theirs."""
+        return self._change(sequence, _Request("DELETE", _path(sequence)))
+
+    def discard(self, name: str) -> list[range]:
+        """Drops this client's buffered ids of the sequence and returns them. See `Sequence.discard`."""
+        _path(name)  # validates the name
+        self._detect_fork()
+        self._fence.forget_cache(name)
+        sequence = self._sequences.get(name)
+        return [] if sequence is None else sequence._discard()
 
     def show(self, sequence: str, deadline: Optional[float] = None) -> dict[str, Any]:
         """The sequence's settings and how far it has come, with everything that was answered before."""
@@ -199,6 +253,7 @@ class Client:
 
     def close(self) -> dict[str, list[range]]:
         """Closes all sequences, and tells what each has not used."""
+        self._detect_fork()
         unused = {sequence.name: sequence.close() for sequence in list(self._sequences.values())}
         with self._lock:
             while self._idle:
@@ -211,10 +266,34 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _call(self, request: _Request, deadline: Optional[float] = None) -> _Answer:
-        """Asks node after node until one serves it or the time is over."""
+    def _change(self, name: str, request: _Request) -> dict[str, Any]:
+        """Sends a change, then discards the sequence's buffered ids unless the sequence is certainly unchanged."""
+        unknown_attempts: list[_Setback] = []
+        changed = True
+        try:
+            answer = self._call(request, unknown_attempts=unknown_attempts)
+            changed = request.method != "PUT" or answer.status == 201
+        except HighwaterError:
+            changed = False
+            raise
+        finally:
+            if changed or unknown_attempts:
+                self.discard(name)
+        sequence = self._sequences.get(name)
+        if sequence is not None:
+            sequence._forget_failure()  # another client may have just created the sequence
+        return answer.body
+
+    def _call(
+        self, request: _Request, deadline: Optional[float] = None, unknown_attempts: Optional[list[_Setback]] = None
+    ) -> _Answer:
+        """Asks node after node until one serves it or the time is over.
+        Appends each failed attempt that may have been applied to `unknown_attempts`."""
         until = time.monotonic() + (self.deadline if deadline is None else deadline)
-        not_before = dict.fromkeys(self._nodes, 0.0)
+        self._detect_fork()
+        if not self._checked:
+            self._check_nodes(until)
+        not_before = dict.fromkeys([node for node in self._nodes if node not in self._foreign] or self._nodes, 0.0)
         setbacks: Counter[str] = Counter()
         last = unknown = None
         for tries in itertools.count():
@@ -236,6 +315,10 @@ class Client:
                         threading.Thread(target=self._learn_members, name="highwater-members", daemon=True).start()
                 return result
             last = result
+            if result.unknown and unknown_attempts is not None:
+                unknown_attempts.append(result)
+            if request.shrinks and request.body and unknown is None and _quota_limit(result.problem, request.body["count"]):
+                result = result._replace(final=True)  # a smaller lease needs a shorter wait, or none
             if result.problem.get("code") == "unauthenticated" and self._has_other_token(token):
                 continue
             if result.final and (unknown is None or not request.path.endswith("/leases")):
@@ -248,13 +331,105 @@ class Client:
             pause = backoff if result.retry_after is None else result.retry_after
             setbacks[node] += 1
             # Workers that failed together shall not come back together.
-            not_before[node] = time.monotonic() + pause * random.uniform(1.0, 1.25)
+            not_before[node] = time.monotonic() + pause * _jitter.uniform(1.0, 1.25)
             with self._lock:
                 self._nodes = [other for other in self._nodes if other != node] + [node]
         if unknown is not None and request.method != "GET":
             raise UnknownOutcome(f"it may have happened: {unknown.text}; {request.way_out}", unknown.problem)
         why, problem = (last.text, last.problem) if last else ("no time was left", None)
-        raise Unavailable(f"nothing was changed: {why}; does a majority of the nodes run, at these addresses?", problem)
+        raise Unavailable(f"nothing was changed: {why}; {UNAVAILABLE_HINT}", problem)
+
+    def _check_nodes(self, until: float) -> None:
+        """Raises `Fenced` unless all listed nodes that respond belong to one acceptable cluster."""
+        begun = time.monotonic()
+        wait_until = begun + min((until - begun) / 2, CHECK_WAIT_MAX)
+        listed = pending = list(dict.fromkeys(self._given))
+        bodies: dict[str, dict[str, Any]] = {}  # empty for an address that does not serve /v1/cluster
+        foreign: dict[str, dict[str, Any]] = {}
+        for tries in itertools.count():
+            left = until - time.monotonic()
+            if left <= 2 * NODE_TIMEOUT_MIN:
+                raise Unavailable("nothing was changed: no time was left to check the nodes")
+            share = left if len(listed) == 1 else min(FIRST_SHARE * 2 ** min(tries, 10), left / 2)
+            failed: dict[str, _Setback] = {}
+            for node, result in self._probe_all(pending, share).items():
+                if isinstance(result, _Answer):
+                    is_foreign = _names_cluster(result.body) and self._fence.pinned not in (None, result.body["cluster"])
+                    (foreign if is_foreign else bodies)[node] = result.body
+                elif not result.problem and 300 <= result.status < 500 and result.status not in (408, 429):
+                    bodies[node] = {}  # a proxy may forward only leases
+                else:
+                    failed[node] = result
+            clusters = {node: (body["epoch"], body["cluster"]) for node, body in bodies.items() if _names_cluster(body)}
+            if 1 < len(set(clusters.values())):
+                found = ", ".join(f"{node} is in {cluster} (epoch {epoch})" for node, (epoch, cluster) in clusters.items())
+                raise Fenced(f"the nodes belong to different clusters: {found}; stop the wrong nodes or remove them from the list")
+            if len(foreign) == len(listed):
+                self._fence.expect(listed[0], foreign[listed[0]]["epoch"], foreign[listed[0]]["cluster"])  # raises
+            confirmed = len(bodies) == len(listed) or len(listed) < 2 * len(clusters)
+            busy = {node: setback for node, setback in failed.items() if setback.problem and not setback.final}
+            retried = busy if bodies else failed
+            if bodies and (confirmed or not busy):
+                break
+            # A wiped node rejects every token, so a rejection is final only once slow nodes have had time to respond.
+            slow = any(setback.unknown for setback in failed.values()) and time.monotonic() < wait_until
+            for setback in retried.values():
+                if setback.final and not busy and not slow:
+                    raise Refused(str(setback.problem.get("detail")), setback.problem)
+            backoff = min(BACKOFF_FIRST * 2 ** min(tries, 10), BACKOFF_MAX)
+            pause = min(setback.retry_after or backoff for setback in retried.values()) * _jitter.uniform(1.0, 1.25)
+            resume = max(time.monotonic() + pause, self._next_retry())
+            if bodies and wait_until <= resume:
+                break
+            if until - 2 * NODE_TIMEOUT_MIN <= resume:
+                last = list((busy or failed).values())[-1]
+                raise Unavailable(f"nothing was changed: {last.text}; {UNAVAILABLE_HINT}", last.problem)
+            time.sleep(max(resume - time.monotonic(), 0.0))
+            pending = list(retried)
+        if clusters:
+            node, (epoch, cluster) = next(iter(clusters.items()))
+            self._fence.expect(node, epoch, cluster)
+            with suppress(ValueError, LookupError, TypeError):
+                self._add_members(bodies[node]["members"])
+        with self._lock:
+            self._nodes = sorted(self._nodes, key=lambda node: node in listed and node not in bodies)
+            if clusters or not confirmed:
+                self._members_after = time.monotonic() + (MEMBERS_INTERVAL if confirmed else CHECK_INTERVAL)
+            # The check also repeats while nodes are skipped, so that the client uses them again after their repair.
+            self._foreign, self._confirmed, self._checked = set(foreign), confirmed and not foreign, True
+
+    def _probe_all(self, nodes: list[str], share: float) -> dict[str, Union[_Answer, _Setback]]:
+        """Requests the cluster status from all these nodes in parallel. Concurrent callers share the requests."""
+        until = time.monotonic() + share
+        probes = {node: self._begin_probe(node, share) for node in nodes}
+        wait(probes.values(), timeout=max(until - time.monotonic(), 0.0))
+        results: dict[str, Union[_Answer, _Setback]] = {}
+        for node, probe in probes.items():
+            probe.join()
+            results[node] = probe.result() if probe.done() else _Setback(f"{node} did not respond in time")
+        return results
+
+    def _begin_probe(self, node: str, share: float) -> _Task[Union[_Answer, _Setback]]:
+        request = _Request("GET", "/v1/cluster", node_timeout_max=CHECK_SURVEY_MAX)
+
+        def send() -> Union[_Answer, _Setback]:
+            token = self._token
+            result = self._attempt(node, request, share, token)
+            if isinstance(result, _Setback) and result.problem.get("code") == "unauthenticated" and self._has_other_token(token):
+                return self._attempt(node, request, share, self._token)
+            return result
+
+        self._detect_fork()
+        with self._lock:
+            probe = self._probes.get(node)
+            if probe is not None and probe.can_be_awaited() and not probe.done():
+                return probe
+            probe = self._probes[node] = _Task(send)
+        try:
+            probe.start("highwater-probe")
+        except RuntimeError:  # no thread can be started
+            probe.run()
+        return probe
 
     def _next_retry(self) -> float:
         """When the next retry may be sent. What was not used of the last second may be sent at once."""
@@ -272,16 +447,19 @@ class Client:
     def _attempt(self, node: str, request: _Request, share: float, token: Optional[str]) -> Union[_Answer, _Setback]:
         """Asks one node. Its deadline lies inside ours, so that its own answer comes first."""
         until = time.monotonic() + share
-        node_timeout = max(share - min(MARGIN_MAX, share / 5), NODE_TIMEOUT_MIN)
+        node_timeout = max(min(share - min(MARGIN_MAX, share / 5), request.node_timeout_max), NODE_TIMEOUT_MIN)
         try:
             connection = self._connection(node, min(share, CONNECT_TIMEOUT_MAX, self.deadline / 4))
         except OSError as error:
             return _Setback(f"{node} could not be reached ({error})", unknown=False)
+        self._in_use.add(connection)
         try:
             response, text = connection.ask(request, int(node_timeout * 1000), until, token)
         except (OSError, http.client.HTTPException) as error:
             connection.close()
             return _Setback(f"{node} gave no whole answer ({str(error) or type(error).__name__})")
+        finally:
+            self._in_use.discard(connection)
         connection.idle_since = time.monotonic()
         with self._lock:
             if response.will_close or IDLE_CONNECTIONS_MAX <= len(self._idle):
@@ -292,27 +470,53 @@ class Client:
 
     def _connection(self, node: str, timeout: float) -> _Connection:
         """An idle connection or a new one. Calls stay with a node, so those to another are of no use."""
+        owner, now = _socket_owner(), time.monotonic()
         with self._lock:
-            while self._idle:
-                connection = self._idle.pop()
-                if connection.node == node and time.monotonic() < connection.idle_since + IDLE_SECONDS_MAX:
-                    return connection
-                connection.close()
-        connection = _Connection(node, timeout, self._trust)
-        connection.connect()
-        return connection
+            for idle in list(self._idle):
+                if (idle.node, idle.owner) != (node, owner) or idle.idle_since + IDLE_SECONDS_MAX <= now:
+                    self._idle.remove(idle)
+                    idle.close()
+            if self._idle:
+                return self._idle.pop()
+        return _Connection(node, timeout, self._trust)
 
     def _learn_members(self) -> None:
         """Learns addresses that were not given. Where that fails, those known so far stay."""
         with suppress(HighwaterError, ValueError, LookupError, TypeError):
-            members = self._call(_Request("GET", "/v1/cluster")).body["members"]
-            is_local = any(_place(node) == "loopback" for node in self._given)
-            called = {"network", "loopback"} if is_local else {"network"}
-            scheme = self._given[0].partition("://")[0]
-            learned = [_address(f"{scheme}://{member['api']}") for member in members]
-            known = self._given + [node for node in learned if _place(node) in called]
-            with self._lock:  # those that are known keep their places
-                self._nodes = list(dict.fromkeys([node for node in self._nodes if node in known] + known))[:NODES_MAX]
+            if self._checked and not self._confirmed:
+                return self._check_nodes_again()
+            body = self._call(_Request("GET", "/v1/cluster")).body
+            if not (_names_cluster(body) and self._fence.objection(body["epoch"], body["cluster"])):
+                self._add_members(body["members"])
+
+    def _check_nodes_again(self) -> None:
+        """Stops the client if a node that was unreachable during the first check belongs to another cluster."""
+        try:
+            self._check_nodes(time.monotonic() + self.deadline)
+        except Fenced:
+            if self._fence.pinned:
+                return  # all of its buffered ids are from the pinned cluster
+            self._checked = False  # every call now repeats the check and raises its error
+            for name in list(self._sequences):
+                self.discard(name)
+
+    def _add_members(self, members: Iterable[Mapping[str, Any]]) -> None:
+        is_local = any(_place(node) == "loopback" for node in self._given)
+        called = {"network", "loopback"} if is_local else {"network"}
+        scheme = self._given[0].partition("://")[0]
+        learned = [_address(f"{scheme}://{member['api']}") for member in members]
+        known = self._given + [node for node in learned if _place(node) in called]
+        with self._lock:  # those that are known keep their places
+            self._nodes = list(dict.fromkeys([node for node in self._nodes if node in known] + known))[:NODES_MAX]
+
+    def _detect_fork(self) -> None:
+        """Resets the client in a forked child. A fork from C, as in uWSGI, runs no Python hooks. Call this before any lock."""
+        pid = os.getpid()
+        if pid != self._pid:
+            # Any inherited lock may be held. setdefault is atomic, so all threads of this process get the same new lock.
+            with self._fork_locks.setdefault(pid, threading.Lock()):
+                if pid != self._pid:
+                    self._after_fork()
 
     def _after_fork(self) -> None:
         """In a child: nothing of the parent's is used, and no lock that a thread of it may hold."""
@@ -322,6 +526,10 @@ class Client:
             self._idle.pop().close()
         for sequence in self._sequences.values():
             sequence._after_fork()
+        while self._in_use:
+            self._in_use.pop().close()  # a green thread survives a fork and would read the parent's response
+        self._probes = {}
+        self._pid = os.getpid()  # last, because other threads skip the reset as soon as they see it
 
 
 class Sequence:
@@ -332,7 +540,7 @@ class Sequence:
         self.name = name
         self._client = client
         self._closed = False
-        self._max_lease = RANGE_MAX  # until a lease is refused as larger
+        self._limit = _Limit()
         self._after_fork()
 
     def _after_fork(self) -> None:
@@ -341,8 +549,9 @@ class Sequence:
         self._ranges: deque[range] = deque()  # in the order of their grants
         self._left = 0
         self._low = 0  # the next range is fetched when no more are left
-        self._refill: Optional[Future[None]] = None  # the one in flight
+        self._refill: Optional[_Task[None]] = None  # the one in flight
         self._failure: Optional[Exception] = None  # of the last one
+        self._failure_raised = False
         self._refill_after = 0.0
         self._size = RANGE_FIRST
         self._used = 0  # since the last range was asked for, which was then
@@ -358,31 +567,45 @@ class Sequence:
             raise ValueError(f"{count} ids cannot be taken at once: take 1 to {RANGE_MAX}, or lease() them")
         until: Optional[float] = None
         while True:
+            self._client._detect_fork()
             with self._lock:
                 taken = self._take(count)
                 if taken:
-                    return taken
-                joined = self._refill
-                refill = joined or self._begin_refill(count)
+                    refill, joined = self._refill_ahead(), None
+                else:
+                    joined = self._awaitable_refill()
+                    refill = joined or self._begin_refill(count)
+            if refill is None:
+                return taken
+            if not joined:
+                self._start(refill)
+            if taken:
+                return taken
             until = until or time.monotonic() + self._client.deadline
             try:
                 error = refill.exception(until - time.monotonic())
             except TimedOut:
                 joined, error = None, self._failure or Unavailable(f"no values of {self.name} came in time")
+            refill.join()
             # Whoever began it may have had less time than is left here.
             if error and not (joined and isinstance(error, MAY_PASS)):
+                self._failure_raised = True
                 raise error
 
     def try_next_id(self) -> Optional[int]:
         """The next id, if there is one in memory. Otherwise None at once, and values are fetched."""
+        self._client._detect_fork()
         with self._lock:
             taken = self._take(1)
-            if taken:
-                return taken[0]
-            self._refill_ahead()
-            if self._failure and not isinstance(self._failure, MAY_PASS):
-                raise self._failure.with_traceback(None)
-            return None
+            refill = self._refill_ahead()
+            failure = None if taken or isinstance(self._failure, MAY_PASS) else self._failure
+            if failure:
+                self._failure_raised = True
+        if refill is not None:
+            self._start(refill)
+        if failure:
+            raise failure.with_traceback(None)
+        return taken[0] if taken else None
 
     def ids(self) -> Iterator[int]:
         """Id after id, until the sequence is closed."""
@@ -394,11 +617,17 @@ class Sequence:
         """A range of one's own, as by `Client.lease`: above all that is in memory, from which `next_id` goes on."""
         return self._client.lease(self.name, count, key)
 
+    def discard(self) -> list[range]:
+        """Drops the buffered ids and returns them. They become a gap, and so does a refill that is in flight.
+        Later ids come from a new lease. Call this after another client has advanced, altered or retired the sequence."""
+        return self._client.discard(self.name)
+
     def close(self) -> list[range]:
         """Ends it, and tells what was leased and not used: gaps, since nobody else ever gets these values."""
+        self._client._detect_fork()
         with self._lock:
             self._closed = True
-            refill = self._refill
+            refill = self._awaitable_refill()
         if refill is not None:
             wait([refill], timeout=self._client.deadline)  # what it brings is not used either
         with self._lock:
@@ -419,88 +648,205 @@ class Sequence:
                 self._ranges.appendleft(head[missing:])
         self._left -= count
         self._used += count
-        if self._left <= self._low and len(self._ranges) < 2:
-            self._refill_ahead()
         return taken
 
-    def _refill_ahead(self) -> None:
-        """Begins a refill that nobody waits for, unless one is in flight or has just failed. With the lock."""
-        if self._refill is None and self._refill_after <= time.monotonic():
-            self._begin_refill()
+    def _discard(self) -> list[range]:
+        with self._lock:
+            unused, self._ranges, self._left = list(self._ranges), deque(), 0
+            refill, self._refill = self._awaitable_refill(), None
+            self._limit, self._failure, self._refill_after = _Limit(), None, 0.0
+            # Start small again, or frequent discards would double the range each time.
+            self._size, self._used, self._since = RANGE_FIRST, 0, None
+        if refill is not None:
+            refill.finish(None)  # its waiters start a new refill
+        return unused
 
-    def _begin_refill(self, wanted: int = 0) -> Future[None]:
-        """Fetches a range beside the callers: so much as they use in a while, at least what is `wanted`. With the lock."""
-        begun, used, rate, size = time.monotonic(), self._used, 0.0, self._size
+    def _forget_failure(self) -> None:
+        with self._lock:
+            self._failure, self._refill_after = None, 0.0
+
+    def _awaitable_refill(self) -> Optional[_Task[None]]:
+        """Returns the refill in flight, if the caller can wait for it. Requires the lock."""
+        return self._refill if self._refill and self._refill.can_be_awaited() else None
+
+    def _refill_ahead(self) -> Optional[_Task[None]]:
+        """Prepares a refill if the buffer is low, unless one is in flight or has just failed. Requires the lock."""
+        if self._left <= self._low and len(self._ranges) < 2 and self._refill is None and self._refill_after <= time.monotonic():
+            return self._begin_refill()
+        return None
+
+    def _begin_refill(self, wanted: int = 0) -> _Task[None]:
+        """Fetches a range beside the callers: so much as they use in a while, at least what is `wanted`. With the lock.
+        The caller passes the result to `_start` after it has released the lock."""
+        begun, used, rate, size, limit = time.monotonic(), self._used, 0.0, self._size, self._limit
         if self._since is not None:
             rate = used / max(begun - self._since, 1e-6)
             size = min(max(int(rate * RANGE_SECONDS), size // 2, RANGE_MIN), size * 2, RANGE_MAX)
         # It ends somewhat before those who wait for it give up, so that they hear why.
         count, until = max(size, wanted - self._left), begun + self._client.deadline * 0.9
-        refill: Future[None] = Future()
+        if self._failure_raised:
+            self._failure = None  # its cause may be gone, and this refill finds out
 
         def run() -> None:
             try:
-                grant = self._fetch(count, until)
+                grant = self._fetch(count, until, limit)
             except Exception as error:
                 return self._fail(refill, error)
+            except BaseException as error:  # a green thread was killed
+                return self._fail(refill, UnknownOutcome(f"the refill of {self.name} was interrupted ({error!r})"))
+            self._client._detect_fork()
             with self._lock:
+                if self._refill is not refill:
+                    return  # discarded, replaced, or inherited from the parent process
                 self._ranges.append(grant.ids)
                 self._left += grant.count
                 self._low = int(max(grant.count * AHEAD_PART, rate * AHEAD_SECONDS))
-                self._size, self._since, self._used = size, begun, self._used - used
+                self._size, self._since, self._used = min(size, grant.count), begun, self._used - used
                 self._refill = self._failure = None
-            refill.set_result(None)
 
-        self._refill = refill
-        try:
-            threading.Thread(target=run, name=f"highwater-{self.name}", daemon=True).start()
-        except RuntimeError as error:  # the process ends, or the machine has no more threads
-            self._fail(refill, Unavailable(f"no thread can be started ({error}); lease() needs none"))
+        self._refill = refill = _Task(run)
         return refill
 
-    def _fail(self, refill: Future[None], error: Exception) -> None:
-        self._refill_after = time.monotonic() + REFILL_PAUSE * random.uniform(1.0, 1.25)
-        self._failure, self._refill = error, None
-        refill.set_exception(error)
+    def _start(self, refill: _Task[None]) -> None:
+        try:
+            refill.start(f"highwater-{self.name}")
+        except RuntimeError as error:  # the process ends, or the machine has no more threads
+            self._fail(refill, Unavailable(f"no thread can be started ({error}); lease() needs none"))
 
-    def _fetch(self, count: int, until: float) -> Grant:
-        """Leases so many values, or as many as the sequence gives: its last ones too."""
-        count = min(count, self._max_lease)
+    def _fail(self, refill: _Task[None], error: Exception) -> None:
+        self._client._detect_fork()
+        with self._lock:
+            if self._refill is not refill:
+                return
+            self._refill_after = time.monotonic() + REFILL_PAUSE * _jitter.uniform(1.0, 1.25)
+            self._failure, self._failure_raised, self._refill = error, False, None
+            if isinstance(error, HighwaterError) and error.code == "retired":
+                self._ranges, self._left = deque(), 0
+        refill.fail(error)
+
+    def _fetch(self, count: int, until: float, limit: _Limit) -> Grant:
+        """Leases so many values, or as many as the sequence and the quotas allow: its last ones too."""
+        count = limit.apply(count)
         while True:
             try:
-                return self._client.lease(self.name, count, deadline=until - time.monotonic())
+                return self._client._lease(self.name, count, None, until - time.monotonic(), shrinks=True)
             except Refused as refused:
-                if refused.code not in ("invalid_count", "exhausted"):
+                if refused.code in ("invalid_count", "exhausted"):
+                    shown = self._client.show(self.name, until - time.monotonic())
+                    if shown["max_lease"] < count:
+                        limit.remember(shown["max_lease"])
+                    # Of a cached sequence the last values are reserved, so they do not count as remaining.
+                    left = shown["remaining"] or (count // 2 if shown["cache"] else 0)
+                    allowed = min(shown["max_lease"], left)
+                    # If the count fits now, the sequence changed after the rejection. Halving guarantees that the loop ends.
+                    count = allowed if allowed < count else count // 2
+                else:
+                    count = _quota_limit(refused.problem, count)
+                    if count:
+                        limit.remember(count)
+                if not count:
                     raise
-                shown = self._client.show(self.name, until - time.monotonic())
-                self._max_lease = shown["max_lease"]
-                # Of a cached sequence the last values are reserved, so they do not count as remaining.
-                left = shown["remaining"] or (count // 2 if shown["cache"] else 0)
-                if not 0 < min(self._max_lease, left) < count:
-                    raise
-                count = min(self._max_lease, left)
+
+
+class _Limit:
+    """The largest lease that the cluster is known to allow. It expires after `LIMIT_SECONDS`."""
+
+    def __init__(self) -> None:
+        self._known = (RANGE_MAX, 0.0)
+
+    def remember(self, count: int) -> None:
+        self._known = (count, time.monotonic() + LIMIT_SECONDS)
+
+    def apply(self, count: int) -> int:
+        limit, expires = self._known
+        return min(count, limit) if time.monotonic() < expires else count
+
+
+class _Task(Future[_T]):
+    """A function that runs in its own thread, and its result. If several results are set, the first one wins."""
+
+    def __init__(self, work: Callable[[], _T]) -> None:
+        super().__init__()
+        self._work = work
+        self._lock_type = threading.Lock
+        self._exiting: Optional[threading.Thread] = None
+
+    def start(self, name: str) -> None:
+        thread = threading.Thread(target=lambda: self.run(thread), name=name, daemon=True)
+        thread.start()
+
+    def run(self, thread: Optional[threading.Thread] = None) -> None:
+        try:
+            result = self._work()
+        except BaseException as error:
+            self.fail(error)
+        else:
+            self._exiting = thread
+            self.finish(result)
+
+    def finish(self, result: _T) -> None:
+        with suppress(InvalidStateError):
+            self.set_result(result)
+
+    def fail(self, error: BaseException) -> None:
+        with suppress(InvalidStateError):
+            self.set_exception(error)
+
+    def join(self) -> None:
+        """Waits for the thread to exit if its work has succeeded.
+        A fork from C may follow, and the child would deadlock if that thread still held the interpreter lock."""
+        if self._exiting is not None:
+            self._exiting.join(MARGIN_MAX)
+
+    def can_be_awaited(self) -> bool:
+        """False if `threading` was patched after the task began: a native thread cannot reliably wake a green one."""
+        return self._lock_type is threading.Lock
 
 
 class _Fence:
     """What a client was granted so far, against a past that comes back: a cluster restored with too small an advance, or an
     old one that runs on beside its successor. Of leases under way at once, the answers may come in any order."""
 
-    def __init__(self) -> None:
+    def __init__(self, pinned: Optional[str] = None) -> None:
         self.lock = threading.Lock()
+        self.pinned = pinned
         self.history: Optional[tuple[int, str]] = None  # the latest epoch, and its cluster
         self.sequences: dict[str, tuple[int, bool]] = {}  # the highest value of each, and whether it has a cache
+
+    def objection(self, epoch: int, cluster: str) -> Optional[str]:
+        """Returns why this client must not use the cluster, or None if it may."""
+        seen_epoch, seen_cluster = self.history or (epoch, cluster)
+        if self.pinned not in (None, cluster):
+            return f"this client is pinned to the cluster {self.pinned}, not {cluster}; check its nodes and its cluster_id"
+        if epoch < seen_epoch:
+            return f"epoch {seen_epoch} was seen before, so an old cluster runs on beside the restored one; stop it"
+        if epoch == seen_epoch and cluster != seen_cluster:
+            return f"this client belongs to the cluster {seen_cluster}; give it the addresses of one cluster only"
+        return None
+
+    def expect(self, node: str, epoch: int, cluster: str) -> None:
+        """Binds the client to the cluster that `node` reported, or raises `Fenced`."""
+        with self.lock:
+            if not self.sequences:
+                self.history = None  # before the first grant, the latest check decides
+            reason = self.objection(epoch, cluster)
+            if reason:
+                raise Fenced(f"{node} must not be used: {reason}")
+            self.history = (epoch, cluster)
+
+    def forget_cache(self, sequence: str) -> None:
+        """Makes the next lease carry an idempotency key. The highest value stays: no change lowers a sequence's mark."""
+        with self.lock:
+            if sequence in self.sequences:
+                self.sequences[sequence] = (self.sequences[sequence][0], False)
 
     def passed(self, grant: Grant, before: Optional[int]) -> Grant:
         """The grant, where it is above `before`, what had been granted when it was asked for."""
         with self.lock:
-            epoch, cluster = self.history or (grant.epoch, grant.cluster)
-            if grant.epoch < epoch:
-                reason = f"epoch {epoch} was seen before, so an old cluster runs on beside the restored one; stop it"
-            elif grant.epoch == epoch and grant.cluster != cluster:
-                reason = f"this client belongs to the cluster {cluster}; give it the addresses of one cluster only"
-            elif before is not None and grant.first <= before:
+            reason = self.objection(grant.epoch, grant.cluster)
+            if not reason and before is not None and grant.first <= before:
                 reason = f"{before} was granted before, so a restore advanced it too little; advance it above all ever granted"
-            else:
+            if not reason:
                 self.history = (grant.epoch, grant.cluster)
                 highest = max(grant.last, self.sequences.get(grant.sequence, (0, False))[0])
                 self.sequences[grant.sequence] = (highest, grant.cached)
@@ -516,11 +862,14 @@ class _Request(NamedTuple):
     body: Optional[Mapping[str, Any]] = None
     key: Optional[str] = None
     way_out: str = "send it again, which is safe"
+    shrinks: bool = False  # whether the caller retries with a smaller count if a quota rejects this lease
+    node_timeout_max: float = float("inf")
 
 
 class _Answer(NamedTuple):
     body: dict[str, Any]
     headers: http.client.HTTPMessage
+    status: int = 200
 
 
 class _Setback(NamedTuple):
@@ -531,26 +880,38 @@ class _Setback(NamedTuple):
     final: bool = False  # whether the cluster refuses it
     retry_after: Optional[float] = None
     problem: Mapping[str, Any] = {}
+    status: int = 0  # of a response that did not come from a node
 
 
-class _Socket(socket.socket):
-    """Waits for its peer until a moment, however slowly the bytes come."""
+class _Reader(io.RawIOBase):
+    """Reads from a socket until a deadline, however slowly the bytes arrive."""
 
-    until = 0.0
+    def __init__(self, sock: socket.socket, until: float) -> None:
+        self._sock, self._until = sock, until
 
-    def recv_into(self, *arguments: Any) -> int:
-        self.settimeout(max(self.until - time.monotonic(), 0.001))
-        return super().recv_into(*arguments)
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        self._sock.settimeout(max(self._until - time.monotonic(), 0.001))
+        return self._sock.recv_into(buffer)
 
 
-class _TlsSocket(ssl.SSLSocket):
-    """The same over TLS."""
+class _Exchange(NamedTuple):
+    """The socket interface that http.client uses for one request."""
 
-    until = 0.0
+    sock: socket.socket
+    until: float
 
-    def recv_into(self, *arguments: Any) -> int:
-        self.settimeout(max(self.until - time.monotonic(), 0.001))
-        return super().recv_into(*arguments)
+    def sendall(self, data: bytes) -> None:
+        self.sock.settimeout(max(self.until - time.monotonic(), 0.001))
+        self.sock.sendall(data)
+
+    def makefile(self, _mode: str) -> io.BufferedReader:
+        return io.BufferedReader(_Reader(self.sock, self.until))
+
+    def close(self) -> None:
+        """Does nothing. http.client may call this before it reads the body, and `_Connection` owns the socket."""
 
 
 class _Trust:
@@ -561,13 +922,13 @@ class _Trust:
         self._read: Optional[tuple[tuple[int, int], ssl.SSLContext]] = None
 
     def context(self) -> ssl.SSLContext:
-        read = self._read
+        # A context that predates a gevent or eventlet patch would create blocking sockets.
+        read = self._read if self._read and isinstance(self._read[1], ssl.SSLContext) else None
         try:
             found = os.stat(self._file) if self._file else None
             changed = (found.st_mtime_ns, found.st_ino) if found else (0, 0)
             if read is None or read[0] != changed:
                 context = ssl.create_default_context(cafile=self._file)
-                context.sslsocket_class = _TlsSocket
                 self._read = read = (changed, context)
         except OSError:
             if read is None:
@@ -576,58 +937,73 @@ class _Trust:
         return read[1]
 
 
-class _Connection(http.client.HTTPConnection):
-    sock: Union[_Socket, _TlsSocket]
+class _Connection:
     idle_since: float
 
     def __init__(self, node: str, timeout: float, trust: _Trust) -> None:
         parts = urllib.parse.urlsplit(node)
-        port = parts.port or (443 if parts.scheme == "https" else 80)
-        super().__init__(parts.hostname or "", port, timeout=timeout)
-        self.node = node
-        self._trust = trust if parts.scheme == "https" else None
-
-    def connect(self) -> None:
-        plain = socket.create_connection((self.host, self.port), self.timeout)
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if self._trust is None:
-            self.sock = _Socket(fileno=plain.detach())
-            return
+        host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
+        self.node, self.owner = node, _socket_owner()
+        self._http = http.client.HTTPConnection(host, port)
+        self._sock = socket.create_connection((host, port), timeout)
         try:
-            secure = self._trust.context().wrap_socket(plain, server_hostname=self.host)
+            self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if parts.scheme == "https":
+                self._sock = trust.context().wrap_socket(self._sock, server_hostname=host)
         except BaseException:
-            plain.close()
+            self._sock.close()
             raise
-        assert isinstance(secure, _TlsSocket)
-        self.sock = secure
+
+    def close(self) -> None:
+        self._sock.close()
 
     def ask(
         self, request: _Request, timeout_ms: int, until: float, token: Optional[str]
     ) -> tuple[http.client.HTTPResponse, bytes]:
-        self.sock.until = until
-        self.sock.settimeout(max(until - time.monotonic(), 0.001))
+        self._http.sock = _Exchange(self._sock, until)
         headers = {} if request.key is None else {"Idempotency-Key": request.key}
         if token:
             headers["Authorization"] = f"Bearer {token}"
         body = None if request.body is None else json.dumps(request.body).encode()
-        self.request(request.method, f"{request.path}?timeout={timeout_ms}ms", body, headers)
-        response = self.getresponse()
+        self._http.request(request.method, f"{request.path}?timeout={timeout_ms}ms", body, headers)
+        response = self._http.getresponse()
         answer = response.read(ANSWER_BYTES_MAX)
         if response.length or not response.isclosed():
             raise http.client.IncompleteRead(answer)
         return response, answer
 
 
+def _socket_owner() -> tuple[int, type, int]:
+    """A connection is reused only if this value is unchanged. A green socket works only in the OS thread that created it."""
+    is_green = socket.socket.__module__ != "socket"
+    return os.getpid(), socket.socket, threading.get_native_id() if is_green else 0
+
+
+def _names_cluster(body: Mapping[str, Any]) -> bool:
+    return isinstance(body.get("epoch"), int) and isinstance(body.get("cluster"), str)
+
+
+def _quota_limit(problem: Mapping[str, Any], count: int) -> int:
+    """Returns a smaller count that fits the quota that rejected `count`, or 0 if a smaller lease would not help."""
+    if problem.get("code") != "quota":
+        return 0
+    # A rate quota is retryable, and one second's worth of ids fits after at most one second.
+    stated = (QUOTA_RATE if problem["retryable"] else QUOTA_SIZE).search(str(problem.get("detail")))
+    if stated and int(stated[1]) < count:
+        return int(stated[1])
+    return 0 if problem["retryable"] else count // 2
+
+
 def _judged(node: str, status: int, headers: http.client.HTTPMessage, body: dict[str, Any]) -> Union[_Answer, _Setback]:
     """What an answer means for the request."""
     if 200 <= status < 300 and body:
-        return _Answer(body, headers)
+        return _Answer(body, headers, status)
     asked = headers.get("Retry-After", "")
     retry_after = min(float(asked), RETRY_AFTER_MAX) if asked.isascii() and asked.isdigit() else None
     if not body.keys() >= {"code", "outcome", "retryable"}:
         # Whatever stands between may have passed the request on, unless it says that it is the caller's fault.
         unknown = not 300 <= status < 500
-        return _Setback(f"{node} answered {status} as no Highwater node does", unknown, False, retry_after)
+        return _Setback(f"{node} answered {status} as no Highwater node does", unknown, False, retry_after, status=status)
     unknown = body["outcome"] != "not_applied"
     final = not unknown and not body["retryable"] and status < 500
     return _Setback(f"{node} answered {body['code']}: {body.get('detail')}", unknown, final, retry_after, body)

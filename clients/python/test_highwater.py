@@ -15,9 +15,8 @@ import tempfile
 import threading
 import time
 import unittest
-from collections import deque
+from collections import defaultdict, deque
 from concurrent.futures import Future
-from contextlib import closing
 from http.client import HTTPMessage
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Callable, Iterator, NamedTuple, Optional
@@ -91,6 +90,7 @@ class Node:
     def __init__(self, marks: Marks) -> None:
         self.marks = marks
         self.faults: deque[Callable[[Handler, Asked], None]] = deque()
+        self.other_faults: defaultdict[str, deque[Callable[[Handler, Asked], None]]] = defaultdict(deque)  # by path
         self.leases: list[Asked] = []
         self.peers: set[object] = set()
         self.members: list[str] = []
@@ -138,8 +138,10 @@ class Handler(BaseHTTPRequestHandler):
         text = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         key, shown = self.headers.get("Idempotency-Key"), self.headers.get("Authorization")
         asked = Asked(self.path.split("?")[0], json.loads(text or "null"), key, shown)
-        if asked.path == "/v1/cluster":
-            self.reply(Reply(200, {"members": [{"api": api} for api in node.members]}))
+        if node.other_faults[asked.path]:
+            node.other_faults[asked.path].popleft()(self, asked)
+        elif asked.path == "/v1/cluster":
+            self.status(asked)
         elif not asked.path.endswith("/leases"):
             self.reply(node.marks.show())
         else:
@@ -154,7 +156,12 @@ class Handler(BaseHTTPRequestHandler):
                 node.at_once -= 1
             fault(self, asked)
 
-    do_GET = do_POST = do_PUT = serve
+    do_GET = do_POST = do_PUT = do_DELETE = serve
+
+    def status(self, _asked: Asked) -> None:
+        node = self.server.node
+        members = [{"api": api} for api in node.members]
+        self.reply(Reply(200, {"cluster": node.marks.cluster, "epoch": node.marks.epoch, "members": members}))
 
     def grant(self, asked: Asked) -> None:
         self.reply(self.server.node.marks.lease(asked))
@@ -191,6 +198,10 @@ def say(reply: Reply) -> Callable[[Handler, Asked], None]:
     return lambda handler, _asked: handler.reply(reply)
 
 
+# Ends a call to a single node without a short deadline, which a slow machine could miss.
+PAST_THE_DEADLINE = say(problem(503, "no_leader", headers={"Retry-After": "60"}))
+
+
 def after(gate: threading.Event) -> Callable[[Handler, Asked], None]:
     """It is granted once the gate is open."""
 
@@ -212,11 +223,12 @@ def trickle(handler: Handler, _asked: Asked) -> None:
             return
 
 
-def unused_address() -> str:
-    """Nobody listens there."""
-    with closing(socket.socket()) as claimed:
-        claimed.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{claimed.getsockname()[1]}"
+def wait_for_client_threads() -> None:
+    """A refill that outlives its nodes retries until its deadline, and later tests would observe it."""
+    for thread in threading.enumerate():
+        if thread.name.startswith("highwater-"):
+            thread.join(PATIENCE / 2)
+            assert not thread.is_alive(), f"the test leaked the thread {thread.name}"
 
 
 def in_threads(count: int, work: Callable[[], None]) -> None:
@@ -247,13 +259,22 @@ class Case(unittest.TestCase):
     def node(self) -> Node:
         node = Node(self.marks)
         self.addCleanup(node.close)
+        self.addCleanup(wait_for_client_threads)  # cleanups run in reverse order
         self.nodes.append(node)
         return node
+
+    def unused_address(self) -> str:
+        """Refuses connections. The port stays bound, so that no other test can listen on it."""
+        claimed = socket.socket()
+        self.addCleanup(claimed.close)
+        claimed.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{claimed.getsockname()[1]}"
 
     def client(self, *addresses: str, deadline: float = PATIENCE) -> highwater.Client:
         client = highwater.Client(addresses, deadline=deadline)
         client._members_after = float("inf")  # a test that wants them asks for them
         self.addCleanup(client._after_fork)  # it forgets its connections
+        self.addCleanup(wait_for_client_threads)
         return client
 
 
@@ -346,12 +367,13 @@ class Leases(Case):
 
     def test_where_nobody_listens_the_next_node_is_asked_at_once_and_first_from_then_on(self) -> None:
         node = self.node()
-        client = self.client(unused_address(), node.address)
-        with mock.patch.object(time, "sleep", wraps=time.sleep) as slept:
+        client = self.client(self.unused_address(), node.address)
+        client._checked = True  # the node list check would reorder the nodes before the first lease
+        with mock.patch.object(highwater, "time", wraps=time) as clock:
             client.lease("photos")
             client.lease("photos")
 
-        self.assertLess(sum(call.args[0] for call in slept.call_args_list), highwater.BACKOFF_FIRST)
+        self.assertLess(sum(call.args[0] for call in clock.sleep.call_args_list), highwater.BACKOFF_FIRST)
         self.assertEqual(client._nodes[0], f"http://{node.address}")
 
     def test_a_node_that_asks_to_be_left_alone_is(self) -> None:
@@ -375,8 +397,8 @@ class Leases(Case):
 
     def test_an_unknown_outcome_is_said_to_be_and_the_caller_s_key_finds_it(self) -> None:
         node = self.node()
-        node.faults.extend([lose] * 1000)
-        client = self.client(node.address, deadline=0.3)
+        node.faults.extend([lose, PAST_THE_DEADLINE])
+        client = self.client(node.address)
 
         with self.assertRaises(highwater.UnknownOutcome) as raised:
             client.lease("photos", 3, key="order-17")
@@ -401,12 +423,12 @@ class Leases(Case):
         for fault, deadline, text in (
             (say(problem(504, "timed_out", "unknown", later)), 30, "answered timed_out: the detail of timed_out"),
             (say(Reply(502, {}, later)), 30, "answered 502 as no Highwater node does"),
-            (tear(1), 0.3, "gave no whole answer"),
-            (lose, 0.3, "gave no whole answer"),
+            (tear(1), 30, "gave no whole answer"),
+            (lose, 30, "gave no whole answer"),
         ):
             with self.subTest(text=text):
                 node = self.node()
-                node.faults.extend([fault] * 1000)
+                node.faults.extend([fault, PAST_THE_DEADLINE])
                 with self.assertRaises(highwater.UnknownOutcome) as raised:
                     self.client(node.address, deadline=deadline).lease("photos")
                 self.assertIn(f"it may have happened: http://{node.address} {text}", str(raised.exception))
@@ -445,10 +467,12 @@ class Leases(Case):
         one, other = self.node(), self.node()
         one.faults.extend([trickle] * 1000)
         other.faults.extend([trickle] * 1000)
+        client = self.client(one.address, other.address)
+        client.show("photos")  # runs the node list check outside the short deadline
         begun = time.monotonic()
 
         with self.assertRaises(highwater.UnknownOutcome):
-            self.client(one.address, other.address, deadline=0.5).lease("photos")
+            client.lease("photos", deadline=0.5)
 
         self.assertLess(time.monotonic() - begun, PATIENCE / 2)
 
@@ -543,11 +567,12 @@ class Leases(Case):
             expected = [given, *learned, "10.0.0.2:7101", "two.example:7101"]
             self.assertEqual(client._nodes, [f"http://{node}" for node in expected])
 
-    def test_members_are_asked_for_beside_the_first_call(self) -> None:
+    def test_members_are_refreshed_in_the_background(self) -> None:
         given, member = self.node(), self.node()
         given.members = [member.address]
         asked = threading.Event()
         client = self.client(given.address)
+        client.lease("photos")
         client._members_after = 0.0
         with mock.patch.object(client, "_learn_members", asked.set):
             client.lease("photos")
@@ -708,7 +733,7 @@ class Buffers(Case):
     def test_a_range_aims_at_ten_seconds_of_use_and_changes_by_two_at_most(self) -> None:
         photos = self.photos()
         clock = [1000.0]
-        with mock.patch.object(time, "monotonic", lambda: clock[0]):
+        with mock.patch.object(highwater, "time", wraps=time, monotonic=lambda: clock[0]):
             for _ in range(40):  # 100 ids a second
                 photos.next_ids(10)
                 wait_for_refill(photos)
@@ -809,11 +834,12 @@ class Buffers(Case):
         with mock.patch.object(Future, "exception", exception):
             self.assertEqual(photos.next_id(), 101)
 
+    @mock.patch.object(highwater, "REFILL_PAUSE", PATIENCE)
     def test_a_refill_that_failed_is_not_repeated_with_every_id(self) -> None:
         node = self.node()
         photos = self.photos(node)
         photos.next_ids(79)
-        node.faults.extend([say(problem(410, "retired"))] * 1000)
+        node.faults.extend([say(problem(403, "denied"))] * 1000)
 
         for _ in range(20):
             photos.next_id()

@@ -8,7 +8,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::node::ended;
-use crate::world::{PATIENCE, rounds, sequence, three_nodes};
+use crate::world::{PATIENCE, program, rounds, sequence, three_nodes};
 
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
 
@@ -27,7 +27,7 @@ async fn the_python_client_passes_its_tests_against_faults_and_a_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
 
-    let arguments = ["-m", "unittest", "-v", "test_highwater"];
+    let arguments = ["-m", "unittest", "-v"];
     let mut tests = python(Path::new(CLIENT), "", &arguments);
     tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
     let said = ended(tests).await;
@@ -64,4 +64,57 @@ async fn threads_of_python_see_no_error_no_duplicate_and_no_gap_when_leaders_are
     let taken: u64 = line.expect("it says how many").parse().unwrap();
     assert!(workers.wait().await.unwrap().success());
     assert!(100 < taken, "{taken} ids");
+}
+
+/// Runs tests from tests/it/python. They start their own nodes.
+async fn assert_passes(tests: &str) {
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/python");
+    let mut command = python(Path::new(directory), "", &["-m", "unittest", "-v", tests]);
+    command.env("HIGHWATER_TEST_PROGRAM", program().path);
+
+    let output = ended(command).await;
+
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}");
+    assert!(!report.contains("Ran 0 tests"), "{report}");
+}
+
+#[tokio::test]
+async fn ranges_shrink_to_fit_limits() {
+    assert_passes("test_sequences.Limits").await;
+}
+
+#[tokio::test]
+async fn buffer_follows_sequence_changes() {
+    assert_passes("test_sequences.Changes").await;
+}
+
+#[tokio::test]
+async fn client_uses_only_one_cluster() {
+    assert_passes("test_clusters").await;
+}
+
+#[tokio::test]
+async fn prefork_workers_get_distinct_ids() {
+    assert_passes("test_runtimes.PreforkServers").await;
+}
+
+#[tokio::test]
+async fn client_works_under_gevent_without_tls() {
+    assert_passes("test_runtimes.Gevent.test_without_tls").await;
+}
+
+#[tokio::test]
+async fn client_works_under_gevent_with_tls() {
+    assert_passes("test_runtimes.Gevent.test_with_tls").await;
+}
+
+#[tokio::test]
+async fn client_works_under_eventlet_without_tls() {
+    assert_passes("test_runtimes.Eventlet.test_without_tls").await;
+}
+
+#[tokio::test]
+async fn client_works_under_eventlet_with_tls() {
+    assert_passes("test_runtimes.Eventlet.test_with_tls").await;
 }

@@ -1,0 +1,138 @@
+"""The check that all listed nodes belong to one cluster, with slow, busy and unreachable nodes."""
+
+import threading
+from unittest import mock
+
+import highwater
+from test_highwater import PATIENCE, Case, Handler, Marks, Reply, problem, say, wait_for_client_threads
+
+STATUS = "/v1/cluster"
+
+
+def hang(handler, _asked):
+    handler.server.node.ended.wait(PATIENCE)
+
+
+def disconnect(handler, _asked):
+    handler.close_connection = True
+
+
+class NodeCheck(Case):
+    def wiped_node(self):
+        node = self.node()
+        node.marks = Marks(cluster="new")
+        return node
+
+    @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
+    def test_first_response_does_not_decide(self):
+        wiped, healthy, responded = self.wiped_node(), self.node(), threading.Event()
+        wiped.other_faults[STATUS].append(lambda *request: (Handler.status(*request), responded.set()))
+        healthy.other_faults[STATUS].append(lambda *request: (responded.wait(PATIENCE), Handler.status(*request)))
+
+        with self.assertRaisesRegex(highwater.Fenced, f"{wiped.address} is in new .*{healthy.address} is in c "):
+            self.client(wiped.address, healthy.address).sequence("photos").next_id()
+
+        self.assertEqual(wiped.leases + healthy.leases, [])
+
+    @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, CHECK_WAIT_MAX=PATIENCE)
+    def test_check_waits_for_a_starting_node(self):
+        wiped, healthy = self.wiped_node(), self.node()
+        healthy.other_faults[STATUS].extend([say(problem(503, "starting"))] * 2)
+
+        self.assertRaises(highwater.Fenced, self.client(wiped.address, healthy.address).lease, "photos")
+
+    def test_client_starts_with_nodes_that_hang_are_down_or_never_start(self):
+        hung, starting, healthy = self.node(), self.node(), self.node()
+        hung.other_faults[STATUS].extend([hang] * 100)
+        starting.other_faults[STATUS].extend([say(problem(503, "starting", headers={"Retry-After": "30"}))] * 100)
+        client = self.client(hung.address, self.unused_address(), starting.address, healthy.address)
+
+        self.assertEqual(client.sequence("photos").next_id(), 1)
+        self.assertEqual(len(healthy.leases), 1)
+
+    def test_client_is_unavailable_if_no_node_responds(self):
+        client = self.client(self.unused_address(), self.unused_address(), deadline=0.2)
+
+        self.assertRaises(highwater.Unavailable, client.lease, "photos")
+
+    def test_node_that_missed_the_check_cannot_grant(self):
+        wiped, healthy = self.wiped_node(), self.node()
+        wiped.other_faults[STATUS].extend([disconnect] * 100)
+        healthy.faults.append(say(problem(503, "no_leader", headers={"Retry-After": "60"})))
+
+        self.assertRaises(highwater.Fenced, self.client(wiped.address, healthy.address).lease, "photos")
+
+    @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, CHECK_INTERVAL=0.0)
+    def test_client_that_reached_a_minority_stops_when_other_nodes_disagree(self):
+        wiped, healthy = self.wiped_node(), self.node()
+        healthy.other_faults[STATUS].extend([disconnect] * 100)
+        client = self.client(wiped.address, healthy.address)
+        photos = client.sequence("photos")
+        photos.next_id()
+        wait_for_client_threads()
+
+        healthy.other_faults.clear()
+        client.lease("photos")
+        wait_for_client_threads()
+
+        self.assertRaises(highwater.Fenced, photos.next_id)
+
+    @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
+    def test_client_recovers_once_the_nodes_agree(self):
+        wiped, healthy = self.wiped_node(), self.node()
+        client = self.client(wiped.address, healthy.address)
+        self.assertRaises(highwater.Fenced, client.lease, "photos")
+
+        wiped.marks = self.marks
+
+        self.assertEqual(client.lease("photos").first, 1)
+
+    def test_client_works_behind_a_proxy_that_forwards_only_leases(self):
+        nodes = self.node(), self.node()
+        for node in nodes:
+            node.other_faults[STATUS].extend([say(Reply(404, {}))] * 100)
+
+        self.assertEqual(self.client(*(node.address for node in nodes)).lease("photos").first, 1)
+
+    def test_members_of_another_cluster_are_not_learned(self):
+        node = self.node()
+        client = self.client(node.address)
+        client.lease("photos")
+        node.marks, node.members = Marks(cluster="new"), [self.unused_address()]
+
+        client._learn_members()
+
+        self.assertEqual(client._nodes, [f"http://{node.address}"])
+
+    def test_pinned_client_rejects_grants_of_a_later_epoch(self):
+        self.marks.cluster = "a" * 32
+        client = highwater.Client([self.node().address], deadline=PATIENCE, cluster_id="A" * 32)
+        self.addCleanup(client.close)
+        client.lease("photos")
+
+        self.marks.cluster, self.marks.epoch = "b" * 32, 2
+
+        self.assertRaisesRegex(highwater.Fenced, "pinned", client.lease, "photos")
+
+    @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
+    def test_pinned_client_skips_a_node_of_another_cluster_until_it_is_repaired(self):
+        self.marks.cluster = "a" * 32
+        wiped, healthy = self.wiped_node(), self.node()
+        client = highwater.Client([wiped.address, healthy.address], deadline=PATIENCE, cluster_id="a" * 32)
+        self.addCleanup(client.close)
+
+        healthy.faults.append(disconnect)
+        client.lease("photos")
+        self.assertEqual(wiped.leases, [])
+
+        wait_for_client_threads()
+        wiped.marks = self.marks
+        client._learn_members()
+        healthy.faults.append(disconnect)
+        client.lease("photos")
+        self.assertEqual(len(wiped.leases), 1)
+
+    def test_malformed_cluster_id_is_rejected(self):
+        for cluster_id in ("", "production", "a" * 31, "a" * 32 + "\n"):
+            with self.assertRaisesRegex(ValueError, "is not a cluster id"):
+                highwater.Client([self.unused_address()], cluster_id=cluster_id)

@@ -1,0 +1,111 @@
+"""Usage: green_worker.py LIBRARY SCENARIO NODE_PID. Exits with code 0 if the client works in the scenario."""
+
+import importlib
+import json
+import os
+import signal
+import sys
+import time
+
+LIBRARY, SCENARIO, NODE_PID = sys.argv[1], sys.argv[2], int(sys.argv[3])
+
+
+def patch(**options):
+    """Patches the standard library, and returns a function that starts a green thread and returns a getter of its result."""
+    library = importlib.import_module(LIBRARY)
+    if LIBRARY == "gevent":
+        importlib.import_module("gevent.monkey").patch_all(**options)
+        return lambda work: library.spawn(work).get
+    library.monkey_patch(**options)
+    return lambda work: library.spawn(work).wait
+
+
+def connect(*other_nodes):
+    client = importlib.import_module("highwater").Client([*other_nodes, os.environ["HIGHWATER_URL"]], deadline=20)
+    return client.sequence("photos")
+
+
+def yield_to_others():
+    for _ in range(10):
+        time.sleep(0.001)
+
+
+def take_concurrently(spawn, photos):
+    """The node is paused until the main green thread runs again, so a client that blocks the process times out."""
+    os.kill(NODE_PID, signal.SIGSTOP)
+    jobs = [spawn(lambda: [photos.next_id() for _ in range(150)]) for _ in range(4)]
+    jobs += [spawn(lambda: list(photos.lease(2).ids)) for _ in range(4)]
+    yield_to_others()
+    os.kill(NODE_PID, signal.SIGCONT)
+    results = [job() for job in jobs]
+    assert all(ids == sorted(ids) for ids in results)
+    assert len({value for ids in results for value in ids}) == 4 * 150 + 4 * 2
+
+
+def patched_before_import():
+    take_concurrently(patch(), connect())
+
+
+def patched_after_import():
+    photos = connect()
+    take_concurrently(patch(), photos)
+
+
+def patched_after_use():
+    photos = connect()
+    photos.next_id()
+    take_concurrently(patch(), photos)
+
+
+def patched_during_a_refill():
+    photos = connect()
+    photos.lease()
+    os.kill(NODE_PID, signal.SIGSTOP)
+    photos.try_next_id()
+    take_concurrently(patch(), photos)
+
+
+def threads_not_patched():
+    spawn, photos = patch(thread=False), connect()
+    jobs = [spawn(lambda: photos.next_ids(300) + list(photos.lease().ids)) for _ in range(4)]
+    assert len({value for job in jobs for value in job()}) == 4 * 301
+
+
+def first_node_hangs():
+    patch()
+    with importlib.import_module("socket").create_server(("127.0.0.1", 0)) as hung:
+        scheme = os.environ["HIGHWATER_URL"].partition(":")[0]
+        connect(f"{scheme}://127.0.0.1:{hung.getsockname()[1]}").next_id()
+
+
+def forked_during_requests():
+    """Green threads survive a fork, so the child inherits a refill and a lease that wait for their responses."""
+    spawn, photos = patch(), connect()
+    highwater = importlib.import_module("highwater")
+
+    def lease():
+        try:
+            return list(photos.lease(3).ids)
+        except highwater.UnknownOutcome:
+            return []
+
+    photos.lease()
+    os.kill(NODE_PID, signal.SIGSTOP)
+    jobs = [spawn(lambda: photos.next_ids(3)), spawn(lease)]
+    yield_to_others()
+    reader, writer = os.pipe()
+    if os.fork() == 0:
+        try:
+            os.kill(NODE_PID, signal.SIGCONT)
+            os.write(writer, json.dumps([job() for job in jobs]).encode())
+        finally:
+            os._exit(0)
+    os.close(writer)
+    # This read blocks the whole parent, so the child has every chance to read the parent's responses.
+    child_ids, child_lease = json.loads(os.read(reader, 4096))
+    parent_ids, parent_lease = (job() for job in jobs)
+    assert child_lease == [], child_lease
+    assert len({*child_ids, *parent_ids, *parent_lease}) == 9, (child_ids, parent_ids, parent_lease)
+
+
+globals()[SCENARIO]()

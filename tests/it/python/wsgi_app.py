@@ -1,0 +1,15 @@
+"""A web application that takes an id while it loads, before the server forks its workers."""
+
+import json
+import os
+
+import highwater
+
+photos = highwater.Client(deadline=30).sequence("photos")
+photos.next_id()
+
+
+def application(_environ, start_response):
+    body = json.dumps({"pid": os.getpid(), "ids": photos.next_ids(30)}).encode()
+    start_response("200 OK", [("Content-Length", str(len(body)))])
+    return [body]
