@@ -50,6 +50,8 @@ install_test_packages() {
     command -v curl >/dev/null || wanted+=(curl)
     command -v unshare >/dev/null || wanted+=(util-linux)
     command -v mount >/dev/null || wanted+=(mount)
+    command -v ip >/dev/null || wanted+=(iproute2)
+    command -v xz >/dev/null || wanted+=(xz-utils)
     command -v script >/dev/null || wanted+=(bsdutils)
     command -v systemd-analyze >/dev/null || wanted+=(systemd)
     # The languages of clients.

@@ -1,7 +1,9 @@
-//! A rolling upgrade under load: from a really older program where `scripts/upgrade` builds one, else from this one that is held
-//! back.
+//! Rolling upgrades and rollbacks under load. The older version is the binary that `scripts/upgrade` builds, or else this build
+//! limited by `--feature-level-max`.
 
-use std::path::PathBuf;
+mod load;
+mod rollback;
+
 use std::time::Instant;
 
 use highwater::chaos::{Connection, Program};
@@ -16,15 +18,13 @@ const IMPORTS: u64 = 2;
 /// Those who lease, each from all nodes in turn.
 const WORKERS: usize = 8;
 
-/// The older program, and what it is told.
-fn older() -> (Program, &'static [&'static str]) {
-    match setting::<PathBuf>("OLDER_PROGRAM") {
-        Some(path) => {
-            let arguments = Vec::new();
-            (Program { path, arguments }, &[])
-        }
-        None => (program(), &["--feature-level-max", "1"]),
-    }
+/// Limits a node to the features that came before imports.
+const BEFORE_IMPORTS: &[&str] = &["--feature-level-max", "1"];
+
+fn older() -> Program {
+    let mut older = program();
+    older.path = setting("OLDER_PROGRAM").unwrap_or(older.path);
+    older
 }
 
 async fn ask(url: &str, (method, path): (&str, &str), body: &str) -> (u16, Value) {
@@ -71,13 +71,11 @@ async fn restart_by(world: &mut World, node: u64, (program, settings): (Program,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_upgrade_costs_workers_no_error_and_opens_what_is_new_at_its_end() {
-    let (program_before, settings_before) = older();
-    let mut world = World::of(program_before, settings_before).await;
+async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
+    let mut world = World::of(older(), BEFORE_IMPORTS).await;
     let urls = world.cluster.urls();
     wait_until_all_say(&urls[0]).await;
     let (_, known) = levels(&urls[0]).await;
-    let gated = known.iter().all(|level| *level < IMPORTS);
     eprintln!("feature levels before: {known:?}");
     let mut watched = Watched::at_each(&world, 0);
     for number in 0..WORKERS {
@@ -92,7 +90,7 @@ async fn a_rolling_upgrade_costs_workers_no_error_and_opens_what_is_new_at_its_e
         watched.wait_until_granted(100).await;
         let (status, body) = import(&world.url(node)).await;
         eprintln!("node {node} is upgraded, and an import there is {status}: {body}");
-        if gated && node < 3 {
+        if node < 3 {
             assert_eq!((status, &body["code"]), (503, &json!("upgrade_unfinished")));
             let who = format!("node {} knows levels up to {}", node + 1, known[0]);
             assert!(body["detail"].as_str().unwrap().contains(&who), "{body}");
@@ -107,22 +105,20 @@ async fn a_rolling_upgrade_costs_workers_no_error_and_opens_what_is_new_at_its_e
     let (in_use, known) = levels(&urls[0]).await;
     eprintln!("feature levels after: {in_use} in use, {known:?}");
     assert!(IMPORTS <= in_use && known.iter().all(|level| in_use <= *level));
-    if gated {
-        // What is new is used: there is no way back.
-        restart_by(&mut world, 3, older()).await;
-        let died = world.cluster.all_ready(PATIENCE).await.unwrap_err();
-        eprintln!("{died}");
-        let line =
-            format!("the cluster is at feature level {in_use}, and this node knows levels up to");
-        let died = died.to_string();
-        assert!(
-            died.contains(&line) && died.contains("exit status: 1"),
-            "{died}"
-        );
-        world.cluster.start_by(program());
-        world.cluster.serve_with(&[]);
-        world.restart().await;
-    }
+    // Once the feature is in use, a rollback is refused.
+    restart_by(&mut world, 3, (older(), BEFORE_IMPORTS)).await;
+    let died = world.cluster.all_ready(PATIENCE).await.unwrap_err();
+    eprintln!("{died}");
+    let line =
+        format!("the cluster is at feature level {in_use}, and this node knows levels up to");
+    let died = died.to_string();
+    assert!(
+        died.contains(&line) && died.contains("exit status: 1"),
+        "{died}"
+    );
+    world.cluster.start_by(program());
+    world.cluster.serve_with(&[]);
+    world.restart().await;
     watched.wait_until_granted(100).await;
     let seen = watched.leave(&world).await;
     assert_eq!(seen.not_granted(), 0);

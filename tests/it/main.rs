@@ -33,6 +33,8 @@ mod cluster;
 #[cfg(test)]
 mod column_types;
 #[cfg(test)]
+mod compat;
+#[cfg(test)]
 mod compose;
 #[cfg(test)]
 mod crash;
@@ -77,6 +79,8 @@ mod metrics;
 mod migrating;
 #[cfg(test)]
 mod mounts;
+#[cfg(test)]
+mod namespaces;
 #[cfg(test)]
 mod node;
 #[cfg(test)]

@@ -10,36 +10,10 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 /// A running node writes on at the end of its database. Less than this much of it while a test looks at the file.
 const WRITTEN_MEANWHILE: u64 = 512 * 1024;
 
-/// Set in a process that may mount what it likes.
-const INSIDE: &str = "HIGHWATER_TEST_INSIDE";
-
 /// Whether this process has mounts of its own. One that has not runs the test of this name again in one that has,
 /// and is told `false` once it has passed there.
 pub(crate) fn are_private(test: &str) -> bool {
-    if std::env::var_os(INSIDE).is_some() {
-        return true;
-    }
-    // As root, or else as root of a user namespace.
-    let ways = [
-        ["--mount"].as_slice(),
-        &["--user", "--map-root-user", "--mount"],
-    ];
-    let works = |way: &&[&str]| {
-        let tried = Command::new("unshare").args(*way).arg("true").output();
-        tried.is_ok_and(|tried| tried.status.success())
-    };
-    let way = ways.into_iter().find(works);
-    let way = way
-        .expect("unshare (util-linux) needs root or user namespaces to give a test its own mounts");
-    let passed = Command::new("unshare")
-        .args(way)
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture"])
-        .env(INSIDE, "1")
-        .status()
-        .unwrap();
-    assert!(passed.success(), "{test} failed in mounts of its own");
-    false
+    crate::namespaces::enter("--mount", test)
 }
 
 /// A file system of this many MiB, in memory, at this path.

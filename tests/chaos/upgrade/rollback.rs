@@ -1,0 +1,172 @@
+//! Upgrades three nodes one at a time and rolls them back, using every feature of 0.1.0 at each step.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Instant;
+
+use highwater::chaos::{ClusterSize, LocalCluster, Program};
+use highwater::client::{Client, IdempotencyKey, Spread};
+use highwater::history::{Checker, GapRule, Line, Source, Verdict};
+use highwater::wire::{AlterBody, ImportBody};
+use highwater::{RangeCount, SequenceName, TokenSecret};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::load::{CACHED, Load, PLAIN, lease};
+use super::older;
+use crate::settings::program;
+use crate::world::{PATIENCE, POLL_INTERVAL, World, wait_for_one_state};
+
+/// The highest feature level of 0.1.0. Using its features must not raise the cluster above it.
+const LEVEL: u32 = 2;
+/// A node keeps a tenth of this many entries below its snapshot.
+const SNAPSHOT_ENTRIES: u64 = 100;
+
+fn body<T: DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
+fn client(world: &World, token: TokenSecret) -> Client {
+    let builder = Client::builder().nodes(world.cluster.urls()).token(token);
+    let builder = builder.spread(Spread::RoundRobin).deadline(PATIENCE);
+    builder.build().unwrap()
+}
+
+/// Selects the binary and options of the nodes that start next.
+fn configure(world: &mut World, (program, options): (Program, &[&str])) {
+    let token = world.directory.path().join("admin.token");
+    let entries = SNAPSHOT_ENTRIES.to_string();
+    let token = ["--admin-token-file", token.to_str().unwrap()];
+    let options = [&token[..], &["--snapshot-entries", &entries], options].concat();
+    world.cluster.start_by(program);
+    world.cluster.serve_with(&options);
+}
+
+/// Starts a cluster that requires tokens, and returns it with an admin's client.
+async fn start(version: (Program, &[&str])) -> (World, Client) {
+    let directory = tempfile::tempdir().unwrap();
+    let (token, file) = (
+        TokenSecret::generate(),
+        directory.path().join("admin.token"),
+    );
+    fs::write(&file, token.reveal()).unwrap();
+    fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+    let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
+    let mut world = World { cluster, directory };
+    world.cluster.show_token(&token).unwrap();
+    configure(&mut world, version);
+    world.restart().await;
+    let admin = client(&world, token);
+    (world, admin)
+}
+
+async fn create_token(admin: &Client, name: &str) -> TokenSecret {
+    let token = TokenSecret::generate();
+    let hash = blake3::hash(token.reveal().as_bytes()).to_string();
+    let settings = body(json!({"hash": hash, "scopes": ["lease:*"]}));
+    let name = name.parse().unwrap();
+    admin.tokens().put(&name, &settings).await.unwrap();
+    token
+}
+
+/// Sends one of each command under a new name, including rejected ones and ones that change nothing.
+async fn send_all_commands(admin: &Client, name: &str) {
+    let sequence: SequenceName = name.parse().unwrap();
+    let settings = body(json!({"cache": 100, "max_value": 10_000, "max_lease": 20_000}));
+    for _ in 0..2 {
+        admin.create_sequence(&sequence, &settings).await.unwrap();
+        lease(admin, &sequence, Some(&IdempotencyKey::random())).await;
+    }
+    for count in [15_000, 25_000].map(RangeCount::constant) {
+        let rejected = admin.lease(&sequence, count).await.unwrap_err();
+        assert!(rejected.problem().is_some(), "{rejected}");
+        lease(admin, &sequence, None).await;
+    }
+    let both = vec![(sequence.clone(), RangeCount::ONE); 2];
+    admin.lease_all(&both).await.unwrap();
+    let changes: AlterBody = body(json!({"max_lease": 50}));
+    admin.alter_sequence(&sequence, &changes).await.unwrap();
+    admin.advance(&sequence, 5_000).await.unwrap();
+    admin.import(&[ImportBody::new(name, 6_000)]).await.unwrap();
+    admin.retire_sequence(&sequence).await.unwrap();
+    create_token(admin, name).await;
+    admin.tokens().revoke(&name.parse().unwrap()).await.unwrap();
+}
+
+/// Waits until the running nodes have purged entries that the stopped node lacks, so that it needs a snapshot.
+async fn wait_until_log_is_purged(admin: &Client, stopped: u64) {
+    let deadline = Instant::now() + PATIENCE;
+    let mut first_missing = None;
+    loop {
+        let mut members = admin.cluster().await.unwrap().members;
+        members.retain(|member| member.id != stopped);
+        let applied = members.iter().filter_map(|member| member.applied_index);
+        first_missing = first_missing.or(applied.max());
+        let snapshots = members.iter().map(|member| member.snapshot_index);
+        if let (Some(missing), Some(snapshot)) = (first_missing, snapshots.min().flatten())
+            && missing + SNAPSHOT_ENTRIES / 2 < snapshot
+        {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{members:#?}");
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Transfers leadership. The cluster rejects the transfer while the node is catching up.
+async fn wait_until_leader_is(admin: &Client, node: u64) {
+    let deadline = Instant::now() + PATIENCE;
+    while let Err(error) = admin.transfer_leader(Some(node)).await {
+        assert!(Instant::now() < deadline, "{error}");
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rolling_upgrade_and_rollback_keep_every_guarantee() {
+    let level = LEVEL.to_string();
+    let old = (older(), &["--feature-level-max", &level][..]);
+    let new = (program(), &[][..]);
+    let (mut world, admin) = start(old.clone()).await;
+    let worker = client(&world, create_token(&admin, "worker").await);
+    let sequences: [SequenceName; 2] = [PLAIN, CACHED].map(|name| name.parse().unwrap());
+    let first_key = IdempotencyKey::random();
+    let mut history = Vec::new();
+    for (sequence, cache) in sequences.iter().zip([0, 200]) {
+        let settings = body(json!({"cache": cache}));
+        admin.create_sequence(sequence, &settings).await.unwrap();
+        history.push(lease(&worker, sequence, Some(&first_key)).await);
+    }
+
+    for (direction, version) in [("upgrade", new), ("rollback", old)] {
+        configure(&mut world, version);
+        for node in 1..=3 {
+            eprintln!("{direction} of node {node}");
+            let load = Load::start(&worker);
+            let exits = world.cluster.terminate(&[node], PATIENCE).await.unwrap();
+            assert!(exits.iter().all(std::process::ExitStatus::success));
+            wait_until_log_is_purged(&admin, node).await;
+            world.restart().await;
+            // While the cluster is mixed, these two nodes run different versions.
+            for leader in [node, 3] {
+                wait_until_leader_is(&admin, leader).await;
+                let name = format!("{direction}-{node}-{}", rand::random::<u32>());
+                send_all_commands(&admin, &name).await;
+            }
+            history.extend(load.stop().await);
+            for sequence in &sequences {
+                history.push(lease(&worker, sequence, Some(&first_key)).await);
+            }
+            wait_for_one_state(&admin, PATIENCE).await;
+            assert_eq!(admin.cluster().await.unwrap().feature_level, LEVEL);
+        }
+    }
+
+    let lines: Vec<String> = history.iter().map(Line::to_json).collect();
+    let history = Source::text("history", lines.join("\n"));
+    let checker = Checker::new(GapRule::Allowed).source(history);
+    let report = checker.check().unwrap();
+    assert_eq!(report.verdict(), Verdict::Holds, "{report:#?}");
+    assert!(0 < report.replays);
+}

@@ -1,0 +1,342 @@
+"""Prints the interface of a build, one fact per line. tests/it/compat.rs compares it with the list of a release.
+
+    python3 tests/compat/list_interface.py BINARY clients/python > tests/compat/VERSION/interface.txt
+
+Every fact comes from running the binary or importing the Python client, not from source text. A compatible change
+only adds lines. For that reason a set that must not grow, such as a command's required arguments, is a single line.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import importlib
+import inspect
+import json
+import os
+import re
+import socket
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from harness import Highwater, wait_until
+
+Facts = Iterator[str]
+
+HIDDEN_FLAGS = ["serve --end-with-stdin", "token create --name x", "chaos --plant idle"]
+
+CONFIG_LINES = """
+admin_listen = "127.0.0.1:0"; admin_token_file = "f"; audit_log = "f"; auto_create = true; ca_cert = "f"; cluster = "f"
+cluster_secret_file = "f"; data_dir = "f"; disk_free_mib_min = 1; feature_level_max = 1; grant_log = "f"; heartbeat_ms = 40
+insecure = true; join = ["f"]; listen = "127.0.0.1:0"; node = 1; peer_listen = "127.0.0.1:0"; peer_tls_ca = "f"
+peer_tls_cert = "f"; peer_tls_key = "f"; quota = ["p* requests_per_second=1 ids_per_second=1 lease_max=1"]
+snapshot_entries = 100; threads = 1; tls_cert = "f"; tls_key = "f"
+"""
+CLUSTER_FILE = 'cluster = {name = "c"}\nnode = [{id = 1, api = "127.0.0.1:1", peer = "127.0.0.1:2"}]'
+
+LEASE_LINE = {"v": 1, "worker": "w", "node": 1, "sequence": "p", "count": 1, "key": None, "sent_ns": 1, "received_ns": 2}
+GRANT_LINE = json.dumps(LEASE_LINE | {"outcome": "granted", "first": 1, "last": 1, "increment": 1}) + "\n"
+FILES = {
+    "marks.csv": "sequence,at_least,start,increment,max_value,cache,max_lease\nimported,50,1,1,1000,0,100\n",
+    "marks.ndjson": '{"sequence":"imported","at_least":60}\n',
+    "bad.csv": "sequence,at_least\np,many\n",
+    "floors.csv": "p,5000000\n",
+    "holds.ndjson": GRANT_LINE,
+    "violated.ndjson": GRANT_LINE * 2,
+}
+
+# Run in order against one node that has the sequence `p` and the learner 2.
+COMMANDS = """
+wait --ready; cluster status; cluster status --can-stop 1; cluster status --can-stop 9; cluster transfer-leader --to 1
+member list; member promote 1; member promote 9; member demote 2; member remove 1
+sequence create q --max-value 10; sequence create q; sequence create c --cache 100; sequence create d --dry-run
+sequence create int4 --column int4; sequence create js --column js; sequence create int8 --column int8
+lease q 2 --key k; lease q 3 --key k; lease q 100; lease c; lease missing; lease q 0; next q 2
+sequence show p; sequence list; sequence alter q --max-lease 5; sequence alter q --max-value 1; sequence advance q 4
+sequence retire q; lease q; sequence import marks.csv; sequence check marks.csv; sequence check marks.ndjson
+sequence import marks.ndjson; sequence import bad.csv; sequence import missing.csv
+token create t --scope read --scope lease:q* --lease-max 5 --expires-in 1d; token create u --scope read --out u.token
+token create t --scope admin; token show t; token list; token rotate t; token revoke t; token show t
+lease p --token-file u.token; lease p --token-file missing; lease p --url ftp://x; token generate --out new.token
+backup b; backup b; backup missing/b; restore b --data-dir restored; restore bad.csv --data-dir restored
+restore b --data-dir restored --advance-by 1 --floors floors.csv --old-cluster-is-stopped
+restore b --data-dir restored --no-advance --old-cluster-is-stopped; inspect restored; inspect missing
+backup from-dir --from-dir restored; verify holds.ndjson; verify violated.ndjson; verify bad.csv
+bench p --clients 1 --warmup 100ms --duration 1s; cert ca --dir other; cert node x --dir other
+errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
+serve --heartbeat-ms 5; serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir node-1
+"""
+
+REQUESTS: list[tuple[str, str, Any]] = [
+    ("PUT", "/v1/sequences/h", {"start": 1, "increment": 1, "max_value": 900, "cache": 0, "max_lease": 99}),
+    ("PUT", "/v1/sequences/wide", {"max_value": "18446744073709551615"}),
+    ("PATCH", "/v1/sequences/h", {"max_value": 1000}),
+    ("POST", "/v1/sequences/h/leases", {"count": 2}),
+    ("POST", "/v1/sequences/wide/leases?count=2&timeout=30s", None),
+    ("POST", "/v1/leases", [{"sequence": "h", "count": 2}]),
+    ("POST", "/v1/leases", [{"sequence": "missing"}]),
+    ("POST", "/v1/sequences/h/advance", {"to": 50}),
+    ("POST", "/v1/sequences", [{"sequence": "h", "at_least": 60}]),
+    ("DELETE", "/v1/sequences/h", None),
+    ("PUT", "/v1/tokens/h", {"hash": "0" * 64, "scopes": ["read"]}),
+    *[("GET", f"/v1/{path}", None) for path in ("sequences/p", "sequences", "cluster", "cluster/members", "backup")],
+    *[("GET", path, None) for path in ("/v1/tokens", "/v1/tokens/h", "/livez", "/readyz", "/metrics", "/", "/missing")],
+    ("DELETE", "/v1/tokens/h", None),
+]
+AGENT_REQUESTS: list[tuple[str, str, Any]] = [
+    ("POST", "/v1/sequences/p/next?count=2", None),
+    ("POST", "/v1/sequences/p/leases", {"count": 2}),
+    ("POST", "/v1/sequences/missing/next", None),
+    ("GET", "/livez", None),
+    ("GET", "/readyz", None),
+]
+
+
+def items(text: str) -> list[str]:
+    return [item.strip() for item in re.split(r"[;\n]", text) if item.strip()]
+
+
+def fields(subject: str, value: Any) -> Facts:
+    """Lists the path of each JSON field."""
+    if isinstance(value, list):
+        for item in value:
+            yield from fields(f"{subject}[]", item)
+    elif isinstance(value, dict):
+        for name, item in value.items():
+            yield f"{subject}.{name}"
+            yield from fields(f"{subject}.{name}", item)
+
+
+def command_line(highwater: Highwater, command: str = "") -> Facts:
+    """Lists subcommands, arguments, flags, defaults, choices and environment variables from the help."""
+    text = highwater.run(f"{command} --help").stdout
+    subject = f"cli highwater {command}".strip() + ":"
+    sections = dict(re.findall(r"^(\w+):\s((?:.|\n(?!\w))*)", text, re.MULTILINE))
+    required = re.sub(r"\[.*?\]", "", sections["Usage"])
+    flags = sorted(re.findall(r"--[\w-]+", required))
+    positional = re.sub(r"--[\w-]+( <.*?>)?", "", required).count("<")
+    yield f"{subject} requires {positional} arguments and the flags {flags}"
+    for position, _ in enumerate(re.findall(r"^  [<\[]", sections.get("Arguments", ""), re.MULTILINE), 1):
+        yield f"{subject} argument {position}"
+    for option in re.split(r"^ {2,6}(?=-\w, --|--\w)", sections["Options"], flags=re.MULTILINE)[1:]:
+        short, flag, value = re.findall(r"(?:(-\w), )?(--[\w-]+)( <|\[=)?", option)[0]
+        yield f"{subject} {flag}" + {"": "", " <": " VALUE", "[=": "[=VALUE]"}[value]
+        if short:
+            yield f"{subject} {flag} short {short}"
+        for kind, values in re.findall(r"\[(env|default|possible values): (.*?)=?\]", " ".join(option.split())):
+            yield from (f"{subject} {flag} {kind} {value}" for value in values.split(", "))
+        yield from (f"{subject} {flag} possible values {value}" for value in re.findall(r"^ +- ([\w-]+):", option, re.MULTILINE))
+    for name in re.findall(r"^  (\w\S*)", sections.get("Commands", ""), re.MULTILINE):
+        if name != "help":
+            yield from command_line(highwater, f"{command} {name}".strip())
+
+
+def hidden_flags(highwater: Highwater) -> Facts:
+    for command in [*HIDDEN_FLAGS, "serve --nonsense"]:
+        yield f"cli highwater {command} --help: exit {highwater.run(f'{command} --help').returncode}"
+
+
+def toml_keys(highwater: Highwater) -> Facts:
+    """A line is accepted if the parser gets past it and rejects the unknown key that follows.
+
+    The invalid heartbeat keeps the node from starting in any case.
+    """
+    cases = [("--config", line) for line in [*items(CONFIG_LINES), "nonsense = 1", 'threads = "x"']]
+    for flag, text in [*cases, ("--node 1 --cluster", CLUSTER_FILE)]:
+        (highwater.directory / "probe.toml").write_text(f"{text}\nzzz = 1\n")
+        accepted = "zzz" in highwater.run(f"serve --heartbeat-ms 5 {flag} probe.toml").stderr
+        yield f"toml {flag}: {'accepts' if accepted else 'rejects'} {'; '.join(items(text))}"
+
+
+def schema(subject: str, value: dict[str, Any]) -> Facts:
+    if "$ref" in value:
+        yield f"{subject} is {value['$ref'].split('/')[-1]}"
+    if "type" in value:
+        yield f"{subject} type {json.dumps(value['type'])}"
+    if "const" in value:
+        yield f"{subject} value {value['const']}"
+    yield from (f"{subject} value {constant}" for constant in value.get("enum", []))
+    if value.get("additionalProperties") is False:  # Only request bodies reject unknown fields.
+        yield f"{subject} requires {sorted(value.get('required', []))}"
+    else:
+        yield from (f"{subject}.{name} always present" for name in value.get("required", []))
+    for name, item in value.get("properties", {}).items():
+        yield from schema(f"{subject}.{name}", item)
+    for item in value.get("anyOf", []) + value.get("oneOf", []):
+        yield from schema(subject, item)
+    if "items" in value:
+        yield from schema(f"{subject}[]", value["items"])
+
+
+def openapi(highwater: Highwater) -> Facts:
+    """Lists the routes and bodies. tests/it/openapi.rs checks the document against what nodes do."""
+    document = json.loads(highwater.run("openapi").stdout)
+    components = document["components"]
+    for name, value in components["schemas"].items():
+        yield from schema(f"body {name}", value)
+    for path, operations in document["paths"].items():
+        for method, operation in operations.items():
+            subject = f"route {method.upper()} {path}:"
+            for item in operation["parameters"]:
+                parameter = components["parameters"][item["$ref"].split("/")[-1]] if "$ref" in item else item
+                yield f"{subject} {parameter['in']} {parameter['name']}"
+            successes = [(status, body) for status, body in operation["responses"].items() if status.startswith("2")]
+            for status, body in [("request", operation.get("requestBody", {})), *successes]:
+                yield from (f"{subject} {status} header {name}" for name in body.get("headers", {}))
+                for media, content in body.get("content", {}).items():
+                    yield from schema(f"{subject} {status} {media}", content.get("schema", {}))
+
+
+def error_codes(highwater: Highwater) -> Facts:
+    for error in highwater.json("errors")["errors"]:
+        yield f"error {error['code']}: {error['status']} {error['outcome']}"
+
+
+def run_command(highwater: Highwater, command: str, **env: str) -> Facts:
+    """Lists a command's exit code, its error code and the fields of its JSON output."""
+    result = highwater.run(f"{command} --json", **env)
+    subject = f"run highwater {command}:"
+    errors = [json.loads(line) for line in result.stderr.splitlines() if line.startswith('{"error":')]
+    yield " ".join([f"{subject} exit {result.returncode}", *(error["error"]["code"] for error in errors)])
+    for error in errors:
+        yield from fields("run stderr ", error)
+    for line in result.stdout.splitlines():
+        yield from fields(f"run highwater {' '.join(command.split()[:2])}: stdout ", json.loads(line))
+
+
+def requests(highwater: Highwater, server: str, url: str, cases: list[tuple[str, str, Any]]) -> Facts:
+    for method, path, body in cases:
+        response = highwater.request(method, url + path, body)
+        subject = f"{server} {method} {path}: {response.status} {response.headers.get_content_type()}"
+        yield subject
+        if subject.endswith("json"):
+            yield from fields(f"{subject} ", response.json())
+
+
+def metrics(text: str) -> Facts:
+    for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
+        yield f"metric {name}: {kind}"
+    for name, labels in re.findall(r"^(\w+)\{(.*)\}", text, re.MULTILINE):
+        yield from (f"metric {name}: label {label}" for label in re.findall(r'(\w+)="', labels))
+
+
+def unreachable_nodes(highwater: Highwater) -> Facts:
+    with socket.socket() as port:
+        port.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{port.getsockname()[1]}"
+        yield from run_command(highwater, "lease refused --timeout 1s", HIGHWATER_URL=url)
+        port.listen()
+        yield from run_command(highwater, "lease unanswered --timeout 2s", HIGHWATER_URL=url)
+
+
+def agent(highwater: Highwater) -> Facts:
+    with highwater.spawn("agent --listen 127.0.0.1:0 --timeout 60s", "agent.log"):
+        found = wait_until("the agent listens", lambda: re.search(r"http://127\S+\d", highwater.read("agent.log")))
+        yield from requests(highwater, "agent", found[0], AGENT_REQUESTS)
+
+
+def running_node(highwater: Highwater) -> Facts:
+    """Starts a node with TLS, tokens and a learner, because some metrics and fields exist only then."""
+    for command in ("token generate --out admin.token", "cert ca", "cert node 127.0.0.1 --name node"):
+        highwater.json(command)
+    for name, text in FILES.items():
+        (highwater.directory / name).write_text(text)
+    serve = "serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --admin-token-file admin.token --heartbeat-ms 500"
+    logs = "--audit-log audit --grant-log grants --log-format json"
+    with contextlib.ExitStack() as stack:
+        first = f"{serve} --data-dir node-1 --tls-cert node.crt --tls-key node.key {logs}"
+        stack.enter_context(highwater.spawn(first, "node-1.log", HIGHWATER_LOG="info,traces=debug"))
+        ready = json.loads(wait_until("the node listens", lambda: highwater.read("node-1/ready.json")))
+        yield from fields("file ready.json: ", ready)
+        url = f"https://{ready['api']}"
+        highwater.env |= {"HIGHWATER_URL": url, "HIGHWATER_TOKEN_FILE": "admin.token", "HIGHWATER_CA_CERT": "ca.crt"}
+        highwater.wait_until_ready(url)
+        stack.enter_context(highwater.spawn(f"{serve} --data-dir node-2 --join {url}", "node-2.log"))
+        wait_until("the learner has joined", lambda: len(highwater.json("member list")["members"]) == 2)
+
+        highwater.json("sequence create p")
+        trace = {"traceparent": f"00-{'1' * 32}-{'1' * 16}-01"}
+
+        def lease_until_rate_is_known() -> bool:
+            highwater.request("POST", f"{url}/v1/sequences/p/leases", None, trace)
+            return 'exhausted_in_seconds{sequence="p"}' in highwater.request("GET", f"{url}/metrics").text
+
+        wait_until("the rate of p is known", lease_until_rate_is_known)
+        yield from requests(highwater, "node", url, REQUESTS)
+        yield from metrics(highwater.request("GET", f"{url}/metrics").text)
+        yield from agent(highwater)
+        for command in items(COMMANDS):
+            yield from run_command(highwater, command)
+        with highwater.open("GET", f"{url}/v1/events", None, {}) as events:
+            event = next(line for line in events if line.startswith(b"data:") and b'"leader"' in line)
+            yield from fields("event leader: ", json.loads(event.removeprefix(b"data:")))
+        for name in ("audit", "grants"):
+            for line in highwater.read(name).split("\n")[:-1]:
+                yield from fields(f"file {name}: ", json.loads(line))
+        traced = next(line for line in highwater.read("node-1.log").splitlines() if '"span_id"' in line)
+        yield from fields("log with HIGHWATER_LOG=info,traces=debug: ", json.loads(traced))
+
+
+def signature(subject: str, function: Any) -> Facts:
+    parameters = inspect.signature(function).parameters.values()
+    named = [item for item in parameters if item.kind not in (item.VAR_POSITIONAL, item.VAR_KEYWORD)]
+    yield f"{subject} requires {[item.name for item in named if item.default is item.empty]}"
+    for position, item in enumerate(parameters):
+        if item.kind is item.VAR_KEYWORD:
+            yield f"{subject} takes any keyword"
+        elif item in named:
+            place = "keyword" if item.kind is item.KEYWORD_ONLY else f"{item.kind.description} {position}"
+            yield f"{subject} {place} {item.name}" + ("" if item.default is item.empty else f"={item.default!r}")
+
+
+def python_class(subject: str, cls: type) -> Facts:
+    yield from (f"{subject} is a {base.__name__}" for base in cls.__mro__[1:-1] if not base.__name__.startswith("_"))
+    if dataclasses.is_dataclass(cls):
+        yield from (f"{subject}.{field.name}" for field in dataclasses.fields(cls))
+    for name, member in inspect.getmembers(cls):
+        if name.startswith("_") and name not in ("__init__", "__enter__", "__exit__") or name in ("add_note", "args", "with_traceback"):
+            continue
+        if inspect.isfunction(member):
+            yield from signature(f"{subject}.{name}()", member)
+        else:
+            yield f"{subject}.{name}" + (f" = {member}" if isinstance(member, str) else "")
+
+
+def python_client(directory: Path) -> Facts:
+    sys.path.insert(0, str(directory))
+    module = importlib.import_module("highwater")
+    for name, value in vars(module).items():
+        if name.startswith("_"):
+            continue
+        if name.isupper():
+            yield f"python {name}"
+        elif inspect.isclass(value) and value.__module__ == module.__name__:
+            yield from python_class(f"python {name}", value)
+    # Constructing a client or a sequence opens no connection.
+    with mock.patch.dict(os.environ, clear=True):
+        client = module.Client()
+        for instance in (client, client.sequence("p"), module.HighwaterError("text")):
+            yield from (f"python {type(instance).__name__}.{name}" for name in vars(instance) if not name.startswith("_"))
+        for variable, nodes in [("HIGHWATER_URL", None), ("HIGHWATER_TOKEN_FILE", None), ("HIGHWATER_CA_CERT", "https://x:1")]:
+            try:
+                with mock.patch.dict(os.environ, {variable: "/missing"}):
+                    module.Client(nodes)
+            except (OSError, ValueError):
+                yield f"python Client reads {variable}"
+
+
+def main(binary: Path, python_directory: Path) -> None:
+    facts = set(python_client(python_directory))
+    with tempfile.TemporaryDirectory() as scratch:
+        highwater = Highwater(binary, Path(scratch))
+        for source in (command_line, hidden_flags, toml_keys, openapi, error_codes, unreachable_nodes, running_node):
+            facts.update(source(highwater))
+    print("\n".join(sorted(facts)))
+
+
+if __name__ == "__main__":
+    main(*map(Path, sys.argv[1:]))
