@@ -61,7 +61,7 @@ install_test_packages() {
     command -v node >/dev/null || wanted+=(nodejs)
     # What operators look with.
     command -v chromium >/dev/null || wanted+=(chromium)
-    # Reads the alert rules.
+    # Runs the alert rules and the dashboard queries.
     command -v promtool >/dev/null || wanted+=(prometheus)
     # Counters that Highwater takes over from; only the tests start them.
     [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core)

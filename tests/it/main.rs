@@ -78,6 +78,8 @@ mod metrics;
 #[cfg(test)]
 mod migrating;
 #[cfg(test)]
+mod monitoring;
+#[cfg(test)]
 mod mounts;
 #[cfg(test)]
 mod namespaces;
@@ -91,6 +93,8 @@ mod overload;
 mod pages;
 #[cfg(test)]
 mod preload;
+#[cfg(test)]
+mod prometheus;
 #[cfg(test)]
 mod protected;
 #[cfg(test)]

@@ -1,4 +1,5 @@
-# promtool test rules alerts.test.yml: each alert comes when it has to, and not before.
+# promtool test rules alerts.test.yml: checks thresholds and durations with synthetic series.
+# tests/it/monitoring.rs checks the same rules against real nodes.
 rule_files: [alerts.yml]
 evaluation_interval: 30s
 tests:
@@ -7,6 +8,7 @@ tests:
     input_series:
       - {series: 'up{job="ids", instance="a"}', values: '1x300'}
       - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x300'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x300'}
       - {series: 'highwater_voters{job="ids", instance="a"}', values: '3x300'}
       - {series: 'highwater_peer_answers{job="ids", instance="a", peer="2", role="follower"}', values: '1x300'}
       - {series: 'highwater_peer_answers{job="ids", instance="a", peer="3", role="follower"}', values: '1x300'}
@@ -27,6 +29,7 @@ tests:
     alert_rule_test:
       - {eval_time: 2h, alertname: HighwaterNoLeader}
       - {eval_time: 2h, alertname: HighwaterNodeDown}
+      - {eval_time: 2h, alertname: HighwaterMetricsAbsent}
       - {eval_time: 2h, alertname: HighwaterQuorumAtRisk}
       - {eval_time: 2h, alertname: HighwaterLeaderFlapping}
       - {eval_time: 2h, alertname: HighwaterFollowerLagging}
@@ -46,11 +49,54 @@ tests:
     input_series:
       - {series: 'up{job="ids", instance="a"}', values: '1x20 0x20'}
       - {series: 'highwater_voters{job="ids", instance="a"}', values: '3x20'}
+      - {series: 'highwater_build_info{job="ids", instance="b", version="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="b"}', values: '1x40'}
       - {series: 'highwater_ready{job="ids", instance="b"}', values: '1x20 0x20'}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertname="HighwaterNoLeader", severity="critical", alertstate="firing"})', eval_time: 10m, exp_samples: []}
       - {expr: 'count(ALERTS{alertname="HighwaterNoLeader", severity="critical", alertstate="firing"})', eval_time: 12m, exp_samples: [{labels: '{}', value: 1}]}
       - {expr: 'count(ALERTS{alertname="HighwaterNodeDown", instance="a", alertstate="firing"})', eval_time: 12m30s, exp_samples: [{labels: '{}', value: 1}]}
+
+  - name: critical alerts keep firing for hours after the last node dies
+    interval: 5m
+    input_series:
+      - {series: 'up{job="ids", instance="a"}', values: '1x3 0x40'}
+      - {series: 'up{job="other", instance="x"}', values: '0x40'}
+      - {series: 'highwater_build_info{job="ids", instance="a", version="1"}', values: '1x3 stale'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x3 stale'}
+      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x3 stale'}
+      - {series: 'highwater_voters{job="ids", instance="a"}', values: '3x3 stale'}
+      - {series: 'highwater_peer_answers{job="ids", instance="a", peer="2", role="follower"}', values: '1x3 stale'}
+      - {series: 'highwater_disk_stuck{job="ids", instance="a"}', values: '1x3 stale'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="full"}', values: '0.96x3 stale'}
+    promql_expr_test:
+      - {expr: 'count by (alertname, job) (ALERTS{alertstate="firing"})', eval_time: 3h, exp_samples: [
+          {labels: '{alertname="HighwaterNoLeader", job="ids"}', value: 1},
+          {labels: '{alertname="HighwaterNodeDown", job="ids"}', value: 1},
+          {labels: '{alertname="HighwaterQuorumAtRisk", job="ids"}', value: 1},
+          {labels: '{alertname="HighwaterDiskStuck", job="ids"}', value: 1},
+          {labels: '{alertname="HighwaterSequenceEnds", job="ids"}', value: 1}]}
+
+  - name: only the cluster whose targets vanish has no leader, not the one whose leader cannot be scraped
+    interval: 1m
+    input_series:
+      - {series: 'highwater_build_info{job="gone", instance="a", version="1"}', values: '1x3 stale'}
+      - {series: 'highwater_build_info{job="ids", instance="b", version="1"}', values: '1x90'}
+      - {series: 'highwater_voters{job="ids", instance="b"}', values: '3x90'}
+      - {series: 'highwater_ready{job="ids", instance="b"}', values: '1x90'}
+      - {series: 'highwater_ready{job="ids", instance="c"}', values: '1x90'}
+    promql_expr_test:
+      - {expr: 'count by (alertname, job) (ALERTS{alertstate="firing"})', eval_time: 90m, exp_samples: [
+          {labels: '{alertname="HighwaterNoLeader", job="gone"}', value: 1}]}
+
+  - name: a disk fills up on a node without a free-space threshold
+    interval: 1m
+    input_series:
+      - {series: 'highwater_disk_free_bytes{job="ids", instance="a"}', values: '700000000x5 600000000x5'}
+      - {series: 'highwater_disk_floor_bytes{job="ids", instance="a"}', values: '0x11'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="HighwaterDiskNearlyFull"})', eval_time: 5m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="HighwaterDiskNearlyFull"})', eval_time: 9m, exp_samples: [{labels: '{}', value: 1}]}
 
   - name: one of three is lost, the others follow far behind
     interval: 30s
@@ -61,7 +107,7 @@ tests:
       - {series: 'highwater_peer_lag_entries{job="ids", instance="a", peer="2", role="follower"}', values: '6000x20'}
       - {series: 'highwater_leaderships_total{job="ids", instance="a"}', values: '0+1x20'}
     promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: [
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing", alertname!~"HighwaterMetricsAbsent|HighwaterNoLeader"})', eval_time: 9m, exp_samples: [
           {labels: '{alertname="HighwaterQuorumAtRisk"}', value: 1},
           {labels: '{alertname="HighwaterFollowerLagging"}', value: 1},
           {labels: '{alertname="HighwaterLeaderFlapping"}', value: 1}]}
@@ -76,7 +122,7 @@ tests:
       - {series: 'highwater_disk_sync_duration_seconds_bucket{job="ids", instance="a", le="0.2"}', values: '0+20x30'}
       - {series: 'highwater_disk_sync_duration_seconds_bucket{job="ids", instance="a", le="+Inf"}', values: '0+20x30'}
     promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 12m, exp_samples: [
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing", alertname!~"HighwaterMetricsAbsent|HighwaterNoLeader"})', eval_time: 12m, exp_samples: [
           {labels: '{alertname="HighwaterDiskStuck"}', value: 1},
           {labels: '{alertname="HighwaterDiskNearlyFull"}', value: 1},
           {labels: '{alertname="HighwaterDiskSlow"}', value: 1}]}
@@ -89,7 +135,7 @@ tests:
       - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="soon"}', values: '864000x110'}
       - {series: 'highwater_sequence_ids_per_second{job="ids", instance="a", sequence="fast"}', values: '10x100 5000x10'}
     promql_expr_test:
-      - {expr: 'count by (alertname, sequence) (ALERTS{alertstate="firing"})', eval_time: 8h45m, exp_samples: [
+      - {expr: 'count by (alertname, sequence) (ALERTS{alertstate="firing", alertname!~"HighwaterMetricsAbsent|HighwaterNoLeader"})', eval_time: 8h45m, exp_samples: [
           {labels: '{alertname="HighwaterSequenceNearEnd", sequence="full"}', value: 1},
           {labels: '{alertname="HighwaterSequenceNearEnd", sequence="soon"}', value: 1},
           {labels: '{alertname="HighwaterSequenceEnds", sequence="full"}', value: 1},
@@ -106,7 +152,7 @@ tests:
       - {series: 'highwater_build_info{job="ids", instance="b", version="2"}', values: '1x90'}
       - {series: 'highwater_certificate_expiry_timestamp_seconds{job="ids", instance="a", port="api"}', values: '1000000x90'}
     promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 80m, exp_samples: [
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing", alertname!~"HighwaterMetricsAbsent|HighwaterNoLeader"})', eval_time: 80m, exp_samples: [
           {labels: '{alertname="HighwaterRequestsFail"}', value: 1},
           {labels: '{alertname="HighwaterStateDiffers"}', value: 1},
           {labels: '{alertname="HighwaterVersionSkew"}', value: 1},

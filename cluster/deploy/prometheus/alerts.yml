@@ -1,26 +1,52 @@
 # What to be woken for, and what to look at in the morning. What each means and what to do is in docs/alerts.md.
 #
 # The nodes of a cluster are one job, scraped each by itself at /metrics.
+#
+# A dead node exports nothing, which would resolve its alerts. So a critical alert also matches its own ALERTS series,
+# and keeps firing until a node reports that the problem is gone.
 groups:
   - name: highwater
     rules:
+      # The jobs that are Highwater clusters. A job stays listed while it has targets, even if all of them are down.
+      - record: job:highwater:known
+        expr: |
+          group by (job) (highwater_build_info)
+          or (group by (job) (up) and on (job) last_over_time(job:highwater:known[1d]))
+      # The clusters that can grant. A follower is ready even if its leader has no quorum, so one is not enough.
+      # A majority is, which covers a leader that cannot be scraped.
+      - record: job:highwater:serving
+        expr: |
+          group by (job) (highwater_leads == 1 and highwater_ready == 1)
+          or group by (job) (count by (job) (highwater_ready == 1) > max by (job) (highwater_voters) / 2)
       - alert: HighwaterNoLeader
-        expr: max by (job) (highwater_ready) == 0
+        expr: group by (job) (last_over_time(job:highwater:known[1d])) unless on (job) job:highwater:serving
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} grants nothing: no node has a leader with a quorum"
           runbook_url: docs/alerts.md#highwaternoleader
       - alert: HighwaterNodeDown
-        expr: up == 0 and on (job) group by (job) (last_over_time(highwater_voters[1h]))
+        expr: up == 0 and on (job) job:highwater:known
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           runbook_url: docs/alerts.md#highwaternodedown
+      - alert: HighwaterMetricsAbsent
+        expr: absent_over_time(job:highwater:known[5m])
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus scrapes no Highwater node"
+          runbook_url: docs/alerts.md#highwatermetricsabsent
       - alert: HighwaterQuorumAtRisk
         expr: |
-          sum by (job) (highwater_peer_answers{role="follower"}) + 1 <= floor(max by (job) (highwater_voters) / 2) + 1
+          sum by (job) (highwater_peer_answers{role="follower"}) <= floor(max by (job) (highwater_voters) / 2)
+          or (
+            max by (job) (ALERTS{alertname="HighwaterQuorumAtRisk", alertstate="firing"})
+            and on (job) last_over_time(job:highwater:known[1d])
+            unless on (job) highwater_leads == 1
+          )
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -48,14 +74,21 @@ groups:
           summary: "the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to make something durable"
           runbook_url: docs/alerts.md#highwaterdiskslow
       - alert: HighwaterDiskStuck
-        expr: highwater_disk_stuck == 1
+        expr: |
+          highwater_disk_stuck == 1
+          or (
+            max without (alertname, alertstate, severity) (ALERTS{alertname="HighwaterDiskStuck", alertstate="firing"})
+            and on (job, instance) up
+            unless on (job, instance) highwater_disk_stuck == 0
+          )
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "the disk of {{ $labels.instance }} does not answer"
           runbook_url: docs/alerts.md#highwaterdiskstuck
       - alert: HighwaterDiskNearlyFull
-        expr: highwater_disk_free_bytes < 10 * highwater_disk_floor_bytes
+        # A node without a free-space threshold is compared with the default, 64 MiB.
+        expr: highwater_disk_free_bytes < 10 * (highwater_disk_floor_bytes > 0 or highwater_disk_floor_bytes + 64 * 2^20)
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -74,6 +107,11 @@ groups:
         expr: |
           max by (job, sequence) (highwater_sequence_used_ratio) >= 0.95
           or min by (job, sequence) (highwater_sequence_exhausted_in_seconds) < 86400
+          or (
+            max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})
+            and on (job) last_over_time(job:highwater:known[1d])
+            unless on (job) job:highwater:serving
+          )
         for: 1m
         labels: {severity: critical}
         annotations:

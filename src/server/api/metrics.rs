@@ -94,7 +94,7 @@ fn tell_store(now: &mut Reading, consensus: Option<&Consensus>) {
     let is = |state| disk.map(|disk| disk.state() == state);
     now.tell(
         "disk_full",
-        "1 where less is free than --disk-free-min",
+        "1 where less is free than --disk-free-mib-min",
         is(DiskState::Full),
     );
     now.tell(

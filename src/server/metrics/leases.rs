@@ -8,6 +8,17 @@ use prometheus_client::registry::Registry;
 
 use super::Timings;
 
+/// The error codes that alerts watch. They are exported from startup, because `rate()` cannot see the first value of a
+/// series that appears later.
+const WATCHED_CODES: [&str; 6] = [
+    "no_leader",
+    "overloaded",
+    "disk_full",
+    "disk_stuck",
+    "timed_out",
+    "leader_lost",
+];
+
 /// Counts what workers are told.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaseMetrics {
@@ -39,6 +50,9 @@ impl LeaseMetrics {
     }
 
     pub(super) fn register(&self, registry: &mut Registry) {
+        for code in WATCHED_CODES {
+            self.refusals.get_or_create(&[("code", code)]).inc_by(0);
+        }
         registry.register(
             "grants",
             "Ranges that this node answered to workers",

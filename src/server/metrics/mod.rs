@@ -129,6 +129,20 @@ mod tests {
     }
 
     #[test]
+    fn every_histogram_has_an_infinite_bucket() {
+        let text = Metrics::default().text(&Reading::new());
+
+        let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        let histograms = types.filter_map(|line| line.strip_suffix(" histogram"));
+        let histograms: Vec<&str> = histograms.collect();
+        assert!(!histograms.is_empty());
+        for name in histograms {
+            let bucket = format!("{name}_bucket{{le=\"+Inf\"}} 0\n");
+            assert!(text.contains(&bucket), "{name}");
+        }
+    }
+
+    #[test]
     fn each_reason_is_told_from_the_start_and_explained_in_the_docs() {
         let text = Metrics::default().text(&Reading::new());
         let docs = include_str!("../../../docs/cached-sequences.md");

@@ -97,7 +97,7 @@ impl EncodeMetric for Timings {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
         let counts = self.counts();
         let ends = ENDS.iter().map(|end| seconds(*end));
-        let ends = ends.chain([f64::MAX]);
+        let ends = ends.chain([f64::INFINITY]);
         let buckets: Vec<(f64, u64)> = ends.zip(counts.0).collect();
         let sum = seconds(self.0.micros.load(Ordering::Relaxed));
         encoder.encode_histogram::<NoLabelSet>(sum, counts.sum(), &buckets, None)
