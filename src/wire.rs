@@ -6,7 +6,10 @@
 #[cfg(feature = "server")]
 mod admin;
 mod cluster;
-#[cfg(feature = "server")]
+#[cfg_attr(
+    not(feature = "server"),
+    expect(dead_code, reason = "the client uses only a few of the codes")
+)]
 mod code;
 mod column;
 #[cfg(feature = "server")]
@@ -26,7 +29,6 @@ pub use cluster::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, ClusterBody, MemberBody, MemberChangedBody,
     MemberDisk, MemberRole, MembersBody, ReplaceBody, TransferBody, TransferredBody,
 };
-#[cfg(feature = "server")]
 pub(crate) use code::ProblemCode;
 pub use column::Column;
 #[cfg(feature = "server")]

@@ -166,6 +166,31 @@ fn what_is_closed_tells_of_every_value_that_nobody_took() {
 }
 
 #[test]
+fn drain_leaves_no_earlier_value_and_shares_none_with_a_caller() {
+    check(2, || {
+        let source = Source::new();
+        let other = Arc::clone(&source);
+
+        let taker = thread::spawn(move || other.take(2));
+        // As in the library, one lock excludes a concurrent put.
+        let next = source.next.lock().unwrap();
+        let (drained, mark) = (source.buffer.drain(), *next);
+        drop(next);
+        let later = source.buffer.take(1).map(|taken| taken.piece.first);
+        source.ask();
+        let mut all = taker.join().unwrap();
+
+        assert!(later.iter().all(|later| mark <= *later), "{later:?}");
+        all.retain(|value| *value < mark);
+        for piece in drained {
+            all.extend(piece.first..piece.first + u64::from(piece.count));
+        }
+        all.sort_unstable();
+        assert_eq!(all, (1..mark).collect::<Vec<_>>(), "twice or lost");
+    });
+}
+
+#[test]
 fn whoever_finds_nothing_is_not_forgotten() {
     check(3, || {
         let source = Source::new();

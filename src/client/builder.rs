@@ -4,9 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::connections::{Connections, Security};
+use super::cluster_check::ClusterCheck;
+use super::connections::Security;
 use super::credentials::Credentials;
+use super::fence::Fence;
 use super::nodes::{NodeUrl, NodeUrlError, Nodes};
+use super::per_process::PerProcess;
+use super::retries::Retries;
+use super::sequence::Registry;
+use super::state::{Shared, State};
 use super::{Client, FakeCluster};
 use crate::secrets::{SecretError, TokenSecret};
 use crate::trust::TrustError;
@@ -38,6 +44,7 @@ pub struct ClientBuilder {
     spread: Spread,
     token: Option<Token>,
     ca_certificate: Option<PathBuf>,
+    cluster_id: Option<String>,
     fake: Option<FakeCluster>,
 }
 
@@ -94,6 +101,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Pins the client to the cluster with this id, which `highwater cluster status` prints. The client skips nodes of any other
+    /// cluster and rejects their grants. A restored cluster has a new id.
+    #[must_use]
+    pub fn cluster_id(mut self, id: impl Into<String>) -> Self {
+        self.cluster_id = Some(id.into().to_ascii_lowercase());
+        self
+    }
+
     /// No nodes, but a cluster in memory.
     pub(super) fn fake(mut self, cluster: FakeCluster) -> Self {
         self.nodes = vec!["in-memory".to_owned()];
@@ -123,21 +138,30 @@ impl ClientBuilder {
             None if !urls.iter().any(NodeUrl::is_secure) => Security::Plain,
             authorities => Security::tls(authorities.as_deref())?,
         };
+        let check = if self.fake.is_none() && (1 < count || self.cluster_id.is_some()) {
+            ClusterCheck::enabled()
+        } else {
+            ClusterCheck::disabled()
+        };
         let nodes = Nodes::new(urls, self.spread).ok_or(BuildError::NoNodes)?;
         let credentials = match &self.token {
             None => Credentials::default(),
             Some(Token::Text(token)) => Credentials::of(token),
             Some(Token::File(file)) => Credentials::read(file)?,
         };
-        Ok(Client {
-            connections: Connections::new(deadline, &security)?,
+        let shared = Shared {
             security,
-            nodes: Arc::new(nodes),
+            ca_certificate: self.ca_certificate,
+            nodes,
+            credentials,
+            fence: Fence::new(self.cluster_id),
+            check,
+            retries: Retries::default(),
+            handles: Registry::default(),
+        };
+        Ok(Client {
+            state: Arc::new(PerProcess::new(State::new(Arc::new(shared), deadline)?)),
             deadline,
-            credentials: Arc::new(credentials),
-            fence: Arc::default(),
-            retries: Arc::default(),
-            background: Arc::default(),
             fake: self.fake,
         })
     }

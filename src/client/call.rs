@@ -9,20 +9,21 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::answer::{Answer, Exchange, receive};
 use super::error::{ClientError, Setback, SetbackReason};
-use super::nodes::{Others, Stop};
-use super::{Client, IdempotencyKey, to_json, transport};
-use crate::wire::KEY_HEADER;
+use super::nodes::{NodeUrl, Others, Stop};
+use super::{Client, IdempotencyKey, quota, to_json, transport};
+use crate::sequence::RangeCount;
+use crate::wire::{KEY_HEADER, Problem};
 
 /// The shortest time that a node accepts as a request's deadline.
-const NODE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
+pub(super) const NODE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 /// The status by which a node says that it does not take what it was shown.
-const UNAUTHENTICATED: u16 = 401;
+pub(super) const UNAUTHENTICATED: u16 = 401;
 /// The most time that an answer is given to come back after the node's deadline.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
 
 /// What the first node of several is given: an election takes half of it, so one that has not answered by then may be cut
 /// off. The next is given twice as much, because all may be busy, and each at most half of what is left.
-const FIRST_SHARE: Duration = Duration::from_secs(1);
+pub(super) const FIRST_SHARE: Duration = Duration::from_secs(1);
 
 /// What sending a request twice would do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +68,10 @@ pub(super) struct Request {
     key: Option<IdempotencyKey>,
     effect: Effect,
     length: Length,
+    /// The deadline that the node receives, if it is shorter than the time for the attempt.
+    node_timeout: Option<Duration>,
+    /// The count of a lease that the caller can retry with fewer ids.
+    shrinkable: Option<RangeCount>,
 }
 
 impl Request {
@@ -79,6 +84,8 @@ impl Request {
             key: None,
             effect,
             length: Length::Short,
+            node_timeout: None,
+            shrinkable: None,
         }
     }
 
@@ -104,6 +111,27 @@ impl Request {
         self.body = Some(to_json(body));
         self
     }
+
+    /// Limits how long the node waits for its peers. The client still waits for the whole attempt.
+    pub(super) fn with_node_timeout(mut self, timeout: Duration) -> Self {
+        self.node_timeout = Some(timeout);
+        self
+    }
+
+    /// Marks a lease of `count` ids that the caller can retry with fewer.
+    pub(super) fn shrinkable(mut self, count: RangeCount) -> Self {
+        self.shrinkable = Some(count);
+        self
+    }
+
+    /// Whether a smaller lease is better than waiting for a rate quota: this lease needs more than one second's quota, or other
+    /// workers used up the quota while it waited.
+    fn should_shrink(&self, problem: &Problem, stop: Stop<'_>) -> bool {
+        let limits = self.shrinkable.zip(quota::ids_per_second(problem));
+        limits.is_some_and(|(count, rate)| {
+            RangeCount::ONE < count && (rate < count.get() || stop.is_retry())
+        })
+    }
 }
 
 /// What a call has been through so far.
@@ -118,20 +146,25 @@ struct Trail {
 impl Client {
     pub(super) async fn call(&self, request: Request) -> Result<Answer, ClientError> {
         let deadline = Instant::now() + self.deadline;
-        let known = self.nodes.known();
-        let mut tour = self.nodes.tour(&known);
+        let shared = self.shared();
+        if shared.check.is_due() {
+            Box::pin(self.check_cluster(deadline)).await?;
+        }
+        let known = shared.nodes.usable();
+        let mut tour = shared.nodes.tour(&known);
         let mut trail = Trail::default();
         loop {
             let stop = tour.next();
             let latest = deadline - NODE_TIMEOUT_MIN * 2;
             if latest <= stop.not_before.max(Instant::now()) {
+                shared.check.repeat_if_provisional();
                 return Err(self.give_up(trail, stop, request.effect));
             }
             sleep_until(stop.not_before).await;
             trail.attempts += 1;
             let share = share(tour.others(), trail.attempts, deadline);
-            let shown = self.credentials.shown();
-            let exchange = self.attempt((&request, &shown), share, stop, deadline);
+            let shown = shared.credentials.shown();
+            let exchange = self.attempt((&request, &shown), share, stop.url, deadline);
             let exchange = exchange.await;
             let retry_after = match exchange {
                 Exchange::Done(answer) => {
@@ -140,7 +173,7 @@ impl Client {
                 }
                 Exchange::Refused(problem)
                     if problem.status == UNAUTHENTICATED
-                        && self.credentials.renew(shown.as_ref()) =>
+                        && shared.credentials.renew(shown.as_ref()) =>
                 {
                     continue;
                 }
@@ -152,6 +185,12 @@ impl Client {
                         trail.unknown = Some(stop.setback(SetbackReason::Problem(problem)));
                         return Err(self.give_up(trail, stop, request.effect));
                     }
+                    return Err(ClientError::Refused { problem });
+                }
+                Exchange::NotApplied {
+                    reason: SetbackReason::Problem(problem),
+                    ..
+                } if trail.unknown.is_none() && request.should_shrink(&problem, stop) => {
                     return Err(ClientError::Refused { problem });
                 }
                 Exchange::NotApplied {
@@ -171,26 +210,37 @@ impl Client {
                 }
             };
             tour.leave(stop, retry_after);
-            sleep_until(self.retries.reserve(Instant::now()).min(latest)).await;
+            sleep_until(shared.retries.reserve(Instant::now()).min(latest)).await;
         }
     }
 
     /// Asks one node. Its deadline lies inside ours, so that its own answer comes first.
-    async fn attempt(
+    pub(super) async fn attempt(
         &self,
         (request, shown): (&Request, &Option<HeaderValue>),
         share: Duration,
-        stop: Stop<'_>,
+        node: &NodeUrl,
         deadline: Instant,
     ) -> Exchange {
+        let connections = match &self.state().connections {
+            Ok(connections) => connections,
+            Err(error) => {
+                let cause = error.to_string();
+                return Exchange::NotApplied {
+                    reason: SetbackReason::NotConnected { cause },
+                    retry_after: None,
+                };
+            }
+        };
         let margin = MARGIN_MAX.min(share / 5);
         let node_timeout = share.saturating_sub(margin).max(NODE_TIMEOUT_MIN);
         let until = deadline.min(Instant::now() + node_timeout + margin);
-        let mut url = stop.url.join(&request.path);
+        let node_timeout = request.node_timeout.unwrap_or(node_timeout);
+        let mut url = node.join(&request.path);
         url.query_pairs_mut()
             .extend_pairs(&request.options)
             .append_pair("timeout", &format!("{}ms", node_timeout.as_millis()));
-        let mut builder = self.connections.request(request.method.clone(), url);
+        let mut builder = connections.request(request.method.clone(), url);
         if let Some(shown) = shown {
             builder = builder.header(AUTHORIZATION, shown);
         }
@@ -204,8 +254,8 @@ impl Client {
         }
         let exchange = async {
             receive(
-                transport::send(builder, &self.connections, self.fake.as_ref()).await,
-                stop.url,
+                transport::send(builder, connections, self.fake.as_ref()).await,
+                node,
                 (request.effect, request.length),
             )
             .await

@@ -2,12 +2,13 @@
 
 use reqwest::{Method, StatusCode};
 
+use super::answer::Answer;
 use super::call::{Effect, Request};
 use super::{Client, ClientError, Created};
 use crate::sequence::SequenceName;
 use crate::wire::{
-    AdvanceBody, AdvancedBody, AlterBody, CreateBody, ImportBody, ImportedBody, ImportsBody,
-    Number, SequenceBody,
+    AdvanceBody, AdvancedBody, AlterBody, CreateBody, ImportBody, ImportResult, ImportedBody,
+    ImportsBody, Number, ProblemOutcome, SequenceBody,
 };
 
 /// Whether a change is made.
@@ -20,6 +21,9 @@ pub enum Run {
 }
 
 /// Changes of sequences, made for real or not: see [`Client::changes`]. To repeat any of them is safe.
+///
+/// Advancing, importing, retiring or recreating a sequence drops the ids that this client has buffered for it, as
+/// [`Client::discard`] does. This also happens if the outcome is unknown or the call is cancelled.
 #[derive(Debug, Clone, Copy)]
 pub struct Changes<'a> {
     client: &'a Client,
@@ -41,8 +45,15 @@ impl<'a> Changes<'a> {
         settings: &CreateBody,
     ) -> Result<Created, ClientError> {
         let request = self.request(Method::PUT, format!("/v1/sequences/{sequence}"));
-        let answer = self.client.call(request.with_body(settings)).await?;
+        let mut invalidation = self.invalidation(Stale::Settings, [sequence.clone()]);
+        let answer = invalidation.call(request.with_body(settings)).await?;
         let fresh = answer.status() == StatusCode::CREATED;
+        if fresh {
+            // Any buffered ids are from before the name was retired.
+            invalidation.stale = Stale::Ids;
+        } else {
+            invalidation.sequences.clear();
+        }
         answer.understood(|sequence| Some(Created { fresh, sequence }))
     }
 
@@ -56,7 +67,8 @@ impl<'a> Changes<'a> {
         changes: &AlterBody,
     ) -> Result<SequenceBody, ClientError> {
         let request = self.request(Method::PATCH, format!("/v1/sequences/{sequence}"));
-        let answer = self.client.call(request.with_body(changes)).await?;
+        let mut invalidation = self.invalidation(Stale::Settings, [sequence.clone()]);
+        let answer = invalidation.call(request.with_body(changes)).await?;
         answer.understood(Some)
     }
 
@@ -69,7 +81,8 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
     ) -> Result<SequenceBody, ClientError> {
         let request = self.request(Method::DELETE, format!("/v1/sequences/{sequence}"));
-        self.client.call(request).await?.understood(Some)
+        let mut invalidation = self.invalidation(Stale::Ids, [sequence.clone()]);
+        invalidation.call(request).await?.understood(Some)
     }
 
     /// Raises a sequence's mark to at least `to`; it never falls.
@@ -85,7 +98,8 @@ impl<'a> Changes<'a> {
             to: Number::from(to),
         };
         let request = self.request(Method::POST, format!("/v1/sequences/{sequence}/advance"));
-        let answer = self.client.call(request.with_body(&body)).await?;
+        let mut invalidation = self.invalidation(Stale::Ids, [sequence.clone()]);
+        let answer = invalidation.call(request.with_body(&body)).await?;
         answer.understood(Some)
     }
 
@@ -98,16 +112,84 @@ impl<'a> Changes<'a> {
     /// tells which of it is wrong: [`ClientError::position`].
     pub async fn import(self, sequences: &[ImportBody]) -> Result<Vec<ImportedBody>, ClientError> {
         let request = self.request(Method::POST, "/v1/sequences".to_owned());
-        let answer = self.client.call(request.with_body(&sequences)).await?;
-        answer.understood(|body: ImportsBody| {
+        let names = sequences
+            .iter()
+            .filter_map(|part| part.sequence.parse().ok());
+        let mut invalidation = self.invalidation(Stale::Ids, names);
+        let answer = invalidation.call(request.with_body(&sequences)).await?;
+        let imported = answer.understood(|body: ImportsBody| {
             (body.sequences.len() == sequences.len()).then_some(body.sequences)
-        })
+        })?;
+        invalidation.sequences.retain(|name| {
+            let mut parts = imported
+                .iter()
+                .filter(|part| part.sequence == name.as_str());
+            parts.any(|part| part.result != ImportResult::Refused)
+        });
+        Ok(imported)
+    }
+
+    fn invalidation(
+        self,
+        stale: Stale,
+        sequences: impl IntoIterator<Item = SequenceName>,
+    ) -> Invalidation<'a> {
+        let sequences = match self.run {
+            Run::Real => sequences.into_iter().collect(),
+            Run::Dry => Vec::new(),
+        };
+        Invalidation {
+            client: self.client,
+            stale,
+            sequences,
+        }
     }
 
     fn request(self, method: Method, path: String) -> Request {
         match self.run {
             Run::Real => Request::new(method, path, Effect::Idempotent),
             Run::Dry => Request::new(method, path, Effect::None).with_option("dry_run", "true"),
+        }
+    }
+}
+
+/// What a change makes obsolete in the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stale {
+    /// The cached flag, size limits and errors.
+    Settings,
+    /// These, and the buffered ids.
+    Ids,
+}
+
+/// Invalidates the client's state for some sequences when it is dropped, so that a cancelled call does so too.
+#[derive(Debug)]
+struct Invalidation<'a> {
+    client: &'a Client,
+    stale: Stale,
+    sequences: Vec<SequenceName>,
+}
+
+impl Invalidation<'_> {
+    /// Sends the change. If it was certainly not applied, nothing is invalidated.
+    async fn call(&mut self, request: Request) -> Result<Answer, ClientError> {
+        self.client.call(request).await.inspect_err(|error| {
+            if error.outcome() == ProblemOutcome::NotApplied {
+                self.sequences.clear();
+            }
+        })
+    }
+}
+
+impl Drop for Invalidation<'_> {
+    fn drop(&mut self) {
+        let shared = self.client.shared();
+        for sequence in &self.sequences {
+            shared.fence.forget_settings(sequence);
+            if self.stale == Stale::Ids {
+                shared.handles.discard(sequence);
+            }
+            shared.handles.note_change(sequence);
         }
     }
 }

@@ -14,9 +14,10 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use reqwest::header::{HeaderValue, USER_AGENT};
 use reqwest::{Body, Method, Request, RequestBuilder, Response, Url};
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 
+use super::BuildError;
 use super::transport::SendError;
-use super::{BuildError, Client};
 use crate::trust::{self, AuthoritiesFile};
 
 /// A node that does not take a connection within this time is passed over, though others may have longer.
@@ -54,6 +55,20 @@ impl Security {
         let mut config = config.with_no_client_auth();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self::Tls(Arc::new(config)))
+    }
+
+    /// Returns the same settings for a forked child, without the parent's TLS sessions and their lock.
+    pub(super) fn after_fork(&self, authorities: Option<&Path>) -> Self {
+        let Self::Tls(inherited) = self else {
+            return Self::Plain;
+        };
+        // The verifier of a CA file has a lock too. A child that dropped its privileges may be unable to reopen the file.
+        let reopened = authorities.and_then(|file| Self::tls(Some(file)).ok());
+        reopened.unwrap_or_else(|| {
+            let mut config = ClientConfig::clone(inherited);
+            config.resumption = Resumption::default();
+            Self::Tls(Arc::new(config))
+        })
     }
 }
 
@@ -115,17 +130,6 @@ impl Connections {
             }
             _ => Ok(self.http.execute(request).await?),
         }
-    }
-}
-
-impl Client {
-    /// The same client, with connections that another runtime drives.
-    pub(super) fn with_own_connections(&self) -> Result<Self, BuildError> {
-        Ok(Self {
-            connections: Connections::new(self.deadline, &self.security)?,
-            background: Arc::default(),
-            ..self.clone()
-        })
     }
 }
 

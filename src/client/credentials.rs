@@ -12,6 +12,8 @@ use crate::secrets::{self, SecretError, TokenSecret};
 #[derive(Debug, Default)]
 pub(super) struct Credentials {
     file: Option<PathBuf>,
+    /// The token that the client started with.
+    initial: Option<HeaderValue>,
     shown: RwLock<Option<HeaderValue>>,
 }
 
@@ -20,6 +22,7 @@ impl Credentials {
     pub(super) fn of(token: &TokenSecret) -> Self {
         Self {
             file: None,
+            initial: header(token),
             shown: RwLock::new(header(token)),
         }
     }
@@ -34,6 +37,17 @@ impl Credentials {
             file: Some(file.to_path_buf()),
             ..Self::of(&token)
         })
+    }
+
+    /// Returns a copy for a forked child, which may no longer be able to read the file. Never blocks.
+    pub(super) fn after_fork(&self) -> Self {
+        let shown = self.shown.try_read();
+        let shown = shown.map_or_else(|_locked| self.initial.clone(), |shown| shown.clone());
+        Self {
+            file: self.file.clone(),
+            initial: self.initial.clone(),
+            shown: RwLock::new(shown),
+        }
     }
 
     /// The value of the header `Authorization`.

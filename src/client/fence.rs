@@ -5,11 +5,15 @@
 //! that are under way at once, the answers may come in any order.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{ClientError, Grant};
 use crate::sequence::SequenceName;
 use crate::wire::GrantBody;
+
+/// The most sequences that the fence remembers. It forgets the less recently leased half when it is full.
+const SEQUENCES_MAX: usize = 100_000;
 
 /// Why a client does not take a grant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,15 +57,19 @@ impl FenceReason {
 /// What a client has been granted so far.
 #[derive(Debug, Default)]
 pub(super) struct Fence {
+    /// The only cluster whose grants are accepted, if the user named one.
+    pinned: Option<String>,
     seen: Mutex<Seen>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Seen {
     /// The latest epoch, and the cluster that it was seen of.
     history: Option<(u64, String)>,
-    /// By sequence, of which a cluster has a bounded number.
-    sequences: BTreeMap<SequenceName, Known>,
+    /// The most recently leased sequences.
+    recent: BTreeMap<SequenceName, Known>,
+    /// The previous contents of `recent`.
+    older: BTreeMap<SequenceName, Known>,
 }
 
 /// What a client knows of a sequence by what it was granted.
@@ -74,10 +82,54 @@ pub(super) struct Known {
 }
 
 impl Fence {
+    pub(super) fn new(pinned: Option<String>) -> Self {
+        let seen = Mutex::default();
+        Self { pinned, seen }
+    }
+
+    /// Returns a copy for a forked child. Never blocks: the copy is empty if another thread held the lock at the fork.
+    pub(super) fn after_fork(&self) -> Self {
+        let seen = self.seen.try_lock().map(|seen| seen.clone());
+        Self {
+            pinned: self.pinned.clone(),
+            seen: Mutex::new(seen.unwrap_or_default()),
+        }
+    }
+
+    pub(super) fn pinned(&self) -> Option<&str> {
+        self.pinned.as_deref()
+    }
+
+    /// Whether this is the client's current cluster, and the client has accepted grants.
+    pub(super) fn has_grants_from(&self, cluster: &str) -> bool {
+        let seen = self.lock();
+        let current = seen.history.as_ref();
+        !seen.recent.is_empty() && current.is_some_and(|(_, current)| current == cluster)
+    }
+
+    /// Records the cluster that the nodes reported. Earlier grants take precedence, unless the epoch is higher.
+    pub(super) fn expect_cluster(&self, epoch: u64, cluster: &str) {
+        let mut seen = self.lock();
+        if seen.recent.is_empty() {
+            seen.history = None;
+        }
+        seen.remember_cluster(epoch, cluster);
+    }
+
     /// What the grants so far say of a sequence.
     pub(super) fn known(&self, sequence: &SequenceName) -> Known {
         let seen = self.lock();
-        seen.sequences.get(sequence).copied().unwrap_or_default()
+        let known = seen.recent.get(sequence);
+        let known = known.or_else(|| seen.older.get(sequence));
+        known.copied().unwrap_or_default()
+    }
+
+    /// Forgets that a sequence is cached, because its settings have changed.
+    pub(super) fn forget_settings(&self, sequence: &SequenceName) {
+        let Seen { recent, older, .. } = &mut *self.lock();
+        if let Some(known) = recent.get_mut(sequence).or_else(|| older.get_mut(sequence)) {
+            known.cached = false;
+        }
     }
 
     /// Lets a grant through where it is above what had been granted when it was asked for.
@@ -86,7 +138,11 @@ impl Fence {
     /// [`ClientError::Fenced`] where it is not, or is of a past epoch or another cluster.
     pub(super) fn pass(&self, grant: Grant, before: Option<u64>) -> Result<Grant, ClientError> {
         let mut seen = self.lock();
-        if let Some(reason) = seen.refusal(&grant, before) {
+        let pinned = self.pinned().filter(|pinned| *pinned != grant.cluster());
+        let other = pinned.map(|pinned| FenceReason::OtherCluster {
+            seen: pinned.to_owned(),
+        });
+        if let Some(reason) = other.or_else(|| seen.refusal(&grant, before)) {
             let grant = Box::new(grant);
             return Err(ClientError::Fenced { grant, reason });
         }
@@ -118,17 +174,26 @@ impl Seen {
             .map(|highest| FenceReason::NotAbove { highest })
     }
 
-    fn remember(&mut self, grant: &Grant) {
-        if self.history.as_ref().map(|(epoch, _)| *epoch) < Some(grant.epoch()) {
-            self.history = Some((grant.epoch(), grant.cluster().to_owned()));
+    fn remember_cluster(&mut self, epoch: u64, cluster: &str) {
+        if self.history.as_ref().map(|(epoch, _)| *epoch) < Some(epoch) {
+            self.history = Some((epoch, cluster.to_owned()));
         }
+    }
+
+    fn remember(&mut self, grant: &Grant) {
+        self.remember_cluster(grant.epoch(), grant.cluster());
         let GrantBody {
             sequence, cached, ..
         } = grant.body();
-        let before = self.sequences.get_mut(sequence);
-        let known = match before {
+        let known = match self.recent.get_mut(sequence) {
             Some(known) => known,
-            None => self.sequences.entry(sequence.clone()).or_default(),
+            None => {
+                let known = self.older.remove(sequence).unwrap_or_default();
+                if SEQUENCES_MAX / 2 <= self.recent.len() {
+                    self.older = mem::take(&mut self.recent);
+                }
+                self.recent.entry(sequence.clone()).or_insert(known)
+            }
         };
         known.highest = known.highest.max(Some(grant.last()));
         known.cached = *cached;
@@ -147,8 +212,12 @@ mod tests {
 
     /// Ten values from `first` on.
     fn grant(first: u64, epoch: u64, cluster: &str) -> Grant {
+        grant_of(&name(), first, epoch, cluster)
+    }
+
+    fn grant_of(name: &SequenceName, first: u64, epoch: u64, cluster: &str) -> Grant {
         let body = GrantBody {
-            sequence: name(),
+            sequence: name.clone(),
             first: Number::from(first),
             last: Number::from(first + 9),
             count: 10,
@@ -159,7 +228,7 @@ mod tests {
             index: 1,
             cached: false,
         };
-        Grant::from_answer(body, None, &name(), RangeCount::constant(10)).unwrap()
+        Grant::from_answer(body, None, name, RangeCount::constant(10)).unwrap()
     }
 
     fn reason(passed: Result<Grant, ClientError>) -> FenceReason {
@@ -212,6 +281,48 @@ mod tests {
         assert_eq!(reason(late), FenceReason::OldEpoch { seen: 7 });
         // And a later one is what a restore makes.
         fence.pass(grant(11, 8, "c"), Some(10)).unwrap();
+    }
+
+    #[test]
+    fn full_fence_forgets_idle_sequences_and_keeps_active_ones() {
+        let fence = Fence::default();
+        let idle = |number: usize| format!("s{number}").parse::<SequenceName>().unwrap();
+        fence.pass(grant(101, 1, "a"), None).unwrap();
+
+        for number in 0..=SEQUENCES_MAX {
+            let granted = grant_of(&idle(number), 1, 1, "a");
+            fence.pass(granted, None).unwrap();
+            if number % 10_000 == 0 {
+                fence.pass(grant(1, 1, "a"), None).unwrap();
+            }
+        }
+
+        assert_eq!(fence.known(&idle(0)).highest, None);
+        assert_eq!(fence.known(&name()).highest, Some(110));
+        let seen = fence.lock();
+        assert!(seen.recent.len() + seen.older.len() <= SEQUENCES_MAX);
+    }
+
+    #[test]
+    fn pinned_fence_rejects_another_cluster_of_any_epoch() {
+        let fence = Fence::new(Some("a".to_owned()));
+
+        let restored = fence.pass(grant(1, 7, "b"), None);
+
+        let seen = "a".to_owned();
+        assert_eq!(reason(restored), FenceReason::OtherCluster { seen });
+        fence.pass(grant(1, 1, "a"), None).unwrap();
+    }
+
+    #[test]
+    fn child_inherits_the_fence_and_does_not_block_on_its_lock() {
+        let fence = Fence::default();
+        fence.pass(grant(1, 1, "a"), None).unwrap();
+        assert_eq!(fence.after_fork().known(&name()).highest, Some(10));
+
+        let _held = fence.lock();
+
+        assert_eq!(fence.after_fork().known(&name()).highest, None);
     }
 
     #[test]

@@ -28,17 +28,22 @@ mod backup;
 mod builder;
 mod call;
 mod changes;
+mod cluster_check;
 pub(crate) mod connections;
 mod credentials;
 mod error;
 mod fake;
 mod fence;
 mod grant;
+mod leases;
 mod members;
 mod nodes;
+mod per_process;
+mod quota;
 mod reads;
 mod retries;
 mod sequence;
+mod state;
 mod tokens;
 mod transport;
 
@@ -61,24 +66,20 @@ pub use sequence::{BlockingSequence, Ids, NextError, OpenError, Sequence};
 pub use tokens::Tokens;
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::Method;
 use serde::Serialize;
 
-use crate::sequence::{RangeCount, SequenceName};
+use crate::sequence::{Range, SequenceName};
 use crate::wire::{
-    AdvancedBody, AlterBody, ClusterBody, CreateBody, GrantsBody, ImportBody, ImportedBody,
-    LeaseBody, LeasePartBody, SequenceBody, SequencesBody, TransferBody, TransferredBody,
+    AdvancedBody, AlterBody, ClusterBody, CreateBody, ImportBody, ImportedBody, SequenceBody,
+    SequencesBody, TransferBody, TransferredBody,
 };
 use call::{Effect, Request};
-use connections::{Connections, Security};
-use credentials::Credentials;
-use fence::Fence;
-use nodes::Nodes;
-use retries::Retries;
-use sequence::Background;
+use per_process::PerProcess;
+use state::State;
 
 /// Sizes of a handle's ranges. The largest is what a sequence gives at once by default.
 const RANGE_SIZES: RangeInclusive<u32> = 10..=1_000_000;
@@ -86,15 +87,8 @@ const RANGE_SIZES: RangeInclusive<u32> = 10..=1_000_000;
 /// Calls a cluster's nodes. One is enough for a process; its clones are the same one.
 #[derive(Debug, Clone)]
 pub struct Client {
-    connections: Connections,
-    security: Security,
-    nodes: Arc<Nodes>,
+    state: Arc<PerProcess<State>>,
     deadline: Duration,
-    credentials: Arc<Credentials>,
-    fence: Arc<Fence>,
-    retries: Arc<Retries>,
-    /// What fetches ranges for the handles, from the first on.
-    background: Arc<Mutex<Option<Arc<Background>>>>,
     /// What answers instead of nodes.
     fake: Option<FakeCluster>,
 }
@@ -109,14 +103,14 @@ impl Client {
     /// The addresses it calls: those it was given, and then those it has learned.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeUrl> {
-        self.nodes.known().iter().cloned().collect()
+        self.shared().nodes.known().iter().cloned().collect()
     }
 
     /// A handle to a sequence, which gives its values out of memory and leases them ahead, in ranges of 10 to 1,000,000 values:
     /// as many as are used in ten seconds. It has to be there already, unless the nodes create what is leased from.
     ///
-    /// Of a worker that dies, at most two ranges are lost: a gap. A forked process must make a client of its own: it has a copy of
-    /// the values in memory, and is refused only once these are used up.
+    /// Of a worker that dies, at most two ranges are lost: a gap. A forked child can keep using the client and its handles: it
+    /// ignores the parent's buffered ids and leases its own.
     ///
     /// # Errors
     /// [`OpenError`] where that is no name, or the machine gives no thread to fetch on. Whether there is such a sequence is
@@ -134,15 +128,12 @@ impl Client {
         name: &str,
         sizes: RangeInclusive<u32>,
     ) -> Result<Sequence, OpenError> {
-        let mut background = self
-            .background
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let background = match &*background {
-            Some(background) => background,
-            None => background.insert(Background::start(self)?),
-        };
-        Sequence::open(Arc::clone(background), name.parse()?, sizes)
+        Sequence::open(self, name.parse()?, sizes)
+    }
+
+    /// Calls [`Sequence::discard`] on each of this client's handles to the sequence, and returns the dropped ids.
+    pub fn discard(&self, sequence: &SequenceName) -> Vec<Range> {
+        self.shared().handles.discard(sequence)
     }
 
     /// Asks who the members are, and calls them as well from now on, beside the addresses that were given. A client with a
@@ -153,7 +144,8 @@ impl Client {
     pub async fn learn_members(&self) -> Result<(), ClientError> {
         let members = self.cluster().await?.members;
         let first = self.first_node();
-        self.nodes
+        self.shared()
+            .nodes
             .learn(members.iter().filter_map(|member| first.at(&member.api)));
         Ok(())
     }
@@ -163,105 +155,7 @@ impl Client {
     }
 
     fn first_node(&self) -> NodeUrl {
-        self.nodes.known().first().clone()
-    }
-
-    /// Leases the next `count` values of a sequence, under a key of its own: a lost answer costs time and no value. Of a cached
-    /// sequence, where a key would cost time, it leases without one as soon as it knows: a lost answer costs its values.
-    ///
-    /// # Errors
-    /// [`ClientError::Unknown`] where the deadline passed and the range may have been granted: the values are then used by
-    /// nobody, and leasing again gives others. [`ClientError::Fenced`] where a restored or another cluster granted what must not
-    /// be used. The other errors say that nothing was granted.
-    pub async fn lease(
-        &self,
-        sequence: &SequenceName,
-        count: RangeCount,
-    ) -> Result<Grant, ClientError> {
-        let key = IdempotencyKey::random();
-        self.send_lease(sequence, count, key, Effect::Keyed).await
-    }
-
-    /// Leases under a key of the caller's, who can then ask for the same range again, also from another process.
-    ///
-    /// # Errors
-    /// As for [`Client::lease`], but that leasing again with the same key gives the range that may have been granted.
-    /// Refused with `key_reused` where the key was used for another count.
-    pub async fn lease_keyed(
-        &self,
-        sequence: &SequenceName,
-        count: RangeCount,
-        key: &IdempotencyKey,
-    ) -> Result<Grant, ClientError> {
-        let key = key.clone();
-        self.send_lease(sequence, count, key, Effect::Idempotent)
-            .await
-    }
-
-    async fn send_lease(
-        &self,
-        sequence: &SequenceName,
-        count: RangeCount,
-        key: IdempotencyKey,
-        effect: Effect,
-    ) -> Result<Grant, ClientError> {
-        let body = LeaseBody {
-            count: Some(u64::from(count.get()).into()),
-        };
-        let path = format!("/v1/sequences/{sequence}/leases");
-        let known = self.fence.known(sequence);
-        let request = match effect {
-            // Nothing of it is in the log, so there is nothing to be found again under a key.
-            Effect::Keyed if known.cached => Request::new(Method::POST, path, Effect::Cached),
-            _ => Request::new(Method::POST, path, effect).with_key(key),
-        };
-        let request = request.with_body(&body);
-        let before = known.highest;
-        let answer = self.call(request).await?;
-        let node = answer.node_id();
-        // Under a key of the caller's the same range is given again, however long ago it was granted first.
-        let again = effect == Effect::Idempotent && answer.was_given_before();
-        let before = before.filter(|_| !again);
-        let grant = answer.understood(|body| Grant::from_answer(body, node, sequence, count))?;
-        self.fence.pass(grant, before)
-    }
-
-    /// Leases from several sequences in one commit: all of it or nothing. A sequence may be named more than once.
-    ///
-    /// # Errors
-    /// As for [`Client::lease`]. A refusal tells which of the leases was refused: [`ClientError::position`].
-    pub async fn lease_all(
-        &self,
-        leases: &[(SequenceName, RangeCount)],
-    ) -> Result<Vec<Grant>, ClientError> {
-        let part = |(sequence, count): &(SequenceName, RangeCount)| LeasePartBody {
-            sequence: sequence.to_string(),
-            count: Some(u64::from(count.get()).into()),
-        };
-        let body: Vec<LeasePartBody> = leases.iter().map(part).collect();
-        let path = "/v1/leases".to_owned();
-        let request = Request::new(Method::POST, path, Effect::Keyed)
-            .with_key(IdempotencyKey::random())
-            .with_body(&body);
-        let before = leases
-            .iter()
-            .map(|(sequence, _)| self.fence.known(sequence).highest);
-        let before: Vec<Option<u64>> = before.collect();
-        let answer = self.call(request).await?;
-        let node = answer.node_id();
-        let grants: Vec<Grant> = answer.understood(|body: GrantsBody| {
-            if body.grants.len() != leases.len() {
-                return None;
-            }
-            let pairs = body.grants.into_iter().zip(leases);
-            pairs
-                .map(|(grant, (sequence, count))| Grant::from_answer(grant, node, sequence, *count))
-                .collect()
-        })?;
-        let grants = grants.into_iter().zip(before);
-        grants
-            .map(|(grant, before)| self.fence.pass(grant, before))
-            .collect()
+        self.shared().nodes.known().first().clone()
     }
 
     /// Changes of sequences, for real or to see what they would do.

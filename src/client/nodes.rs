@@ -121,6 +121,8 @@ enum NodeUrlFault {
 pub(super) struct Nodes {
     given: Known,
     known: RwLock<Arc<Known>>,
+    /// Known nodes that belong to another cluster.
+    excluded: RwLock<Vec<NodeUrl>>,
     spread: Spread,
     begin: AtomicUsize,
 }
@@ -152,13 +154,57 @@ impl Nodes {
         };
         Some(Self {
             known: RwLock::new(Arc::new(given.clone())),
+            excluded: RwLock::default(),
             given,
             spread,
             begin: AtomicUsize::new(0),
         })
     }
 
-    /// Those that a call begun now may ask.
+    /// Returns a copy for a forked child. Never blocks.
+    pub(super) fn after_fork(&self) -> Self {
+        let known = match self.known.try_read() {
+            Ok(known) => Arc::clone(&known),
+            Err(_locked) => Arc::new(self.given.clone()),
+        };
+        Self {
+            given: self.given.clone(),
+            known: RwLock::new(known),
+            excluded: RwLock::default(),
+            spread: self.spread,
+            begin: AtomicUsize::new(self.begin.load(Ordering::Relaxed)),
+        }
+    }
+
+    /// Returns the nodes that a call may use: the known nodes, except those of another cluster.
+    pub(super) fn usable(&self) -> Arc<Known> {
+        let known = self.known();
+        let excluded = self.excluded.read().unwrap_or_else(PoisonError::into_inner);
+        if excluded.is_empty() {
+            return known;
+        }
+        let mut usable = known.iter().filter(|url| !excluded.contains(url)).cloned();
+        let Some(first) = usable.next() else {
+            return Arc::clone(&known);
+        };
+        let rest = usable.collect();
+        Arc::new(Known { first, rest })
+    }
+
+    /// Replaces the set of nodes that belong to another cluster.
+    pub(super) fn exclude(&self, nodes: Vec<NodeUrl>) {
+        let excluded = self.excluded.write();
+        *excluded.unwrap_or_else(PoisonError::into_inner) = nodes;
+    }
+
+    /// Makes sticky calls begin at this node.
+    pub(super) fn prefer(&self, node: &NodeUrl) {
+        if let Some(place) = self.usable().iter().position(|url| url == node) {
+            self.begin_at(place);
+        }
+    }
+
+    /// Returns the given nodes, followed by the learned ones.
     pub(super) fn known(&self) -> Arc<Known> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(&known)
@@ -245,6 +291,11 @@ pub(super) struct Stop<'a> {
 }
 
 impl Stop<'_> {
+    /// Whether this call has already tried the node.
+    pub(super) fn is_retry(&self) -> bool {
+        0 < self.setbacks
+    }
+
     pub(super) fn setback(&self, reason: SetbackReason) -> Box<Setback> {
         Box::new(Setback {
             node: self.url.clone(),
@@ -299,7 +350,7 @@ impl<'a> Tour<'a> {
 }
 
 /// How long a node is left alone after so many setbacks.
-fn backoff(setbacks: u32) -> Duration {
+pub(super) fn backoff(setbacks: u32) -> Duration {
     let doubled = BACKOFF_FIRST.saturating_mul(1 << setbacks.min(10));
     doubled.min(BACKOFF_MAX)
 }

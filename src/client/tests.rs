@@ -1,5 +1,7 @@
 //! The client against nodes that answer what a test wants: what is asked again, what never is.
 
+mod node_list;
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -9,6 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::*;
+use crate::sequence::RangeCount;
 use crate::wire::{MemberBody, MemberRole, Number, Problem, ProblemOutcome};
 
 /// What a stub does with one request.
@@ -42,7 +45,30 @@ struct Asked {
 struct Stub {
     address: SocketAddr,
     asked: Arc<Mutex<Vec<Asked>>>,
+    probes: Arc<Mutex<Probes>>,
     _task: JoinSet<()>,
+}
+
+/// The replies to the cluster check's requests, and how many there were. These requests are not recorded as `Asked`.
+struct Probes {
+    replies: VecDeque<Reply>,
+    count: usize,
+}
+
+fn member_of(cluster: &str, epoch: u64) -> Reply {
+    answers(
+        200,
+        &format!("{{\"cluster\":\"{cluster}\",\"epoch\":{epoch}}}"),
+    )
+}
+
+/// Takes the next reply. The last one repeats.
+fn next_reply(replies: &mut VecDeque<Reply>) -> Reply {
+    if 1 < replies.len() {
+        replies.pop_front().unwrap()
+    } else {
+        replies[0].clone()
+    }
 }
 
 impl Stub {
@@ -53,18 +79,33 @@ impl Stub {
         let replies = Arc::new(Mutex::new(replies.into_iter().collect::<VecDeque<_>>()));
         let mut task = JoinSet::new();
         let seen = Arc::clone(&asked);
+        let probes = Arc::new(Mutex::new(Probes {
+            replies: [member_of("c", 1)].into(),
+            count: 0,
+        }));
+        let probed = Arc::clone(&probes);
         task.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                connections.spawn(serve(stream, Arc::clone(&replies), Arc::clone(&seen)));
+                let (replies, seen) = (Arc::clone(&replies), Arc::clone(&seen));
+                connections.spawn(serve(stream, replies, seen, Arc::clone(&probed)));
             }
         });
         Self {
             address,
             asked,
+            probes,
             _task: task,
         }
+    }
+
+    fn reply_to_probes(&self, replies: impl IntoIterator<Item = Reply>) {
+        self.probes.lock().unwrap().replies = replies.into_iter().collect();
+    }
+
+    fn probes(&self) -> usize {
+        self.probes.lock().unwrap().count
     }
 
     fn asked(&self) -> Vec<String> {
@@ -83,16 +124,16 @@ async fn serve(
     mut stream: TcpStream,
     replies: Arc<Mutex<VecDeque<Reply>>>,
     asked: Arc<Mutex<Vec<Asked>>>,
+    probes: Arc<Mutex<Probes>>,
 ) {
     while let Some(request) = read_request(&mut stream).await {
-        asked.lock().unwrap().push(request);
-        let reply = {
-            let mut replies = replies.lock().unwrap();
-            if 1 < replies.len() {
-                replies.pop_front().unwrap()
-            } else {
-                replies[0].clone()
-            }
+        let reply = if request.line.starts_with("GET /v1/cluster?timeout=10ms ") {
+            let mut probes = probes.lock().unwrap();
+            probes.count += 1;
+            next_reply(&mut probes.replies)
+        } else {
+            asked.lock().unwrap().push(request);
+            next_reply(&mut replies.lock().unwrap())
         };
         match reply {
             Reply::Http {

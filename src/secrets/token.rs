@@ -3,6 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use rand::rngs::OsRng;
+use rand::{Rng as _, TryRngCore as _};
+
 /// By which a token is known wherever it turns up.
 pub(crate) const PREFIX: &str = "hwt_";
 /// 256 bits in digits of base 62.
@@ -19,7 +22,8 @@ impl TokenSecret {
     /// A new one, which nobody can guess.
     #[must_use]
     pub fn generate() -> Self {
-        let random = in_base_62(rand::random::<[u8; 32]>(), RANDOM_DIGITS);
+        // A forked child would repeat the output of its parent's thread-local generator.
+        let random = in_base_62(OsRng.unwrap_err().random::<[u8; 32]>(), RANDOM_DIGITS);
         let check = check_digits(&random);
         Self(format!("{PREFIX}{random}{check}").into())
     }

@@ -78,6 +78,7 @@ kinds! {
         OlderNode = "older_node",
         TooManyNodes = "too_many_nodes",
         Fenced = "fenced",
+        ClusterMismatch = "cluster_mismatch",
     }
     GONE {
         Retired = "retired",

@@ -3,6 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use rand::rngs::OsRng;
+use rand::{Rng as _, TryRngCore as _};
+
 /// The header's name.
 pub(crate) const KEY_HEADER: &str = "idempotency-key";
 /// The header of an answer that was given before, under the same key.
@@ -19,7 +22,8 @@ impl IdempotencyKey {
     /// One that nobody has used: 128 random bits.
     #[must_use]
     pub fn random() -> Self {
-        Self(format!("{:032x}", rand::random::<u128>()))
+        // A forked child would repeat the output of its parent's thread-local generator.
+        Self(format!("{:032x}", OsRng.unwrap_err().random::<u128>()))
     }
 
     /// The key as text.

@@ -53,9 +53,13 @@ mod events;
 #[cfg(test)]
 mod examples;
 #[cfg(test)]
+mod fork;
+#[cfg(test)]
 mod formation;
 #[cfg(test)]
 mod golden;
+#[cfg(test)]
+mod handles;
 #[cfg(test)]
 mod import;
 #[cfg(test)]

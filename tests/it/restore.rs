@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use highwater::chaos::ClaimedPort;
-use highwater::client::{Client, ClientError, FenceReason, Grant, Spread};
+use highwater::client::{Client, ClientError, FenceReason, Grant};
 use highwater::{RangeCount, SequenceName};
 use serde_json::Value;
 
@@ -445,29 +445,10 @@ async fn members_that_were_restored_each_by_itself_refuse_one_another_and_say_wh
         nodes[place].wait_until_said(alone, 1).await;
         urls.push(url);
     }
-    // Who asks both is told that they are two.
-    let client = Client::builder()
-        .nodes(urls)
-        .spread(Spread::RoundRobin)
-        .build()
-        .unwrap();
-    let mut answers = Vec::new();
-    for _ in 0..3 {
-        answers.push(ask(&client).await);
-    }
-    assert_eq!(answers[0].as_ref().unwrap().cluster(), clusters[0]);
-    // Which it is depends on the seconds in which they were restored.
-    assert!(
-        matches!(
-            answers[1..],
-            [_, Err(FenceReason::OldEpoch { .. })]
-                | [
-                    Err(FenceReason::OtherCluster { .. } | FenceReason::NotAbove { .. }),
-                    _
-                ]
-        ),
-        "{answers:?}"
-    );
+    // A client rejects a node list with both.
+    let client = Client::builder().nodes(urls).build().unwrap();
+    let rejected = client.lease(&photos(), RangeCount::ONE).await.unwrap_err();
+    assert_eq!(rejected.problem().unwrap().code, "cluster_mismatch");
     for node in nodes {
         assert!(node.terminate().await.success());
     }

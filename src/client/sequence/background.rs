@@ -5,8 +5,7 @@
 
 use std::future::Future;
 use std::io;
-use std::process;
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::Duration;
 
@@ -26,8 +25,6 @@ const MEMBERS_LEARNED_EVERY: Duration = Duration::from_secs(60);
 pub(in crate::client) struct Background {
     runtime: Handle,
     client: Client,
-    /// The process whose thread it is: a copy of that has none.
-    pub(super) process: u32,
     /// Its end ends the thread.
     _running: oneshot::Sender<()>,
 }
@@ -41,7 +38,6 @@ impl Background {
         Ok(Arc::new(Self {
             runtime,
             client,
-            process: process::id(),
             _running: running,
         }))
     }
@@ -64,23 +60,31 @@ fn spawn_thread(ended: oneshot::Receiver<()>) -> io::Result<Handle> {
         .enable_all()
         .build()?;
     let handle = runtime.handle().clone();
+    let started = Arc::new(Barrier::new(2));
+    let running = Arc::clone(&started);
     thread::Builder::new()
         .name("highwater-refill".to_owned())
         .spawn(move || {
+            running.wait();
             // Nothing is sent: the other end goes.
             drop(runtime.block_on(ended));
         })?;
+    // A starting thread holds a lock of the standard library. A child forked at that moment could not start any thread.
+    started.wait();
     Ok(handle)
 }
 
 /// A cluster's members change while a worker runs.
 async fn learn(client: Client) {
     let mut ticks = interval(MEMBERS_LEARNED_EVERY);
+    // The first tick is immediate.
+    ticks.tick().await;
     loop {
-        ticks.tick().await;
         // Where nobody tells, those that are known stay.
         if let Err(error) = client.learn_members().await {
             tracing::debug!(%error, "members were not learned");
         }
+        ticks.tick().await;
+        client.shared().check.repeat_if_provisional();
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! This file is also read by `tests/buffer_model.rs`, with loom's atomics for those of the standard library.
 
-use std::fmt;
+use std::{fmt, iter};
 
 use super::atomics::{AtomicBool, AtomicU64, Ordering};
 
@@ -201,6 +201,15 @@ impl Buffer {
         let generation = place.next().generation();
         slot.generation.store(generation, Ordering::Release);
         Ok(())
+    }
+
+    /// Takes all values. The caller must prevent a concurrent [`Buffer::put`].
+    pub(super) fn drain(&self) -> Vec<Piece> {
+        iter::from_fn(|| Some(self.take(u32::MAX).ok()?.piece)).collect()
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.place().is_closed()
     }
 
     /// Ends it: nothing is taken from now on. The place where it ended, for the first that ends it.

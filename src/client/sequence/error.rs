@@ -14,9 +14,9 @@ pub enum NextError {
     /// The handle was closed.
     #[error("this handle is closed: ask its client for another")]
     Closed,
-    /// The handle is another process's, whose values it must not share.
+    /// This process is a forked child and could not start its own background thread. The next call tries again.
     #[error(
-        "this process was forked from process {parent}, which has the same values: make the client after the fork"
+        "this process was forked from process {parent} and cannot start its own thread to lease ranges: check its limits on threads and open files"
     )]
     Forked {
         /// The process that made the client.

@@ -49,7 +49,7 @@ pub(super) fn waited(sequence: &SequenceName) {
     facade::count("highwater_client_waits_total", sequence, 1);
 }
 
-/// A handle was closed with these values.
+/// A handle discarded these values or was closed with them.
 pub(super) fn unused(sequence: &SequenceName, ranges: &[Range]) {
     let count = ranges.iter().map(Range::count).sum();
     facade::count("highwater_client_values_unused_total", sequence, count);

@@ -1,15 +1,17 @@
 //! A sequence's values out of memory: two ranges, of which one is used while the next is there or on its way.
 //!
 //! In the order of a call: [`supply`] has what callers touch, over [`buffer`], which is free of locks; [`refill`] leases what
-//! [`size`] says, on the thread of [`background`].
+//! [`size`] says, on the thread of [`background`]. A [`handle`] holds these for one process, and a forked child opens its own.
 
 mod background;
 mod blocking;
 mod buffer;
 mod error;
+mod handle;
 mod ids;
 mod meter;
 mod refill;
+mod registry;
 mod size;
 mod supply;
 
@@ -22,41 +24,32 @@ pub(super) use background::Background;
 pub use blocking::BlockingSequence;
 pub use error::{NextError, OpenError};
 pub use ids::Ids;
+pub(super) use registry::Registry;
 
-use std::num::NonZeroU64;
+use std::future::{Future, poll_fn};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::pin::pin;
+use std::ptr;
+use std::task::Poll;
 
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
-
-use super::Grant;
+use super::per_process::PerProcess;
+use super::{Client, Grant};
 use crate::sequence::{IdForm, Range, RangeCount, SequenceName};
-use buffer::Piece;
-use refill::Refill;
-use size::Sizer;
-use supply::Supply;
+use handle::Handle;
 
 /// A handle to one sequence: see [`Client::sequence`](super::Client::sequence). It is shared by reference, and every caller gets
 /// values of its own, each caller's rising. Two handles have each their ranges and no order between them.
 #[derive(Debug)]
 pub struct Sequence {
-    supply: Arc<Supply>,
-    background: Arc<Background>,
-    refill: Mutex<Option<Running>>,
-}
-
-/// The task that leases, and what tells it to end.
-#[derive(Debug)]
-struct Running {
-    task: JoinHandle<Option<Piece>>,
-    /// Its end.
-    closing: oneshot::Sender<()>,
+    handle: PerProcess<Handle>,
+    client: Client,
+    name: SequenceName,
+    sizes: RangeInclusive<u32>,
 }
 
 impl Sequence {
     pub(super) fn open(
-        background: Arc<Background>,
+        client: &Client,
         name: SequenceName,
         sizes: RangeInclusive<u32>,
     ) -> Result<Self, OpenError> {
@@ -66,22 +59,18 @@ impl Sequence {
                 largest: *sizes.end(),
             });
         }
-        let client = background.client().clone();
-        let supply = Arc::new(Supply::new(client, name, background.process));
-        let (closing, closed) = oneshot::channel();
-        let refill = Refill::new(Arc::clone(&supply), Sizer::new(sizes));
-        let task = background.spawn(refill.run(closed));
         Ok(Self {
-            supply,
-            background,
-            refill: Mutex::new(Some(Running { task, closing })),
+            handle: PerProcess::new(Handle::open(client, name.clone(), sizes.clone())?),
+            client: client.clone(),
+            name,
+            sizes,
         })
     }
 
     /// Which sequence.
     #[must_use]
     pub fn name(&self) -> &SequenceName {
-        self.supply.sequence()
+        &self.name
     }
 
     /// The next value: out of memory while there is one, which asks nobody and waits for nothing.
@@ -101,11 +90,17 @@ impl Sequence {
     #[inline]
     #[must_use]
     pub fn try_next_id(&self) -> Option<u64> {
-        self.supply.take(1).map(|piece| piece.first)
+        let handle = self.handle.get().or_else(|| self.own_handle().ok())?;
+        handle.supply.take(1).map(|piece| piece.first)
     }
 
     async fn wait(&self) -> Result<u64, NextError> {
-        Ok(self.supply.wait(1).await?.first)
+        loop {
+            let handle = self.own_handle()?;
+            if let Some(done) = self.unless_forked(handle, handle.supply.wait(1)).await {
+                return Ok(done?.first);
+            }
+        }
     }
 
     /// The next `count` values, rising, which need not follow one another.
@@ -113,20 +108,12 @@ impl Sequence {
     /// # Errors
     /// As for [`Sequence::next_id`]. Those that were taken by then are nobody's: a gap.
     pub async fn next_ids(&self, count: u32) -> Result<Vec<u64>, NextError> {
-        // Room for what is there: how much more there will be is the cluster's to say.
-        let there = self.supply.remaining().min(count.into());
-        let mut ids = Vec::with_capacity(there.try_into().unwrap_or_default());
-        let mut missing = count;
-        while 0 < missing {
-            let piece = match self.supply.take(missing) {
-                Some(piece) => piece,
-                None => self.supply.wait(missing).await?,
-            };
-            missing -= piece.count;
-            let value = |place| piece.first + u64::from(place) * piece.increment;
-            ids.extend((0..piece.count).map(value));
+        loop {
+            let handle = self.own_handle()?;
+            if let Some(done) = self.unless_forked(handle, handle.next_ids(count)).await {
+                return done;
+            }
         }
-        Ok(ids)
     }
 
     /// Leases a range of its own from the cluster, beside those in memory and above them.
@@ -134,13 +121,11 @@ impl Sequence {
     /// # Errors
     /// As for [`Client::lease`](super::Client::lease).
     pub async fn lease(&self, count: RangeCount) -> Result<Grant, NextError> {
-        self.supply.check_process()?;
-        let supply = Arc::clone(&self.supply);
-        let lease = async move { supply.client().lease(supply.sequence(), count).await };
-        // On the thread whose connections are used. It runs as long as this handle.
-        match self.background.spawn(lease).await {
-            Ok(leased) => Ok(leased?),
-            Err(_ended) => Err(NextError::Closed),
+        loop {
+            let handle = self.own_handle()?;
+            if let Some(done) = self.unless_forked(handle, handle.lease(count)).await {
+                return done;
+            }
         }
     }
 
@@ -156,53 +141,65 @@ impl Sequence {
         BlockingSequence::new(self)
     }
 
-    /// How values of this sequence are written in JSON, of whichever size: known once there was one, numbers before.
+    /// How values of this sequence are written in JSON, according to the latest grant. Numbers before the first grant.
     #[must_use]
     pub fn id_form(&self) -> IdForm {
-        let form = self.supply.form().get();
-        form.copied().unwrap_or(IdForm::Number)
+        let handle = self.handle.get();
+        handle.map_or(IdForm::Number, |handle| handle.supply.form())
     }
 
     /// How many values are in memory.
     #[must_use]
     pub fn remaining(&self) -> u64 {
-        self.supply.remaining()
+        let handle = self.handle.get();
+        handle.map_or(0, |handle| handle.supply.remaining())
+    }
+
+    /// Drops the buffered ids and returns them. The range of a refill in flight is dropped when it arrives, so every later call
+    /// gets ids that were leased after this one.
+    ///
+    /// Call it after another client has advanced or retired the sequence.
+    pub fn discard(&self) -> Vec<Range> {
+        let handle = self.handle.get();
+        handle.map_or_else(Vec::new, |handle| handle.supply.discard())
     }
 
     /// Ends the handle, and tells what nobody took of it, which nobody will get. It waits for a lease that is under way. Nothing
-    /// where the handle was closed before, or is another process's.
+    /// where the handle was closed before. In a forked child it closes only the child's ranges.
     pub async fn close(&self) -> Vec<Range> {
-        let running = self.running().take();
-        let (Some(running), Some(ended)) = (running, self.supply.close()) else {
+        let Ok(handle) = self.own_handle() else {
             return Vec::new();
         };
-        if self.supply.check_process().is_err() {
-            // The values are the other process's, and so is the thread that would end the task.
-            return Vec::new();
-        }
-        drop(running.closing);
-        let late = running.task.await.ok().flatten();
-        let unused = self.supply.rest(ended).into_iter().chain(late);
-        let unused: Vec<Range> = unused.filter_map(to_range).collect();
-        meter::unused(self.name(), &unused);
-        unused
+        let unused = self.unless_forked(handle, handle.close()).await;
+        unused.unwrap_or_default()
     }
 
-    fn running(&self) -> std::sync::MutexGuard<'_, Option<Running>> {
-        self.refill.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns the calling process's handle. A forked child opens a new one.
+    #[cold]
+    fn own_handle(&self) -> Result<&Handle, NextError> {
+        self.handle.get_or_replace(|inherited| {
+            let opened = Handle::open(&self.client, self.name.clone(), self.sizes.clone());
+            let handle = opened.map_err(|error| {
+                tracing::warn!(?error, "cannot reopen a handle after a fork");
+                let parent = self.handle.first_process();
+                NextError::Forked { parent }
+            })?;
+            if inherited.supply.is_closed() {
+                handle.supply.close();
+            }
+            Ok(handle)
+        })
     }
-}
 
-impl Drop for Sequence {
-    fn drop(&mut self) {
-        // The task ends with its `closing`. What is lost is counted only by `close`, which knows it.
-        self.supply.close();
+    /// Runs `work` on `handle`. Returns `None` in a child that inherits the unfinished future, whose result belongs to the parent.
+    async fn unless_forked<T>(&self, handle: &Handle, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        poll_fn(|context| match self.handle.get() {
+            Some(own) if ptr::eq(own, handle) => work.as_mut().poll(context).map(Some),
+            _ => Poll::Ready(None),
+        })
+        .await
     }
-}
-
-fn to_range(piece: Piece) -> Option<Range> {
-    let count = RangeCount::try_from(u64::from(piece.count)).ok()?;
-    Range::starting_at(piece.first, count, NonZeroU64::new(piece.increment)?)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! values. A refusal, which another try does not change, is told to them at once.
 
 use std::future::{Future, pending};
+use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,23 +17,28 @@ use super::buffer::Piece;
 use super::meter;
 use super::size::Sizer;
 use super::supply::Supply;
-use crate::client::{ClientError, Grant, Setback, SetbackReason};
+use crate::client::{ClientError, Grant, Setback, SetbackReason, quota};
 use crate::sequence::RangeCount;
+use crate::wire::Problem;
 
 /// How long it rests after a first failure: the call itself has asked every node, again and again, for its whole deadline.
 const REST_FIRST: Duration = Duration::from_millis(100);
 /// The longest rest, where nobody waits. Who begins to wait ends it.
 const REST_MAX: Duration = Duration::from_secs(5);
-/// How often a lease is made smaller to what a sequence has left, of which others take as well. The last is of one value.
+/// How often a lease shrinks to fit a limit, a quota or the rest of a sequence. The last attempt requests one value.
 const SMALLER_LEASES_MAX: u32 = 5;
+/// The divisor for a lease that competes with other workers for a rate quota.
+const CONTENDED_DIVISOR: u32 = 4;
 
 /// The task of one handle.
 #[derive(Debug)]
 pub(super) struct Refill {
     supply: Arc<Supply>,
     sizer: Sizer,
-    /// How many values were leased in all.
-    leased: u64,
+    /// The highest value granted so far.
+    highest: Option<u64>,
+    /// How many changes to the sequence the last lease accounted for.
+    changes: u64,
     /// Why the last lease failed, and how often leases have failed since one did not.
     failures: Option<(ClientError, u32)>,
 }
@@ -51,7 +57,8 @@ impl Refill {
         Self {
             supply,
             sizer,
-            leased: 0,
+            highest: None,
+            changes: 0,
             failures: None,
         }
     }
@@ -88,56 +95,98 @@ impl Refill {
     async fn fetch(&mut self) -> Result<Option<Piece>, ClientError> {
         let supply = Arc::clone(&self.supply);
         let begun = Instant::now();
+        let version = supply.version();
+        if mem::replace(&mut self.changes, version.changes) != version.changes {
+            self.sizer.forget_limit();
+        }
         let failure = self.failures.as_ref().map(|(error, _)| error.clone());
         let count = match &failure {
             // How many are used while there are none says nothing.
             Some(_) => self.sizer.again(),
-            None => self.sizer.next(begun, self.used()),
+            None => self.sizer.next(begun, supply.used()),
         };
-        let grant = attend(&supply, failure, self.lease(count)).await?;
+        let grant = match attend(&supply, failure, self.lease(count)).await {
+            Ok(grant) => grant,
+            // The error may predate the change, so try again.
+            Err(ClientError::Refused { .. }) if supply.version() != version => return Ok(None),
+            Err(error) => {
+                if error
+                    .problem()
+                    .is_some_and(|problem| problem.code == "retired")
+                {
+                    supply.discard();
+                }
+                return Err(error);
+            }
+        };
         meter::leased(supply.sequence(), grant.count(), begun.elapsed());
-        supply.form().get_or_init(|| grant.id_form());
         if self.failures.take().is_some() {
-            self.sizer.begin_again(Instant::now(), self.used());
+            self.sizer.begin_again(Instant::now(), supply.used());
         }
-        self.leased = self.leased.saturating_add(u64::from(grant.count()));
+        self.highest = Some(grant.last());
         let range = Piece {
             first: grant.first(),
             increment: grant.increment(),
             count: grant.count(),
         };
-        Ok(supply.put(range, self.sizer.low_at(range.count)).err())
+        let low_at = self.sizer.low_at(range.count);
+        Ok(supply.put(range, grant.id_form(), low_at, version).err())
     }
 
-    /// How many values were taken in all.
-    fn used(&self) -> u64 {
-        self.leased.saturating_sub(self.supply.remaining())
-    }
-
-    /// Leases so many values, or as many as the sequence gives at once, or has left.
+    /// Leases `count` values, or fewer if a limit, a quota or the end of the sequence requires it.
     async fn lease(&mut self, mut count: RangeCount) -> Result<Grant, ClientError> {
         let (client, sequence) = (self.supply.client().clone(), self.supply.sequence().clone());
         let mut tries_left = SMALLER_LEASES_MAX;
         loop {
-            let error = match client.lease(&sequence, count).await {
-                Err(error) if is_too_many(&error) && 0 < tries_left => error,
+            let problem = match client
+                .lease_for_refill(&sequence, count, self.highest)
+                .await
+            {
+                Err(ClientError::Refused { problem }) if 0 < tries_left => problem,
                 done => return done,
             };
-            let shown = client.show_sequence(&sequence).await?;
-            self.sizer.limit(shown.max_lease);
-            let left = match shown.remaining.get().unwrap_or(u64::MAX) {
-                // The last values of a cached sequence are reserved, and do not count as remaining.
-                0 if 0 < shown.cache => u64::from(count.get() / 2),
-                left => left,
+            let most = match problem.code.as_str() {
+                "quota" => self.fit_quota(&problem, count.get()),
+                "invalid_count" | "exhausted" => self.fit_sequence(count.get()).await?,
+                _ => 0,
             };
-            let most = left.min(shown.max_lease.into()).min(count.get().into());
             let most = if tries_left == 1 { most.min(1) } else { most };
-            let Ok(smaller) = RangeCount::try_from(most) else {
-                return Err(error);
+            let Ok(smaller) = RangeCount::try_from(u64::from(most)) else {
+                return Err(ClientError::Refused { problem });
             };
             count = smaller;
             tries_left -= 1;
         }
+    }
+
+    /// Returns the count to request after a quota rejected `count`, or 0 if no lease can succeed.
+    fn fit_quota(&mut self, problem: &Problem, count: u32) -> u32 {
+        let limit = match quota::ids_per_second(problem) {
+            Some(rate) if count <= rate => return count.div_ceil(CONTENDED_DIVISOR),
+            // One second's quota keeps each wait well within the default deadline.
+            Some(rate) => rate,
+            None => {
+                let reported = quota::lease_max(problem).filter(|most| *most < count);
+                reported.unwrap_or(count / 2)
+            }
+        };
+        self.sizer.limit(Instant::now(), limit);
+        limit
+    }
+
+    /// Returns the count to request after the sequence rejected `count`, or 0 if it is exhausted.
+    async fn fit_sequence(&mut self, count: u32) -> Result<u32, ClientError> {
+        let shown = self.supply.client().show_sequence(self.supply.sequence());
+        let shown = shown.await?;
+        if shown.max_lease < count {
+            self.sizer.limit(Instant::now(), shown.max_lease);
+        }
+        let left = match shown.remaining.get().unwrap_or(u64::MAX) {
+            // The last values of a cached sequence are reserved, and do not count as remaining.
+            0 if 0 < shown.cache => count / 2,
+            left => u32::try_from(left).unwrap_or(u32::MAX),
+        };
+        Ok(left.min(shown.max_lease).min(count))
     }
 
     /// Tells who has to know, and waits until another try makes sense.
@@ -172,6 +221,7 @@ impl Refill {
         tokio::select! {
             () = sleep_until(until.into()) => {}
             () = self.supply.woken() => {}
+            () = self.supply.changed() => {}
         }
         if is_final && !self.supply.is_awaited() {
             After::Over
@@ -223,25 +273,15 @@ fn elapsed(supply: &Supply, failure: Option<&ClientError>) -> ClientError {
         })
 }
 
-/// Whether fewer values might be granted.
-fn is_too_many(error: &ClientError) -> bool {
-    let ClientError::Refused { problem } = error else {
-        return false;
-    };
-    matches!(problem.code.as_str(), "invalid_count" | "exhausted")
-}
-
 #[cfg(test)]
 mod tests {
-    use std::process;
-
     use super::*;
     use crate::client::FakeCluster;
 
     #[tokio::test(start_paused = true)]
     async fn whoever_waits_is_not_left_to_the_longest_rest_between_leases_that_fail() {
         let client = FakeCluster::new().client_builder().build().unwrap();
-        let supply = Supply::new(client, "photos".parse().unwrap(), process::id());
+        let supply = Supply::new(client, "photos".parse().unwrap());
         let (answer, _answered) = oneshot::channel();
         supply.await_for_test(Instant::now() + REST_MAX * 10, answer);
         let error = elapsed(&supply, None);

@@ -19,12 +19,16 @@ const AHEAD_PART: u32 = 5;
 const STEP: u32 = 2;
 /// The size of a first range, within the bounds.
 const FIRST: u32 = 100;
+/// How long a limit from the cluster applies. A larger lease then detects whether the limit was raised.
+const LIMIT_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Sizes of ranges, and when each is low.
 #[derive(Debug)]
 pub(super) struct Sizer {
     bounds: RangeInclusive<u32>,
     size: u32,
+    /// The largest lease that the cluster allows, and when it reported that. Takes precedence over `bounds`.
+    limit: Option<(u32, Instant)>,
     /// When the last range was fetched, and how many values had been used by then.
     last: Option<(Instant, u64)>,
     /// How many were used between the last two, and in which time.
@@ -38,6 +42,7 @@ impl Sizer {
         Self {
             bounds,
             size,
+            limit: None,
             last: None,
             pace: None,
         }
@@ -45,6 +50,8 @@ impl Sizer {
 
     /// A range is fetched now: how many values it is to have, where so many were used in all.
     pub(super) fn next(&mut self, now: Instant, used: u64) -> RangeCount {
+        self.limit
+            .take_if(|(_, since)| *since + LIMIT_AGE_MAX <= now);
         if let Some((before, used_before)) = self.last.replace((now, used)) {
             let time = now
                 .saturating_duration_since(before)
@@ -63,6 +70,7 @@ impl Sizer {
     /// The last range was not granted: how many values are to be asked for once more.
     pub(super) fn again(&self) -> RangeCount {
         let size = self.size.clamp(*self.bounds.start(), *self.bounds.end());
+        let size = self.limit.map_or(size, |(most, _)| size.min(most));
         RangeCount::try_from(u64::from(size)).unwrap_or(RangeCount::ONE)
     }
 
@@ -71,11 +79,14 @@ impl Sizer {
         self.last = Some((now, used));
     }
 
-    /// The sequence gives no more at once.
-    pub(super) fn limit(&mut self, most: u32) {
-        let end = (*self.bounds.end()).min(most.max(1));
-        let start = (*self.bounds.start()).min(end);
-        self.bounds = start..=end;
+    /// Records that the cluster allows at most `most` values in one lease.
+    pub(super) fn limit(&mut self, now: Instant, most: u32) {
+        self.limit = Some((most, now));
+    }
+
+    /// Forgets the limit, because the sequence's settings have changed.
+    pub(super) fn forget_limit(&mut self) {
+        self.limit = None;
     }
 
     /// How many values of a range are used when the next is to be fetched.
@@ -151,9 +162,21 @@ mod tests {
         let now = Instant::now();
         assert_eq!(sizer.next(now, u64::MAX).get(), 1_000);
 
-        sizer.limit(64);
+        sizer.limit(now, 64);
 
         assert_eq!(sizer.next(now, u64::MAX).get(), 64);
         assert_eq!(Sizer::new(500..=1_000).next(now, 0).get(), 500);
+    }
+
+    #[test]
+    fn limit_overrides_the_bounds_until_it_expires() {
+        let mut sizer = Sizer::new(500..=1_000);
+        let now = Instant::now();
+        sizer.limit(now, 64);
+
+        let limited = sizer.next(now + LIMIT_AGE_MAX / 2, 0).get();
+        let expired = sizer.next(now + LIMIT_AGE_MAX, 64).get();
+
+        assert_eq!((limited, expired), (64, 500));
     }
 }

@@ -3,8 +3,8 @@
 //! Values are taken without a lock. Only who finds none stands in a list, and is told there is something to take, or why not.
 
 use std::mem;
-use std::process;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::num::NonZeroU64;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use tokio::sync::{Notify, oneshot};
@@ -12,7 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use super::buffer::{Buffer, Empty, Piece, Place, Taken};
 use super::{NextError, meter};
 use crate::client::Client;
-use crate::sequence::{IdForm, SequenceName};
+use crate::sequence::{IdForm, Range, RangeCount, SequenceName};
 
 /// Values of one sequence, for one handle.
 #[derive(Debug)]
@@ -20,13 +20,31 @@ pub(super) struct Supply {
     client: Client,
     sequence: SequenceName,
     buffer: Buffer,
-    /// Known with the first range.
-    form: OnceLock<IdForm>,
+    /// Held while a range is put or the buffer is drained, so that no stale range enters the buffer after a discard.
+    ledger: Mutex<Ledger>,
     waiting: Mutex<Vec<Waiting>>,
     /// Somebody waits, or the buffer is low.
     wake: Notify,
-    /// The process whose values these are.
-    process: u32,
+    /// The client changed the sequence.
+    changed: Notify,
+}
+
+#[derive(Debug)]
+struct Ledger {
+    version: Version,
+    /// The form of the latest range.
+    form: IdForm,
+    /// How many values were put into the buffer and not discarded.
+    supplied: u64,
+}
+
+/// Counts the events that make the result of an earlier lease request stale.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Version {
+    /// Each one invalidates errors and size limits.
+    pub(super) changes: u64,
+    /// Each one invalidates granted ranges.
+    discards: u64,
 }
 
 /// A caller that found no value.
@@ -38,16 +56,19 @@ pub(super) struct Waiting {
 }
 
 impl Supply {
-    /// For the callers of this process.
-    pub(super) fn new(client: Client, sequence: SequenceName, process: u32) -> Self {
+    pub(super) fn new(client: Client, sequence: SequenceName) -> Self {
         Self {
             client,
             sequence,
             buffer: Buffer::new(),
-            form: OnceLock::new(),
+            ledger: Mutex::new(Ledger {
+                version: Version::default(),
+                form: IdForm::Number,
+                supplied: 0,
+            }),
             waiting: Mutex::default(),
             wake: Notify::new(),
-            process,
+            changed: Notify::new(),
         }
     }
 
@@ -59,8 +80,22 @@ impl Supply {
         &self.sequence
     }
 
-    pub(super) fn form(&self) -> &OnceLock<IdForm> {
-        &self.form
+    pub(super) fn form(&self) -> IdForm {
+        self.ledger().form
+    }
+
+    pub(super) fn version(&self) -> Version {
+        self.ledger().version
+    }
+
+    /// How many values callers have taken in total.
+    pub(super) fn used(&self) -> u64 {
+        let ledger = self.ledger();
+        ledger.supplied.saturating_sub(self.remaining())
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.buffer.is_closed()
     }
 
     pub(super) fn remaining(&self) -> u64 {
@@ -94,7 +129,6 @@ impl Supply {
         let until = Instant::now() + self.client.deadline();
         meter::waited(&self.sequence);
         loop {
-            self.check_process()?;
             let (answer, answered) = oneshot::channel();
             self.waiting().push(Waiting { until, answer });
             self.wake.notify_one();
@@ -114,27 +148,38 @@ impl Supply {
     /// Has the next range fetched, where nobody else does.
     #[cold]
     fn ask(&self) {
-        if !self.buffer.ask() {
-            return;
+        if self.buffer.ask() {
+            self.wake.notify_one();
         }
-        if self.check_process().is_err() {
-            // The other process goes on with these values.
-            self.buffer.close();
-            return;
-        }
-        self.wake.notify_one();
     }
 
-    /// # Errors
-    /// [`NextError::Forked`] in a copy of the process.
-    pub(super) fn check_process(&self) -> Result<(), NextError> {
-        if process::id() == self.process {
-            Ok(())
-        } else {
-            Err(NextError::Forked {
-                parent: self.process,
-            })
-        }
+    /// Empties the buffer and invalidates the range of a lease in flight. Returns the dropped values.
+    pub(super) fn discard(&self) -> Vec<Range> {
+        let mut ledger = self.ledger();
+        ledger.version.discards += 1;
+        let pieces = self.buffer.drain();
+        let count = pieces.iter().map(|piece| u64::from(piece.count)).sum();
+        ledger.supplied = ledger.supplied.saturating_sub(count);
+        drop(ledger);
+        self.count_unused(pieces)
+    }
+
+    /// Records that the client has changed the sequence.
+    pub(super) fn note_change(&self) {
+        self.ledger().version.changes += 1;
+        self.changed.notify_waiters();
+    }
+
+    /// Waits for the next [`Supply::note_change`].
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Counts the pieces as unused in the metrics, and returns them as ranges.
+    pub(super) fn count_unused(&self, pieces: impl IntoIterator<Item = Piece>) -> Vec<Range> {
+        let unused: Vec<Range> = pieces.into_iter().filter_map(to_range).collect();
+        meter::unused(&self.sequence, &unused);
+        unused
     }
 
     /// Whether somebody waits.
@@ -159,12 +204,27 @@ impl Supply {
         self.buffer.is_low()
     }
 
-    /// Puts a range behind the one in use.
+    /// Puts a range behind the one in use, or drops it if there was a discard since it was `requested`.
     ///
     /// # Errors
     /// The range, where the handle was closed meanwhile.
-    pub(super) fn put(&self, range: Piece, low_at: u32) -> Result<(), Piece> {
+    pub(super) fn put(
+        &self,
+        range: Piece,
+        form: IdForm,
+        low_at: u32,
+        requested: Version,
+    ) -> Result<(), Piece> {
+        let mut ledger = self.ledger();
+        if ledger.version.discards != requested.discards {
+            drop(ledger);
+            self.count_unused([range]);
+            return Ok(());
+        }
+        ledger.form = form;
         self.buffer.put(range, low_at)?;
+        ledger.supplied = ledger.supplied.saturating_add(range.count.into());
+        drop(ledger);
         self.answer(|_| Some(Ok(())));
         Ok(())
     }
@@ -220,4 +280,13 @@ impl Supply {
     fn waiting(&self) -> MutexGuard<'_, Vec<Waiting>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn to_range(piece: Piece) -> Option<Range> {
+    let count = RangeCount::try_from(u64::from(piece.count)).ok()?;
+    Range::starting_at(piece.first, count, NonZeroU64::new(piece.increment)?)
 }

@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::process;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use futures_core::Stream as _;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::buffer::Piece;
+use super::supply::Supply;
 use super::*;
 use crate::client::{Client, ClientError, FakeCluster, FakeFault};
 use crate::wire::{CreateBody, ProblemOutcome};
@@ -313,13 +316,15 @@ async fn a_task_may_wait_by_its_thread_however_often() {
 #[tokio::test]
 async fn whoever_takes_the_last_values_after_a_wait_has_the_next_range_fetched() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
-    let supply = Supply::new(client, "photos".parse().unwrap(), process::id());
+    let supply = Supply::new(client, "photos".parse().unwrap());
     let ten = Piece {
         first: 1,
         increment: 1,
         count: 10,
     };
-    supply.put(ten, 8).unwrap();
+    supply
+        .put(ten, IdForm::Number, 8, supply.version())
+        .unwrap();
 
     assert_eq!(supply.wait(10).await.unwrap(), ten);
 
@@ -360,7 +365,7 @@ async fn after_an_outage_ranges_are_as_large_as_before() {
 #[tokio::test]
 async fn a_caller_hears_after_its_deadline_though_a_lease_is_under_way() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
-    let supply = Supply::new(client, "photos".parse().unwrap(), process::id());
+    let supply = Supply::new(client, "photos".parse().unwrap());
     let (answer, answered) = oneshot::channel();
     supply.await_for_test(std::time::Instant::now(), answer);
 
@@ -370,37 +375,93 @@ async fn a_caller_hears_after_its_deadline_though_a_lease_is_under_way() {
     assert!(told.contains("in-memory gave no answer in time"), "{told}");
 }
 
-#[tokio::test]
-async fn a_copy_of_the_process_is_refused_once_it_needs_a_range() {
-    let (cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
-    let supply = Supply::new(client, "photos".parse().unwrap(), 1);
-
-    let refused = supply.wait(1).await.unwrap_err();
-
-    assert_eq!(
-        refused.to_string(),
-        "this process was forked from process 1, which has the same values: make the client after the fork"
-    );
-    assert_eq!(supply.take(1), None);
-    assert_eq!(cluster.leases(), 0);
+fn bounds(ranges: &[Range]) -> Vec<(u64, u64)> {
+    let bounds = ranges.iter().map(|range| (range.first(), range.last()));
+    bounds.collect()
 }
 
 #[tokio::test]
-async fn a_handle_that_a_copy_of_the_process_opens_is_refused_and_can_be_closed() {
-    let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
-    let mut background = Background::start(&client).unwrap();
-    Arc::get_mut(&mut background).unwrap().process = 1;
-    let open = || Sequence::open(Arc::clone(&background), "photos".parse().unwrap(), 1..=10);
+async fn discard_drops_both_buffered_ranges() {
+    let (_cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let photos = client.sequence_sized("photos", 10..=10).unwrap();
+    taken(&photos, 9).await;
+    wait_until("the second range arrives", || photos.remaining() == 11).await;
 
-    let (asked, untouched) = (open().unwrap(), open().unwrap());
+    let dropped = photos.discard();
 
-    assert!(matches!(
-        asked.next_id().await,
-        Err(NextError::Forked { parent: 1 })
-    ));
-    for handle in [asked, untouched] {
-        assert_eq!(handle.close().await, []);
+    assert_eq!(bounds(&dropped), [(10, 10), (11, 20)]);
+    assert_eq!(photos.remaining(), 0);
+    assert!(20 < photos.next_id().await.unwrap());
+}
+
+#[tokio::test]
+async fn discard_drops_the_range_of_a_refill_in_flight() {
+    let (cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let photos = client.sequence_sized("photos", 10..=10).unwrap();
+    cluster.set_fault(FakeFault::AnswersLost);
+    assert_eq!(photos.try_next_id(), None);
+    wait_until("1 to 10 are granted", || cluster.leases() == 1).await;
+
+    assert_eq!(client.discard(photos.name()), []);
+    cluster.set_fault(FakeFault::None);
+
+    assert_eq!(photos.next_id().await.unwrap(), 11);
+}
+
+#[tokio::test]
+async fn discarded_ids_do_not_grow_the_ranges() {
+    let (_cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let photos = client.sequence("photos").unwrap();
+    taken(&photos, 3).await;
+
+    photos.discard();
+
+    // The sizer derives the rate from this count.
+    assert_eq!(photos.own_handle().unwrap().supply.used(), 3);
+}
+
+#[tokio::test]
+async fn advance_drops_the_buffers_of_all_handles_to_that_sequence() {
+    let (_cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let (name, settings) = ("albums".parse().unwrap(), CreateBody::default());
+    client.create_sequence(&name, &settings).await.unwrap();
+    let handles = ["photos", "photos", "albums"].map(|name| client.sequence(name).unwrap());
+    for handle in &handles {
+        taken(handle, 1).await;
     }
+
+    client.advance(handles[0].name(), 5_000).await.unwrap();
+
+    assert!(5_000 < handles[0].next_id().await.unwrap());
+    assert!(5_000 < handles[1].next_id().await.unwrap());
+    assert_eq!(handles[2].next_id().await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn advance_with_an_unknown_outcome_drops_the_buffer() {
+    let (cluster, client) = cluster(CreateBody::default(), Duration::from_secs(1)).await;
+    let photos = client.sequence("photos").unwrap();
+    taken(&photos, 1).await;
+    cluster.set_fault(FakeFault::AnswersLost);
+
+    let error = client.advance(photos.name(), 5_000).await.unwrap_err();
+
+    assert_eq!(error.outcome(), ProblemOutcome::Unknown);
+    assert_eq!(photos.remaining(), 0);
+}
+
+#[tokio::test]
+async fn cancelled_advance_drops_the_buffer() {
+    let (cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let photos = client.sequence("photos").unwrap();
+    taken(&photos, 1).await;
+    cluster.set_fault(FakeFault::NotAnswered);
+
+    let advance = client.advance(photos.name(), 5_000);
+    let cancelled = tokio::time::timeout(Duration::from_millis(10), advance).await;
+
+    assert!(cancelled.is_err());
+    assert_eq!(photos.remaining(), 0);
 }
 
 #[tokio::test]

@@ -1,0 +1,149 @@
+//! Lease requests. Every grant passes the fence before the caller sees it.
+
+use reqwest::Method;
+
+use super::call::{Effect, Request};
+use super::{Client, ClientError, FenceReason, Grant, IdempotencyKey};
+use crate::sequence::{RangeCount, SequenceName};
+use crate::wire::{GrantsBody, LeaseBody, LeasePartBody, ProblemCode};
+
+/// What a lease is for.
+#[derive(Debug, Clone, Copy)]
+enum Purpose<'a> {
+    /// A new range for the caller.
+    Range,
+    /// The range of the caller's idempotency key.
+    Keyed(&'a IdempotencyKey),
+    /// A range for a handle's buffer, with the highest id that the handle has been granted.
+    Refill(Option<u64>),
+}
+
+impl Client {
+    /// Leases the next `count` values of a sequence, under a key of its own: a lost answer costs time and no value. Of a cached
+    /// sequence, where a key would cost time, it leases without one as soon as it knows: a lost answer costs its values.
+    ///
+    /// # Errors
+    /// [`ClientError::Unknown`] where the deadline passed and the range may have been granted: the values are then used by
+    /// nobody, and leasing again gives others. [`ClientError::Fenced`] where a restored or another cluster granted what must not
+    /// be used. The other errors say that nothing was granted.
+    pub async fn lease(
+        &self,
+        sequence: &SequenceName,
+        count: RangeCount,
+    ) -> Result<Grant, ClientError> {
+        self.send_lease(sequence, count, Purpose::Range).await
+    }
+
+    /// Leases under a key of the caller's, who can then ask for the same range again, also from another process.
+    ///
+    /// # Errors
+    /// As for [`Client::lease`], but that leasing again with the same key gives the range that may have been granted.
+    /// Refused with `key_reused` where the key was used for another count.
+    pub async fn lease_keyed(
+        &self,
+        sequence: &SequenceName,
+        count: RangeCount,
+        key: &IdempotencyKey,
+    ) -> Result<Grant, ClientError> {
+        self.send_lease(sequence, count, Purpose::Keyed(key)).await
+    }
+
+    /// Leases a range above `highest` for a handle. Returns a rate quota as [`ClientError::Refused`] if a smaller lease would help.
+    pub(super) async fn lease_for_refill(
+        &self,
+        sequence: &SequenceName,
+        count: RangeCount,
+        highest: Option<u64>,
+    ) -> Result<Grant, ClientError> {
+        self.send_lease(sequence, count, Purpose::Refill(highest))
+            .await
+    }
+
+    async fn send_lease(
+        &self,
+        sequence: &SequenceName,
+        count: RangeCount,
+        purpose: Purpose<'_>,
+    ) -> Result<Grant, ClientError> {
+        let body = LeaseBody {
+            count: Some(u64::from(count.get()).into()),
+        };
+        let path = format!("/v1/sequences/{sequence}/leases");
+        let known = self.shared().fence.known(sequence);
+        let post = |effect| Request::new(Method::POST, path, effect).with_body(&body);
+        let request = match purpose {
+            Purpose::Keyed(key) => post(Effect::Idempotent).with_key(key.clone()),
+            // Nothing of it is in the log, so there is nothing to be found again under a key.
+            _ if known.cached => post(Effect::Cached),
+            _ => post(Effect::Keyed).with_key(IdempotencyKey::random()),
+        };
+        let (request, before) = match purpose {
+            // The fence may have forgotten the sequence of an idle handle.
+            Purpose::Refill(highest) => (request.shrinkable(count), known.highest.max(highest)),
+            Purpose::Range | Purpose::Keyed(_) => (request, known.highest),
+        };
+        let answer = self.call(request).await.inspect_err(|error| {
+            // A cluster never forgets a name, so this response comes from another cluster.
+            let code = error.problem().map(|problem| problem.code.as_str());
+            if before.is_some() && code == Some(ProblemCode::UnknownSequence.name()) {
+                self.shared().check.repeat();
+            }
+        })?;
+        let node = answer.node_id();
+        // Under a key of the caller's the same range is given again, however long ago it was granted first.
+        let again = matches!(purpose, Purpose::Keyed(_)) && answer.was_given_before();
+        let before = before.filter(|_| !again);
+        let grant = answer.understood(|body| Grant::from_answer(body, node, sequence, count))?;
+        self.accept(grant, before)
+    }
+
+    /// Leases from several sequences in one commit: all of it or nothing. A sequence may be named more than once.
+    ///
+    /// # Errors
+    /// As for [`Client::lease`]. A refusal tells which of the leases was refused: [`ClientError::position`].
+    pub async fn lease_all(
+        &self,
+        leases: &[(SequenceName, RangeCount)],
+    ) -> Result<Vec<Grant>, ClientError> {
+        let part = |(sequence, count): &(SequenceName, RangeCount)| LeasePartBody {
+            sequence: sequence.to_string(),
+            count: Some(u64::from(count.get()).into()),
+        };
+        let body: Vec<LeasePartBody> = leases.iter().map(part).collect();
+        let path = "/v1/leases".to_owned();
+        let request = Request::new(Method::POST, path, Effect::Keyed)
+            .with_key(IdempotencyKey::random())
+            .with_body(&body);
+        let before = leases
+            .iter()
+            .map(|(sequence, _)| self.shared().fence.known(sequence).highest);
+        let before: Vec<Option<u64>> = before.collect();
+        let answer = self.call(request).await?;
+        let node = answer.node_id();
+        let grants: Vec<Grant> = answer.understood(|body: GrantsBody| {
+            if body.grants.len() != leases.len() {
+                return None;
+            }
+            let pairs = body.grants.into_iter().zip(leases);
+            pairs
+                .map(|(grant, (sequence, count))| Grant::from_answer(grant, node, sequence, *count))
+                .collect()
+        })?;
+        let grants = grants.into_iter().zip(before);
+        grants
+            .map(|(grant, before)| self.accept(grant, before))
+            .collect()
+    }
+
+    /// Passes a grant through the fence. A grant from another cluster triggers a new check of the node list.
+    fn accept(&self, grant: Grant, before: Option<u64>) -> Result<Grant, ClientError> {
+        let shared = self.shared();
+        let passed = shared.fence.pass(grant, before);
+        if let Err(ClientError::Fenced { reason, .. }) = &passed
+            && !matches!(reason, FenceReason::NotAbove { .. })
+        {
+            shared.check.repeat();
+        }
+        passed
+    }
+}

@@ -1,0 +1,144 @@
+//! The check that all listed nodes belong to one cluster.
+
+use super::*;
+
+/// A node of this cluster that grants 3 ids at a time, starting at `first`.
+async fn node(cluster: &str, epoch: u64, first: u64) -> Stub {
+    let grants = (0..10).map(|number| {
+        let body = grant_of("photos", first + number * 3, 3);
+        let identity = format!("\"epoch\":{epoch},\"cluster\":\"{cluster}\"");
+        answers(
+            201,
+            &body.replace("\"epoch\":1,\"cluster\":\"c\"", &identity),
+        )
+    });
+    let stub = Stub::start(grants).await;
+    stub.reply_to_probes([member_of(cluster, epoch)]);
+    stub
+}
+
+fn builder(stubs: &[&Stub]) -> ClientBuilder {
+    let nodes = stubs.iter().map(|stub| stub.address.to_string());
+    Client::builder().nodes(nodes).deadline(DEADLINE_MAX)
+}
+
+#[track_caller]
+fn assert_mismatch(error: &ClientError) {
+    let ClientError::Refused { problem } = error else {
+        panic!("{error}")
+    };
+    assert_eq!(problem.code, "cluster_mismatch");
+}
+
+#[tokio::test]
+async fn two_clusters_are_rejected_before_any_request_until_they_agree() {
+    for epoch in [1, 7] {
+        let (wiped, old) = (node("new", 1, 1).await, node("c", epoch, 101).await);
+        let client = builder(&[&wiped, &old]).build().unwrap();
+
+        let leased = lease(&client).await.unwrap_err();
+        let advanced = client.advance(&"photos".parse().unwrap(), 9).await;
+
+        assert_mismatch(&leased);
+        assert_mismatch(&advanced.unwrap_err());
+        assert_eq!((wiped.asked().len(), old.asked().len()), (0, 0));
+        wiped.reply_to_probes([Reply::Close]);
+        assert_eq!(lease(&client).await.unwrap().first(), 101);
+    }
+}
+
+#[tokio::test]
+async fn check_waits_for_a_busy_node() {
+    let (wiped, busy) = (node("new", 1, 1).await, node("c", 1, 101).await);
+    busy.reply_to_probes([refused(503, "overloaded"), member_of("c", 1)]);
+
+    let leased = lease(&builder(&[&wiped, &busy]).build().unwrap()).await;
+
+    assert_mismatch(&leased.unwrap_err());
+}
+
+#[tokio::test]
+async fn check_passes_without_nodes_that_hang_or_are_down() {
+    let (hangs, good) = (Stub::start([Reply::Hang]).await, node("c", 1, 1).await);
+    hangs.reply_to_probes([Reply::Hang]);
+    let minority = builder(&[&hangs, &good]).nodes([nobody().await]);
+    let majority = builder(&[&hangs, &good, &good]);
+
+    for client in [minority, majority] {
+        lease(&client.build().unwrap()).await.unwrap();
+    }
+
+    assert_eq!((hangs.asked().len(), good.asked().len()), (0, 2));
+}
+
+#[tokio::test]
+async fn node_that_missed_the_check_cannot_grant_for_another_cluster() {
+    let (good, late) = (node("c", 1, 101).await, node("new", 1, 1).await);
+    late.reply_to_probes([Reply::Close]);
+    let client = builder(&[&late, &good]).spread(Spread::RoundRobin);
+    let client = client.build().unwrap();
+
+    let fenced = lease(&client).await.unwrap_err();
+
+    assert!(matches!(fenced, ClientError::Fenced { .. }), "{fenced}");
+    late.reply_to_probes([member_of("new", 1)]);
+    assert_mismatch(&lease(&client).await.unwrap_err());
+}
+
+#[tokio::test]
+async fn concurrent_and_later_calls_share_one_check() {
+    let stubs = [node("c", 1, 1).await, node("c", 1, 101).await];
+    let client = builder(&[&stubs[0], &stubs[1]]).build().unwrap();
+
+    let (first, second) = tokio::join!(lease(&client), lease(&client));
+    first.and(second).unwrap();
+    lease(&client).await.unwrap();
+
+    assert_eq!(stubs.each_ref().map(Stub::probes), [1, 1]);
+}
+
+#[tokio::test]
+async fn proxies_that_forward_only_leases_are_usable() {
+    let stubs = [node("c", 1, 1).await, node("c", 1, 101).await];
+    stubs[0].reply_to_probes([answers(404, "not found")]);
+    stubs[1].reply_to_probes([refused(403, "denied")]);
+
+    let leased = lease(&builder(&[&stubs[0], &stubs[1]]).build().unwrap()).await;
+
+    assert_eq!(leased.unwrap().first(), 1);
+}
+
+#[tokio::test]
+async fn client_that_moved_to_a_restored_cluster_skips_the_old_one() {
+    let (restored, old) = (node("restored", 7, 101).await, node("c", 1, 1).await);
+    restored.reply_to_probes([Reply::Close]);
+    let client = builder(&[&old, &restored]).spread(Spread::RoundRobin);
+    let client = client.build().unwrap();
+    assert_eq!(lease(&client).await.unwrap().epoch(), 1);
+    restored.reply_to_probes([member_of("restored", 7)]);
+    assert_eq!(lease(&client).await.unwrap().epoch(), 7);
+
+    let fenced = lease(&client).await.unwrap_err();
+
+    assert!(matches!(fenced, ClientError::Fenced { .. }), "{fenced}");
+    for _ in 0..4 {
+        assert_eq!(lease(&client).await.unwrap().epoch(), 7);
+    }
+}
+
+#[tokio::test]
+async fn pinned_client_uses_only_nodes_of_its_cluster() {
+    let (other, own) = (node("other", 7, 1).await, node("c", 1, 101).await);
+    let pinned = |stubs: &[&Stub]| {
+        let client = builder(stubs).spread(Spread::RoundRobin);
+        client.cluster_id("C").build().unwrap()
+    };
+    let client = pinned(&[&other, &own]);
+
+    for _ in 0..4 {
+        assert_eq!(lease(&client).await.unwrap().cluster(), "c");
+    }
+
+    assert_mismatch(&lease(&pinned(&[&other])).await.unwrap_err());
+    assert_eq!(other.asked().len(), 0);
+}
