@@ -15,7 +15,7 @@ use tokio::time::{Duration, timeout};
 use super::error::{Problems, too_many};
 use super::handles::Handles;
 use crate::client::{ClientError, IdempotencyKey, NextError};
-use crate::sequence::{RangeCount, SequenceName};
+use crate::sequence::{Range, RangeCount, SequenceName};
 use crate::wire::{KEY_HEADER, LeaseBody, NextBody, Number};
 
 /// The most ids of one answer: about a megabyte of them.
@@ -29,6 +29,7 @@ pub(super) fn router(handles: Arc<Handles>) -> Router {
     Router::new()
         .route("/v1/sequences/{name}/next", post(next))
         .route("/v1/sequences/{name}/leases", post(lease))
+        .route("/v1/sequences/{name}/discard", post(discard))
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .fallback(|| async { Problems::UnknownPath })
@@ -55,7 +56,7 @@ async fn next(
         Ok(ids) => ids,
         Err(error) => {
             if is_unknown(&error) {
-                handles.forget(&handle);
+                handles.forget(handle);
             }
             return Err(error.into());
         }
@@ -98,6 +99,32 @@ async fn lease(
         return Ok((StatusCode::CREATED, text).into_response());
     }
     Ok((StatusCode::CREATED, Json(grant.body())).into_response())
+}
+
+/// Drops the sequence's buffered ids, so that later requests get newly leased ones.
+async fn discard(
+    State(handles): State<Arc<Handles>>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Result<Response, Problems> {
+    let sequence: SequenceName = name.parse()?;
+    let ranges = handles.client().discard(&sequence);
+    let discarded = ranges.iter().map(Range::count).sum();
+    if wants_text(&headers) {
+        return Ok(format!("{discarded}\n").into_response());
+    }
+    Ok(Json(DiscardedBody {
+        sequence,
+        discarded,
+    })
+    .into_response())
+}
+
+/// The response to `POST /v1/sequences/{name}/discard`.
+#[derive(Debug, Serialize)]
+struct DiscardedBody {
+    sequence: SequenceName,
+    discarded: u64,
 }
 
 /// Whether a request sent now would be served: by the cluster, or for each sequence that was asked for, out of memory.

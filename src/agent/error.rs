@@ -15,7 +15,7 @@ use crate::wire::{Problem, ProblemCode, ProblemOutcome};
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Problems {
     #[error(
-        "there is nothing at this path: an agent serves /v1/sequences/NAME/next and …/leases, /livez and /readyz"
+        "there is nothing at this path: an agent serves /v1/sequences/NAME/next, …/leases and …/discard, /livez and /readyz"
     )]
     UnknownPath,
     #[error("the path has no such method")]
@@ -28,7 +28,7 @@ pub(super) enum Problems {
     InvalidBody { reason: String },
     #[error("the request key is not understood: {reason}")]
     InvalidKey { reason: String },
-    #[error("the agent has handles of {HANDLES_MAX} sequences already")]
+    #[error("the agent has requests in flight for {HANDLES_MAX} other sequences")]
     TooManySequences,
     #[error("the sequence cannot be opened: {reason}")]
     NoHandle { reason: String },
@@ -71,10 +71,9 @@ impl Problems {
             Self::InvalidKey { .. } => {
                 (ProblemCode::InvalidKey, "correct the key, or leave it out")
             }
-            Self::TooManySequences => (
-                ProblemCode::Overloaded,
-                "ask another agent, or restart this one to forget those that are not used",
-            ),
+            Self::TooManySequences => {
+                (ProblemCode::Overloaded, "retry later, or use another agent")
+            }
             Self::NoHandle { .. } => (ProblemCode::Internal, "look at the agent's machine"),
             Self::Draining => (
                 ProblemCode::Draining,

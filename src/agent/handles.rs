@@ -1,8 +1,12 @@
 //! The handles of an agent, one a sequence, each made when it is first asked for.
+//!
+//! A handle is removed only while no request holds it. A sequence therefore never has two handles in use, and its ids keep rising:
+//! the next handle leases above all ids of the removed one.
 
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use tokio::task::JoinSet;
 
@@ -10,14 +14,27 @@ use super::error::Problems;
 use crate::client::{Client, OpenError, Sequence};
 use crate::sequence::{Range, SequenceName};
 
-/// The most sequences of one agent: each holds two ranges. More are refused.
+/// The most sequences of one agent: each holds two ranges. One more evicts the least recently used idle sequence.
 pub(super) const HANDLES_MAX: usize = 1_000;
 
 /// A client and its handles.
 #[derive(Debug)]
 pub(super) struct Handles {
     client: Client,
-    open: Mutex<BTreeMap<SequenceName, Arc<Sequence>>>,
+    open: Mutex<BTreeMap<SequenceName, Entry>>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    handle: Arc<Sequence>,
+    last_used: Instant,
+}
+
+impl Entry {
+    /// Whether no request holds the handle. Requests obtain it only under the map's lock.
+    fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.handle) == 1
+    }
 }
 
 impl Handles {
@@ -35,27 +52,36 @@ impl Handles {
     /// The handle of a sequence, of which nobody knows yet whether it is there.
     pub(super) fn of(&self, name: &SequenceName) -> Result<Arc<Sequence>, Problems> {
         let mut open = self.open();
-        if let Some(handle) = open.get(name) {
-            return Ok(Arc::clone(handle));
+        let last_used = Instant::now();
+        if let Some(entry) = open.get_mut(name) {
+            entry.last_used = last_used;
+            return Ok(Arc::clone(&entry.handle));
         }
         if HANDLES_MAX <= open.len() {
-            return Err(Problems::TooManySequences);
+            let idle = open.iter().filter(|(_, entry)| entry.is_idle());
+            let oldest = idle.min_by_key(|(_, entry)| entry.last_used);
+            let oldest = oldest.ok_or(Problems::TooManySequences)?.0.clone();
+            open.remove(&oldest);
         }
         let handle = self.client.sequence(name.as_str());
         let handle = Arc::new(handle.map_err(|error: OpenError| Problems::NoHandle {
             reason: error.to_string(),
         })?);
-        open.insert(name.clone(), Arc::clone(&handle));
+        let entry = Entry {
+            handle: Arc::clone(&handle),
+            last_used,
+        };
+        open.insert(name.clone(), entry);
         Ok(handle)
     }
 
-    /// Forgets a handle whose sequence is not there, so that names that do not exist hold no places. One that was opened since
-    /// stays: it may have values.
-    pub(super) fn forget(&self, handle: &Arc<Sequence>) {
+    /// Releases the handle of an unknown or retired sequence, and removes it unless another request holds it.
+    pub(super) fn forget(&self, handle: Arc<Sequence>) {
         let mut open = self.open();
-        let found = open.get(handle.name());
-        if found.is_some_and(|found| Arc::ptr_eq(found, handle)) {
-            open.remove(handle.name());
+        let name = handle.name().clone();
+        drop(handle);
+        if open.get(&name).is_some_and(Entry::is_idle) {
+            open.remove(&name);
         }
     }
 
@@ -63,7 +89,7 @@ impl Handles {
     pub(super) fn remaining(&self) -> Vec<(SequenceName, u64)> {
         let open = self.open();
         open.iter()
-            .map(|(name, handle)| (name.clone(), handle.remaining()))
+            .map(|(name, entry)| (name.clone(), entry.handle.remaining()))
             .collect()
     }
 
@@ -72,7 +98,7 @@ impl Handles {
         let open = mem::take(&mut *self.open());
         // All at once: each waits for its lease under way, which without a cluster takes as long as the client tries.
         let mut closing = JoinSet::new();
-        for (name, handle) in open {
+        for (name, Entry { handle, .. }) in open {
             closing.spawn(async move {
                 let unused = handle.close().await;
                 (name, unused.iter().map(Range::count).sum())
@@ -81,7 +107,7 @@ impl Handles {
         closing.join_all().await.into_iter().collect()
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<SequenceName, Arc<Sequence>>> {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<SequenceName, Entry>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -96,24 +122,56 @@ mod tests {
     use crate::client::{FakeCluster, FakeFault, NextError};
     use crate::wire::CreateBody;
 
+    fn name(number: usize) -> SequenceName {
+        format!("s{number}").parse().unwrap()
+    }
+
+    fn handles() -> Handles {
+        Handles::new(FakeCluster::new().client_builder().build().unwrap())
+    }
+
     #[test]
-    fn an_agent_has_handles_of_a_thousand_sequences_at_most() {
-        let client = FakeCluster::new().client_builder().build().unwrap();
-        let handles = Handles::new(client);
-        let name = |number: usize| format!("s{number}").parse().unwrap();
-        for number in 0..HANDLES_MAX {
+    fn full_agent_evicts_the_least_recently_used_idle_sequence() {
+        let handles = handles();
+        let _in_use = handles.of(&name(0)).unwrap();
+        for number in (1..HANDLES_MAX).chain([1]) {
             handles.of(&name(number)).unwrap();
         }
 
-        let refused = handles.of(&name(HANDLES_MAX)).unwrap_err();
-
-        assert_eq!(
-            refused.to_string(),
-            "the agent has handles of 1000 sequences already"
-        );
-        let first = handles.of(&name(0)).unwrap();
-        handles.forget(&first);
         handles.of(&name(HANDLES_MAX)).unwrap();
+
+        let open = handles.open();
+        let kept = [0, 1, 2, HANDLES_MAX].map(|number| open.contains_key(&name(number)));
+        assert_eq!((kept, open.len()), ([true, true, false, true], HANDLES_MAX));
+    }
+
+    #[test]
+    fn full_agent_rejects_a_new_sequence_while_all_are_in_use() {
+        let handles = handles();
+        let open = |number| handles.of(&name(number)).unwrap();
+        let mut in_use: Vec<_> = (0..HANDLES_MAX).map(open).collect();
+
+        let rejected = handles.of(&name(HANDLES_MAX)).unwrap_err();
+
+        assert!(matches!(rejected, Problems::TooManySequences));
+        in_use.pop();
+        open(HANDLES_MAX);
+    }
+
+    #[tokio::test]
+    async fn ids_keep_rising_after_an_eviction() {
+        let handles = handles();
+        let (photos, settings) = (name(0), CreateBody::default());
+        let created = handles.client().create_sequence(&photos, &settings);
+        created.await.unwrap();
+        let before = handles.of(&photos).unwrap().next_id().await.unwrap();
+
+        for number in 1..=HANDLES_MAX {
+            handles.of(&name(number)).unwrap();
+        }
+
+        let after = handles.of(&photos).unwrap().next_id().await.unwrap();
+        assert_eq!((before, after), (1, 101));
     }
 
     /// For what happens at once.
@@ -151,17 +209,14 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_that_was_opened_since_is_not_forgotten_with_an_earlier_one() {
-        let client = FakeCluster::new().client_builder().build().unwrap();
-        let handles = Handles::new(client);
-        let name = "photos".parse().unwrap();
-        let earlier = handles.of(&name).unwrap();
-        handles.forget(&earlier);
-        let since = handles.of(&name).unwrap();
+    fn handle_is_forgotten_only_by_its_last_request() {
+        let handles = handles();
+        let [first, second] = [(); 2].map(|()| handles.of(&name(0)).unwrap());
 
-        // Whoever waited with the earlier one hears later that there was no such sequence.
-        handles.forget(&earlier);
+        handles.forget(first);
+        assert!(Arc::ptr_eq(&handles.of(&name(0)).unwrap(), &second));
+        handles.forget(second);
 
-        assert!(Arc::ptr_eq(&handles.of(&name).unwrap(), &since));
+        assert!(handles.remaining().is_empty());
     }
 }

@@ -10,6 +10,7 @@ use super::error::{CliError, Exit};
 use super::output::Output;
 use crate::agent::{Agent, Listen};
 use crate::chaos::interrupted;
+use crate::server::types::ClusterId;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -41,12 +42,19 @@ pub(super) struct Args {
         conflicts_with = "listen"
     )]
     socket: Option<PathBuf>,
+    /// Use only nodes of the cluster with this id, as printed by `highwater cluster status`
+    #[arg(long, value_name = "ID", env = "HIGHWATER_CLUSTER_ID")]
+    cluster_id: Option<ClusterId>,
     #[command(flatten)]
     connect: Connect,
 }
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
-    let client = args.connect.client()?;
+    let mut client = args.connect.builder();
+    if let Some(id) = args.cluster_id {
+        client = client.cluster_id(id.to_string());
+    }
+    let client = client.build()?;
     let listen = args.socket.map_or(Listen::Tcp(args.listen), Listen::Unix);
     block_on(async {
         let agent = Agent::bind(client, &listen).await?;

@@ -78,6 +78,11 @@ impl Connect {
         self.nodes.client(self.timeout)
     }
 
+    /// Returns the builder of [`Connect::client`], for further settings.
+    pub(super) fn builder(&self) -> ClientBuilder {
+        self.nodes.builder(self.timeout)
+    }
+
     /// So many clients, each of which begins with another node.
     pub(super) fn clients(&self, count: usize) -> Result<Vec<Client>, CliError> {
         let mut nodes = self.nodes.clone();
@@ -97,10 +102,14 @@ impl Connect {
 
 impl NodeUrls {
     pub(super) fn client(&self, deadline: Duration) -> Result<Client, CliError> {
+        Ok(self.builder(deadline).build()?)
+    }
+
+    fn builder(&self, deadline: Duration) -> ClientBuilder {
         let urls = self.urls.iter().map(|url| url.trim());
         // A comma at the end is no node.
         let urls = urls.filter(|url| !url.is_empty());
-        Ok(self.trust.client().nodes(urls).deadline(deadline).build()?)
+        self.trust.client().nodes(urls).deadline(deadline)
     }
 }
 

@@ -1,6 +1,7 @@
 //! `highwater agent`: values for the programs of its machine, also while the cluster is away.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -14,8 +15,8 @@ use tokio::net::TcpStream;
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::node::{assert_refused, misuse, started};
-use crate::world::{Answer, PATIENCE, POLL_INTERVAL, program, send, sequence};
+use crate::node::{assert_refused, ended, misuse, started};
+use crate::world::{Answer, PATIENCE, POLL_INTERVAL, client, program, send, sequence};
 
 const TEXT: &[&str] = &["accept: text/plain"];
 
@@ -29,7 +30,11 @@ impl Agent {
     pub(crate) async fn start(urls: &[String], arguments: &[&str]) -> Self {
         let urls = urls.join(",");
         let common = ["agent", "--timeout", "300ms", "--url", &urls];
-        let mut child = started(common.iter().chain(arguments)).spawn().unwrap();
+        Self::spawn(common.iter().chain(arguments)).await
+    }
+
+    async fn spawn(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
+        let mut child = started(arguments).spawn().unwrap();
         let mut address = String::new();
         let mut out = BufReader::new(child.stdout.take().unwrap());
         let read = timeout(PATIENCE, out.read_line(&mut address)).await;
@@ -211,10 +216,57 @@ async fn an_agent_that_has_values_is_ready_without_its_cluster() {
     assert_eq!(ready.json()["cluster_reachable"], false);
 }
 
+#[tokio::test]
+async fn discard_makes_the_agent_follow_an_advance() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let agent = Agent::of(&cluster).await;
+    assert_eq!(wait_for_next(&agent).await, [1]);
+    let url = format!("{}/v1/sequences/p/advance", cluster.urls()[0]);
+    assert_eq!(send("POST", &url, r#"{"to":5000}"#, &[]).await.status, 200);
+
+    let discarded = agent.post("p/discard", "", &[]).await;
+
+    assert_eq!(discarded.json(), json!({"sequence": "p", "discarded": 99}));
+    assert_eq!(wait_for_next(&agent).await, [5_001]);
+    assert_eq!(agent.post("unused/discard", "", TEXT).await.text, "0\n");
+}
+
+#[tokio::test]
+async fn agent_and_cli_reject_two_clusters_unless_one_is_pinned() {
+    let directories = [(); 2].map(|()| tempdir().unwrap());
+    let (other, own) = tokio::join!(
+        one_node(directories[0].path()),
+        one_node(directories[1].path())
+    );
+    let urls = [other.urls(), own.urls()].concat().join(",");
+    let id = client(&own).cluster().await.unwrap().cluster;
+    let start = async |more: &[&str]| {
+        let common = ["agent", "--listen", "127.0.0.1:0", "--url", &urls];
+        Agent::spawn(common.iter().chain(more)).await
+    };
+
+    let rejected = start(&[]).await.post("p/next", "", &[]).await;
+    let cli = ended(started(["lease", "p", "1", "--url", &urls])).await;
+    let pinned = start(&["--cluster-id", &id]).await;
+
+    assert_eq!(rejected.status, 409, "{}", rejected.text);
+    assert_eq!(rejected.field("code"), "cluster_mismatch");
+    let stderr = String::from_utf8(cli.stderr).unwrap();
+    assert_eq!(cli.status.code(), Some(4), "{stderr}");
+    assert!(stderr.contains(&id), "{stderr}");
+    let granted = pinned.post("p/leases", "", &[]).await;
+    assert_eq!(
+        (granted.field("cluster"), granted.field("first")),
+        (id, "1".to_owned())
+    );
+}
+
 /// What is asked below /v1/sequences, with which body, and what is answered.
 const WRONG: &[(&str, &str, u16, &str, &str)] = &[
     ("q/next", "", 404, "unknown_sequence", "no such sequence"),
     ("q/leases", "", 404, "unknown_sequence", "no such sequence"),
+    ("a%20b/discard", "", 400, "invalid_name", "' ' at byte 1"),
     ("a%20b/next", "", 400, "invalid_name", "' ' at byte 1"),
     (
         "p/next?count=0",
