@@ -24,6 +24,8 @@ const LOG_MAX: usize = 3;
 const RESERVATIONS: u8 = 2;
 /// Values of a window.
 const WINDOW: u8 = 2;
+/// The values of the advance: rejected, inside the first window, and above it.
+const ADVANCES: [u8; 3] = [0, 1, WINDOW + 1];
 
 /// A rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +39,10 @@ enum Broken {
     LateReservation,
     /// An advance ends no window.
     OpenAfterAdvance,
+    /// Values are taken while an advance is in flight.
+    NotHeld,
+    /// An advance whose outcome is unknown ends no window.
+    OpenAfterUnknown,
     /// Values that were taken and not proved are given again.
     GivenAgain,
     /// A range that was taken out of a window is granted whatever came after its reservation.
@@ -55,8 +61,8 @@ type Leadership = u8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Command {
     Reserve,
-    /// Two values up from the mark.
-    Advance,
+    /// Raises the mark to this value. 0 stands for a command that is rejected.
+    Advance(u8),
     /// Grants a value of the window that the entry at this place reserved.
     Taken(u8, usize),
 }
@@ -120,6 +126,8 @@ struct Node {
     window: Option<Window>,
     /// The reservation that is not answered yet.
     reserving: Option<(usize, Leadership)>,
+    /// The place of the advance that this node has in flight. Until its outcome is known, the window grants nothing.
+    held: Option<(usize, Leadership)>,
     /// The proof under way, and whether another node has answered it: with this one that is a majority.
     round: Option<(Leadership, bool)>,
 }
@@ -157,7 +165,8 @@ enum Action {
     GiveUp(usize),
     TakeForCommand(usize),
     ProposeTaken(usize),
-    ProposeAdvance(usize),
+    ProposeAdvance(usize, u8),
+    Release(usize),
 }
 
 struct Cluster {
@@ -178,7 +187,8 @@ fn applied(log: &[Entry]) -> (u8, Option<usize>) {
     for (at, entry) in log.iter().enumerate() {
         state = match entry.command {
             Command::Reserve => (state.0 + WINDOW, Some(at)),
-            Command::Advance => (state.0 + 2, None),
+            Command::Advance(0) => state,
+            Command::Advance(to) => (state.0.max(to), None),
             Command::Taken(..) => state,
         };
     }
@@ -229,8 +239,9 @@ impl State {
         (floor, value): (u8, u8),
     ) -> Option<Commanded> {
         let by = self.leads(node)?;
-        let log = &mut self.nodes[node].log;
-        if log.len() == LOG_MAX {
+        // A node has one entry in flight at a time.
+        let Node { log, held, .. } = &mut self.nodes[node];
+        if log.len() == LOG_MAX || held.is_some() {
             return None;
         }
         log.push(Entry { by, command });
@@ -258,6 +269,15 @@ impl State {
         };
         self.reservations += 1;
         self.nodes[node].reserving = Some((at, by));
+        Some(())
+    }
+
+    fn propose_advance(&mut self, node: usize, to: u8) -> Option<()> {
+        if self.advance != Commanded::NotSent {
+            return None;
+        }
+        self.advance = self.propose(node, Command::Advance(to), (0, to))?;
+        self.nodes[node].held = Some((self.nodes[node].log.len() - 1, self.leads(node)?));
         Some(())
     }
 
@@ -336,7 +356,8 @@ impl Cluster {
                 state.keyed = state.propose(node, Command::Taken(value, entry), (floor, value))?;
                 Some(())
             }
-            Action::ProposeAdvance(node) => self.propose_advance(state, node),
+            Action::ProposeAdvance(node, to) => state.propose_advance(node, to),
+            Action::Release(node) => self.release(state, node),
         }
     }
 
@@ -447,26 +468,36 @@ impl Cluster {
         Some(())
     }
 
-    fn propose_advance(&self, state: &mut State, node: usize) -> Option<()> {
-        if state.advance != Commanded::NotSent {
-            return None;
-        }
-        if !self.is(Broken::OpenAfterAdvance) {
+    /// The proposer learns the outcome of its advance, or stops waiting for it. Another node may have answered it already.
+    fn release(&self, state: &mut State, node: usize) -> Option<()> {
+        let (at, by) = state.nodes[node].held.take()?;
+        let lowest = state.nodes[node]
+            .window
+            .filter(|window| window.free <= window.end);
+        let stays = match (state.outcome(at, by), state.committed.get(at)) {
+            (
+                Some(true),
+                Some(Entry {
+                    command: Command::Advance(to),
+                    ..
+                }),
+            ) => *to == 0 || lowest.is_some_and(|window| *to < window.free),
+            _ => self.is(Broken::OpenAfterUnknown),
+        };
+        if !stays && !self.is(Broken::OpenAfterAdvance) {
             let node = &mut state.nodes[node];
             (node.window, node.reserving) = (None, None);
         }
-        state.advance = state.propose(node, Command::Advance, (0, 0))?;
         Some(())
     }
 
     /// The advance and the lease under a key are answered when they are committed.
     fn answer_commands(&self, state: &mut State) {
-        if let Commanded::Proposed { at, by, .. } = state.advance
+        if let Commanded::Proposed { at, by, value, .. } = state.advance
             && state.outcome(at, by) != Some(false)
         {
             if state.outcome(at, by) == Some(true) {
-                let (mark, _) = applied(&state.committed[..=at]);
-                state.highest = state.highest.max(mark);
+                state.highest = state.highest.max(value);
             }
             state.advance = Commanded::Done;
         }
@@ -514,6 +545,9 @@ impl Cluster {
 
     /// The next value of the node's window, which is of the leadership that it has.
     fn take(&self, state: &mut State, node: usize) -> Option<u8> {
+        if state.nodes[node].held.is_some() && !self.is(Broken::NotHeld) {
+            return None;
+        }
         let leads = state.leads(node);
         let window = state.nodes[node].window.as_mut()?;
         if window.end < window.free {
@@ -571,6 +605,7 @@ impl Model for Cluster {
             log: Vec::new(),
             window: None,
             reserving: None,
+            held: None,
             round: None,
         };
         // Whoever leads first is as good as any other.
@@ -616,8 +651,9 @@ impl Model for Cluster {
                 Action::GiveUp(node),
                 Action::TakeForCommand(node),
                 Action::ProposeTaken(node),
-                Action::ProposeAdvance(node),
+                Action::Release(node),
             ]);
+            actions.extend(ADVANCES.map(|to| Action::ProposeAdvance(node, to)));
         }
     }
 
@@ -630,6 +666,16 @@ impl Model for Cluster {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("unique and ordered", |_, state: &State| !state.wrong),
+            Property::sometimes("a window survives an advance", |_, state: &State| {
+                let survives = |node: &Node| {
+                    let later = node
+                        .window
+                        .and_then(|window| node.log.get(window.entry + 1));
+                    node.held.is_none()
+                        && later.is_some_and(|later| later.command == Command::Advance(1))
+                };
+                state.advance == Commanded::Done && state.nodes.iter().any(survives)
+            }),
             Property::sometimes("all is answered", |_, state: &State| {
                 state.granted.len() == 2 && state.advance == Commanded::Done
             }),
@@ -656,6 +702,8 @@ fn without_any_one_of_the_rules_a_state_is_reached_in_which_they_are_not() {
         (Broken::WindowsKept, Second::Lease),
         (Broken::LateReservation, Second::Lease),
         (Broken::OpenAfterAdvance, Second::Lease),
+        (Broken::NotHeld, Second::Lease),
+        (Broken::OpenAfterUnknown, Second::Lease),
         (Broken::GivenAgain, Second::Lease),
         (Broken::AnyReservation, Second::Keyed),
         (Broken::NoProof, Second::Lease),

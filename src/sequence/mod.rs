@@ -55,6 +55,8 @@ pub(crate) use table::{
     Answer, Credential, Kept, KnownNode, NameShare, NodeCard, Position, RestoreStep, RestoreSteps,
     Sequence, Session, Skip, Table, TableHeader, Token, TokenChange, TokenHash, TokenId, Tokens,
 };
+#[cfg(feature = "server")]
+pub(crate) use table::{KEY_GRANTS_MAX, KEY_KEPT_MIN_MS, Reservable};
 pub use token::{Scope, ScopeError, Scopes, ScopesError, TokenLimits, TokenName, TokenNameError};
 #[cfg(feature = "server")]
 pub(crate) use window::{Reserved, Window};

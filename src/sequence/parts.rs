@@ -51,6 +51,11 @@ impl<P: Clone> Parts<P> {
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &P> + Clone {
         self.0.iter()
     }
+
+    /// One new part for each of these, in the same order.
+    pub(crate) fn map<Q: Clone>(&self, convert: impl FnMut(&P) -> Q) -> Parts<Q> {
+        Parts(self.0.iter().map(convert).collect())
+    }
 }
 
 impl GrantParts {

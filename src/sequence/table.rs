@@ -7,6 +7,7 @@ mod applying;
 mod keys;
 mod name_shares;
 mod nodes;
+mod preview;
 mod restore_steps;
 mod sequence;
 mod sequences;
@@ -27,9 +28,10 @@ use super::{
 #[cfg(test)]
 use crate::planted::Bug;
 
-pub(crate) use keys::{Kept, Keys};
+pub(crate) use keys::{GRANTS_MAX as KEY_GRANTS_MAX, KEPT_MIN_MS as KEY_KEPT_MIN_MS, Kept, Keys};
 pub(crate) use name_shares::NameShare;
 pub(crate) use nodes::{KnownNode, NodeCard};
+pub(crate) use preview::Reservable;
 pub(crate) use restore_steps::{RestoreStep, RestoreSteps, Skip};
 pub(crate) use sequence::Sequence;
 pub(crate) use sessions::{Answer, Session, Sessions};

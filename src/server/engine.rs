@@ -3,7 +3,7 @@
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Backups, Lookout, NameGate, Quotas, Service};
+use super::api::{Backups, KeyShares, Lookout, NameGate, Quotas, Service};
 use super::audit::{Audit, GrantLog};
 use super::batcher::{Batcher, Relay};
 use super::config::AutoCreate;
@@ -74,6 +74,7 @@ impl Engine {
             names: NameGate::default(),
             grant_log: self.grant_log,
             quotas: self.quotas,
+            key_shares: KeyShares::new(),
             stopping: self.stopping,
             lookout,
             backups: Backups::new(pace),

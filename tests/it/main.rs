@@ -65,6 +65,8 @@ mod import;
 #[cfg(test)]
 mod inspect;
 #[cfg(test)]
+mod isolation;
+#[cfg(test)]
 mod joining;
 #[cfg(test)]
 mod keys;

@@ -32,6 +32,9 @@ pub(crate) struct Keys {
     by_order: OrdMap<u64, u128>,
     /// The ranges that they stand for.
     grants: usize,
+    /// The same ranges by the second of state time in which their keys were stored. This index is not part of snapshots or
+    /// of the state hash, and no command depends on it.
+    grants_by_second: OrdMap<u64, usize>,
 }
 
 /// What is kept of a request.
@@ -57,6 +60,10 @@ impl Kept {
         }
     }
 
+    fn second(&self) -> u64 {
+        self.at_ms / 1_000
+    }
+
     fn age_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.at_ms)
     }
@@ -72,6 +79,18 @@ impl Keys {
     /// How many there are. A snapshot with two of them at one place is found out by it: only one of those is there.
     pub(crate) fn len(&self) -> usize {
         self.by_order.len()
+    }
+
+    /// Whether a key with this id is stored.
+    pub(crate) fn contains(&self, key: RequestKey) -> bool {
+        self.by_id.contains_key(&key.id)
+    }
+
+    /// The ranges of all keys that are too recent to be evicted at this state time. It includes up to 1 second of older keys.
+    pub(crate) fn recent_grants(&self, now_ms: u64) -> usize {
+        let since = now_ms.saturating_sub(KEPT_MIN_MS) / 1_000;
+        let seconds = self.grants_by_second.range(since..);
+        seconds.map(|(_, grants)| grants).sum()
     }
 
     /// What the same request was answered before; `None` where the key is new.
@@ -148,6 +167,7 @@ impl Keys {
         self.forget(kept.key.id, sum);
         sum.add(Part::Key(&kept));
         self.grants += kept.grants();
+        *self.grants_by_second.entry(kept.second()).or_default() += kept.grants();
         self.by_order.insert(kept.order, kept.key.id);
         self.by_id.insert(kept.key.id, Arc::new(kept));
     }
@@ -168,6 +188,10 @@ impl Keys {
         };
         sum.remove(Part::Key(&kept));
         self.grants -= kept.grants();
+        match self.grants_by_second.get_mut(&kept.second()) {
+            Some(grants) if kept.grants() < *grants => *grants -= kept.grants(),
+            _ => _ = self.grants_by_second.remove(&kept.second()),
+        }
         self.by_order.remove(&kept.order);
         true
     }

@@ -27,6 +27,7 @@ pub(super) use self::known::{Shown, now_ms};
 use self::known::Known;
 use super::connections::Seat;
 use super::error::ApiError;
+use super::key_shares::KeyUsage;
 use super::{Api, Service};
 use crate::secrets::TokenSecret;
 use crate::sequence::{GrantPart, SequenceName, TokenHash, TokenId};
@@ -117,6 +118,17 @@ impl Caller {
     /// The secret that was shown; `None` where it is that of the node's own file.
     pub(super) fn token(&self) -> Option<TokenId> {
         self.shown.id()
+    }
+
+    /// The token's recent idempotency keys; `None` for an admin token, whose share is not limited.
+    pub(super) fn key_usage(&self) -> Option<&KeyUsage> {
+        let is_limited = !self.shown.scopes().administer();
+        is_limited.then(|| self.shown.quota().key_usage())
+    }
+
+    /// Charges values that a request discards to the token, if its rate has room for them.
+    pub(super) fn take_discarded(&self, values: u64) -> bool {
+        self.shown.quota().take_discarded(values)
     }
 
     /// Counts the leases against what may be asked with the token.

@@ -20,11 +20,7 @@ use crate::sequence::{
 };
 use crate::server::batcher::{Committed, SubmitError};
 use crate::server::config::AutoCreate;
-use crate::server::metrics::Loss;
-use crate::wire::{GrantBody, GrantsBody, LeaseBody, LeasePartBody, Number, ProblemOutcome};
-
-/// How often values are taken out of windows for one request. After that it takes what comes next, which nothing can prevent.
-const WINDOW_TRIES: usize = 2;
+use crate::wire::{GrantBody, GrantsBody, LeaseBody, LeasePartBody, Number};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -55,7 +51,7 @@ pub(super) async fn lease(
         Some(key) => {
             let parts = GrantParts::from(part.clone());
             let key = key.of_lease(&parts);
-            Box::pin(service.lease_all(Some(key), parts, by)).await?
+            Box::pin(service.lease_all(write.caller.as_ref(), Some(key), parts, by)).await?
         }
         None if cached => service.lease_cached(&part, by).await?,
         None => service.lease(&part, by).await?,
@@ -110,7 +106,7 @@ pub(super) async fn lease_all(
     let key = write.key.as_ref().map(|key| key.of_leases(&parts));
     let service = &write.service;
     service.count(write.caller.as_ref(), parts.iter())?;
-    let committed = service.lease_all(key, parts.clone(), by);
+    let committed = service.lease_all(write.caller.as_ref(), key, parts.clone(), by);
     let Leased {
         grants,
         entry,
@@ -176,83 +172,47 @@ impl Service {
         let unknown = committed.outcome == Outcome::Refused(Refusal::UnknownSequence);
         if unknown && self.auto_create == AutoCreate::On {
             // In one command: what is refused has created nothing (I5).
-            return Box::pin(self.lease_all(None, part.clone().into(), by)).await;
+            return Box::pin(self.lease_all(None, None, part.clone().into(), by)).await;
         }
         Ok(committed)
     }
 
-    /// Several leases, or one under a key, in one command. What is cached is taken out of windows first: a command of what comes next
-    /// above the mark would end them.
+    /// Several leases, or one under a key, in one command.
     async fn lease_all(
         &self,
+        caller: Option<&Caller>,
         key: Option<RequestKey>,
         parts: GrantParts,
         by: By,
     ) -> Result<Committed, ApiError> {
-        // A sequence that is not there is made with the defaults, where the node is told to.
-        let create = match self.auto_create {
+        let ranges = parts.iter().len();
+        let charge = match key {
+            Some(key) => self.charge_key(caller, key, ranges, by).await?,
+            None => None,
+        };
+        let is_cached = |part: &GrantPart| self.consensus.is_cached(&part.sequence);
+        let committed = if parts.iter().any(is_cached) {
+            Box::pin(self.lease_from_windows(caller, key, &parts, by)).await
+        } else {
+            let create = self.settings_to_create();
+            let command = match key {
+                Some(key) => Command::GrantAllKeyed { key, parts, create },
+                None => Command::GrantAll { parts, create },
+            };
+            self.submit(command, by).await
+        };
+        if let Some(charge) = charge {
+            charge.settle(&committed);
+        }
+        committed
+    }
+
+    /// The settings with which a lease creates a missing sequence; `None` without `--auto-create`.
+    pub(super) fn settings_to_create(&self) -> Option<Settings> {
+        match self.auto_create {
             AutoCreate::Off => None,
             AutoCreate::On => Some(Settings::default()),
-        };
-        if parts
-            .iter()
-            .any(|part| self.consensus.is_cached(&part.sequence))
-        {
-            let taken = self.lease_taken(key, &parts, create, by);
-            if let Some(committed) = Box::pin(taken).await? {
-                return Ok(committed);
-            }
         }
-        let command = match key {
-            Some(key) => Command::GrantAllKeyed { key, parts, create },
-            None => Command::GrantAll { parts, create },
-        };
-        self.submit(command, by).await
-    }
-
-    /// The same with what the leader takes out of windows; `None` where it takes nothing, or the windows end again and again
-    /// before the command is applied.
-    async fn lease_taken(
-        &self,
-        key: Option<RequestKey>,
-        parts: &GrantParts,
-        create: Option<Settings>,
-        by: By,
-    ) -> Result<Option<Committed>, ApiError> {
-        for _ in 0..WINDOW_TRIES {
-            let now = Instant::now();
-            let until = now + by.deadline.saturating_duration_since(now) / 2;
-            let Some(parts) = self.cached.take(parts, until).await else {
-                break;
-            };
-            let taken = parts.iter().filter(|part| part.taken.is_some());
-            let taken = taken.map(|part| u64::from(part.part.count.get())).sum();
-            let command = Command::GrantTaken { key, parts, create };
-            let committed = self.submit(command, by).await;
-            if grants_nothing(&committed) {
-                let windows = &self.consensus.metrics().windows;
-                windows.lost(Loss::Refused, taken);
-            }
-            let committed = committed?;
-            if !matches!(
-                committed.outcome,
-                Outcome::RefusedAt {
-                    refusal: Refusal::WindowClosed,
-                    ..
-                }
-            ) {
-                return Ok(Some(committed));
-            }
-        }
-        Ok(None)
-    }
-}
-
-/// Whether nobody can have been granted anything by this command.
-fn grants_nothing(committed: &Result<Committed, ApiError>) -> bool {
-    match committed {
-        Ok(committed) => !matches!(committed.outcome, Outcome::GrantedAll { .. }),
-        Err(error) => error.outcome() == ProblemOutcome::NotApplied,
     }
 }
 

@@ -7,6 +7,7 @@ mod access;
 mod audited;
 mod backup;
 mod bodies;
+mod cached_leases;
 mod cluster;
 mod connections;
 mod error;
@@ -18,6 +19,7 @@ pub(crate) mod fuzzing;
 mod headroom;
 mod import;
 mod json;
+mod key_shares;
 mod keys;
 mod leases;
 mod level;
@@ -25,6 +27,7 @@ mod listener;
 mod members;
 mod metrics;
 mod names;
+mod no_op;
 mod openapi;
 mod page;
 mod quota;
@@ -47,6 +50,7 @@ pub(crate) use self::access::Access;
 pub(crate) use self::backup::Backups;
 pub(crate) use self::front::Front;
 pub(crate) use self::headroom::Lookout;
+pub(crate) use self::key_shares::KeyShares;
 pub(crate) use self::listener::{CONNECTIONS_MAX, serve};
 pub(crate) use self::names::NameGate;
 #[cfg(feature = "cli")]
@@ -59,9 +63,9 @@ use self::error::ApiError;
 use self::events::Streams;
 use self::extract::Consistency;
 use super::audit::GrantLog;
-use super::batcher;
+use super::batcher::{self, SubmitError};
 use super::config::AutoCreate;
-use super::consensus::Consensus;
+use super::consensus::{Consensus, ReadError};
 use super::events::Events;
 use super::metrics::Metrics;
 use super::types::{ClusterId, NodeId};
@@ -86,6 +90,8 @@ pub(crate) struct Service {
     pub(crate) backups: Backups,
     /// What may be leased at this node by everybody together.
     pub(crate) quotas: Quotas,
+    /// Limits each token's share of the idempotency keys.
+    pub(crate) key_shares: KeyShares,
     /// Where it is told who got what.
     pub(crate) grant_log: GrantLog,
     /// What a lease of a sequence that is not there does.
@@ -111,6 +117,20 @@ impl Service {
             Consistency::Local => {}
         }
         Ok(self.consensus.tables().table())
+    }
+
+    /// A linearizable read that precedes a write: the table, and the node that proposed its last entry.
+    async fn table_for_write(
+        &self,
+        deadline: Instant,
+    ) -> Result<(Table, Option<NodeId>), ApiError> {
+        let read = self.consensus.linearize(deadline).await;
+        read.map_err(|error| match error {
+            ReadError::Crowded => SubmitError::Crowded,
+            ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,
+        })?;
+        let (table, last) = self.consensus.tables().table_at();
+        Ok((table, last.map(|last| last.committed_leader_id().node_id)))
     }
 }
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::sequence::{GrantPart, RangeCount, Scope, TokenLimits};
+use super::key_shares::KeyUsage;
+use crate::sequence::{GrantPart, RangeCount, Scope, SequenceName, TokenLimits};
 use crate::server::config::QuotaRule;
 
 /// So much of a rate can be used at once after a pause. Of requests a second's worth, so that a crowd need not keep step.
@@ -26,6 +27,7 @@ pub(super) struct Quota {
     requests: Taken,
     ids: Taken,
     connections: AtomicU32,
+    keys: KeyUsage,
 }
 
 /// Why something is not served: it was asked for too often, or too much.
@@ -55,6 +57,9 @@ pub(super) enum QuotaError {
         /// How many may be.
         limit: u64,
     },
+    /// The token has used up its share of the idempotency keys.
+    #[error("the token has used up its share of the recent idempotency keys")]
+    Keys,
     /// More connections than may be.
     #[error("more than {limit} connections at once")]
     Connections {
@@ -68,8 +73,8 @@ impl QuotaError {
     pub(super) fn wait(&self) -> Option<Duration> {
         match self {
             Self::Requests { wait, .. } | Self::Ids { wait, .. } => Some(*wait),
-            // Another of them may end at any moment.
-            Self::Connections { .. } => Some(Duration::ZERO),
+            // A connection may close, or a key may age, at any moment.
+            Self::Connections { .. } | Self::Keys => Some(Duration::ZERO),
             Self::Lease { .. } => None,
         }
     }
@@ -84,12 +89,18 @@ impl Quota {
             requests: Taken::default(),
             ids: Taken::default(),
             connections: AtomicU32::new(0),
+            keys: KeyUsage::default(),
         }
     }
 
     /// What it goes by.
     pub(super) fn limits(&self) -> &TokenLimits {
         &self.limits
+    }
+
+    /// The token's recent idempotency keys.
+    pub(super) fn key_usage(&self) -> &KeyUsage {
+        &self.keys
     }
 
     /// Counts one request.
@@ -136,6 +147,14 @@ impl Quota {
         }
         let taken = self.ids.take(all, rate, IDS_AHEAD, self.begun.elapsed());
         taken.map_err(|wait| QuotaError::Ids { limit: rate, wait })
+    }
+
+    /// Charges values that a request discards, if the rate has room for them.
+    pub(super) fn take_discarded(&self, values: u64) -> bool {
+        let take = |rate| self.ids.take(values, rate, IDS_AHEAD, self.begun.elapsed());
+        self.limits
+            .ids_per_second
+            .is_none_or(|rate| take(rate).is_ok())
     }
 
     /// A place for one more connection.
@@ -186,6 +205,12 @@ impl Quotas {
     pub(crate) fn new(rules: &[QuotaRule]) -> Self {
         let quota = |rule: &QuotaRule| (rule.names.clone(), Quota::new(rule.limits));
         Self(rules.iter().map(quota).collect())
+    }
+
+    /// Charges values of a sequence that a request discards, if all its quotas have room for them.
+    pub(super) fn take_discarded(&self, sequence: &SequenceName, values: u64) -> bool {
+        let mut quotas = self.0.iter().filter(|(names, _)| names.leases(sequence));
+        quotas.all(|(_, quota)| quota.take_discarded(values))
     }
 
     /// Counts a request's leases where their sequences have quotas.
@@ -303,6 +328,16 @@ mod tests {
             "a lease of 6001 values is too large here: lease at most 6000 at once"
         );
         assert_eq!(too_large.wait(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn discarded_values_count_against_the_rate_but_not_against_lease_max() {
+        let quota = quota(None, Some(100), Some(10));
+
+        assert!(!quota.take_discarded(6_001));
+        assert!(quota.take_discarded(6_000));
+
+        assert!(quota.take_ids([RangeCount::ONE].into_iter()).is_err());
     }
 
     #[test]

@@ -59,10 +59,7 @@ impl<B> Write<ChangeOptions, B> {
     /// What the table answers to the command, or would. It is the same function either way.
     pub(super) async fn outcome(&self, command: Command) -> Result<Outcome, ApiError> {
         let outcome = match self.options.dry_run {
-            DryRun::No => {
-                let committed = self.service.submit(command, self.by());
-                committed.await?.outcome
-            }
+            DryRun::No => self.service.change(command, self.by()).await?,
             DryRun::Yes => {
                 let read = self.service.read(Consistency::Linearizable, self.deadline);
                 read.await?.dry_run(&command)

@@ -11,9 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Committed, SubmitError};
-use crate::sequence::{
-    EntryId, Grant, GrantPart, GrantParts, Outcome, Taken, TokenId, WindowPart, WindowParts,
-};
+use crate::sequence::{EntryId, Grant, GrantPart, Outcome, TokenId};
 use crate::server::consensus::{
     CachedLease, CachedReply, Call, CallError, Consensus, Leader, Reply, TakenFor, left_ms,
 };
@@ -81,37 +79,38 @@ impl CachedHandle {
         Err(failure)
     }
 
-    /// These leases with what the leader takes for them out of windows; `None` where it takes nothing. Then they are as good as
-    /// any of sequences without a cache.
-    pub(crate) async fn take(&self, parts: &GrantParts, deadline: Instant) -> Option<WindowParts> {
-        let is_cached = |part: &&GrantPart| self.consensus.is_cached(&part.sequence);
-        let leases = parts.iter().filter(is_cached).map(|part| CachedLease {
-            part: part.clone(),
-            taken_for: TakenFor::Command,
-            // The command is judged by it.
-            token: None,
-        });
-        let leases: Vec<CachedLease> = leases.collect();
-        let replies = self.ask(&leases, deadline).await;
-        let mut taken = leases.into_iter().zip(replies).peekable();
-        let mut taken_any = false;
-        let with_taken = parts.iter().map(|part| {
-            let taken = taken.next_if(|(lease, _)| lease.part == *part);
-            let taken = taken.and_then(|(_, reply)| match reply {
-                CachedReply::Given(grant, entry) => Some(Taken {
-                    index: entry.index,
-                    range: grant.range,
-                }),
-                _ => None,
-            });
-            taken_any |= taken.is_some();
-            WindowPart {
+    /// Has the leader take values for a command, and retries until the deadline. Returns one reply for each part.
+    pub(crate) async fn take(&self, parts: Vec<GrantPart>, deadline: Instant) -> Vec<CachedReply> {
+        let is_open =
+            |reply: &CachedReply| matches!(reply, CachedReply::NotTaken | CachedReply::Unproved);
+        let mut replies = vec![CachedReply::NotTaken; parts.len()];
+        let mut changes = self.consensus.changes();
+        while Instant::now() < deadline {
+            let open = parts
+                .iter()
+                .zip(&replies)
+                .filter(|(_, reply)| is_open(reply));
+            let leases = open.map(|(part, _)| CachedLease {
                 part: part.clone(),
-                taken,
+                taken_for: TakenFor::Command,
+                // The log checks the command's token.
+                token: None,
+            });
+            let leases: Vec<CachedLease> = leases.collect();
+            let answers = self.ask(&leases, deadline).await;
+            for (reply, answer) in replies
+                .iter_mut()
+                .filter(|reply| is_open(reply))
+                .zip(answers)
+            {
+                *reply = answer;
             }
-        });
-        let with_taken: Vec<WindowPart> = with_taken.collect();
-        WindowParts::try_from(with_taken).ok().filter(|_| taken_any)
+            if !replies.iter().any(is_open) {
+                break;
+            }
+            self.consensus.settle(&mut changes).await;
+        }
+        replies
     }
 
     /// One reply for each lease, by the deadline.

@@ -2,7 +2,7 @@
 //!
 //! [`Consensus`] is the handle that the layers above hold: who leads, what is committed, proofs of leadership.
 //! Below it are the frames between the nodes and the forming of a new cluster. Nothing here knows HTTP, and
-//! nothing here looks into a batch, but for the sequences that it changes: their [windows](cached) end.
+//! nothing here looks into a batch, but for the sequences that it changes: their [windows](cached) are paused.
 
 mod absences;
 mod agreement;

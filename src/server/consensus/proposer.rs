@@ -37,8 +37,35 @@ pub(crate) struct Proposer {
     held: Option<Forwarded>,
     /// How many requests the last entry answered.
     crowd: usize,
-    /// This node's latest leadership, and when it proposed last: what state time is counted from.
-    proposed: Option<(Leadership, Instant)>,
+    clock: StateClock,
+}
+
+/// A batch that may be proposed.
+struct Admitted {
+    forwarded: Forwarded,
+    decoded: Batch,
+}
+
+/// Measures the state time that each entry carries.
+#[derive(Debug, Default)]
+struct StateClock {
+    /// This node's latest leadership, and the instant up to which its entries have carried the time.
+    counted: Option<(Leadership, Instant)>,
+}
+
+impl StateClock {
+    /// Whole milliseconds that no earlier entry of this leadership has carried; 0 for its first entry. The remainder goes
+    /// into the next entry, or state time would stall when entries are less than 1 ms apart.
+    fn elapsed_ms(&mut self, leadership: Leadership, now: Instant) -> u32 {
+        let since = match self.counted {
+            Some((previous, until)) if previous == leadership => until,
+            _ => now,
+        };
+        let elapsed = now.saturating_duration_since(since);
+        let remainder = Duration::from_nanos((elapsed.subsec_nanos() % 1_000_000).into());
+        self.counted = Some((leadership, now - remainder));
+        u32::try_from(elapsed.as_millis()).unwrap_or(u32::MAX)
+    }
 }
 
 impl Proposer {
@@ -54,7 +81,7 @@ impl Proposer {
             queue,
             held: None,
             crowd: 0,
-            proposed: None,
+            clock: StateClock::default(),
         }
     }
 
@@ -84,7 +111,7 @@ impl Proposer {
     }
 
     /// What fits into one entry, of what has arrived by now. Refuses what is too late or not a batch.
-    fn collect(&mut self, first: Forwarded) -> Vec<Forwarded> {
+    fn collect(&mut self, first: Forwarded) -> Vec<Admitted> {
         let mut group = Vec::new();
         let mut room = PROPOSAL_BYTES_MAX;
         let mut next = Some(first);
@@ -94,9 +121,9 @@ impl Proposer {
                 self.held = Some(forwarded);
                 break;
             }
-            if let Some(forwarded) = admit(forwarded, &self.consensus) {
+            if let Some(admitted) = admit(forwarded) {
                 room = room.saturating_sub(size);
-                group.push(forwarded);
+                group.push(admitted);
             }
             next = self.queue.try_recv().ok();
         }
@@ -105,39 +132,28 @@ impl Proposer {
 
     /// The group as a proposal under the present leadership. Where this node does not lead, or its disk is full, it is
     /// told so.
-    fn stage(&mut self, mut group: Vec<Forwarded>) -> Option<Staged> {
+    fn stage(&mut self, mut group: Vec<Admitted>) -> Option<Staged> {
         let Leader::Here(leadership) = self.consensus.leader() else {
             answer_all(group, &not_leader(&self.consensus));
             return None;
         };
-        let others = group.extract_if(.., |forwarded| {
+        let others = group.extract_if(.., |Admitted { forwarded, .. }| {
             forwarded
                 .required
                 .is_some_and(|required| required != leadership)
         });
         answer_all(others.collect(), &ForwardReply::NotLeader { leader: None });
-        let deadline = group.iter().map(|forwarded| forwarded.deadline).max()?;
+        let deadline = group.iter().map(|one| one.forwarded.deadline).max()?;
         if let Some(refusal) = self.consensus.full_disk_refusal() {
             answer_all(group, &refusal);
             return None;
         }
         Some(Staged {
-            elapsed_ms: self.elapsed_ms(leadership),
+            elapsed_ms: self.clock.elapsed_ms(leadership, Instant::now()),
             leadership,
             deadline,
             group,
         })
-    }
-
-    /// Milliseconds since this leadership's previous proposal, 0 for its first.
-    fn elapsed_ms(&mut self, leadership: Leadership) -> u32 {
-        let now = Instant::now();
-        let elapsed = match self.proposed {
-            Some((previous, at)) if previous == leadership => now.saturating_duration_since(at),
-            _ => Duration::ZERO,
-        };
-        self.proposed = Some((leadership, now));
-        u32::try_from(elapsed.as_millis()).unwrap_or(u32::MAX)
     }
 }
 
@@ -147,7 +163,7 @@ struct Staged {
     elapsed_ms: u32,
     /// The entry is not proposed after this.
     deadline: Instant,
-    group: Vec<Forwarded>,
+    group: Vec<Admitted>,
 }
 
 impl Staged {
@@ -181,9 +197,7 @@ impl Staged {
     async fn answer_early(mut self, consensus: &Consensus) {
         use crate::sequence::{EntryId, Position};
         let (mut table, applied) = consensus.tables().table_at();
-        let decoded = self.group.iter();
-        let decoded = decoded.map(|one| codec::decode::<Batch, BATCH_BYTES_MAX>(&one.batch));
-        let batches: Vec<Batch> = decoded.collect::<Result<_, _>>().unwrap();
+        let batches: Vec<Batch> = self.batches().cloned().collect();
         let entry = EntryId {
             term: self.leadership.term,
             index: applied.map_or(0, |last| last.index() + 1),
@@ -191,7 +205,7 @@ impl Staged {
         let elapsed_ms = self.elapsed_ms;
         let position = Position { entry, elapsed_ms };
         let outcomes = table.apply(position, &batches).batches;
-        for (forwarded, outcome) in self.group.iter_mut().zip(outcomes) {
+        for (Admitted { forwarded, .. }, outcome) in self.group.iter_mut().zip(outcomes) {
             let (nobody, _) = tokio::sync::oneshot::channel();
             let asked = std::mem::replace(&mut forwarded.reply, nobody);
             asked.send(reply(outcome)).ok();
@@ -199,7 +213,28 @@ impl Staged {
         drop(self.commit(consensus).await);
     }
 
+    /// Commits the entry. The windows that it could end grant nothing until its outcome shows whether they may continue.
     async fn commit(&self, consensus: &Consensus) -> Result<Applied, ForwardReply> {
+        let is_holding = consensus.cached.hold(self.batches());
+        let committed = self.propose(consensus).await;
+        if is_holding {
+            let (appended, outcomes) = match &committed {
+                Ok(applied) => (self.group.len(), applied.batches.as_slice()),
+                Err(ForwardReply::NotLeader { .. }) => (0, [].as_slice()),
+                Err(_) => (self.group.len(), [].as_slice()),
+            };
+            let batches = self.batches().take(appended).enumerate();
+            let batches = batches.map(|(position, batch)| (batch, outcomes.get(position)));
+            consensus.cached.release(batches);
+        }
+        committed
+    }
+
+    fn batches(&self) -> impl Iterator<Item = &Batch> {
+        self.group.iter().map(|one| &one.decoded)
+    }
+
+    async fn propose(&self, consensus: &Consensus) -> Result<Applied, ForwardReply> {
         match self.write(consensus).await? {
             Ok(response) => Ok(response.data),
             // Nothing was appended: another node leads, or the quorum was slow for an election time-out. In that case
@@ -215,7 +250,7 @@ impl Staged {
 
     /// One write. The outer error is an outcome that nobody knows: the entry may still commit.
     async fn write(&self, consensus: &Consensus) -> Result<Written, ForwardReply> {
-        let batches = self.group.iter().map(|forwarded| forwarded.batch.clone());
+        let batches = self.group.iter().map(|one| one.forwarded.batch.clone());
         let proposal = Proposal {
             elapsed_ms: self.elapsed_ms,
             batches: batches.collect(),
@@ -268,20 +303,18 @@ fn not_leader(consensus: &Consensus) -> ForwardReply {
     ForwardReply::NotLeader { leader }
 }
 
-/// The batch again where it may be proposed; otherwise its sender is told why not. The windows of what it changes end here,
-/// before it is proposed and in the order in which batches are.
-fn admit(forwarded: Forwarded, consensus: &Consensus) -> Option<Forwarded> {
+/// Decodes a batch that may be proposed. Otherwise its sender receives the reason.
+fn admit(forwarded: Forwarded) -> Option<Admitted> {
     if forwarded.deadline <= Instant::now() {
         answer(forwarded, ForwardReply::Expired);
         return None;
     }
     // What does not decode would stop every node that applies it, so it is stopped here.
     let decoded = codec::decode::<Batch, BATCH_BYTES_MAX>(&forwarded.batch);
-    if let Ok(batch) = decoded
-        && batch.commands.len() <= BATCH_COMMANDS_MAX
+    if let Ok(decoded) = decoded
+        && decoded.commands.len() <= BATCH_COMMANDS_MAX
     {
-        consensus.cached.close(&batch.commands);
-        return Some(forwarded);
+        return Some(Admitted { forwarded, decoded });
     }
     tracing::error!("a forwarded batch does not decode: the sender runs another version");
     answer(forwarded, ForwardReply::Overloaded);
@@ -294,9 +327,9 @@ fn answer(forwarded: Forwarded, reply: ForwardReply) {
 }
 
 /// Gives each its outcomes, and counts these.
-fn answer_each(group: Vec<Forwarded>, outcomes: Vec<BatchOutcome>, took: Duration) -> usize {
+fn answer_each(group: Vec<Admitted>, outcomes: Vec<BatchOutcome>, took: Duration) -> usize {
     let mut count = 0;
-    for (forwarded, outcome) in group.into_iter().zip(outcomes) {
+    for (Admitted { forwarded, .. }, outcome) in group.into_iter().zip(outcomes) {
         if let BatchOutcome::Applied(answered) = &outcome {
             count += answered.outcomes.len();
             for span in &forwarded.traced {
@@ -308,8 +341,38 @@ fn answer_each(group: Vec<Forwarded>, outcomes: Vec<BatchOutcome>, took: Duratio
     count
 }
 
-fn answer_all(group: Vec<Forwarded>, reply: &ForwardReply) {
-    for forwarded in group {
+fn answer_all(group: Vec<Admitted>, reply: &ForwardReply) {
+    for Admitted { forwarded, .. } in group {
         answer(forwarded, reply.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::vote::RaftLeaderId as _;
+
+    use super::*;
+
+    #[test]
+    fn state_time_carries_the_remainder_of_each_entry() {
+        let (leadership, start) = (Leadership::new(1, 1.into()), Instant::now());
+        for step_us in [300, 1_900] {
+            let mut clock = StateClock::default();
+            let times = (0..=1_000).map(|entry| start + Duration::from_micros(step_us) * entry);
+
+            let total: u32 = times.map(|now| clock.elapsed_ms(leadership, now)).sum();
+
+            assert_eq!(u64::from(total), step_us);
+        }
+    }
+
+    #[test]
+    fn first_entry_of_a_leadership_carries_no_time() {
+        let (mut clock, start) = (StateClock::default(), Instant::now());
+        clock.elapsed_ms(Leadership::new(1, 1.into()), start);
+
+        let later = start + Duration::from_secs(9);
+
+        assert_eq!(clock.elapsed_ms(Leadership::new(3, 1.into()), later), 0);
     }
 }

@@ -25,6 +25,10 @@ pub(super) enum Told {
     Refused(RangeCount, Refusal),
     /// The disk is full.
     DiskFull,
+    /// A window of this many values is open.
+    Opened(u64),
+    /// The entry that the line was held for has left its windows open.
+    Released,
 }
 
 /// What became of a reservation.
@@ -46,6 +50,12 @@ pub(super) struct Line {
     pub(super) reserving: Option<Reserving>,
     /// The last was reserved: nothing is left for a next one.
     is_last: bool,
+    /// Whether a command has requested values. See [`Line::is_low`].
+    serves_commands: bool,
+    /// The table may have no record of windows reserved up to this log index. They serve answers, but no commands.
+    unrecorded_through: u64,
+    /// Set while an entry that could end the windows is in flight. No values are taken until its outcome is known.
+    pub(super) held: Option<watch::Sender<Told>>,
 }
 
 /// A reservation on its way.
@@ -85,21 +95,33 @@ impl Line {
         taken_for: TakenFor,
         metrics: &WindowMetrics,
     ) -> Option<(Grant, EntryId)> {
-        if taken_for == TakenFor::Command {
-            // Only of the latest reservation the command could be applied.
-            if self.reserving.is_some() {
-                return None;
-            }
-            if self.next.is_some() {
-                self.pass_on(metrics);
-            }
+        // The log accepts a command's values only if they are from the latest reservation.
+        let needs_latest = taken_for == TakenFor::Command;
+        self.serves_commands |= needs_latest;
+        if needs_latest
+            && (self.reserving.is_some() || self.latest_index() <= self.unrecorded_through)
+        {
+            return None;
         }
-        if let Some(given) = self.present.as_mut().and_then(|window| window.take(count)) {
+        if (!needs_latest || self.next.is_none())
+            && let Some(given) = self.present.as_mut().and_then(|window| window.take(count))
+        {
             return Some(given);
         }
         let given = self.next.as_mut()?.take(count)?;
         self.pass_on(metrics);
         Some(given)
+    }
+
+    /// The entry at this index has removed the table's record of the sequence's window.
+    pub(super) fn unrecord(&mut self, index: u64) {
+        self.unrecorded_through = self.unrecorded_through.max(index);
+    }
+
+    /// The log index of the latest window; 0 if there is none.
+    fn latest_index(&self) -> u64 {
+        let latest = self.next.as_ref().or(self.present.as_ref());
+        latest.map_or(0, |window| window.entry.index)
     }
 
     /// Goes on with the next window. What is left of the present one is lost, because what comes after has to be higher.
@@ -114,9 +136,22 @@ impl Line {
         windows.map(Window::free).fold(0, u64::saturating_add)
     }
 
-    /// Whether the next window is to be reserved.
+    /// Whether every value that this line can still grant is above `floor`.
+    pub(super) fn is_above(&self, floor: u64) -> bool {
+        let mut windows = self.present.iter().chain(&self.next);
+        match windows.find_map(|window| window.free) {
+            Some(lowest) => floor < lowest,
+            // The values of a reservation in flight are not known yet.
+            None => self.reserving.is_none(),
+        }
+    }
+
+    /// Whether the next window is to be reserved: when less than half of the present one is free. A command discards the
+    /// rest of the present window once the next one exists, so a line that serves commands waits until 1/16 is free.
     pub(super) fn is_low(&self) -> bool {
-        let is_low = self.present.as_ref().is_none_or(Window::is_low);
+        let parts = if self.serves_commands { 16 } else { 2 };
+        let present = self.present.as_ref();
+        let is_low = present.is_none_or(|window| window.is_low(parts));
         is_low && self.next.is_none() && !self.is_last
     }
 
@@ -137,13 +172,20 @@ impl Line {
                 // There is one already where somebody did not fit into it.
                 let passed = place.replace(window);
                 metrics.lost(Loss::Remainder, passed.map_or(0, |window| window.free()));
-                None
+                Some(Told::Opened(values_from(
+                    reserved.range.first(),
+                    reserved.range,
+                )))
             }
             Reply::Applied(_, Outcome::Refused(refusal)) => {
                 self.is_last |= matches!(refusal, Refusal::Exhausted { .. });
                 count.map(|count| Told::Refused(count, refusal))
             }
-            Reply::Applied(..) | Reply::Lost => None,
+            Reply::Applied(..) | Reply::Lost => {
+                // It may have replaced the table's record.
+                self.unrecord(self.latest_index());
+                None
+            }
             Reply::DiskFull => Some(Told::DiskFull),
         };
         // Without a word its end tells all who wait to ask again.
@@ -169,13 +211,10 @@ impl Window {
         Some((Grant { range, id_form }, self.entry))
     }
 
-    /// Whether less than half of it is free.
-    fn is_low(&self) -> bool {
+    /// Whether less than one in `parts` of its values is free.
+    fn is_low(&self, parts: u64) -> bool {
         let whole = self.reserved.range;
-        self.free.is_none_or(|free| {
-            let used = (free - whole.first()) / whole.increment();
-            values_from(free, whole) < used
-        })
+        self.free().saturating_mul(parts) < values_from(whole.first(), whole)
     }
 
     /// How many values are free.

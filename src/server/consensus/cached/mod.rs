@@ -3,6 +3,7 @@
 //!
 //! That every value is unique, and that values follow the order of requests, is argued in `docs/cached-sequences.md`.
 
+mod hold;
 mod line;
 mod windows;
 
@@ -30,6 +31,11 @@ use crate::server::types::{Leadership, NodeId};
 
 /// Reservations of one batch: with the longest names they fit.
 const RESERVATIONS_MAX: usize = 256;
+/// How many reservations a command waits for. If other leases have used all of these windows, the cache is small for the
+/// load, and the log grants the command's values instead.
+const COMMAND_WAITS: usize = 4;
+/// A window is large for a lease if it has more than this many times the lease's values.
+const LARGE_WINDOW_LEASES: u64 = 64;
 
 /// A lease of a cached sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +53,7 @@ pub(crate) struct CachedLease {
 pub(crate) enum CachedReply {
     /// These values, of the window that this entry reserved.
     Given(Grant, EntryId),
-    /// It has no cache, or is none: the log has to tell.
+    /// The log has to grant it: the sequence is not cached, or its windows are too contended for a command.
     NotCached,
     /// The log refused to reserve as much.
     Refused(Refusal),
@@ -84,11 +90,6 @@ impl Cached {
         }
     }
 
-    /// Ends the windows of what these commands change, which are about to be proposed.
-    pub(super) fn close(&self, commands: &[Command]) {
-        self.windows().close(commands);
-    }
-
     fn windows(&self) -> MutexGuard<'_, Windows> {
         // Nothing panics while it is held.
         self.windows.lock().unwrap_or_else(PoisonError::into_inner)
@@ -108,6 +109,11 @@ impl Consensus {
     /// Whether values of this sequence are leased from a window, as far as this node has applied the log.
     pub(crate) fn is_cached(&self, sequence: &SequenceName) -> bool {
         self.tables.is_cached(sequence)
+    }
+
+    /// Whether every value that this node's windows of the sequence can still grant is above `floor`.
+    pub(crate) fn windows_are_above(&self, sequence: &SequenceName, floor: u64) -> bool {
+        self.cached.windows().is_above(sequence, floor)
     }
 
     /// Serves leases of cached sequences, if this node leads. Those that nothing is reserved for wait, to the deadline at most.
@@ -187,23 +193,6 @@ impl Consensus {
         }
     }
 
-    /// Gives nothing to who showed a token that is revoked. This table has every revocation that was answered before the lease came, or
-    /// this node leads no more: its windows are of entries that came after those of all leaderships before. What goes into a command
-    /// is judged there.
-    fn refuse_revoked(&self, leases: &[CachedLease], replies: &mut [CachedReply]) {
-        for (lease, reply) in leases.iter().zip(replies) {
-            let Some(token) = lease.token else { continue };
-            if let CachedReply::Given(..) = reply
-                && lease.taken_for == TakenFor::Answer
-                && !self.tables.knows_token(token)
-            {
-                let values = lease.part.count.get().into();
-                self.metrics.windows.lost(Loss::Refused, values);
-                *reply = CachedReply::Refused(Refusal::Revoked);
-            }
-        }
-    }
-
     /// Ends the windows of a leadership that is over. Until this node leads again nothing else does, and how much is lost is not told.
     pub(crate) fn end_former_windows(&self) {
         let mut windows = self.cached.windows();
@@ -228,8 +217,7 @@ impl Consensus {
         let takings = leases.iter().zip(takings);
         let late =
             takings.map(async |(lease, taking)| self.settled(owner, lease, taking, deadline).await);
-        let mut replies = join_all(late).await;
-        self.refuse_revoked(leases, &mut replies);
+        let replies = join_all(late).await;
         let is_unproved = leases.iter().zip(&replies).any(|(lease, reply)| {
             lease.taken_for == TakenFor::Answer && matches!(reply, CachedReply::Given(..))
         });
@@ -237,10 +225,17 @@ impl Consensus {
     }
 
     fn take(&self, windows: &mut Windows, owner: Leadership, lease: &CachedLease) -> Taking {
-        let CachedLease {
-            part, taken_for, ..
-        } = lease;
-        let taking = windows.take(owner, part, *taken_for, || self.is_cached(&part.sequence));
+        // If a window is open, this table has every revocation that was acknowledged before the lease arrived, or this node is
+        // no longer the leader: the window's entry follows the entries of all earlier leaderships.
+        let is_revoked = |token| !self.tables.knows_token(token);
+        if lease.token.is_some_and(is_revoked) {
+            return Taking::Refused(Refusal::Revoked);
+        }
+        let reservable = || {
+            self.tables
+                .while_read(|table| table.reservable(&lease.part))
+        };
+        let taking = windows.take(owner, &lease.part, lease.taken_for, reservable);
         if windows.has_wishes() {
             self.cached.wished.notify_one();
         }
@@ -255,21 +250,37 @@ impl Consensus {
         mut taking: Taking,
         deadline: Instant,
     ) -> CachedReply {
+        let (mut is_fresh, mut waits, mut is_large) = (false, 0, false);
         loop {
-            let mut told = match taking {
+            match taking {
                 Taking::Given(grant, entry) => return CachedReply::Given(grant, entry),
                 Taking::NotCached => return CachedReply::NotCached,
                 Taking::NotOwner => return CachedReply::NotTaken,
-                Taking::Waits(told) => told,
-            };
-            match timeout_at(deadline, heard(&mut told)).await {
-                Ok(Told::Refused(count, refusal)) if count == lease.part.count => {
-                    return CachedReply::Refused(refusal);
+                Taking::Refused(refusal) if is_fresh => return CachedReply::Refused(refusal),
+                // Only a table that has all committed entries may reject a lease.
+                Taking::Refused(_) => match Box::pin(self.linearize(deadline)).await {
+                    Ok(()) => is_fresh = true,
+                    Err(_) => return CachedReply::NotTaken,
+                },
+                Taking::Waits(_)
+                    if lease.taken_for == TakenFor::Command && waits == COMMAND_WAITS =>
+                {
+                    return CachedReply::NotCached;
                 }
-                Ok(Told::DiskFull) => return CachedReply::DiskFull,
-                // That was another's lease, or there is a window now.
-                Ok(Told::Refused(..) | Told::Nothing) => {}
-                Err(_elapsed) => return CachedReply::NotTaken,
+                Taking::Waits(mut told) => match timeout_at(deadline, heard(&mut told)).await {
+                    Ok(Told::Refused(count, refusal)) if count == lease.part.count => {
+                        return CachedReply::Refused(refusal);
+                    }
+                    Ok(Told::DiskFull) => return CachedReply::DiskFull,
+                    Ok(Told::Opened(values)) => {
+                        waits += 1;
+                        is_large = LARGE_WINDOW_LEASES * u64::from(lease.part.count.get()) < values;
+                    }
+                    // The window was ended, not used up. If that counted, each grant by the log would cause the next one.
+                    Ok(Told::Nothing) if is_large => waits = 0,
+                    Ok(Told::Nothing | Told::Refused(..) | Told::Released) => {}
+                    Err(_elapsed) => return CachedReply::NotTaken,
+                },
             }
             if self.leadership() != Some(owner) {
                 return CachedReply::NotTaken;

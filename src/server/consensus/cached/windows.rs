@@ -1,9 +1,9 @@
 //! The windows of a leadership: what it reserved in the log, and which of those values are free.
 //!
 //! All of them belong to one leadership, and go with it: a later one of the same node has none of them, because others may
-//! have granted higher values between the two. A window goes also as soon as anything else is proposed for its sequence,
-//! and with it the reservation that is on its way. So a window that is here was reserved after everything else that this
-//! leadership proposed for the sequence, and values only rise (I2).
+//! have granted higher values between the two. While another command on a sequence is in flight, the sequence's line is
+//! held and grants nothing. Unless the outcome shows that the command has no effect on the free values, the line then ends
+//! together with its reservation in flight. Values therefore only rise (I2), and a rejected command loses none (I5).
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -15,7 +15,10 @@ use super::line::{Line, Reply, Reserving, TakenFor, Told};
 use super::{CachedLease, CachedReply};
 #[cfg(test)]
 use crate::planted::Bug;
-use crate::sequence::{Command, EntryId, Grant, GrantPart, RangeCount, SequenceName};
+use crate::sequence::{
+    Command, EntryId, Grant, GrantPart, Imported, Outcome, RangeCount, Refusal, Reservable,
+    SequenceName,
+};
 use crate::server::metrics::{Loss, WindowMetrics};
 use crate::server::types::Leadership;
 
@@ -31,6 +34,8 @@ pub(super) enum Taking {
     NotCached,
     /// Nothing is free: this tells when to ask again, by its end, or why that is no use.
     Waits(watch::Receiver<Told>),
+    /// This node's table rejects the lease. The table may be stale.
+    Refused(Refusal),
     /// Another leadership owns the windows.
     NotOwner,
 }
@@ -53,6 +58,8 @@ pub(super) struct Windows {
     /// Not used since there were half as many as may be.
     older: BTreeMap<SequenceName, Line>,
     wishes: Wishes,
+    /// The sequences whose lines are held for the entry in flight.
+    held: Vec<SequenceName>,
 }
 
 /// Reservations that were not proposed yet.
@@ -72,13 +79,13 @@ impl Windows {
         }
     }
 
-    /// Takes values for a lease. `is_cached` tells of a sequence that has no window whether it may have one.
+    /// Takes values for a lease. `reservable` is called only if no window can serve it.
     pub(super) fn take(
         &mut self,
         owner: Leadership,
         GrantPart { sequence, count }: &GrantPart,
         taken_for: TakenFor,
-        is_cached: impl FnOnce() -> bool,
+        reservable: impl Fn() -> Reservable,
     ) -> Taking {
         if self.owner != Some(owner) {
             if Some(owner) < self.owner {
@@ -89,13 +96,16 @@ impl Windows {
         if !self.lines.contains_key(sequence) {
             match self.older.remove(sequence) {
                 Some(line) => self.insert(sequence, line),
-                None if is_cached() => self.insert(sequence, Line::default()),
-                None => return Taking::NotCached,
+                None if reservable() == Reservable::NotCached => return Taking::NotCached,
+                None => self.insert(sequence, Line::default()),
             }
         }
         let Some(line) = self.lines.get_mut(sequence) else {
             return Taking::NotCached;
         };
+        if let Some(held) = &line.held {
+            return Taking::Waits(held.subscribe());
+        }
         if let Some((grant, entry)) = line.take(*count, taken_for, &self.metrics) {
             // Not for a command: the next reservation would end the window that it is of.
             if taken_for == TakenFor::Answer && line.reserving.is_none() && line.is_low() {
@@ -103,16 +113,24 @@ impl Windows {
             }
             return Taking::Given(grant, entry);
         }
+        // A reservation that is bound to fail would delay those of other leases.
+        match reservable() {
+            // The reservation in flight may have the last values.
+            Reservable::No(Refusal::Exhausted { .. }) if line.reserving.is_some() => {}
+            Reservable::No(refusal) => return Taking::Refused(refusal),
+            Reservable::NotCached => return Taking::NotCached,
+            Reservable::Yes => {}
+        }
         let wish = || self.wishes.add(sequence, *count);
         let reserving = line.reserving.get_or_insert_with(wish);
         Taking::Waits(reserving.told.subscribe())
     }
 
-    /// Ends the windows of all that these commands change. It comes before the commands are proposed, and in the order in
-    /// which they are.
-    pub(super) fn close(&mut self, commands: &[Command]) {
+    /// Holds the lines that these commands could end, and returns whether any line is held. Call it before the commands are
+    /// proposed. Then call [`Windows::conclude`] for each command that may have been applied, and [`Windows::release`].
+    pub(super) fn hold<'a>(&mut self, commands: impl Iterator<Item = &'a Command>) -> bool {
         if self.lines.is_empty() && self.older.is_empty() {
-            return;
+            return false;
         }
         for command in commands {
             #[cfg(test)]
@@ -122,12 +140,86 @@ impl Windows {
                 continue;
             }
             command.each_closed(|sequence| {
-                let lines = [&mut self.lines, &mut self.older].into_iter();
-                let ended = lines.filter_map(|lines| lines.remove(sequence)).next();
-                self.metrics
-                    .lost(Loss::Command, ended.map_or(0, |line| line.free()));
+                if let Some(line) = self.line_mut(sequence).filter(|line| line.held.is_none()) {
+                    line.held = Some(watch::Sender::new(Told::Nothing));
+                    self.held.push(sequence.clone());
+                }
             });
         }
+        !self.held.is_empty()
+    }
+
+    /// Ends the held lines whose free values this command has made unusable. `applied` is the index of its entry and its
+    /// outcome, if these are known.
+    pub(super) fn conclude(&mut self, command: &Command, applied: Option<(u64, &Outcome)>) {
+        match (command, applied) {
+            (_, Some((_, outcome))) if outcome.is_unchanged() => {}
+            (
+                Command::Create { sequence, .. },
+                Some((index, Outcome::Created { fresh: false, .. })),
+            ) => {
+                self.unrecord(sequence, index);
+            }
+            (
+                Command::Advance { sequence, to } | Command::AdvanceKeyed { sequence, to, .. },
+                Some((index, Outcome::Advanced { .. })),
+            ) => self.advanced(sequence, *to, index),
+            (Command::Import { parts }, Some((index, Outcome::Imported { parts: outcomes }))) => {
+                for (part, outcome) in parts.iter().zip(outcomes) {
+                    if let Imported::Done { .. } = outcome {
+                        self.advanced(&part.sequence, part.at_least, index);
+                    }
+                }
+            }
+            _ => command.each_closed(|sequence| self.end(sequence)),
+        }
+    }
+
+    /// Lets the held lines that have not ended grant again.
+    pub(super) fn release(&mut self) {
+        for sequence in mem::take(&mut self.held) {
+            if let Some(held) = self.line_mut(&sequence).and_then(|line| line.held.take()) {
+                held.send_replace(Told::Released);
+            }
+        }
+    }
+
+    /// Whether every value that the present windows of this sequence can still grant is above `floor`.
+    pub(super) fn is_above(&self, sequence: &SequenceName, floor: u64) -> bool {
+        self.line(sequence).is_none_or(|line| line.is_above(floor))
+    }
+
+    fn advanced(&mut self, sequence: &SequenceName, to: u64, index: u64) {
+        if self.is_above(sequence, to) {
+            self.unrecord(sequence, index);
+        } else {
+            self.end(sequence);
+        }
+    }
+
+    fn unrecord(&mut self, sequence: &SequenceName, index: u64) {
+        if let Some(line) = self.line_mut(sequence) {
+            line.unrecord(index);
+        }
+    }
+
+    /// Ends a held line. Any other line was created after the hold, so its reservations follow the entry in the log.
+    fn end(&mut self, sequence: &SequenceName) {
+        if let Some(line) = self.line(sequence).filter(|line| line.held.is_some()) {
+            self.metrics.lost(Loss::Command, line.free());
+            self.lines.remove(sequence);
+            self.older.remove(sequence);
+        }
+    }
+
+    fn line(&self, sequence: &SequenceName) -> Option<&Line> {
+        let recent = self.lines.get(sequence);
+        recent.or_else(|| self.older.get(sequence))
+    }
+
+    fn line_mut(&mut self, sequence: &SequenceName) -> Option<&mut Line> {
+        let recent = self.lines.get_mut(sequence);
+        recent.or_else(|| self.older.get_mut(sequence))
     }
 
     /// Ends all windows but those of the present leadership.
@@ -200,10 +292,7 @@ impl Windows {
     }
 
     fn wants(&self, wish: &Wish) -> bool {
-        let line = self
-            .lines
-            .get(&wish.sequence)
-            .or_else(|| self.older.get(&wish.sequence));
+        let line = self.line(&wish.sequence);
         let reserving = line.and_then(|line| line.reserving.as_ref());
         reserving.is_some_and(|reserving| reserving.ticket == wish.ticket)
     }
@@ -251,9 +340,18 @@ mod tests {
 
     use super::super::line::values_from;
     use super::*;
-    use crate::sequence::{
-        Changes, GrantParts, IdForm, Outcome, Range, Refusal, RequestKey, Reserved,
-    };
+    use crate::sequence::{Changes, GrantParts, IdForm, Range, RequestKey, Reserved};
+
+    impl Windows {
+        /// An entry with these commands, whose outcome is unknown.
+        fn close(&mut self, commands: &[Command]) {
+            self.hold(commands.iter());
+            for command in commands {
+                self.conclude(command, None);
+            }
+            self.release();
+        }
+    }
 
     fn name(text: &str) -> SequenceName {
         text.parse().unwrap()
@@ -321,7 +419,7 @@ mod tests {
         }
 
         fn take_by(&mut self, owner: Leadership, of: u32, taken_for: TakenFor) -> Taking {
-            let taking = self.0.take(owner, &part(of), taken_for, || true);
+            let taking = self.0.take(owner, &part(of), taken_for, || Reservable::Yes);
             if let Taking::Given(grant, _) = &taking {
                 self.1 += values_from(grant.range.first(), grant.range);
             }
@@ -407,7 +505,9 @@ mod tests {
     fn a_sequence_without_a_cache_has_no_line() {
         let mut windows = Windows::default();
 
-        let taking = windows.take(leadership(1, 1), &part(1), TakenFor::Answer, || false);
+        let taking = windows.take(leadership(1, 1), &part(1), TakenFor::Answer, || {
+            Reservable::NotCached
+        });
 
         assert!(matches!(taking, Taking::NotCached), "{taking:?}");
         assert_eq!(windows.len(), 0);
@@ -457,8 +557,8 @@ mod tests {
         world.0.settle(leadership(1, 1), &wish, reserved(6, 5, 30));
 
         assert!(first.has_changed().is_err() && second.has_changed().is_err());
-        assert_eq!(*first.borrow_and_update(), Told::Nothing);
-        assert_eq!(*second.borrow_and_update(), Told::Nothing);
+        assert_eq!(*first.borrow_and_update(), Told::Opened(26));
+        assert_eq!(*second.borrow_and_update(), Told::Opened(26));
         assert_eq!(world.given(20), (5, 24, 6));
     }
 
@@ -502,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_command_on_a_sequence_ends_its_windows_before_it_is_proposed() {
+    fn command_with_unknown_outcome_ends_the_windows_of_its_sequence() {
         let sequence = name("p");
         let parts = GrantParts::from(part(1));
         let key = RequestKey { id: 1, request: 2 };
@@ -533,6 +633,82 @@ mod tests {
             assert_eq!(world.wish().count, count(1), "{command:?}");
             world.has_lost(Loss::Command, 100);
         }
+    }
+
+    #[test]
+    fn held_line_grants_nothing_and_survives_a_rejected_command() {
+        let mut world = World::with(1, 100);
+        assert!(world.0.hold([advance(500)].iter()));
+        let told = world.waits(1);
+        assert!(world.wishes().is_empty());
+
+        let rejected = Outcome::Refused(Refusal::KeyReused);
+        world.0.conclude(&advance(500), Some((6, &rejected)));
+        world.0.release();
+
+        assert_eq!(*told.borrow(), Told::Released);
+        assert_eq!(world.given(1), (1, 1, 5));
+    }
+
+    #[test]
+    fn advance_ends_the_window_only_if_it_reaches_a_free_value() {
+        let advanced = Outcome::Advanced {
+            previous: Some(100),
+            high: Some(100),
+            id_form: IdForm::Number,
+        };
+        for (to, lost) in [(10, 0), (11, 90)] {
+            let mut world = World::with(1, 100);
+            world.given(10);
+
+            world.0.hold([advance(to)].iter());
+            world.0.conclude(&advance(to), Some((6, &advanced)));
+            world.0.release();
+
+            world.has_lost(Loss::Command, lost);
+            drop(waits(world.take(1, TakenFor::Command)));
+        }
+    }
+
+    #[test]
+    fn line_with_only_a_reservation_in_flight_is_not_above_any_value() {
+        let mut world = World::new();
+        assert!(world.0.is_above(&name("p"), 5));
+
+        let _told = world.waits(1);
+
+        assert!(!world.0.is_above(&name("p"), 5));
+    }
+
+    #[test]
+    fn lease_that_the_table_rejects_reserves_nothing_and_keeps_both_windows() {
+        let mut world = World::with(1, 10);
+        world.given(6);
+        world.reserve(reserved(6, 11, 20));
+        let asked = count(11);
+        let exhausted = || Reservable::No(Refusal::Exhausted { asked, left: 0 });
+
+        for taken_for in [TakenFor::Answer, TakenFor::Command] {
+            let taking = world
+                .0
+                .take(leadership(1, 1), &part(11), taken_for, exhausted);
+            assert!(matches!(taking, Taking::Refused(_)), "{taking:?}");
+        }
+
+        assert!(world.wishes().is_empty());
+        assert_eq!(world.given(1), (7, 7, 5));
+    }
+
+    #[test]
+    fn line_that_serves_commands_reserves_ahead_when_a_sixteenth_is_left() {
+        let mut world = World::with(1, 32);
+        given(world.take(1, TakenFor::Command));
+
+        world.given(29);
+        assert!(world.wishes().is_empty());
+        world.given(1);
+
+        assert_eq!(world.wish().count, count(1));
     }
 
     fn advance_of(text: &str) -> Command {
@@ -666,7 +842,11 @@ mod tests {
             let sequence = name(&format!("s{number}"));
             let count = RangeCount::ONE;
             let part = GrantPart { sequence, count };
-            drop(world.0.take(owner, &part, TakenFor::Answer, || true));
+            drop(
+                world
+                    .0
+                    .take(owner, &part, TakenFor::Answer, || Reservable::Yes),
+            );
             assert!(world.0.len() <= LINES_MAX);
         };
         (0..LINES_MAX / 2).for_each(&mut take);
@@ -676,7 +856,11 @@ mod tests {
             let sequence = name(&format!("s{number}"));
             let count = RangeCount::ONE;
             let part = GrantPart { sequence, count };
-            drop(world.0.take(owner, &part, TakenFor::Answer, || true));
+            drop(
+                world
+                    .0
+                    .take(owner, &part, TakenFor::Answer, || Reservable::Yes),
+            );
             assert!(world.0.len() <= LINES_MAX);
         };
         (LINES_MAX / 2..2 * LINES_MAX).for_each(&mut take);
@@ -693,7 +877,7 @@ mod tests {
             let sequence = name(&format!("s{number}"));
             let count = RangeCount::ONE;
             let part = GrantPart { sequence, count };
-            drop(windows.take(owner, &part, TakenFor::Answer, || true));
+            drop(windows.take(owner, &part, TakenFor::Answer, || Reservable::Yes));
         }
         windows.close(&[advance_of("s1")]);
 

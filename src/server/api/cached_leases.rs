@@ -1,0 +1,262 @@
+//! Keyed and multi-sequence leases of cached sequences: the leader takes values out of windows, and a command grants them.
+//!
+//! Taken values cannot be returned, and a command that grants above the mark ends the window. So a dry run rejects or replays
+//! the request before anything is taken (I5), and only a sequence whose windows are heavily contended is granted above its mark.
+
+use std::collections::BTreeMap;
+use std::slice;
+
+use tokio::time::Instant;
+
+use super::Service;
+use super::access::Caller;
+use super::error::ApiError;
+use super::extract::By;
+use crate::sequence::{
+    Command, EntryId, GrantPart, GrantParts, Outcome, Range, RangeCount, Refusal, RequestKey,
+    Reservable, SequenceName, Table, Taken, WindowPart, WindowParts,
+};
+use crate::server::batcher::{Committed, SubmitError};
+use crate::server::consensus::CachedReply;
+use crate::server::metrics::Loss;
+use crate::wire::ProblemOutcome;
+
+/// How often one request takes values of one sequence. After that it is granted values above the mark.
+const WINDOW_TRIES: usize = 2;
+
+/// Consecutive leases of one cached sequence. They are taken as one range, so that all of them fit or none is taken.
+#[derive(Debug)]
+struct Claim {
+    /// The sequence and the sum of the counts.
+    total: GrantPart,
+    /// The position of each lease in the request, and its count.
+    leases: Vec<(u32, RangeCount)>,
+    /// Whether the sequence is too close to `max_value` for another window, so that the leader may reject the claim.
+    may_fail: bool,
+    tries_left: usize,
+    taken: Option<Taken>,
+}
+
+impl Service {
+    /// Grants leases of which at least one is of a cached sequence.
+    ///
+    /// # Errors
+    /// [`ApiError`], which says whether the request may have been applied.
+    pub(super) async fn lease_from_windows(
+        &self,
+        caller: Option<&Caller>,
+        key: Option<RequestKey>,
+        parts: &GrantParts,
+        by: By,
+    ) -> Result<Committed, ApiError> {
+        let create = self.settings_to_create();
+        let command = |parts| Command::GrantTaken { key, parts, create };
+        let mut claims = {
+            let (table, _) = self.table_for_write(by.deadline).await?;
+            let outcome = table.dry_run(&command(table.best_case(parts)).entitled(by.token));
+            // Only entries advance state time, so an idle table can look full after its keys have become evictable.
+            let is_outdated = matches!(outcome, Outcome::Refused(Refusal::TooManyKeys { .. }))
+                && self.key_shares.has_room(&table, parts.iter().len());
+            if outcome.is_unchanged() && !is_outdated {
+                // A replay names its own entry, and a rejection has none.
+                let entry = EntryId { term: 0, index: 0 };
+                return Ok(Committed { outcome, entry });
+            }
+            claims(&table, parts)
+        };
+        let committed = loop {
+            if let Err(error) = self.take_claims(&mut claims, by.deadline).await {
+                break Err(error);
+            }
+            match self.may_end_windows(caller, &mut claims) {
+                Ok(true) => {}
+                Ok(false) => continue,
+                Err(error) => break Err(error),
+            }
+            let committed = self.submit(command(with_taken(parts, &claims)), by).await;
+            let Some(closed) = closed_sequence(&committed, parts) else {
+                break committed;
+            };
+            // The values of the other sequences remain valid for the next attempt.
+            self.discard(
+                claims
+                    .iter_mut()
+                    .filter(|claim| claim.total.sequence == *closed),
+            );
+        };
+        if grants_nothing(&committed) {
+            self.discard(claims.iter_mut());
+        }
+        committed
+    }
+
+    /// Takes values for each claim that has none. Claims that may fail go first, so that their failure wastes no other values.
+    async fn take_claims(&self, claims: &mut [Claim], deadline: Instant) -> Result<(), ApiError> {
+        let is_open = |claim: &&mut Claim| claim.taken.is_none() && 0 < claim.tries_left;
+        let open = claims.iter_mut().filter(is_open);
+        let (mut first, mut rest): (Vec<_>, Vec<_>) = open.partition(|claim| claim.may_fail);
+        for claim in &mut first {
+            self.take_together(slice::from_mut(claim), deadline).await?;
+        }
+        if rest.is_empty() {
+            return Ok(());
+        }
+        self.take_together(&mut rest, deadline).await
+    }
+
+    async fn take_together(
+        &self,
+        claims: &mut [&mut Claim],
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
+        let totals = claims.iter().map(|claim| claim.total.clone()).collect();
+        let replies = self.cached.take(totals, deadline).await;
+        let mut result = Ok(());
+        for (claim, reply) in claims.iter_mut().zip(replies) {
+            // Every reply is recorded, so that the values of a failed request are counted as lost.
+            let recorded = claim.record(reply);
+            result = result.and(recorded);
+        }
+        result
+    }
+
+    /// Whether the claims without values may be granted above the mark, which ends the windows of their sequences. The quotas
+    /// are charged one window for each. If they cannot pay for the window, they pay for another try instead.
+    fn may_end_windows(
+        &self,
+        caller: Option<&Caller>,
+        claims: &mut [Claim],
+    ) -> Result<bool, ApiError> {
+        let mut may_end = true;
+        for claim in claims.iter_mut().filter(|claim| claim.taken.is_none()) {
+            let name = &claim.total.sequence;
+            let pay = |values| {
+                caller.is_none_or(|caller| caller.take_discarded(values))
+                    && self.quotas.take_discarded(name, values)
+            };
+            let sequence = self.consensus.tables().while_read(|table| table.get(name));
+            let living = sequence.filter(|sequence| !sequence.retired);
+            if pay(living.map_or(0, |sequence| sequence.settings.cache())) {
+                continue;
+            }
+            if !pay(claim.total.count.get().into()) {
+                return Err(ApiError::Refused(Refusal::WindowClosed));
+            }
+            claim.tries_left = 1;
+            may_end = false;
+        }
+        Ok(may_end)
+    }
+
+    fn discard<'a>(&self, claims: impl Iterator<Item = &'a mut Claim>) {
+        let taken = claims.filter_map(|claim| claim.taken.take());
+        let values = taken.map(|taken| taken.range.count()).sum();
+        self.consensus.metrics().windows.lost(Loss::Refused, values);
+    }
+}
+
+impl Claim {
+    fn record(&mut self, reply: CachedReply) -> Result<(), ApiError> {
+        match reply {
+            CachedReply::Given(grant, entry) => {
+                let (index, range) = (entry.index, grant.range);
+                self.taken = Some(Taken { index, range });
+                self.tries_left -= 1;
+            }
+            CachedReply::NotCached => self.tries_left = 0,
+            CachedReply::Refused(refusal) => {
+                let position = self.leases.first().map(|(position, _)| *position);
+                return Err(ApiError::Refused(refusal).at(position));
+            }
+            CachedReply::DiskFull => return Err(SubmitError::DiskFull.into()),
+            CachedReply::NotTaken | CachedReply::Unproved => {
+                return Err(SubmitError::NoLeader.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a lease, unless the sum would exceed `max_lease`.
+    fn extend(&mut self, position: u32, count: RangeCount, max_lease: RangeCount) -> Option<()> {
+        let total = u64::from(self.total.count.get()) + u64::from(count.get());
+        let total = RangeCount::try_from(total).ok();
+        self.total.count = total.filter(|total| *total <= max_lease)?;
+        self.leases.push((position, count));
+        Some(())
+    }
+
+    /// The taken values of each lease, by its position.
+    fn split(&self) -> impl Iterator<Item = (u32, Taken)> {
+        let mut first = self.taken.map(|taken| taken.range.first());
+        self.leases.iter().map_while(move |(position, count)| {
+            let Taken { index, range } = self.taken?;
+            let range = Range::starting_at(first?, *count, range.increment())?;
+            first = range.last().checked_add(range.increment().get());
+            Some((*position, Taken { index, range }))
+        })
+    }
+}
+
+fn claims(table: &Table, parts: &GrantParts) -> Vec<Claim> {
+    let mut claims: Vec<Claim> = Vec::new();
+    for (position, part) in (0..).zip(parts.iter()) {
+        let sequence = table.get(&part.sequence);
+        let Some(sequence) = sequence.filter(|_| table.is_cached(&part.sequence)) else {
+            continue;
+        };
+        let last = claims
+            .iter_mut()
+            .rfind(|claim| claim.total.sequence == part.sequence);
+        let max_lease = sequence.settings.max_lease();
+        if last
+            .and_then(|claim| claim.extend(position, part.count, max_lease))
+            .is_none()
+        {
+            claims.push(Claim {
+                total: part.clone(),
+                leases: vec![(position, part.count)],
+                may_fail: false,
+                tries_left: WINDOW_TRIES,
+                taken: None,
+            });
+        }
+    }
+    for claim in &mut claims {
+        claim.may_fail = table.reservable(&claim.total) != Reservable::Yes;
+    }
+    claims
+}
+
+fn with_taken(parts: &GrantParts, claims: &[Claim]) -> WindowParts {
+    let taken: BTreeMap<u32, Taken> = claims.iter().flat_map(Claim::split).collect();
+    let mut positions = 0_u32..;
+    parts.map(|part| WindowPart {
+        part: part.clone(),
+        taken: positions
+            .next()
+            .and_then(|position| taken.get(&position).copied()),
+    })
+}
+
+/// The sequence whose window ended between the taking of its values and the command.
+fn closed_sequence<'a>(
+    committed: &Result<Committed, ApiError>,
+    parts: &'a GrantParts,
+) -> Option<&'a SequenceName> {
+    let Outcome::RefusedAt {
+        position,
+        refusal: Refusal::WindowClosed,
+    } = committed.as_ref().ok()?.outcome
+    else {
+        return None;
+    };
+    Some(&parts.iter().nth(position.try_into().ok()?)?.sequence)
+}
+
+/// Whether it is certain that the command granted nothing.
+fn grants_nothing(committed: &Result<Committed, ApiError>) -> bool {
+    match committed {
+        Ok(committed) => !matches!(committed.outcome, Outcome::GrantedAll { .. }),
+        Err(error) => error.outcome() == ProblemOutcome::NotApplied,
+    }
+}

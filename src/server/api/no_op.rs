@@ -1,0 +1,57 @@
+//! Answers a change that changes nothing from a linearizable read, if it names a cached sequence.
+//!
+//! In the log, such a command would end the table's record of the window. Keyed and multi-sequence leases need that record, so
+//! the next one would have to discard the window.
+
+use super::Service;
+use super::error::ApiError;
+use super::extract::By;
+use crate::sequence::{Command, Imported, Outcome, SequenceName};
+
+impl Service {
+    /// Has a change of sequences applied, unless a read shows that it would change nothing.
+    ///
+    /// # Errors
+    /// [`ApiError`], which says whether the command may have been applied.
+    pub(super) async fn change(&self, command: Command, by: By) -> Result<Outcome, ApiError> {
+        let mut names_cached = false;
+        command.each_closed(|name| names_cached |= self.consensus.is_cached(name));
+        if names_cached && let Some(outcome) = self.no_op_outcome(&command, by).await? {
+            return Ok(outcome);
+        }
+        Ok(self.submit(command, by).await?.outcome)
+    }
+
+    async fn no_op_outcome(&self, command: &Command, by: By) -> Result<Option<Outcome>, ApiError> {
+        let (table, leader) = self.table_for_write(by.deadline).await?;
+        // An advance below the mark still has to end a window that holds a lower value. Only the leader of the last entry can
+        // have such a window: earlier leaders can no longer confirm their leadership, and later ones reserve above the mark.
+        let is_passed = |name: &SequenceName, to| {
+            leader == Some(self.consensus.node()) && self.consensus.windows_are_above(name, to)
+        };
+        let outcome = table.dry_run(command);
+        let is_no_op = match (command, &outcome) {
+            (_, Outcome::Created { fresh, .. }) => !fresh,
+            (Command::Alter { sequence: name, .. }, Outcome::Altered { sequence }) => {
+                table.get(name).as_ref() == Some(sequence)
+            }
+            (Command::Advance { sequence, to }, Outcome::Advanced { previous, high, .. }) => {
+                previous == high && is_passed(sequence, *to)
+            }
+            (Command::Import { parts }, Outcome::Imported { parts: outcomes }) => parts
+                .iter()
+                .zip(outcomes)
+                .all(|(part, outcome)| match outcome {
+                    Imported::Done {
+                        fresh,
+                        previous,
+                        high,
+                        ..
+                    } => !fresh && previous == high && is_passed(&part.sequence, part.at_least),
+                    Imported::Refused(_) => true,
+                }),
+            _ => false,
+        };
+        Ok(is_no_op.then_some(outcome))
+    }
+}

@@ -1,0 +1,41 @@
+//! The proposer pauses windows while an entry that could end them is in flight.
+
+use super::Cached;
+use crate::sequence::{Batch, BatchOutcome};
+
+impl Cached {
+    /// Pauses the windows that these batches could end, before the batches are proposed. If it returns true, call
+    /// [`Cached::release`] before the next entry is proposed.
+    pub(in crate::server::consensus) fn hold<'a>(
+        &self,
+        batches: impl Iterator<Item = &'a Batch>,
+    ) -> bool {
+        self.windows()
+            .hold(batches.flat_map(|batch| &batch.commands))
+    }
+
+    /// Ends the paused windows that these batches have made unusable, and resumes the others. It needs every batch that may
+    /// have been applied, with its outcome if that is known.
+    pub(in crate::server::consensus) fn release<'a>(
+        &self,
+        batches: impl Iterator<Item = (&'a Batch, Option<&'a BatchOutcome>)>,
+    ) {
+        let mut windows = self.windows();
+        for (batch, outcome) in batches {
+            let (index, outcomes) = match outcome {
+                Some(BatchOutcome::Stale) => continue,
+                Some(BatchOutcome::Applied(answered)) => {
+                    (answered.entry.index, answered.outcomes.as_slice())
+                }
+                None => (0, [].as_slice()),
+            };
+            for (position, command) in batch.commands.iter().enumerate() {
+                windows.conclude(
+                    command,
+                    outcomes.get(position).map(|outcome| (index, outcome)),
+                );
+            }
+        }
+        windows.release();
+    }
+}

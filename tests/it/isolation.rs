@@ -1,0 +1,278 @@
+//! A rejected request loses no values of a cached sequence (I5).
+
+use highwater::TokenSecret;
+use highwater::chaos::{ClusterSize, LocalCluster};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::world::{Answer, PATIENCE, program, send};
+
+const LEASES: &str = "/v1/sequences/p/leases";
+
+/// A cluster that requires tokens.
+struct Secured {
+    _cluster: LocalCluster,
+    _directory: tempfile::TempDir,
+    leader: Caller,
+    /// The leader, if there is only one node.
+    follower: Caller,
+}
+
+/// A node and a token.
+#[derive(Clone)]
+struct Caller {
+    url: String,
+    token: String,
+}
+
+impl Secured {
+    async fn start(size: ClusterSize) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let mut cluster = LocalCluster::create(directory.path(), size, program()).unwrap();
+        let file = directory.path().join("admin.token");
+        // A leader change would end the windows, so elections are slow.
+        let path = file.to_str().unwrap();
+        cluster.serve_with(&["--admin-token-file", path, "--heartbeat-ms", "500"]);
+        cluster.start_all().unwrap();
+        cluster.all_ready(PATIENCE).await.unwrap();
+        let token = std::fs::read_to_string(&file).unwrap().trim().to_owned();
+        cluster.show_token(&token.parse().unwrap()).unwrap();
+        let leader = cluster.leader(PATIENCE).await.unwrap();
+        let follower = cluster.ids().into_iter().find(|id| *id != leader);
+        let [leader, follower] = [leader, follower.unwrap_or(leader)].map(|id| Caller {
+            url: cluster.url(id).unwrap(),
+            token: token.clone(),
+        });
+        Self {
+            _cluster: cluster,
+            _directory: directory,
+            leader,
+            follower,
+        }
+    }
+}
+
+impl Caller {
+    /// Sends a request such as `POST /v1/leases`. An empty key is omitted.
+    async fn send(&self, request: &str, body: &str, key: &str) -> Answer {
+        let (method, path) = request.split_once(' ').unwrap();
+        let token = format!("Authorization: Bearer {}", self.token);
+        let key_header = format!("Idempotency-Key: {key}");
+        let mut headers = vec![token.as_str()];
+        headers.extend((!key.is_empty()).then_some(key_header.as_str()));
+        send(method, &format!("{}{path}", self.url), body, &headers).await
+    }
+
+    /// Creates a sequence, and waits until this node has applied it.
+    async fn create(&self, name: &str, settings: &str) {
+        for (method, body, status) in [("PUT", settings, 201), ("GET", "", 200)] {
+            let answer = self
+                .send(&format!("{method} /v1/sequences/{name}"), body, "")
+                .await;
+            assert_eq!(answer.status, status, "{}", answer.text);
+        }
+    }
+
+    /// One value of `p`.
+    async fn next(&self, key: &str) -> u64 {
+        let answer = self
+            .send(&format!("POST {LEASES}?timeout=60s"), "", key)
+            .await;
+        assert_eq!(answer.status, 201, "{}", answer.text);
+        answer.json()["first"].as_u64().unwrap()
+    }
+
+    /// Creates a token that may lease from `p` and `q`.
+    async fn worker(&self, name: &str, limits: Value) -> Self {
+        let token = TokenSecret::generate().reveal().to_owned();
+        let hash = blake3::hash(token.as_bytes()).to_string();
+        let body = json!({"hash": hash, "scopes": ["lease:p", "lease:q"], "limits": limits});
+        let created = self
+            .send(&format!("PUT /v1/tokens/{name}"), &body.to_string(), "")
+            .await;
+        assert_eq!(created.status, 200, "{}", created.text);
+        let url = self.url.clone();
+        Self { url, token }
+    }
+}
+
+/// Requests that grant nothing new: the request, its body, its key and the status.
+#[rustfmt::skip]
+const HARMLESS: [(&str, &str, &str, u16); 20] = [
+    ("POST /v1/sequences/p/leases", r#"{"count":1501}"#, "", 400),
+    ("POST /v1/sequences/p/leases", r#"{"count":1501}"#, "new", 400),
+    ("POST /v1/sequences/p/leases", r#"{"count":1200}"#, "", 409),
+    ("POST /v1/sequences/p/leases", r#"{"count":1200}"#, "new", 409),
+    ("POST /v1/sequences/p/leases", r#"{"count":1000}"#, "new", 409),
+    ("POST /v1/sequences/p/leases", "", "used", 201),
+    ("POST /v1/sequences/p/leases", r#"{"count":2}"#, "used", 422),
+    ("POST /v1/leases", r#"[{"sequence":"p"},{"sequence":"missing"}]"#, "", 404),
+    ("POST /v1/leases", r#"[{"sequence":"p"},{"sequence":"missing"}]"#, "new", 404),
+    ("POST /v1/leases", r#"[{"sequence":"p"},{"sequence":"p","count":1501}]"#, "", 400),
+    ("POST /v1/leases", r#"[{"sequence":"p"},{"sequence":"p","count":999}]"#, "", 409),
+    ("POST /v1/leases", r#"[{"sequence":"p"},{"sequence":"q","count":11}]"#, "", 409),
+    ("PUT /v1/sequences/p", SETTINGS, "", 200),
+    ("PUT /v1/sequences/p", r#"{"cache":7}"#, "", 409),
+    ("PATCH /v1/sequences/p", r#"{"cache":1000}"#, "", 200),
+    ("PATCH /v1/sequences/p", r#"{"max_value":5}"#, "", 409),
+    ("POST /v1/sequences/p/advance", r#"{"to":1001}"#, "", 409),
+    ("POST /v1/sequences/p/advance", r#"{"to":1001}"#, "new", 409),
+    ("POST /v1/sequences", r#"[{"sequence":"p","at_least":1001}]"#, "", 200),
+    ("POST /v1/sequences", r#"[{"sequence":"p","at_least":900,"increment":2}]"#, "", 200),
+];
+/// One window holds the whole sequence, so the loss of that window exhausts it.
+const SETTINGS: &str = r#"{"cache":1000,"max_value":1000,"max_lease":1500}"#;
+
+#[tokio::test]
+async fn rejected_and_no_op_requests_lose_no_values_of_a_window() {
+    let cluster = Secured::start(ClusterSize::Three).await;
+    cluster.follower.create("p", SETTINGS).await;
+    cluster
+        .follower
+        .create("q", r#"{"cache":10,"max_value":10}"#)
+        .await;
+    let mut last = cluster.leader.next("used").await;
+
+    for node in [&cluster.follower, &cluster.leader] {
+        for (request, body, key, status) in HARMLESS {
+            let answer = node.send(request, body, key).await;
+            assert_eq!(answer.status, status, "{request} {body}: {}", answer.text);
+
+            for key in [String::new(), format!("after {last}")] {
+                last += 1;
+                assert_eq!(node.next(&key).await, last, "after {request} {body}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn advance_and_import_below_the_free_values_keep_the_window() {
+    let cluster = Secured::start(ClusterSize::Three).await;
+    cluster.follower.create("p", r#"{"cache":1000}"#).await;
+    let mut last = cluster.follower.next("").await;
+    let requests = [
+        ("POST /v1/sequences/p/advance", r#"{"to":1}"#),
+        ("POST /v1/sequences", r#"[{"sequence":"p","at_least":1}]"#),
+    ];
+
+    // The leader answers without an entry, so that keyed leases can use the window too.
+    for (node, is_keyed) in [(&cluster.leader, true), (&cluster.follower, false)] {
+        for (request, body) in requests {
+            assert_eq!(node.send(request, body, "").await.status, 200);
+            last += 1;
+            assert_eq!(node.next(if is_keyed { request } else { "" }).await, last);
+        }
+    }
+
+    assert!(last < cluster.follower.next("k").await, "I2");
+    let advance = cluster
+        .leader
+        .send(requests[0].0, r#"{"to":1500}"#, "")
+        .await;
+    assert_eq!(advance.status, 200);
+    assert!(1_500 < cluster.follower.next("").await, "I2");
+}
+
+#[tokio::test]
+async fn requests_of_a_revoked_or_limited_token_lose_no_values() {
+    let cluster = Secured::start(ClusterSize::One).await;
+    let admin = &cluster.leader;
+    admin.create("p", SETTINGS).await;
+    let limited = admin.worker("limited", json!({"lease_max": 5})).await;
+    let revoked = admin.worker("revoked", json!({})).await;
+    assert_eq!(revoked.next("").await, 1);
+    admin.send("DELETE /v1/tokens/revoked", "", "").await;
+
+    for (worker, status) in [(&limited, 429), (&revoked, 401)] {
+        for key in ["", "k"] {
+            let answer = worker
+                .send(&format!("POST {LEASES}?count=6"), "", key)
+                .await;
+            assert_eq!(answer.status, status, "{}", answer.text);
+        }
+    }
+
+    assert_eq!(admin.next("k").await, 2);
+}
+
+#[tokio::test]
+async fn contended_sequence_does_not_end_the_window_of_another_in_the_same_request() {
+    let cluster = Secured::start(ClusterSize::One).await;
+    let admin = &cluster.leader;
+    admin.create("p", r#"{"cache":1000000}"#).await;
+    // Two leases of `q` never fit into one window.
+    admin.create("q", r#"{"cache":1,"max_lease":1}"#).await;
+    let body = r#"[{"sequence":"p"},{"sequence":"q"},{"sequence":"q"}]"#;
+
+    for round in 1..=3 {
+        let answer = admin.send("POST /v1/leases?timeout=60s", body, "").await;
+
+        assert_eq!(
+            answer.json()["grants"][0]["first"],
+            round,
+            "{}",
+            answer.text
+        );
+    }
+}
+
+#[tokio::test]
+async fn token_with_a_small_quota_gets_keyed_leases_after_a_no_op_entry() {
+    let cluster = Secured::start(ClusterSize::One).await;
+    let admin = &cluster.leader;
+    admin.create("p", r#"{"cache":1000000}"#).await;
+    let worker = admin.worker("w", json!({"ids_per_second": 1})).await;
+    assert_eq!(admin.next("").await, 1);
+    // After this entry, the log accepts no more commands with values of the window.
+    let advance = admin
+        .send("POST /v1/sequences/p/advance", r#"{"to":1}"#, "k")
+        .await;
+    assert_eq!(advance.status, 200);
+
+    let first = worker.next("k").await;
+
+    assert_eq!(worker.next("l").await, first + 1);
+}
+
+#[tokio::test]
+async fn quota_pays_for_the_windows_that_a_request_discards() {
+    let cluster = Secured::start(ClusterSize::One).await;
+    let admin = &cluster.leader;
+    admin.create("p", r#"{"cache":1000,"max_lease":600}"#).await;
+    // A burst of 1,200 values: enough for the request, but not for a window.
+    let worker = admin.worker("w", json!({"ids_per_second": 20})).await;
+    let body = r#"[{"sequence":"p","count":600},{"sequence":"p","count":600}]"#;
+
+    let answer = worker.send("POST /v1/leases?timeout=20s", body, "").await;
+
+    assert_eq!(answer.status, 503, "{}", answer.text);
+}
+
+#[tokio::test]
+async fn concurrent_keyed_leases_are_served_from_any_cache_size() {
+    for cache in [1, 1_000_000] {
+        let cluster = Secured::start(ClusterSize::One).await;
+        cluster
+            .leader
+            .create("p", &json!({"cache": cache}).to_string())
+            .await;
+        let mut leases = JoinSet::new();
+        for number in 0..100 {
+            let node = cluster.leader.clone();
+            let key = if number % 2 == 0 {
+                format!("k{number}")
+            } else {
+                String::new()
+            };
+            leases.spawn(async move { node.next(&key).await });
+        }
+
+        let mut values = leases.join_all().await;
+
+        values.sort_unstable();
+        values.dedup();
+        assert_eq!(values.len(), 100, "I1");
+        assert!(values[99] < 10_000, "cache {cache}: {values:?}");
+    }
+}
