@@ -4,6 +4,8 @@
 mod agent;
 #[cfg(feature = "cli")]
 mod bench;
+#[cfg(feature = "server")]
+mod browsers;
 #[cfg(feature = "testing")]
 pub mod chaos;
 #[cfg(feature = "cli")]

@@ -21,18 +21,19 @@ sequence  | sequence           | planted
 wire      | wire               | sequence
 history   | history            | sequence
 trust     | trust              |
+browsers  | browsers           |
 client    | client             | secrets sequence wire trust
-agent     | agent              | sequence wire client
-node      | server::types server::formats server::codec server::host server::tasks server::config server::telemetry server::metrics server::events server::trace server::audit server::protection | secrets sequence trust
+agent     | agent              | sequence wire browsers client
+node      | server::types server::formats server::codec server::host server::tasks server::config server::telemetry server::metrics server::events server::trace server::audit server::protection | secrets sequence trust browsers
 store     | server::store     | guard planted sequence node
 consensus | server::consensus | planted sequence node store
 batcher   | server::batcher   | planted sequence node store consensus
-api       | server::api       | secrets sequence wire trust node store consensus batcher
-server    | server server::engine server::error server::joining server::listening server::offline server::open_files server::sockets server::supervisor | secrets sequence wire client node store consensus batcher api
+api       | server::api       | secrets sequence wire trust browsers node store consensus batcher
+server    | server server::engine server::error server::joining server::listening server::offline server::open_files server::sockets server::supervisor | secrets sequence wire browsers client node store consensus batcher api
 fuzzing   | fuzzing           | sequence wire history node store consensus api
 chaos     | chaos             | secrets sequence wire history client
 bench     | bench             | sequence wire client
-cli       | cli               | guard secrets sequence wire history trust client agent node server chaos bench
+cli       | cli               | guard secrets sequence wire history trust browsers client agent node server chaos bench
 main      | main               | cli
 ";
 

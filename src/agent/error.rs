@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::api::IDS_MAX;
 use super::handles::HANDLES_MAX;
+use crate::browsers::{CROSS_SITE_HINT, CrossSite};
 use crate::client::{ClientError, NextError};
 use crate::sequence::NameError;
 use crate::wire::{Problem, ProblemCode, ProblemOutcome};
@@ -20,6 +21,8 @@ pub(super) enum Problems {
     UnknownPath,
     #[error("the path has no such method")]
     MethodNotAllowed,
+    #[error(transparent)]
+    CrossSite(#[from] CrossSite),
     #[error(transparent)]
     InvalidName(#[from] NameError),
     #[error("{reason}")]
@@ -59,6 +62,7 @@ impl Problems {
                 ProblemCode::MethodNotAllowed,
                 "use POST for values and GET for /livez and /readyz",
             ),
+            Self::CrossSite(_) => (ProblemCode::CrossSite, CROSS_SITE_HINT),
             Self::InvalidName(_) => (ProblemCode::InvalidName, "correct the name"),
             Self::InvalidCount { .. } => (
                 ProblemCode::InvalidCount,

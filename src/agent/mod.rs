@@ -4,6 +4,7 @@
 //! It knows the cluster as any worker does.
 
 mod api;
+mod cross_site;
 mod error;
 mod handles;
 mod listener;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::browsers::WebOrigin;
 use crate::client::Client;
 use crate::sequence::SequenceName;
 use handles::Handles;
@@ -51,9 +53,11 @@ impl Agent {
     /// Serves until it is told to end, and for a while what was begun. How many values of each sequence are nobody's then.
     pub(crate) async fn run(
         self,
+        allowed_origins: Vec<WebOrigin>,
         ended: impl Future<Output = ()> + Send + 'static,
     ) -> Result<BTreeMap<SequenceName, u64>, AgentError> {
         let router = api::router(Arc::clone(&self.handles));
+        let router = cross_site::guarded(router, allowed_origins);
         let draining = CancellationToken::new();
         let drained = async {
             ended.await;

@@ -9,6 +9,7 @@ use super::args::{Connect, block_on};
 use super::error::{CliError, Exit};
 use super::output::Output;
 use crate::agent::{Agent, Listen};
+use crate::browsers::WebOrigin;
 use crate::chaos::interrupted;
 use crate::server::types::ClusterId;
 
@@ -45,6 +46,14 @@ pub(super) struct Args {
     /// Use only nodes of the cluster with this id, as printed by `highwater cluster status`
     #[arg(long, value_name = "ID", env = "HIGHWATER_CLUSTER_ID")]
     cluster_id: Option<ClusterId>,
+    /// Accept browser requests from pages of these origins and under their host names, for example http://localhost:3000
+    #[arg(
+        long,
+        value_name = "ORIGIN,…",
+        env = "HIGHWATER_AGENT_ALLOWED_ORIGIN",
+        value_delimiter = ','
+    )]
+    allowed_origin: Vec<WebOrigin>,
     #[command(flatten)]
     connect: Connect,
 }
@@ -60,7 +69,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         let agent = Agent::bind(client, &listen).await?;
         let address = agent.address();
         output.data(&address, &json!({"listen": address}))?;
-        for (sequence, unused) in agent.run(interrupted()).await? {
+        for (sequence, unused) in agent.run(args.allowed_origin, interrupted()).await? {
             output.note(format_args!("{unused} values of {sequence} are unused"));
         }
         Ok(Exit::Ok)

@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use self::numbers::Numbers;
 use self::protection::ProtectionFiles;
 use super::error::{CliError, Exit};
+use crate::browsers::WebOrigin;
 use crate::client::Client;
 use crate::server;
 use crate::server::config::{
@@ -120,6 +121,14 @@ pub(super) struct Args {
         value_delimiter = ','
     )]
     pub(super) quota: Vec<QuotaRule>,
+    /// Accept browser requests from pages of these origins and under their host names, for example https://ids.example.com
+    #[arg(
+        long,
+        value_name = "ORIGIN,…",
+        env = "HIGHWATER_ALLOWED_ORIGIN",
+        value_delimiter = ','
+    )]
+    pub(super) allowed_origin: Vec<WebOrigin>,
     /// Tell in this file who changed what and who was refused: one JSON object a line, 16 MiB and then the next file
     #[arg(long, value_name = "FILE", env = "HIGHWATER_AUDIT_LOG")]
     pub(super) audit_log: Option<PathBuf>,
@@ -144,6 +153,7 @@ pub(super) struct Args {
 #[serde(deny_unknown_fields)]
 struct FileSettings {
     quota: Option<Vec<QuotaRule>>,
+    allowed_origin: Option<Vec<WebOrigin>>,
     cluster: Option<PathBuf>,
     node: Option<NodeId>,
     join: Option<Vec<String>>,
@@ -312,6 +322,10 @@ fn config(args: Args) -> Result<Config, CliError> {
     if args.auto_create.or(file.auto_create) == Some(true) {
         config.auto_create = AutoCreate::On;
     }
+    config.allowed_origins = match args.allowed_origin {
+        origins if origins.is_empty() => file.allowed_origin.unwrap_or_default(),
+        origins => origins,
+    };
     config.audit_log = args.audit_log.or(file.audit_log);
     config.grant_log = args.grant_log.or(file.grant_log);
     numbers.set(&mut config)?;

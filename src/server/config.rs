@@ -22,6 +22,7 @@ use self::quota::QUOTA_RULES_MAX;
 pub(crate) use self::quota::QuotaRule;
 
 use super::types::{Address, NodeId};
+use crate::browsers::WebOrigin;
 use crate::secrets::SecretError;
 use crate::sequence::FeatureLevel;
 
@@ -63,6 +64,8 @@ pub(crate) struct Config {
     pub(crate) threads: Threads,
     /// What may be leased here by everybody together.
     pub(crate) quotas: Vec<QuotaRule>,
+    /// The origins of web pages that may send requests.
+    pub(crate) allowed_origins: Vec<WebOrigin>,
     /// Where it is told who changed what, if anywhere.
     pub(crate) audit_log: Option<PathBuf>,
     /// Where it is told who got which values.
@@ -134,6 +137,7 @@ impl Config {
             level_max: FeatureLevel::LATEST,
             threads: Threads::default(),
             quotas: Vec::new(),
+            allowed_origins: Vec::new(),
             audit_log: None,
             grant_log: None,
             admin_token_file: None,

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::api::{self, Access, Api, Audience, Front};
+use super::config::Entry;
 use super::consensus::{Beginning, Inbound, Listener, LocalNode, Peers, Plan};
 use super::sockets::Socket;
 use super::store::{FormationRecord, Identity};
 use super::{Node, ServerError};
+use crate::browsers::BrowserPolicy;
 
 /// Connections of those who look after the cluster: people and monitoring, whom workers cannot keep out.
 const ADMIN_CONNECTIONS_MAX: usize = 64;
@@ -70,6 +72,7 @@ impl Node {
     ) -> Result<(), ServerError> {
         let listener = socket.listener()?;
         let front = front.telling(self.audit.clone());
+        let front = front.with_browsers(self.browser_policy());
         let (http, tls) = (self.http.clone(), self.tls.clone());
         self.front.spawn(async move {
             let served = api::serve(listener, front, http, connections_max, tls);
@@ -78,6 +81,25 @@ impl Node {
             }
         });
         Ok(())
+    }
+
+    /// Browsers may reach this node under the host names of its configuration.
+    fn browser_policy(&self) -> BrowserPolicy {
+        let config = &self.config;
+        let reached_at = self.sockets.reached_at();
+        let mut addresses = vec![&config.api_listen, &reached_at.api];
+        addresses.extend(&config.admin_listen);
+        if let Entry::Formation { members, .. } = &config.entry {
+            addresses.extend(members.values().map(|member| &member.api));
+        }
+        BrowserPolicy {
+            origins: config.allowed_origins.clone(),
+            hosts: addresses
+                .iter()
+                .map(|address| address.host().to_owned())
+                .collect(),
+            has_tls: self.tls.is_some(),
+        }
     }
 
     /// The connections to the other nodes.

@@ -53,6 +53,7 @@ kinds! {
     }
     FORBIDDEN {
         Denied = "denied",
+        CrossSite = "cross_site",
     }
     NOT_FOUND {
         UnknownSequence = "unknown_sequence",

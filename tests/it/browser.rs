@@ -13,13 +13,16 @@ use crate::world::{PATIENCE, POLL_INTERVAL};
 
 /// Chromium takes commands at descriptor 3 and answers at 4.
 const BEGIN: &str = r#"exec chromium "$@" 3<&0 4>&1 </dev/null >&2"#;
-const ARGUMENTS: [&str; 6] = [
+const ARGUMENTS: [&str; 8] = [
     "--headless",
     "--no-sandbox",
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--no-first-run",
     "--remote-debugging-pipe",
+    // Names for the tests' own servers. No other name resolves.
+    "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    "--no-proxy-server",
 ];
 
 /// A page, and what its browser complains of.

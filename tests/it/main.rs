@@ -39,6 +39,8 @@ mod compose;
 #[cfg(test)]
 mod crash;
 #[cfg(test)]
+mod cross_site;
+#[cfg(test)]
 mod damage;
 #[cfg(test)]
 mod databases;

@@ -14,6 +14,7 @@ use self::table::refusal_kind;
 use super::access::AskedBy;
 use super::bodies::{ANSWERS_BYTES_MAX, BODIES_BYTES_MAX};
 use super::quota::QuotaError;
+use crate::browsers::{CROSS_SITE_HINT, CrossSite};
 use crate::sequence::{
     GrantPartsError, ImportPartsError, LaterLevel, NameError, Refusal, SettingsError,
     TokenNameError, UNAUTHENTICATED,
@@ -111,6 +112,8 @@ pub(super) enum ApiError {
     Unauthenticated,
     #[error("this needs the scope {scope}, which the token {token} does not have")]
     Denied { token: String, scope: String },
+    #[error(transparent)]
+    CrossSite(#[from] CrossSite),
     #[error(transparent)]
     Quota(#[from] QuotaError),
     #[error(
@@ -258,6 +261,8 @@ impl ApiError {
             Self::OlderNode(_) => older_node_kind(),
             Self::Unauthenticated => access::unauthenticated(),
             Self::Denied { .. } => access::denied(),
+            Self::CrossSite(_) => kind(ProblemCode::CrossSite, CROSS_SITE_HINT),
+            Self::Quota(QuotaError::Keys) => access::key_share(),
             Self::Quota(_) => access::quota(),
             Self::NoAdmin => access::no_admin(),
             Self::InvalidTokenName(_) => kind(ProblemCode::InvalidTokenName, "correct the name"),

@@ -3,7 +3,9 @@
 //! It stands around the router and is no layer of it: a layer takes some microseconds of every request.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::Router;
@@ -22,6 +24,7 @@ use super::audited::Question;
 use super::error::{ApiError, Told};
 use super::routes::is_lease;
 use super::told::{RequestId, ToLog};
+use crate::browsers::{BrowserPolicy, CrossSite};
 use crate::server::audit::Audit;
 use crate::server::trace::Span;
 
@@ -36,6 +39,7 @@ pub(crate) struct Front {
     api: Api,
     routes: Router,
     audit: Audit,
+    browsers: Arc<BrowserPolicy>,
     /// Who is at the other end of its connection, once there is one.
     client: Option<SocketAddr>,
 }
@@ -47,6 +51,7 @@ impl Front {
             api,
             routes,
             audit: Audit::default(),
+            browsers: Arc::default(),
             client: None,
         }
     }
@@ -54,6 +59,23 @@ impl Front {
     /// The same, which tells this log who administers and who is refused.
     pub(crate) fn telling(self, audit: Audit) -> Self {
         Self { audit, ..self }
+    }
+
+    /// The same with this policy for browser requests.
+    pub(crate) fn with_browsers(self, browsers: BrowserPolicy) -> Self {
+        let browsers = Arc::new(browsers);
+        Self { browsers, ..self }
+    }
+
+    /// The status page's files hold no data. Other sites may link to the page, and the pages of other members load its icon to
+    /// find a node that is up.
+    fn check_browser(&self, request: &Request) -> Result<(), CrossSite> {
+        let is_page = |path: &str| path == "/" || path.starts_with("/page/");
+        if request.method() == Method::GET && is_page(request.uri().path()) {
+            self.browsers.check_host(request.headers())
+        } else {
+            self.browsers.check(request.headers())
+        }
     }
 
     /// The same for one connection.
@@ -94,7 +116,9 @@ where
         let client = self.client;
         let recorded = recorded(&request);
         let request = request.map(Body::new);
-        let answer = if is_lease(&request) {
+        let answer = if let Err(rejected) = self.check_browser(&request) {
+            Either::Right(ready(ApiError::from(rejected).into_response()).boxed())
+        } else if is_lease(&request) {
             Either::Left(api.clone().lease(request))
         } else {
             Either::Right(self.routes.call(request).map(|Ok(answer)| answer).boxed())
@@ -169,8 +193,6 @@ fn one_host<B>(request: &Request<B>) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use axum::routing::get;
     use tokio::sync::watch;
 

@@ -31,6 +31,13 @@ pub(super) fn quota() -> Kind {
     )
 }
 
+pub(super) fn key_share() -> Kind {
+    kind(
+        ProblemCode::Quota,
+        "retry after a pause; lease more values in fewer requests, or omit the Idempotency-Key header",
+    )
+}
+
 const SEE: &str = "GET /v1/tokens to see all of them";
 
 pub(super) fn unknown_token() -> Kind {
@@ -78,6 +85,18 @@ pub(super) mod cases {
                 429,
                 "quota",
                 "a lease of 7 values is too large here: lease at most 5 at once",
+            ),
+            (
+                ApiError::Quota(QuotaError::Keys),
+                429,
+                "quota",
+                "the token has used up its share of the recent idempotency keys",
+            ),
+            (
+                ApiError::CrossSite(crate::browsers::CrossSite::Origin),
+                403,
+                "cross_site",
+                "a web page of another origin sent this request",
             ),
             (
                 ApiError::NoAdmin,

@@ -254,7 +254,7 @@ fn path_parameter(path: &str) -> Option<(&'static str, &'static [ProblemCode])> 
 /// All codes of each status.
 fn refusals(operation: &Operation, need: Need) -> BTreeMap<u16, BTreeSet<&'static str>> {
     // Of whatever comes over the connection.
-    let mut codes = vec![InvalidRequest, TlsRequired, Overloaded];
+    let mut codes = vec![InvalidRequest, TlsRequired, CrossSite, Overloaded];
     codes.extend(&operation.refusals);
     if need != Need::Nothing {
         codes.extend([Unauthenticated, Quota, Starting]);

@@ -1,0 +1,27 @@
+//! Rejects cross-site browser requests before they reach a route.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::middleware::map_request_with_state;
+
+use super::error::Problems;
+use crate::browsers::{BrowserPolicy, WebOrigin};
+
+/// These routes, for non-browser clients and for pages of these origins.
+pub(super) fn guarded(routes: Router, origins: Vec<WebOrigin>) -> Router {
+    let policy = BrowserPolicy {
+        origins,
+        ..BrowserPolicy::default()
+    };
+    routes.layer(map_request_with_state(Arc::new(policy), check))
+}
+
+async fn check(
+    State(policy): State<Arc<BrowserPolicy>>,
+    request: Request,
+) -> Result<Request, Problems> {
+    policy.check(request.headers())?;
+    Ok(request)
+}
