@@ -29,7 +29,7 @@ store     | server::store     | guard planted sequence node
 consensus | server::consensus | planted sequence node store
 batcher   | server::batcher   | planted sequence node store consensus
 api       | server::api       | secrets sequence wire trust browsers node store consensus batcher
-server    | server server::engine server::error server::joining server::listening server::offline server::open_files server::sockets server::supervisor | secrets sequence wire browsers client node store consensus batcher api
+server    | server server::bootstrap server::engine server::error server::joining server::listening server::offline server::open_files server::sockets server::supervisor | secrets sequence wire browsers client node store consensus batcher api
 fuzzing   | fuzzing           | sequence wire history node store consensus api
 chaos     | chaos             | secrets sequence wire history client
 bench     | bench             | sequence wire client

@@ -1,5 +1,11 @@
 # Three nodes on one machine, protected as they would be between machines: TLS and tokens for workers, a secret between nodes.
 #
+# Once, before the first start:
+#
+#   for node in node1 node2 node3; do docker compose --file cluster/deploy/compose.yaml run --rm $node init; done
+#
+# Then:
+#
 #   docker compose --file cluster/deploy/compose.yaml up --build --wait
 #   docker compose --file cluster/deploy/compose.yaml exec node1 highwater sequence create photos
 
@@ -24,6 +30,8 @@ x-node: &node
   environment:
     HIGHWATER_CLUSTER: /etc/highwater/cluster.toml
     HIGHWATER_DATA_DIR: /data
+    # Lost volumes must not become a new cluster.
+    HIGHWATER_REQUIRE_INIT: "true"
     HIGHWATER_LISTEN: 0.0.0.0:7101
     HIGHWATER_PEER_LISTEN: 0.0.0.0:7201
     HIGHWATER_TLS_CERT: /keys/nodes.crt

@@ -14,7 +14,7 @@ use crate::history::CheckError;
 use crate::sequence::SequenceName;
 use crate::server::ServerError;
 use crate::server::config::ConfigError;
-use crate::server::offline::{BackupError, InspectError, RestoreError};
+use crate::server::offline::{BackupError, InitError, InspectError, RestoreError};
 use crate::wire::{Problem, ProblemOutcome};
 
 /// The exit codes. They are part of the interface.
@@ -219,6 +219,9 @@ pub(super) enum CliError {
     /// A node is told something that cannot be.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// A directory was not prepared for a new cluster.
+    #[error(transparent)]
+    Init(#[from] InitError),
     /// There is nothing to tell of a directory.
     #[error(transparent)]
     Inspect(#[from] InspectError),
@@ -263,6 +266,7 @@ impl CliError {
             | Self::Restore(RestoreError::Raise(_))
             | Self::Inspect(InspectError::NotDataDirectory { .. }) => Exit::Usage,
             Self::Exists { .. } | Self::Restore(RestoreError::NotEmpty { .. }) => Exit::Conflict,
+            Self::Init(InitError::AlreadyMember { .. }) => Exit::Conflict,
             Self::NoMember { .. } | Self::NoCode { .. } => Exit::NotFound,
             Self::NotReady { .. } => Exit::TimedOut,
             Self::NoAnswer { .. } | Self::NoLearner => Exit::Unavailable,
@@ -274,6 +278,7 @@ impl CliError {
             | Self::Backup(_)
             | Self::Agent(AgentError::Listen { .. })
             | Self::Restore(_)
+            | Self::Init(_)
             | Self::Server(_)
             | Self::Inspect(_) => Exit::Internal,
         }
@@ -309,6 +314,7 @@ impl CliError {
             Self::Config(_) | Self::Server(ServerError::Config(_)) => "invalid_config",
             Self::Server(ServerError::Protection(_)) => "not_protected",
             Self::Inspect(_) => "not_inspected",
+            Self::Init(_) | Self::Server(ServerError::Bootstrap(_)) => "directory_refused",
             Self::Agent(_) | Self::Server(ServerError::Bind { .. }) => "cannot_listen",
             Self::Server(ServerError::Store(_) | ServerError::Disowned(_)) => "directory_refused",
             Self::Server(ServerError::Formation(_) | ServerError::Join(_)) => "cluster_refused",

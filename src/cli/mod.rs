@@ -13,6 +13,7 @@ mod completions;
 mod demo;
 mod error;
 mod errors;
+mod init;
 mod inspect;
 mod lease;
 mod member;
@@ -74,6 +75,8 @@ impl Cli {
 enum Verb {
     /// Run a node of a cluster, or a cluster of one
     Serve(Box<serve::Args>),
+    /// Prepare a data directory for the first start of a new cluster
+    Init(init::Args),
     /// Show that the guarantees hold: real nodes, workers, leader kills and a checker
     Demo(demo::Args),
     /// Let everything go wrong at once on a cluster of its own, and check every promise
@@ -159,7 +162,13 @@ fn not_parsed(error: clap::Error) -> Exit {
 fn manner() -> Manner {
     let mut words = std::env::args_os().skip(1);
     match words.find(|word| !word.as_encoded_bytes().starts_with(b"-")) {
-        Some(verb) if verb == "serve" || verb == "inspect" || verb == "restore" => Manner::Line,
+        Some(verb)
+            if ["serve", "init", "inspect", "restore"]
+                .iter()
+                .any(|name| verb == *name) =>
+        {
+            Manner::Line
+        }
         _ => Manner::Parts,
     }
 }
@@ -167,6 +176,7 @@ fn manner() -> Manner {
 fn run(verb: Verb, output: &Output) -> Result<Exit, CliError> {
     match verb {
         Verb::Serve(args) => serve::run(*args),
+        Verb::Init(args) => init::run(&args, output),
         Verb::Demo(args) => demo::run(args, output),
         Verb::Chaos(args) => chaos::run(args, output),
         Verb::Lease(args) => lease::run(&args, output),

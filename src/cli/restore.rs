@@ -33,7 +33,7 @@ Examples:
       --advance-suggested --old-cluster-is-stopped
   highwater restore photos.backup --data-dir ./restored \\
       --floor photos=5120000 --floors other-floors.csv --old-cluster-is-stopped
-  highwater serve --data-dir ./restored
+  highwater serve --data-dir ./restored --require-init
 
 The backup lacks the ids granted after it, so every sequence must be raised: by
 --advance-suggested (an estimate), by --advance-by, or to a --floor such as the
@@ -289,7 +289,7 @@ impl Report {
             );
         }
         format!(
-            "{table}{more}\nrestored as cluster {cluster}, epoch {epoch}: highwater serve --data-dir {data_dir}"
+            "{table}{more}\nrestored as cluster {cluster}, epoch {epoch}: highwater serve --data-dir {data_dir} --cluster-id {cluster}"
         )
     }
 }

@@ -1,5 +1,6 @@
 //! `highwater serve`: one node of a cluster, or a cluster of one.
 
+mod bootstrap;
 mod numbers;
 mod protection;
 
@@ -17,6 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal::{self, unix::SignalKind};
 use tokio::sync::oneshot;
 
+use self::bootstrap::BootstrapArgs;
 use self::numbers::Numbers;
 use self::protection::ProtectionFiles;
 use super::error::{CliError, Exit};
@@ -36,7 +38,9 @@ const DATA_DIR_DEFAULT: &str = "./highwater-data";
 const EXAMPLES: &str = "\
 Examples:
   highwater serve                  one node on 127.0.0.1:7101, ./highwater-data
-  highwater serve --cluster cluster.toml --node 1 --data-dir ./data/1
+  highwater init --data-dir ./data/1        once, before the first start
+  highwater serve --cluster cluster.toml --node 1 --data-dir ./data/1 \\
+    --require-init
   highwater serve --join http://127.0.0.1:7101 --data-dir ./data/4 \\
     --listen 127.0.0.1:7104 --peer-listen 127.0.0.1:7204
 
@@ -65,6 +69,8 @@ pub(super) struct Args {
         value_delimiter = ','
     )]
     pub(super) join: Vec<String>,
+    #[command(flatten)]
+    bootstrap: BootstrapArgs,
     /// Where this node keeps what must survive; ./highwater-data by default, ./highwater-data/N with a cluster file
     #[arg(long, value_name = "DIR", env = "HIGHWATER_DATA_DIR")]
     pub(super) data_dir: Option<PathBuf>,
@@ -157,6 +163,8 @@ struct FileSettings {
     cluster: Option<PathBuf>,
     node: Option<NodeId>,
     join: Option<Vec<String>>,
+    require_init: Option<bool>,
+    cluster_id: Option<String>,
     data_dir: Option<PathBuf>,
     listen: Option<Address>,
     peer_listen: Option<Address>,
@@ -267,6 +275,7 @@ fn config(args: Args) -> Result<Config, CliError> {
         None => FileSettings::default(),
     };
     let numbers = Numbers::of(&args, &file);
+    let bootstrap = args.bootstrap.guard(&file)?;
     let protection = args.protection.or(file.protection());
     let listen = args.listen.or(file.listen);
     let peer_listen = args.peer_listen.or(file.peer_listen);
@@ -310,6 +319,7 @@ fn config(args: Args) -> Result<Config, CliError> {
             authorities,
         });
     }
+    config.bootstrap = bootstrap;
     config.protection = protection.protection()?;
     config.api_listen = listen.unwrap_or(config.api_listen);
     config.peer_listen = peer_listen.unwrap_or(config.peer_listen);

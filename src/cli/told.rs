@@ -174,6 +174,7 @@ impl CliError {
             | Self::Restore(_)
             | Self::Harness(_)
             | Self::Config(_)
+            | Self::Init(_)
             | Self::Inspect(_)
             | Self::Server(_) => Told::new(one_line(self)),
         }

@@ -1,5 +1,6 @@
 //! What a node is told when it starts: addresses, directory, timing, and the cluster file.
 
+mod bootstrap;
 mod cluster_file;
 mod numbers;
 mod protection;
@@ -11,6 +12,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) use self::bootstrap::BootstrapGuard;
 use self::cluster_file::NODES_MAX;
 pub(crate) use self::cluster_file::{ClusterFile, toml_reason};
 use self::numbers::{DISK_FREE_MIB_MAX, SNAPSHOT_ENTRIES, THREADS};
@@ -40,6 +42,8 @@ pub(crate) struct Config {
     pub(crate) data_dir: PathBuf,
     /// How it comes into a cluster.
     pub(crate) entry: Entry,
+    /// Whether it may start a new cluster.
+    pub(crate) bootstrap: BootstrapGuard,
     /// Where it listens for workers; the members' file says where they reach it.
     pub(crate) api_listen: Address,
     /// Where it listens for those who look after the cluster; `None`: with the workers.
@@ -125,6 +129,7 @@ impl Config {
         Self {
             data_dir,
             entry: Entry::Alone,
+            bootstrap: BootstrapGuard::default(),
             api_listen,
             admin_listen: None,
             peer_listen,

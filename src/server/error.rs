@@ -3,11 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::bootstrap::BootstrapError;
 use super::config::{ConfigError, Listening};
 use super::consensus::{ConsensusError, Disowned, Diverged, FormationError};
 use super::joining::JoinError;
 use super::protection::ProtectionError;
-use super::store::{StoreError, StoreFailed, StoreFailure};
+use super::store::{DirectoryLost, StoreError, StoreFailed, StoreFailure};
 use super::types::Address;
 
 /// Why a node did not start, or ended.
@@ -42,6 +43,12 @@ pub(crate) enum ServerError {
     /// Its data directory was refused.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// Its data directory disappeared while it ran.
+    #[error(transparent)]
+    DirectoryLost(#[from] DirectoryLost),
+    /// It must not start, or keep running, a new cluster.
+    #[error(transparent)]
+    Bootstrap(#[from] BootstrapError),
     /// It cannot be part of the cluster.
     #[error(transparent)]
     Formation(#[from] FormationError),
@@ -181,7 +188,7 @@ mod tests {
     use super::*;
     use crate::server::codec;
     use crate::server::consensus::Promise;
-    use crate::server::store::refusals;
+    use crate::server::store::{ForeignDial, refusals};
     use crate::server::types::{ClusterId, Incarnation, Leadership, LogId, NodeId, Vote};
 
     const PAGE: &str = include_str!("../../docs/a-node-refuses-to-start.md");
@@ -319,6 +326,21 @@ mod tests {
         ServerError::Protection(_) => [],
         ServerError::Store(_) => [],
         ServerError::Formation(_) => [],
+        ServerError::DirectoryLost(_) => [DirectoryLost { path: "DIR".into() }.into()],
+        ServerError::Bootstrap(BootstrapError::NotInitialized { .. }) => [
+            BootstrapError::NotInitialized { path: "DIR".into() }.into()
+        ],
+        ServerError::Bootstrap(BootstrapError::NoCluster { .. }) => [
+            BootstrapError::NoCluster { path: "DIR".into(), pinned: own() }.into()
+        ],
+        ServerError::Bootstrap(BootstrapError::OtherCluster { .. }) => [
+            BootstrapError::OtherCluster { path: "DIR".into(), found: other(), pinned: own() }.into()
+        ],
+        ServerError::Bootstrap(BootstrapError::Conflict { .. }) => [BootstrapError::Conflict {
+            path: "DIR".into(),
+            own: own(),
+            dial: ForeignDial { cluster: other(), from: node(2), to: node(1) },
+        }.into()],
         ServerError::Bind { .. } => [
             ServerError::Bind { listening: Listening::Api, address: address(), source: os(98) },
             ServerError::Bind { listening: Listening::Peers, address: address(), source: os(99) },
@@ -326,7 +348,7 @@ mod tests {
         ],
         ServerError::Join(_) => [
             ServerError::Join(JoinError::Refused { reason: "REASON".to_owned() }),
-            ServerError::Join(JoinError::OtherCluster { own: own(), other: other().to_string() }),
+            ServerError::Join(JoinError::OtherCluster { pinned: own(), other: other().to_string() }),
             ServerError::Join(JoinError::NotUnderstood { reason: "REASON".to_owned() })
         ],
         ServerError::Consensus(_) => [ServerError::Consensus(ConsensusError::Store(

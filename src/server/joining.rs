@@ -7,14 +7,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::config::{Entry, JoinWay};
+use super::config::{Config, Entry, JoinWay};
 use super::consensus::{Plan, PlannedMember, Told};
 use super::store::{FormationRecord, Identity};
 use super::types::{ClusterId, Member, NodeId};
 use super::{Node, ServerError};
 use crate::client::{BuildError, Client, ClientError};
 use crate::secrets::TokenSecret;
-use crate::sequence::FeatureLevel;
 use crate::wire::{AdmitBody, AdmittedBody, AdmittedMemberBody};
 
 /// How long the nodes are asked before it is said that none answers.
@@ -34,15 +33,14 @@ pub(crate) enum JoinError {
         /// In its words.
         reason: String,
     },
-    /// It is a member of another one.
+    /// The nodes to ask are not in the pinned cluster.
     #[error(
-        "this directory belongs to cluster {own}, but the nodes given by --join to cluster {other}: give the node its own data \
-         directory, or name nodes of its own cluster"
+        "the nodes given by --join belong to cluster {other}, but --cluster-id is {pinned}: give --join the nodes of that cluster"
     )]
     OtherCluster {
-        /// The directory's.
-        own: ClusterId,
-        /// The one that it is told to join.
+        /// The value of `--cluster-id`.
+        pinned: ClusterId,
+        /// The cluster that responded.
         other: String,
     },
     /// The answer makes no sense.
@@ -53,33 +51,6 @@ pub(crate) enum JoinError {
         /// In words.
         reason: String,
     },
-}
-
-/// Resolves where a member is told to join another cluster than its own. What it is told makes no difference to it any more, and it
-/// starts also where nobody answers; but whoever told it means something else than what it does.
-pub(super) async fn refused(
-    entry: &Entry,
-    token: Option<&TokenSecret>,
-    record: Option<&FormationRecord>,
-) -> JoinError {
-    if let (Entry::Join(way), Some(record)) = (entry, record) {
-        let client = match client(way, token) {
-            Ok(client) => client,
-            Err(error) => return error.into(),
-        };
-        let own = record.cluster;
-        loop {
-            match client.cluster().await {
-                Ok(there) if there.cluster == own.to_string() => break,
-                Ok(there) => {
-                    let other = there.cluster;
-                    return JoinError::OtherCluster { own, other };
-                }
-                Err(_) => tokio::time::sleep(ROUND_PAUSE).await,
-            }
-        }
-    }
-    std::future::pending().await
 }
 
 /// It shows the first admin's token, which all nodes have.
@@ -111,11 +82,37 @@ impl Node {
             incarnation: self.dir.identity().incarnation,
         };
         let token = self.admin_token.as_ref();
-        let record = admitted((way, token), own, self.config.level_max).await?;
+        let record = admitted((way, token), own, &self.config).await?;
         let plan = self.plan_of(record.node);
         self.dir.adopt(record)?;
         identity.send_replace(self.dir.identity().clone());
         Ok(plan)
+    }
+
+    /// Logs a warning if `--join` names nodes of another cluster. The member keeps running: its directory decides where it
+    /// belongs, and the node at that address may be the one that is wrong.
+    pub(super) fn warn_if_join_names_another_cluster(&self) {
+        if let Entry::Join(way) = &self.config.entry
+            && let Some(record) = &self.dir.identity().formation
+            && let Ok(client) = client(way, self.admin_token.as_ref())
+        {
+            let own = record.cluster.to_string();
+            self.tasks.spawn(async move {
+                let other = loop {
+                    match client.cluster().await {
+                        Ok(there) => break there.cluster,
+                        Err(_) => tokio::time::sleep(ROUND_PAUSE).await,
+                    }
+                };
+                if other != own {
+                    tracing::warn!(
+                        cluster = own,
+                        other,
+                        "--join names another cluster and is ignored"
+                    );
+                }
+            });
+        }
     }
 }
 
@@ -126,19 +123,34 @@ impl Node {
 async fn admitted(
     (way, token): (&JoinWay, Option<&TokenSecret>),
     own: Member,
-    level_max: FeatureLevel,
+    config: &Config,
 ) -> Result<FormationRecord, JoinError> {
     let client = client(way, token)?;
     let body = AdmitBody {
         incarnation: own.incarnation.to_string(),
         api: own.api.to_string(),
         peer: own.peer.to_string(),
-        feature_level_max: Some(level_max.get()),
+        feature_level_max: Some(config.level_max.get()),
     };
     let mut told = Told::default();
+    let pinned = config.bootstrap.cluster_id;
     loop {
-        let error = match client.members().admit(&body).await {
-            Ok(admitted) => return record(admitted, own),
+        // Checked before the request too, so that the wrong cluster is not left with a learner that never starts.
+        let admitted = match pinned {
+            None => client.members().admit(&body).await,
+            Some(_) => match client.cluster().await {
+                Ok(there) => {
+                    check_cluster(pinned, &there.cluster)?;
+                    client.members().admit(&body).await
+                }
+                Err(error) => Err(error),
+            },
+        };
+        let error = match admitted {
+            Ok(admitted) => {
+                check_cluster(pinned, &admitted.cluster)?;
+                return record(admitted, own);
+            }
             Err(ClientError::Refused { problem }) => {
                 return Err(JoinError::Refused {
                     reason: problem.detail,
@@ -154,6 +166,16 @@ async fn admitted(
             tracing::info!(error, "waiting for the cluster to admit this node");
         }
         tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}
+
+fn check_cluster(pinned: Option<ClusterId>, found: &str) -> Result<(), JoinError> {
+    match pinned {
+        Some(pinned) if pinned.to_string() != found => Err(JoinError::OtherCluster {
+            pinned,
+            other: found.to_owned(),
+        }),
+        _ => Ok(()),
     }
 }
 

@@ -35,6 +35,7 @@ impl Node {
             timing: self.config.timing,
             tasks: self.tasks.clone(),
             audit: self.audit.clone(),
+            foreign_dials: self.foreign_dials.clone(),
         };
         // It is set once: a node has one plan.
         self.id.set(plan.node).ok();

@@ -6,6 +6,7 @@
 pub(crate) mod api;
 pub(crate) mod audit;
 pub(crate) mod batcher;
+mod bootstrap;
 pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod consensus;
@@ -46,15 +47,16 @@ use tokio_util::sync::CancellationToken;
 
 use self::api::{Quotas, Service};
 use self::audit::{Audit, GrantLog};
-use self::config::{Config, ConfigError, Entry, JoinWay};
-use self::consensus::{Beginning, Consensus, Plan, PlannedMember, Promise, Retention};
+use self::bootstrap::Entrance;
+use self::config::{Config, ConfigError};
+use self::consensus::{Beginning, Consensus, ForeignDials, Plan, Promise, Retention};
 use self::engine::Engine;
 pub(crate) use self::error::ServerError;
 use self::events::{Event, Events};
 use self::metrics::Metrics;
 use self::protection::{ApiTls, Gate, Guards};
 use self::sockets::Sockets;
-use self::store::{DataDir, FormationRecord, Space, Store, StoreClosed, StoreFailed};
+use self::store::{DataDir, DirectoryWatch, FormationRecord, Space, StoreClosed, StoreFailed};
 use self::tasks::Tasks;
 use self::types::NodeId;
 use crate::secrets::{self, TokenSecret};
@@ -142,17 +144,14 @@ struct Node {
     stopping: CancellationToken,
     failed: Option<StoreFailed>,
     closed: Option<StoreClosed>,
+    directory_watch: Option<DirectoryWatch>,
+    /// Whether the cluster is so new that a dial from another cluster stops this node.
+    on_probation: bool,
+    foreign_dials: ForeignDials,
     /// Serves workers, and ends by itself once their connections are drained.
     front: Tasks,
     /// Everything behind it.
     tasks: Tasks,
-}
-
-/// What is known of a node's place in a cluster when it starts.
-enum Entrance {
-    Known(Plan),
-    /// It is given an id by the cluster of these nodes.
-    Joins(JoinWay),
 }
 
 impl Node {
@@ -165,8 +164,7 @@ impl Node {
         let metrics = Metrics::default();
         let guards = Guards::load(&config.protection, metrics.clone())?;
         let sockets = Sockets::bind(&config)?;
-        let dir = DataDir::open(&config.data_dir)?;
-        Store::refuse_orphan(&dir)?;
+        let dir = bootstrap::open_directory(&config)?;
         let audit = match &config.audit_log {
             Some(path) => Audit::open(path).map_err(ServerError::audit_log(path))?,
             None => Audit::default(),
@@ -195,6 +193,9 @@ impl Node {
             stopping: CancellationToken::new(),
             failed: None,
             closed: None,
+            directory_watch: None,
+            on_probation: false,
+            foreign_dials: ForeignDials::default(),
             front: Tasks::default(),
             tasks,
         })
@@ -215,6 +216,7 @@ impl Node {
         // From here on something is written.
         let space = Space::of(&self.dir)?;
         space.await_room().await;
+        self.update_bootstrap_state()?;
 
         if self.waits_for_others() {
             supervisor::started("waits for the other nodes of its cluster");
@@ -227,8 +229,8 @@ impl Node {
                 plan
             }
         };
-        let record = consensus::form(&mut self.dir, &plan, &identity).await?;
-        let store = Store::open_aside(&self.dir, self.config.level_max).await?;
+        let (record, store) = self.form_and_open(&plan, &identity).await?;
+        self.directory_watch = Some(store.watch_directory(&self.dir).await?);
         // A directory that is refused is left as it was, so this comes after all that may refuse it.
         self.sockets.write_ready_file(self.dir.path(), plan.node)?;
         supervisor::started(&format!("node {}", plan.node));
@@ -241,12 +243,10 @@ impl Node {
             process: rand::random(),
             holds: Promise::new(store.vote, store.last_log_id),
         };
-        let peers = self.peers(&record, beginning);
-        let timing = self.config.timing;
         let consensus = Consensus::build(
             (store.log, store.machine, store.tables, store.log_size, disk),
-            peers,
-            timing,
+            self.peers(&record, beginning),
+            self.config.timing,
             Retention::with(self.config.snapshot_interval),
             self.metrics.clone(),
         )
@@ -283,8 +283,15 @@ impl Node {
                 None => std::future::pending().await,
             }
         };
+        let directory_watch = self.directory_watch.take();
+        let lost = async {
+            match directory_watch {
+                Some(watch) => watch.lost().await,
+                None => std::future::pending().await,
+            }
+        };
+        self.warn_if_join_names_another_cluster();
         let record = self.dir.identity().formation.as_ref();
-        let token = self.admin_token.as_ref();
         let refused = async {
             match consensus::initialize(consensus, plan, record).await {
                 Ok(()) => consensus::refused(plan, record).await,
@@ -297,11 +304,15 @@ impl Node {
             failure = failed => ServerError::store(self.dir.path(), failure),
             reason = consensus.ended() => ServerError::Ended { reason },
             refused = refused => refused.into(),
-            strange = joining::refused(&self.config.entry, token, record) => strange.into(),
+            lost = lost => lost.into(),
+            conflict = self.failed_probation() => conflict.into(),
             diverged = consensus.diverged() => diverged.into(),
             disowned = consensus.disowned() => Box::new(disowned).into(),
         };
-        if let ServerError::Disk { .. } | ServerError::DiskFull { .. } = error {
+        if let ServerError::Disk { .. }
+        | ServerError::DiskFull { .. }
+        | ServerError::DirectoryLost(_) = error
+        {
             // A disk that failed is not asked to close anything.
             self.closed = None;
         }
@@ -353,40 +364,6 @@ impl Node {
     fn tell_draining(&self) {
         if let Some(node) = self.id.get() {
             self.events.tell(Event::Draining { node: node.get() });
-        }
-    }
-
-    /// Whether the directory is to become part of a cluster that has other nodes.
-    fn waits_for_others(&self) -> bool {
-        self.dir.identity().formation.is_none() && self.config.entry != Entry::Alone
-    }
-
-    /// What this node is to be in its cluster, if that is known already.
-    fn entrance(&self) -> Entrance {
-        match &self.config.entry {
-            Entry::Alone => Entrance::Known(self.plan_of(NodeId::from(1))),
-            Entry::Formation { node, members } => {
-                let planned = members.iter();
-                let planned = planned.map(|(id, member)| (*id, PlannedMember::from(member)));
-                Entrance::Known(Plan {
-                    node: *node,
-                    members: planned.collect(),
-                    gate: self.gate.clone(),
-                })
-            }
-            Entry::Join(way) => match &self.dir.identity().formation {
-                Some(record) => Entrance::Known(self.plan_of(record.node)),
-                None => Entrance::Joins(way.clone()),
-            },
-        }
-    }
-
-    /// This node by itself.
-    fn plan_of(&self, node: NodeId) -> Plan {
-        Plan {
-            node,
-            members: [(node, self.sockets.reached_at())].into(),
-            gate: self.gate.clone(),
         }
     }
 }

@@ -2,8 +2,8 @@
 
 pub(crate) use super::api::OPENAPI;
 pub(crate) use super::store::{
-    Backup, BackupError, EntryView, InspectError, Inspection, Raise, RestoreError, Restored,
-    Verdict, VoteView, inspect, restore, salvage,
+    Backup, BackupError, EntryView, InitError, InspectError, Inspection, Raise, RestoreError,
+    Restored, Verdict, VoteView, init, inspect, restore, salvage,
 };
 
 #[cfg(test)]

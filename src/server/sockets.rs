@@ -1,7 +1,7 @@
 //! The addresses that a node listens on, bound before anything is made.
 
 use std::io::{self, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::Path;
 
 use serde::Serialize;
@@ -147,6 +147,14 @@ impl Socket {
             Ok(listener)
         });
         set.map_err(|source| self.unusable(source))
+    }
+
+    /// The IP address that the socket is bound to.
+    pub(super) fn ip(&self) -> Result<IpAddr, ServerError> {
+        let address = self.listener.local_addr();
+        address
+            .map(|address| address.ip())
+            .map_err(|source| self.unusable(source))
     }
 
     /// It is bound, and cannot be listened on.

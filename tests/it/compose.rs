@@ -31,7 +31,7 @@ pub(crate) struct Compose {
 }
 
 impl Compose {
-    /// With its volumes, and with the keys that its first service makes.
+    /// With its volumes, with the keys that its first service makes, and after `init` for each node.
     pub(crate) async fn below(root: &Path) -> Self {
         let described = serde_saphyr::from_str(&file("cluster/deploy/compose.yaml")).unwrap();
         let compose = Self {
@@ -45,6 +45,10 @@ impl Compose {
         let members = file("cluster/deploy/compose.toml");
         fs::write(root.join("compose.toml"), compose.addressed(&members)).unwrap();
         compose.make_keys().await;
+        for service in ["node1", "node2", "node3"] {
+            let output = ended(compose.run(service, &["init"])).await;
+            assert!(output.status.success(), "{output:?}");
+        }
         compose
     }
 
@@ -149,6 +153,17 @@ async fn the_compose_file_starts_three_nodes_that_are_protected() {
         assert!(!node.said().contains("insecure"), "{}", node.said());
         assert!(node.terminate().await.success());
     }
+}
+
+#[tokio::test]
+async fn compose_node_refuses_to_start_on_a_lost_volume() {
+    let guard = tempfile::tempdir().unwrap();
+    let compose = Compose::below(guard.path()).await;
+    fs::remove_dir_all(guard.path().join("data1")).unwrap();
+
+    let log = compose.start("node1", &[]).wait_until_failed().await;
+
+    assert!(log.contains("--require-init forbids"), "{log}");
 }
 
 #[tokio::test]

@@ -60,6 +60,9 @@ impl Machine {
             ports,
         };
         machine.make_credentials().await;
+        let mut init = started(["init", "--data-dir"]);
+        init.arg(machine.data_dir());
+        assert!(ended(init).await.status.success());
         machine
     }
 
@@ -112,7 +115,11 @@ impl Machine {
         let line = line.replace("/etc/highwater", &root).replace("%S", &root);
         let line = line.replace("%L", &format!("{root}/log"));
         let line = line.replace("%d", &format!("{root}/credentials"));
-        started_by(wrapper, line.split_whitespace().skip(1))
+        let mut command = started_by(wrapper, line.split_whitespace().skip(1));
+        for variable in values("Environment") {
+            command.envs(variable.split_once('='));
+        }
+        command
     }
 }
 
@@ -182,6 +189,20 @@ async fn a_node_that_waits_for_the_others_of_a_new_cluster_has_started() {
     supervisor.wait_until_told(waits).await;
     assert!(!machine.data_dir().join("ready.json").exists());
     node.kill().await;
+}
+
+#[tokio::test]
+async fn unit_refuses_to_start_on_a_lost_volume() {
+    let guard = tempfile::tempdir().unwrap();
+    let machine = Machine::of(guard.path(), 1).await;
+    fs::remove_dir_all(machine.data_dir()).unwrap();
+
+    let output = ended(machine.started_by(&[])).await;
+
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(error.contains("--require-init forbids"), "{error}");
+    // The unit restarts after this code, so the node starts once its volume is mounted.
+    assert_eq!(output.status.code(), Some(1));
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::node::{Node, ended, serve, serve_at, started, wait_until, wait_until_ready, with};
+use crate::node::{Node, lease, serve, serve_at, wait_until, wait_until_ready, with};
 use crate::world::send;
 
 /// Answers with these bytes whoever has said something, and then keeps the connection.
@@ -128,28 +128,21 @@ async fn a_node_that_is_admitted_by_a_cluster_of_another_peer_protocol_says_so()
     }
 }
 
-// Whoever restored a backup has a new cluster, and old members with the same flag.
 #[tokio::test]
-async fn a_member_that_is_told_to_join_another_cluster_is_refused_and_starts_again_at_its_own() {
+async fn member_restarts_and_warns_when_join_names_another_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let (_own, own_url, own) = alone(path, "own").await;
-    let (_other, other_url, other) = alone(path, "other").await;
+    let (_other, other_url, _) = alone(path, "other").await;
     let member = joins(path, "2", &own_url);
     wait_until_ready(&path.join("2")).await;
     assert!(member.terminate().await.success());
 
-    let arguments = with(serve(&path.join("2")), &["--join", &other_url]);
-    let refused = ended(started(arguments)).await;
+    let member = joins(path, "2", &other_url);
 
-    let said = String::from_utf8(refused.stderr).unwrap();
-    let line = format!(
-        "highwater: this directory belongs to cluster {own}, but the nodes given by --join to cluster {other}: give the node its own data \
-         directory, or name nodes of its own cluster\n"
-    );
-    assert!(said.ends_with(&line), "{said}");
-    assert_eq!(refused.status.code(), Some(1));
-    let again = joins(path, "2", &own_url);
-    wait_until_ready(&path.join("2")).await;
-    assert!(again.terminate().await.success());
+    let warning = "--join names another cluster and is ignored";
+    member.wait_until_said(warning, 1).await;
+    let url = wait_until_ready(&path.join("2")).await;
+    assert_eq!(lease(&[url]).await.cluster(), own);
+    assert!(member.terminate().await.success());
 }

@@ -19,6 +19,8 @@ mod bad_requests;
 #[cfg(test)]
 mod bench;
 #[cfg(test)]
+mod bootstrap;
+#[cfg(test)]
 mod browser;
 #[cfg(test)]
 mod cached;
@@ -46,6 +48,8 @@ mod damage;
 mod databases;
 #[cfg(test)]
 mod deploy;
+#[cfg(test)]
+mod directory_lost;
 #[cfg(test)]
 mod disk_full;
 #[cfg(test)]

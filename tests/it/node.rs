@@ -210,6 +210,15 @@ impl Node {
         .await;
     }
 
+    /// Waits until the node exits with code 1, and returns its log.
+    pub(crate) async fn wait_until_failed(mut self) -> String {
+        let Ok(status) = timeout(PATIENCE, self.child.wait()).await else {
+            panic!("the node keeps running: {}", self.said());
+        };
+        assert_eq!(status.unwrap().code(), Some(1), "{}", self.said());
+        self.said()
+    }
+
     /// Tells it to end, and how it did.
     pub(crate) async fn terminate(self) -> ExitStatus {
         self.end_by(Signal::TERM).await

@@ -7,7 +7,7 @@ use std::time::Instant;
 use highwater::chaos::{ClusterSize, LocalCluster};
 use tokio::time::{sleep, timeout};
 
-use crate::node::{Node, lease, serve, wait_until_ready, words};
+use crate::node::{Node, lease, serve, wait_until_ready, with, words};
 use crate::world::{self, PATIENCE, POLL_INTERVAL, three_nodes};
 
 /// A command and what it prints.
@@ -229,9 +229,13 @@ async fn every_command_of_the_restore_drill_does_what_the_page_says() {
         match output {
             Some(output) => assert_prints(path, &url, command, output),
             None => {
-                assert_eq!(command, "highwater serve --data-dir ./restored");
+                assert_eq!(
+                    command,
+                    "highwater serve --data-dir ./restored --require-init"
+                );
                 let data_dir = path.join("restored");
-                served = Some(Node::start(&path.join("restored.log"), serve(&data_dir)));
+                let arguments = with(serve(&data_dir), &["--require-init"]);
+                served = Some(Node::start(&path.join("restored.log"), arguments));
                 url = wait_until_ready(&data_dir).await;
             }
         }

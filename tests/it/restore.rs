@@ -303,9 +303,12 @@ async fn a_restored_cluster_has_the_settings_and_grants_above_what_was_named_for
          small     -                 -                 no\n\
          wide      9007199254740993  9007199254741004  no"
     );
-    let serves = format!(": highwater serve --data-dir {}\n", at("new").display());
+    let serves = format!(
+        ": highwater serve --data-dir {} --cluster-id ",
+        at("new").display()
+    );
     assert!(
-        last.contains("\nrestored as cluster ") && last.ends_with(&serves),
+        last.contains("\nrestored as cluster ") && last.contains(&serves),
         "{last}"
     );
     let _node = Node::start(&at("log"), serve(&at("new")));

@@ -205,6 +205,7 @@ fn listener(
         timing: Timing::default(),
         tasks: tasks.clone(),
         audit: Audit::default(),
+        foreign_dials: consensus::ForeignDials::default(),
     }
 }
 

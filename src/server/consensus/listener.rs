@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
+use super::foreign_dials::ForeignDials;
 use super::frame::{Connection, Limits};
 use super::handshake::{
     self, Answer, HELLO_BYTES_MAX, HandshakeError, Hello, PeerHello, Purpose, Refusal,
@@ -60,6 +61,8 @@ pub(crate) struct Listener<S> {
     pub(crate) tasks: Tasks,
     /// Whom it refuses is told there.
     pub(crate) audit: Audit,
+    /// Records dials from other clusters.
+    pub(crate) foreign_dials: ForeignDials,
 }
 
 impl<S: PeerService> Listener<S> {
@@ -173,6 +176,8 @@ impl<S: PeerService> Door<S> {
                     }))
                 }
                 Err(refusal) => {
+                    let dials = &self.listener.foreign_dials;
+                    dials.observe(&hello, &self.listener.identity.borrow());
                     let peer = hello.from.node;
                     match refusal {
                         // Each start of a cluster passes through the first two. Who found the last has said more.

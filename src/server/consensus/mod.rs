@@ -9,6 +9,7 @@ mod agreement;
 mod at_leader;
 mod belonging;
 mod cached;
+mod foreign_dials;
 mod formation;
 mod inbound;
 mod leader_check;
@@ -69,6 +70,7 @@ pub(crate) use belonging::refused;
 #[cfg(test)]
 pub(crate) use cached::CachedReplies;
 pub(crate) use cached::{CachedLease, CachedReply, TakenFor};
+pub(crate) use foreign_dials::{ForeignDials, redial_time};
 pub(crate) use formation::{FormationError, form, initialize};
 pub(crate) use inbound::Inbound;
 pub(crate) use level::LevelError;

@@ -90,6 +90,11 @@ impl DataDir {
         })
     }
 
+    /// Whether [`DataDir::open`] would create a new identity at this path.
+    pub(crate) fn is_new(path: &Path) -> bool {
+        matches!(read(path), Ok(None))
+    }
+
     /// Who it is.
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity

@@ -10,8 +10,10 @@
 
 mod applying;
 mod backup;
+mod bootstrap_state;
 mod database;
 mod directory;
+mod directory_watch;
 mod disk;
 mod error;
 mod failure;
@@ -22,6 +24,8 @@ pub(crate) mod fuzzing;
 mod hashing;
 mod identity;
 mod inbox;
+#[cfg(feature = "cli")]
+mod init;
 #[cfg(feature = "cli")]
 mod inspect;
 #[cfg(feature = "cli")]
@@ -60,11 +64,15 @@ pub(crate) use backup::Backup;
 pub(crate) use backup::BackupError;
 #[cfg(test)]
 pub(crate) use backup::Rises;
+pub(crate) use bootstrap_state::{BootstrapState, ForeignDial};
+pub(crate) use directory_watch::{DirectoryLost, DirectoryWatch};
 pub(crate) use disk::{Disk, DiskState, DiskWatch, Pulse};
 pub(crate) use error::{StoreError, WAY_OUT};
 pub(crate) use failure::{StoreFailed, StoreFailure};
 pub(crate) use identity::{DataDir, FormationRecord, Identity};
 pub(crate) use inbox::SnapshotInbox;
+#[cfg(feature = "cli")]
+pub(crate) use init::{InitError, init};
 #[cfg(feature = "cli")]
 pub(crate) use inspect::{InspectError, inspect};
 #[cfg(feature = "cli")]
@@ -97,7 +105,7 @@ use tokio::sync::oneshot;
 use self::database::Database;
 #[cfg(not(test))]
 use self::probe::Probe;
-use self::snapshots::Snapshots;
+use self::snapshots::{CurrentSnapshot, Snapshots};
 use self::writer::Writer;
 use super::types::{LogId, Vote};
 use crate::sequence::FeatureLevel;
@@ -130,6 +138,7 @@ pub(crate) struct Store {
     /// Tells since when the disk has not answered.
     pulse: Pulse,
     database: Weak<Database>,
+    snapshot: CurrentSnapshot,
 }
 
 /// Resolves once `log`, `machine`, and all readers and builders made of them are dropped and the files closed.
@@ -210,6 +219,7 @@ impl Store {
             failing.clone(),
         );
         let log_size = LogSize::new(&shared, snapshots.current());
+        let snapshot = snapshots.current();
         let machine = StateMachine::new(recovered.state, snapshots, level_max);
         Ok(Self {
             log_size,
@@ -223,7 +233,21 @@ impl Store {
             closed: StoreClosed { closed },
             pulse,
             database,
+            snapshot,
         })
+    }
+
+    /// Records the state of the store's files, to detect later that they were deleted or replaced.
+    ///
+    /// # Errors
+    /// [`StoreError`] if one of them cannot be read.
+    pub(crate) async fn watch_directory(
+        &self,
+        dir: &DataDir,
+    ) -> Result<DirectoryWatch, StoreError> {
+        let (path, snapshot) = (dir.path().to_path_buf(), self.snapshot.clone());
+        let watch = super::host::blocking(move || DirectoryWatch::new(&path, snapshot)).await;
+        watch.flatten().map_err(StoreError::io("read", dir.path()))
     }
 
     /// The disk below, with a floor in bytes, and what looks after it.

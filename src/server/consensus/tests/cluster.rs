@@ -170,6 +170,7 @@ impl Peer {
             forwards,
         };
         let listener = Listener {
+            foreign_dials: crate::server::consensus::ForeignDials::default(),
             node: id(node),
             file: FILE,
             identity: watch::channel(identity(node)).1,

@@ -211,6 +211,7 @@ impl Node {
         let tasks = Tasks::default();
         let address = socket.local_addr().unwrap();
         let listener = Listener {
+            foreign_dials: crate::server::consensus::ForeignDials::default(),
             node: id(NODE),
             file: FILE,
             identity: identity_seen,

@@ -1,0 +1,36 @@
+//! `highwater init`: allows a data directory to start a new cluster under `serve --require-init`.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+
+use super::error::{CliError, Exit};
+use super::output::Output;
+use crate::server::offline::init;
+
+const EXAMPLES: &str = "\
+Examples:
+  highwater init --data-dir /var/lib/highwater
+  highwater serve --require-init --data-dir /var/lib/highwater
+
+Run it once for each initial node of a new cluster. Never run it from a startup
+script or to replace a lost directory: a new cluster grants the same ids again.
+Nodes that use --join and directories created by restore do not need it.
+
+Exit codes: 0 prepared, 1 DIR cannot be used, 4 DIR belongs to a cluster";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// The data directory to prepare; created if it does not exist
+    #[arg(long, value_name = "DIR", env = "HIGHWATER_DATA_DIR")]
+    data_dir: PathBuf,
+}
+
+pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
+    init(&args.data_dir)?;
+    let data_dir = args.data_dir.display().to_string();
+    let text = format!("{data_dir} is ready to start a new cluster");
+    output.data(text, &json!({ "data_dir": data_dir }))?;
+    Ok(Exit::Ok)
+}
