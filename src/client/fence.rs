@@ -13,7 +13,7 @@ use crate::sequence::SequenceName;
 use crate::wire::GrantBody;
 
 /// The most sequences that the fence remembers. It forgets the less recently leased half when it is full.
-const SEQUENCES_MAX: usize = 100_000;
+const REMEMBERED_MAX: usize = 100_000;
 
 /// Why a client does not take a grant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -189,7 +189,7 @@ impl Seen {
             Some(known) => known,
             None => {
                 let known = self.older.remove(sequence).unwrap_or_default();
-                if SEQUENCES_MAX / 2 <= self.recent.len() {
+                if REMEMBERED_MAX / 2 <= self.recent.len() {
                     self.older = mem::take(&mut self.recent);
                 }
                 self.recent.entry(sequence.clone()).or_insert(known)
@@ -289,7 +289,7 @@ mod tests {
         let idle = |number: usize| format!("s{number}").parse::<SequenceName>().unwrap();
         fence.pass(grant(101, 1, "a"), None).unwrap();
 
-        for number in 0..=SEQUENCES_MAX {
+        for number in 0..=REMEMBERED_MAX {
             let granted = grant_of(&idle(number), 1, 1, "a");
             fence.pass(granted, None).unwrap();
             if number % 10_000 == 0 {
@@ -300,7 +300,7 @@ mod tests {
         assert_eq!(fence.known(&idle(0)).highest, None);
         assert_eq!(fence.known(&name()).highest, Some(110));
         let seen = fence.lock();
-        assert!(seen.recent.len() + seen.older.len() <= SEQUENCES_MAX);
+        assert!(seen.recent.len() + seen.older.len() <= REMEMBERED_MAX);
     }
 
     #[test]
