@@ -65,7 +65,7 @@ pub(crate) enum BootstrapError {
     },
     /// Another cluster dialed this node during probation.
     #[error(
-        "this node started the new cluster {own} on an empty directory, but node {} of cluster {} expects its node {} at \
+        "this node created the new cluster {own} on an empty directory, but node {} of cluster {} expects its node {} at \
          this address, so this node has probably lost its data and would repeat ids: mount or put back the original \
          directory, or empty {} and replace the node by a new one (start it with --join, then run highwater member \
          replace {}); only if the two clusters are unrelated, start this node with --cluster-id {own}",

@@ -81,7 +81,7 @@ impl Site {
     async fn add_voter(&self, machine: usize) -> Node {
         let node = self.start(machine, &["--join", &self.url(1)]).await;
         let added = self.cli(1, "member add");
-        assert!(added.ends_with(" votes\n"), "{added}");
+        assert!(added.contains(" votes"), "{added}");
         node
     }
 

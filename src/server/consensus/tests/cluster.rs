@@ -170,7 +170,7 @@ impl Peer {
             forwards,
         };
         let listener = Listener {
-            foreign_dials: crate::server::consensus::ForeignDials::default(),
+            foreign_dials: ForeignDials::default(),
             node: id(node),
             file: FILE,
             identity: watch::channel(identity(node)).1,

@@ -48,6 +48,7 @@ use super::transfer::HandOverReply;
 use crate::sequence::{FeatureLevel, StateHash};
 use crate::server::audit::Audit;
 use crate::server::config::{Exposure, Timing};
+use crate::server::consensus::ForeignDials;
 use crate::server::formats::LogIdFormat;
 use crate::server::metrics::Load;
 use crate::server::protection::Gate;
@@ -211,7 +212,7 @@ impl Node {
         let tasks = Tasks::default();
         let address = socket.local_addr().unwrap();
         let listener = Listener {
-            foreign_dials: crate::server::consensus::ForeignDials::default(),
+            foreign_dials: ForeignDials::default(),
             node: id(NODE),
             file: FILE,
             identity: identity_seen,

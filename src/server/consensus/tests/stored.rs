@@ -177,7 +177,7 @@ impl Place {
         let (snapshots, forwards) = (store.snapshots, proposals.clone());
         let inbound = Inbound::new(consensus.clone(), snapshots, forwards, record);
         let listener = Listener {
-            foreign_dials: crate::server::consensus::ForeignDials::default(),
+            foreign_dials: ForeignDials::default(),
             node: self.node,
             file: FILE,
             identity: watch::channel(identity).1,
