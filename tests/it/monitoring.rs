@@ -26,6 +26,9 @@ const LOWERED_THRESHOLDS: [(&str, &str); 3] = [
     ),
 ];
 
+/// Avoids elections on a busy machine.
+const SLOW_HEARTBEAT: &str = "--heartbeat-ms=200";
+
 /// The shipped rules without their `for` clauses, so that alerts fire immediately.
 fn immediate_rules() -> String {
     let lines = ALERTS.lines();
@@ -96,7 +99,7 @@ async fn every_dashboard_query_returns_a_number() {
     let jobs = [job("three", &three), job("one", &one)];
     let prometheus = Prometheus::start(directories[0].path(), &immediate_rules(), &jobs);
     for cluster in [&mut three, &mut one] {
-        cluster.serve_with(&["--snapshot-entries", "100"]);
+        cluster.serve_with(&["--snapshot-entries=100", SLOW_HEARTBEAT]);
         start(cluster).await;
     }
 
@@ -121,6 +124,7 @@ async fn every_dashboard_query_returns_a_number() {
 
 /// Five nodes fail one after another, and come back.
 async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
+    cluster.serve_with(&[SLOW_HEARTBEAT]);
     start(&mut cluster).await;
     wait_until_healthy(prometheus, "five").await;
     let url = cluster.url(1).unwrap();
