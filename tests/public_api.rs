@@ -33,9 +33,10 @@ use highwater::chaos::{
 };
 use highwater::client::{
     BlockingSequence, BuildError, Changes, Client, ClientBuilder, ClientError, Consistency,
-    Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault, FenceReason, Grant, Ids,
-    ListQuery, Members, NODES_MAX, NextError, NodeUrl, OpenError, Reads, Run, Sequence, Setback,
-    SetbackReason, Spread, Tokens, TrustError,
+    Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault, FenceReason, Grant,
+    IDEMPOTENCY_KEY_BYTES_MAX as CLIENT_KEY_BYTES_MAX, IdempotencyKey as ClientKey,
+    IdempotencyKeyError as ClientKeyError, Ids, ListQuery, Members, NODES_MAX, NextError, NodeUrl,
+    OpenError, Reads, Run, Sequence, Setback, SetbackReason, Spread, Tokens, TrustError,
 };
 #[cfg(fuzzing)]
 use highwater::fuzzing::{
@@ -129,7 +130,7 @@ fn constants_keep_their_values() {
     assert_eq!(RangeCount::ONE, const { RangeCount::constant(1) });
     assert_eq!(Settings::MAX_LEASE_DEFAULT.get(), 1_000_000);
     assert_eq!(IDEMPOTENCY_KEY_BYTES_MAX, 255_usize);
-    assert_eq!(client::IDEMPOTENCY_KEY_BYTES_MAX, 255_usize);
+    assert_eq!(CLIENT_KEY_BYTES_MAX, 255_usize);
     assert_eq!(DEADLINE_MIN, Duration::from_millis(50));
     assert_eq!(DEADLINE_MAX, Duration::from_secs(60));
     assert_eq!(NODES_MAX, 64_usize);
@@ -246,8 +247,8 @@ traits! {
     Ids<'static>: Stream<Item = Result<u64, NextError>>, Debug, Send;
     Sequence: Debug, Send, Sync;
     Tokens<'static>: Debug, Copy, Send, Sync;
-    client::IdempotencyKey: Into<IdempotencyKey>;
-    client::IdempotencyKeyError: Into<IdempotencyKeyError>;
+    ClientKey: Into<IdempotencyKey>;
+    ClientKeyError: Into<IdempotencyKeyError>;
 }
 
 structs! {

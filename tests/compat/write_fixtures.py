@@ -43,7 +43,7 @@ class Cluster:
         """Starts each node with its options. On leaving the context, kills all once they have applied the whole log."""
         with contextlib.ExitStack() as stack:
             for node, more in zip(NODES, options):
-                command = f"serve --cluster cluster.toml --node {node} --data-dir node-{node} --heartbeat-ms 300 {more}"
+                command = f"serve --cluster cluster.toml --node {node} --data-dir node-{node} --heartbeat-ms 500 {more}"
                 stack.enter_context(self.highwater.spawn(command, f"node-{node}.log"))
             for url in URLS:
                 self.highwater.wait_until_ready(url)
@@ -136,13 +136,14 @@ class Cluster:
 def write_cluster(highwater: Highwater) -> dict[str, Any]:
     """Names begin with the place where they are stored: v4 and v5 (snapshot versions), tail (sled) and journal."""
     cluster = Cluster(highwater)
-    with cluster.running(*[SNAPSHOT_OFTEN] * 3):
-        cluster.write_all_kinds("v4", None)
-        cluster.back_up("level-1.backup")
-        cluster.write_level_2("v4", None)
-        cluster.take_snapshots(NODES)
     highwater.json("token generate --out admin.token")
     highwater.env["HIGHWATER_TOKEN_FILE"] = "admin.token"
+    # The admin token is not replicated, so these snapshots have no tokens.
+    with cluster.running(*[f"{AUTH} {SNAPSHOT_OFTEN}"] * 3):
+        cluster.write_all_kinds("v4", "admin.token")
+        cluster.back_up("level-1.backup")
+        cluster.write_level_2("v4", "admin.token")
+        cluster.take_snapshots(NODES)
     # Node 1 takes no more snapshots. It keeps version 4, and has the tokens only in its log.
     with cluster.running(AUTH, *[f"{AUTH} {SNAPSHOT_OFTEN}"] * 2):
         write_with_tokens(cluster, "v5")
@@ -155,6 +156,19 @@ def write_cluster(highwater: Highwater) -> dict[str, Any]:
         cluster.back_up("level-2.backup")
         state = cluster.state()
     return state | {"keyed": cluster.keyed, "backups": cluster.backups}
+
+
+def write_single_node(highwater: Highwater) -> dict[str, Any]:
+    """Writes the directory of a default node: feature level 1, no snapshot, no authentication, a graceful shutdown."""
+    node = Cluster(highwater)
+    highwater.env["HIGHWATER_URL"] = URLS[0]
+    with highwater.spawn("serve --listen 127.0.0.1:11001 --peer-listen 127.0.0.1:11101 --data-dir single", "log") as process:
+        highwater.wait_until_ready(URLS[0])
+        node.write_all_kinds("single", None)
+        state = node.state()
+        process.terminate()
+        assert process.wait() == 0
+    return state | {"keyed": node.keyed}
 
 
 def write_with_tokens(cluster: Cluster, prefix: str) -> None:
@@ -197,10 +211,12 @@ def main(binary: Path, output: Path) -> None:
         directory = Path(scratch)
         expected = write_cluster(Highwater(binary, directory))
         check_placement(directory)
+        expected["single"] = write_single_node(Highwater(binary, directory))
         expected["history"] = write_history(Highwater(binary, directory))
         (directory / "expected.json").write_text(json.dumps(expected, indent=1))
         output.mkdir(exist_ok=True)
         write_archive(output / "data-dirs.tar.xz", directory, "node-?", "cluster.toml")
+        write_archive(output / "single-node.tar.xz", directory, "single")
         write_archive(output / "files.tar.xz", directory, "*.backup", "*.token", "history.ndjson", "expected.json")
 
 

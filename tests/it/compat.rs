@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use crate::cli::{highwater, highwater_reading};
 use crate::namespaces::enter_private_network;
-use crate::node::{Node, member, wait_until_ready, with, words};
-use crate::world::{Answer, send, wait_for_one_state};
+use crate::node::{Node, member, serve, wait_until, wait_until_ready, with, words};
+use crate::world::{Answer, send};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -52,11 +52,13 @@ impl Fixture {
     }
 
     /// Starts the three nodes at their recorded addresses, and returns them with their URLs.
-    async fn start_cluster(&self, options: &[&str]) -> (Vec<Node>, Vec<String>) {
+    async fn start_cluster(&self) -> (Vec<Node>, Vec<String>) {
+        let token = self.argument("admin.token");
+        let options = ["--admin-token-file", &token, "--heartbeat-ms", "200"];
         let data_dir = |id| self.path(&format!("node-{id}"));
         let start = |id| {
             let arguments = member(&self.path("cluster.toml"), id, &data_dir(id));
-            Node::start(&self.path(&format!("{id}.log")), with(arguments, options))
+            Node::start(&self.path(&format!("{id}.log")), with(arguments, &options))
         };
         let nodes = (1..=3).map(start).collect();
         let mut urls = Vec::new();
@@ -103,10 +105,9 @@ impl Fixture {
         }
     }
 
-    /// Checks that each of these requests gets the response that 0.1.0 gave under the same idempotency key.
-    async fn assert_replayed(&self, url: &str, requests: Vec<&Value>) {
-        assert!(!requests.is_empty());
-        for request in requests {
+    /// Checks that each keyed request gets the response that 0.1.0 gave under the same idempotency key.
+    async fn assert_replayed(&self, url: &str, expected: &Value) {
+        for request in list(&expected["keyed"]) {
             let key = format!("Idempotency-Key: {}", text(&request["key"]));
             let token = request["token"].as_str();
             let token = token.map(|token| self.authorization(token));
@@ -148,8 +149,8 @@ impl Fixture {
         let restored = highwater(&[&restore[..], &node].concat());
         assert_eq!(restored.exit, 0, "{backup}: {}", restored.err);
 
-        let serve = with(words(&["serve", "--admin-token-file", &token]), &node);
-        let _node = Node::start(&self.path("restored.log"), serve);
+        let arguments = with(words(&["serve", "--admin-token-file", &token]), &node);
+        let _node = Node::start(&self.path("restored.log"), arguments);
         let url = wait_until_ready(data_dir.as_ref()).await;
 
         self.assert_state(&url, expected).await;
@@ -194,27 +195,41 @@ async fn data_directories_open_with_nothing_lost() {
     }
     let fixture = Fixture::unpack(&["data-dirs", "files"]);
     let expected = &fixture.expected;
-    let keyed = list(&expected["keyed"]).iter();
-    let (anonymous, with_token) = keyed.partition(|request| request["token"].is_null());
 
-    let token = fixture.argument("admin.token");
-    let (nodes, urls) = fixture.start_cluster(&["--admin-token-file", &token]).await;
+    let (_nodes, urls) = fixture.start_cluster().await;
 
     for url in &urls {
         fixture.assert_state(url, expected).await;
     }
-    fixture.assert_replayed(&urls[0], with_token).await;
+    fixture.assert_replayed(&urls[0], expected).await;
     fixture.assert_leases_continue(&urls[1], expected).await;
+    let url = format!("{}/v1/cluster", urls[0]);
+    wait_until("all nodes hold the same state", async || {
+        let cluster = fixture.send("admin.token", "GET", &url).await.json();
+        assert_fields(&cluster, &expected["cluster"]);
+        let members = list(&cluster["members"]).iter();
+        let hashes: Vec<&Value> = members.map(|member| &member["state_hash"]).collect();
+        hashes[0].is_string() && hashes == [hashes[0]; 3]
+    })
+    .await;
+}
 
-    // Keys belong to their token. The oldest were used before the cluster required one.
-    for node in nodes {
-        node.kill().await;
+#[tokio::test]
+async fn single_node_directory_opens_with_nothing_lost() {
+    if !enter_private_network("compat::single_node_directory_opens_with_nothing_lost") {
+        return;
     }
-    let (_nodes, urls) = fixture.start_cluster(&[]).await;
-    fixture.assert_replayed(&urls[0], anonymous).await;
-    wait_for_one_state(&urls[0]).await;
-    let cluster = send("GET", &format!("{}/v1/cluster", urls[0]), "", &[]).await;
-    assert_fields(&cluster.json(), &expected["cluster"]);
+    let fixture = Fixture::unpack(&["single-node", "files"]);
+    let expected = &fixture.expected["single"];
+    let data_dir = fixture.path("single");
+
+    let _node = Node::start(&fixture.path("log"), serve(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+
+    // A node without authentication ignores the token that these checks send.
+    fixture.assert_state(&url, expected).await;
+    fixture.assert_replayed(&url, expected).await;
+    fixture.assert_leases_continue(&url, expected).await;
 }
 
 #[tokio::test]
