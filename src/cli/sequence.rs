@@ -12,7 +12,7 @@ use clap::Subcommand;
 
 use super::args::{Connect, block_on};
 use super::error::{CliError, Exit};
-use super::output::{Output, or_dash};
+use super::output::Output;
 use crate::client::{Client, ClientError, Consistency, ListQuery, Reads, Run};
 use crate::sequence::SequenceName;
 use crate::wire::{AlterBody, ColumnType, CreateBody, Number, SequenceBody, SequencesBody};
