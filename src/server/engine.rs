@@ -88,6 +88,8 @@ impl Engine {
         tasks.spawn(consensus.clone().keep_peers());
         tasks.spawn(consensus.recent().clone().run());
         tasks.spawn(consensus.clone().keep_log_short());
+        let (raft, interval) = (consensus.raft().clone(), consensus.timing().quorum_check());
+        tasks.spawn(super::consensus::pause_ticks_while_blocked(raft, interval));
         tasks.spawn(consensus.clone().relieve());
         tasks.spawn(consensus.clone().tend_members());
         let told = (self.audit.clone(), self.events.clone());

@@ -7,7 +7,7 @@ use crate::planted::Bug;
 const SEEDS_MAX: u64 = 200;
 
 /// The first seeds that found them. Any change of the program may change what a seed does: then others are tried. Those that seed 1
-/// finds nearly any seed finds: they are looked for with every change.
+/// finds nearly any seed finds: they are looked for with every change. So is `StaleAcknowledgement`, which shows that the delay faults work.
 const FOUND_BY: [(Bug, u64); 16] = [
     (Bug::RangeEnd, 1),
     (Bug::ReplyBeforeCommit, 3),
@@ -64,7 +64,7 @@ fn planted_bugs_are_found() {
     let from = processes::setting("FIRST");
     let wanted = FOUND_BY
         .iter()
-        .filter(|(_, known)| from.is_some() || *known == 1);
+        .filter(|(bug, known)| from.is_some() || *known == 1 || *bug == Bug::StaleAcknowledgement);
     let first = wanted.map(|(bug, known)| (from.unwrap_or(*known), Some(*bug)));
     let first: Vec<_> = first.collect();
     let found = processes::run_all(&first);

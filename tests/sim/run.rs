@@ -284,7 +284,7 @@ impl World {
             (Fault::Hold(_), Some(node)) => {
                 // A delay in progress delivers from held links, also those of an isolated node.
                 if self.delay.is_some() {
-                    self.end_cut_offs();
+                    self.end_partitions();
                 }
                 self.around(node, |sim, one, other| sim.hold(one, other));
                 true
@@ -305,7 +305,7 @@ impl World {
 
     /// Ends it, unless another of its kind lasts: then that one is shorter for it.
     fn heal(&mut self, fault: Fault, node: Option<u64>) {
-        self.end_cut_offs();
+        self.end_partitions();
         match (fault, node) {
             (Fault::CutWithin(..), Some(node)) => self.disk(node).keep_power(),
             (Fault::PowerCut(_) | Fault::LoseStore(_), Some(node)) => {
@@ -342,14 +342,14 @@ impl World {
 
     fn delay(&mut self, node: u64, scope: Scope, seed: u64) -> bool {
         // Holding a link replaces its partition, so an isolated node may reach a majority again.
-        self.end_cut_offs();
+        self.end_partitions();
         self.around(node, |sim, one, other| sim.hold(one, other));
         let address = self.sim.lookup(machine::name(node));
         self.delay = Some(Delay::new(address, scope, seed, self.sim.elapsed()));
         true
     }
 
-    fn end_cut_offs(&mut self) {
+    fn end_partitions(&mut self) {
         let now_ns = self.now_ns();
         for cut_off in &mut self.cut_off {
             cut_off.ends_ns = cut_off.ends_ns.min(now_ns);

@@ -77,7 +77,8 @@ impl Worker {
                 }
                 2 | 3 => {
                     let node = chance.random_range(1..=self.nodes);
-                    self.lease_bare(node, &sequence, count, DEADLINE).await;
+                    self.lease_without_retry(node, &sequence, count, DEADLINE)
+                        .await;
                 }
                 4..7 => {
                     let key: IdempotencyKey =
@@ -116,13 +117,13 @@ impl Worker {
         let [plain, cached] = [SEQUENCES[0], CACHED].map(|name| name.parse().unwrap());
         let reads = (1..=self.nodes).map(async |node| {
             while is_due().await {
-                self.read_bare(node, &plain).await;
+                self.read_without_retry(node, &plain).await;
             }
         });
         let leases = (1..=self.nodes).map(async |node| {
             while is_due().await {
                 for sequence in [&cached, &plain] {
-                    self.lease_bare(node, sequence, RangeCount::ONE, PROBE_DEADLINE)
+                    self.lease_without_retry(node, sequence, RangeCount::ONE, PROBE_DEADLINE)
                         .await;
                 }
             }
@@ -166,7 +167,7 @@ impl Worker {
     }
 
     /// One lease as anybody may ask for it: without a key, and of one node.
-    async fn lease_bare(
+    async fn lease_without_retry(
         &self,
         node: u64,
         sequence: &SequenceName,
@@ -218,7 +219,7 @@ impl Worker {
     }
 
     /// Reads at one node without retrying, and records the read if it succeeds.
-    async fn read_bare(&self, node: u64, sequence: &SequenceName) {
+    async fn read_without_retry(&self, node: u64, sequence: &SequenceName) {
         let sent_ns = now_ns();
         let url = format!(
             "{}/v1/sequences/{sequence}?timeout={}ms",

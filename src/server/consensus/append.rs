@@ -70,7 +70,7 @@ impl Append {
             stream,
             vote: request.vote.into(),
             prev_log_id: request.prev_log_id.map(Into::into),
-            leader_commit: request.leader_commit.map(Into::into),
+            leader_commit: commit_within(request.vote, request.leader_commit).map(Into::into),
             entries: request.entries.iter().map(Into::into).collect(),
         }
     }
@@ -95,17 +95,24 @@ impl Append {
             }
             next = next.saturating_add(1);
         }
-        // A stale stream of openraft 0.10.0-alpha.37 can pair its old vote with the commit index of
-        // a later leadership. The follower would then apply entries that were overwritten (I8).
         let vote = Vote::from(self.vote);
         let leader_commit = self.leader_commit.map(LogId::from);
         Ok(AppendEntriesRequest {
             vote,
             prev_log_id,
             entries,
-            leader_commit: leader_commit.filter(|id| id.committed_leader_id() <= vote.leader_id()),
+            leader_commit: commit_within(vote, leader_commit),
         })
     }
+}
+
+/// Drops a commit index of a later leadership than `vote`.
+///
+/// A stale stream of openraft 0.10.0-alpha.37 can pair its old vote with such an index. The
+/// follower would then apply entries that were overwritten (I8). Both ends check, because either
+/// peer may run release 0.1.0.
+fn commit_within(vote: Vote, commit: Option<LogId>) -> Option<LogId> {
+    commit.filter(|id| id.committed_leader_id() <= vote.leader_id())
 }
 
 /// An append that no leader sends.

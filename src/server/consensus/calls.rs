@@ -118,7 +118,7 @@ async fn carry_out<S: PeerService>(service: &S, from: NodeId, call: Call) -> Rep
             let proof = timeout(within, service.read_index(within)).await;
             Reply::ReadIndex(proof.unwrap_or(ReadIndexReply::Unproved))
         }
-        Call::Heard => match service.heard().await {
+        Call::Heard => match service.latest_leadership().await {
             Some(heard) => Reply::Heard(heard.into()),
             None => failed("raft has stopped"),
         },

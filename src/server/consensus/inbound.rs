@@ -143,16 +143,25 @@ impl PeerService for Inbound {
         // the local log. An empty append rules that case out. If the log has the snapshot's last
         // entry, the append commits it and Raft skips the snapshot. Otherwise the append truncates
         // the log below that entry.
-        let probe = AppendEntriesRequest {
-            vote,
-            prev_log_id: snapshot.meta.last_log_id,
-            entries: Vec::new(),
-            leader_commit: snapshot.meta.last_log_id,
+        let last = snapshot.meta.last_log_id;
+        let commit_up_to_snapshot = async || {
+            let request = AppendEntriesRequest {
+                vote,
+                prev_log_id: last,
+                entries: Vec::new(),
+                leader_commit: last,
+            };
+            match raft.append_entries(request).await {
+                Err(RaftError::Fatal(fatal)) => Err(fatal),
+                _ => Ok(()),
+            }
         };
-        if let Err(RaftError::Fatal(fatal)) = raft.append_entries(probe).await {
-            return Err(fatal);
-        }
-        raft.install_full_snapshot(vote, snapshot).await
+        commit_up_to_snapshot().await?;
+        let response = raft.install_full_snapshot(vote, snapshot).await?;
+        // Delayed appends may have made Raft skip the snapshot after all. It then responds before
+        // their fsync, whereas an append waits for it.
+        commit_up_to_snapshot().await?;
+        Ok(response)
     }
 
     fn forwards(&self) -> &mpsc::Sender<Forwarded> {
@@ -167,8 +176,8 @@ impl PeerService for Inbound {
         self.consensus.status()
     }
 
-    async fn heard(&self) -> Option<Leadership> {
-        self.consensus.heard().await
+    async fn latest_leadership(&self) -> Option<Leadership> {
+        self.consensus.latest_leadership().await
     }
 
     async fn serve_as_leader(&self, from: NodeId, call: Call) -> Reply {

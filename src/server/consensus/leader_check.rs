@@ -125,13 +125,15 @@ impl Consensus {
     }
 
     /// Returns whether this node has neither seen nor voted for a later leadership.
-    pub(super) async fn knows_none_after(&self, leadership: Leadership) -> bool {
-        self.heard().await.is_some_and(|heard| heard <= leadership)
+    pub(super) async fn has_seen_no_later_leadership(&self, leadership: Leadership) -> bool {
+        self.latest_leadership()
+            .await
+            .is_some_and(|heard| heard <= leadership)
     }
 
     /// Returns the latest leadership that this node has seen or voted for, or `None` if Raft has
     /// stopped.
-    pub(super) async fn heard(&self) -> Option<Leadership> {
+    pub(super) async fn latest_leadership(&self) -> Option<Leadership> {
         let heard = self
             .raft
             .with_raft_state(|state| *state.vote_ref().leader_id());
@@ -141,16 +143,9 @@ impl Consensus {
     async fn run_round(&self, poll: &mut QuorumPoll) -> Option<Confirmation> {
         let deadline = Instant::now() + self.timing().election_max();
         let (own, members) = self.local_leadership().await?;
-        #[cfg(test)]
-        if Bug::StaleAcknowledgement.is_planted() {
-            let read = self
-                .raft
-                .get_read_linearizer(openraft::ReadPolicy::ReadIndex);
-            return read.await.ok().map(|_| own);
-        }
         let members = members.membership();
         let ask = |node| async move {
-            self.ask_heard(node, members.get_node(&node)?, deadline)
+            self.query_latest_leadership(node, members.get_node(&node)?, deadline)
                 .await
         };
         let confirmed = poll.confirms(own.leadership, members.get_joint_config(), ask);
@@ -180,7 +175,7 @@ impl Consensus {
 
     /// Asks a peer for the latest leadership it has seen. Retries until the deadline, because a
     /// failed round discards the ids that were taken for its cached leases.
-    async fn ask_heard(
+    async fn query_latest_leadership(
         &self,
         node: NodeId,
         member: &Member,

@@ -64,6 +64,17 @@ impl Consensus {
 
     /// Confirms that this node is the leader, and returns the entry that a read must wait for.
     pub(crate) async fn read_index(&self, deadline: Instant) -> ReadIndexReply {
+        #[cfg(test)]
+        if Bug::StaleAcknowledgement.is_planted() {
+            let read = self
+                .raft
+                .get_read_linearizer(openraft::ReadPolicy::ReadIndex);
+            return read
+                .await
+                .map_or(ReadIndexReply::Unproved, |read| ReadIndexReply::Leads {
+                    read: (*read.read_log_id().log_id()).into(),
+                });
+        }
         if let Some(confirmed) = self.leader_check.confirm(deadline).await {
             let read = confirmed.read_index.into();
             return ReadIndexReply::Leads { read };

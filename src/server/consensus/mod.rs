@@ -21,12 +21,14 @@ mod membership;
 mod plan;
 mod progress;
 mod proposer;
+mod raft_config;
 mod reads;
 mod relief;
 mod retention;
 mod spread;
 mod status;
 mod tending;
+mod ticks;
 mod told;
 mod transfer;
 
@@ -58,10 +60,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::Raft;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
-use openraft::{Config, Raft, SnapshotPolicy};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -90,12 +92,14 @@ pub(crate) use retention::Retention;
 pub(crate) use service::Forwarded;
 pub(crate) use spread::SPREAD_TIMEOUT;
 pub(crate) use status::{ClusterView, MemberView};
+pub(crate) use ticks::pause_ticks_while_blocked;
 pub(crate) use told::Told;
 pub(crate) use transfer::HandOverError;
 
 use self::cached::Cached;
 use self::inbound::LastAppend;
 use self::leader_check::LeaderCheck;
+use self::raft_config::raft_config;
 use self::reads::Reads;
 use self::relief::Relief;
 use self::retention::LagLimit;
@@ -359,33 +363,6 @@ pub(crate) fn left_ms(deadline: Instant) -> u32 {
         .saturating_duration_since(Instant::now())
         .as_millis();
     u32::try_from(left).unwrap_or(u32::MAX)
-}
-
-fn raft_config(timing: Timing, retention: Retention) -> Result<Config, ConsensusError> {
-    let config = Config {
-        cluster_name: "highwater".to_owned(),
-        heartbeat_interval: millis(timing.heartbeat()),
-        election_timeout_min: millis(timing.election_min()),
-        election_timeout_max: millis(timing.election_max()),
-        quorum_loss_probe_interval: Some(millis(timing.quorum_check())),
-        enable_pre_vote: Some(true),
-        // A leader that restarts stands for election again: it may have been replaced meanwhile (openraft#1511).
-        enable_leader_restore: Some(false),
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(retention.snapshot.entries),
-        max_in_snapshot_log_to_keep: retention.kept,
-        replication_lag_threshold: retention.lag.entries,
-        install_snapshot_timeout: millis(SNAPSHOT_INSTALL_TIMEOUT),
-        max_payload_entries: APPEND_ENTRIES_MAX,
-        max_append_entries: Some(APPEND_ENTRIES_MAX),
-        // The default of up to 1 s would keep a restarted follower out for longer than an election.
-        backoff: "20ms 40ms ..200ms".to_owned(),
-        ..Config::default()
-    };
-    Ok(config.validate()?)
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Why Raft could not be built.

@@ -97,7 +97,7 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     fn read_index(&self, within: Duration) -> impl Future<Output = ReadIndexReply> + Send;
 
     /// The latest leadership that this node has heard of, or voted for; `None` once Raft has ended.
-    fn heard(&self) -> impl Future<Output = Option<Leadership>> + Send;
+    fn latest_leadership(&self) -> impl Future<Output = Option<Leadership>> + Send;
 
     /// How far this node is.
     fn status(&self) -> NodeStatus;

@@ -153,7 +153,7 @@ impl Consensus {
     pub(crate) async fn settle_cached(&self, replies: CachedReplies) -> Vec<CachedReply> {
         let mut each = replies.each;
         if let Some(owner) = replies.unless_after
-            && !self.knows_none_after(owner.into()).await
+            && !self.has_seen_no_later_leadership(owner.into()).await
         {
             self.lose(&mut each);
         }

@@ -57,6 +57,7 @@ impl QuorumPoll {
 }
 
 /// Asks `nodes` concurrently and returns the first quorum that confirms, including the leader.
+/// Gives up as soon as one reports a later leadership, because this leader is about to step down.
 async fn collect<A: Future<Output = Option<Leadership>>>(
     own: Leadership,
     voters: &[BTreeSet<NodeId>],
@@ -66,12 +67,15 @@ async fn collect<A: Future<Output = Option<Leadership>>>(
     let mut replies = FuturesUnordered::new();
     for node in nodes.iter().copied().filter(|node| *node != own.node_id) {
         let seen = ask(node);
-        replies.push(async move { (seen.await? <= own).then_some(node) });
+        replies.push(async move { (node, seen.await) });
     }
     let mut confirmed = BTreeSet::from([own.node_id]);
     while !is_quorum(&confirmed, voters) {
-        let reply = replies.next().await?;
-        confirmed.extend(reply);
+        match replies.next().await? {
+            (node, Some(seen)) if seen <= own => _ = confirmed.insert(node),
+            (_, Some(_later)) => return None,
+            (_, None) => {}
+        }
     }
     Some(confirmed)
 }
@@ -154,7 +158,7 @@ mod tests {
     async fn five_voters_need_two_peers() {
         let mut poll = QuorumPoll::default();
         let two = [(2, 9, OWN), (3, 1, OWN), (4, 0, None), (5, 2, OWN)];
-        let one = [(2, 1, LATER), (3, 1, OWN), (4, 0, None), (5, 1, LATER)];
+        let one = [(2, 1, None), (3, 1, OWN), (4, 0, None), (5, 1, None)];
 
         assert_eq!(
             wait_for_round(&mut poll, &two).await,
@@ -176,8 +180,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn preferred_peer_that_does_not_confirm_is_replaced_in_the_same_round() {
-        for third in [(3, 60_000, OWN), (3, 0, None), (3, 0, LATER)] {
+    async fn preferred_peer_that_does_not_reply_is_replaced_in_the_same_round() {
+        for third in [(3, 60_000, OWN), (3, 0, None)] {
             let mut poll = preferring_node_3().await;
             let peers = [(2, 9, OWN), third];
 

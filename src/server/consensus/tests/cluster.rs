@@ -108,7 +108,7 @@ impl PeerService for RaftService {
         }
     }
 
-    async fn heard(&self) -> Option<Leadership> {
+    async fn latest_leadership(&self) -> Option<Leadership> {
         None
     }
 

@@ -14,6 +14,7 @@ mod refusals;
 mod snapshots;
 mod stored;
 mod strangers;
+mod ticks;
 mod transfer;
 mod wire;
 
@@ -448,7 +449,7 @@ impl PeerService for Recorder {
         }
     }
 
-    async fn heard(&self) -> Option<Leadership> {
+    async fn latest_leadership(&self) -> Option<Leadership> {
         None
     }
 

@@ -29,7 +29,7 @@ use crate::server::types::{
 pub(super) struct Disk(Arc<(Mutex<bool>, Condvar)>);
 
 impl Disk {
-    fn probe(&self) -> Probe {
+    pub(super) fn probe(&self) -> Probe {
         let disk = Arc::clone(&self.0);
         Probe::new(move |_| {
             let (hangs, changed) = &*disk;

@@ -524,7 +524,7 @@ fn leases_of_cached_sequences_keep_their_bytes() {
 }
 
 #[test]
-fn the_question_to_a_witness_keeps_its_bytes() {
+fn leadership_query_keeps_its_bytes() {
     keeps(&Call::Heard, "0c000000");
     let heard = Reply::Heard(Leadership::new(3, 4.into()).into());
     keeps(&heard, "0d000000 0300000000000000 0400000000000000");

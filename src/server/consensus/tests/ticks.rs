@@ -1,0 +1,42 @@
+//! A Raft core that is blocked on its disk for longer than its queue of ticks lasts.
+
+use openraft::{Config, Raft, ServerState};
+
+use super::stored::cluster;
+use super::*;
+use crate::sequence::FeatureLevel;
+use crate::server::consensus::pause_ticks_while_blocked;
+use crate::server::store::{DataDir, Store};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn core_recovers_from_a_disk_stall_that_would_fill_its_queue_with_ticks() {
+    let cluster = cluster(1).await;
+    let place = &cluster.places[0];
+    let dir = DataDir::open(&place.path).unwrap();
+    let store = Store::open_with(&dir, FeatureLevel::LATEST, place.disk.probe()).unwrap();
+    // Ticks fill this queue in about a second.
+    let config = Config {
+        heartbeat_interval: 10,
+        notification_channel_size: Some(256),
+        ..Config::default()
+    };
+    let config = Arc::new(config.validate().unwrap());
+    let caller = Caller::new();
+    let network = caller.peers.network(None);
+    let raft = Raft::new(place.node, config, network, store.log, store.machine);
+    let raft = raft.await.unwrap();
+    let interval = Duration::from_millis(10);
+    tokio::spawn(pause_ticks_while_blocked(raft.clone(), interval));
+
+    place.disk.hang();
+    let election = raft.initialize(cluster.members.clone());
+    let stalled = tokio::time::timeout(Duration::from_secs(3), election).await;
+    place.disk.go_on();
+
+    assert!(stalled.is_err(), "{stalled:?}");
+    let wait = raft.wait(None);
+    within(wait.state(ServerState::Leader, "elected"))
+        .await
+        .unwrap();
+    raft.shutdown().await.unwrap();
+}
