@@ -12,6 +12,7 @@ use super::Service;
 use super::access::Caller;
 use super::error::ApiError;
 use super::extract::By;
+use super::names::uncounted_names;
 use crate::sequence::{
     Command, EntryId, GrantPart, GrantParts, Outcome, Range, RangeCount, Refusal, RequestKey,
     Reservable, SequenceName, Table, Taken, WindowPart, WindowParts,
@@ -53,7 +54,11 @@ impl Service {
         let command = |parts| Command::GrantTaken { key, parts, create };
         let mut claims = {
             let (table, _) = self.table_for_write(by.deadline).await?;
-            let outcome = table.dry_run(&command(table.best_case(parts)).entitled(by.token));
+            let best_case = command(table.best_case(parts)).entitled(by.token);
+            if let names @ 1.. = uncounted_names(&table, &best_case) {
+                table.check_unreserved(names).map_err(ApiError::Refused)?;
+            }
+            let outcome = table.dry_run(&best_case);
             // Only entries advance state time, so an idle table can look full after its keys have become evictable.
             let is_outdated = matches!(outcome, Outcome::Refused(Refusal::TooManyKeys { .. }))
                 && self.key_shares.has_room(&table, parts.iter().len());

@@ -18,7 +18,7 @@ use super::json::Object;
 use super::leases::mismatched;
 use super::tokens::Name;
 use super::{Api, Service};
-use crate::sequence::{Command, FeatureLevel, NameShare, Outcome, Refusal, TokenName};
+use crate::sequence::{Command, FeatureLevel, NameShare, Outcome, Refusal, Table, TokenName};
 use crate::server::batcher::{Committed, SubmitError};
 use crate::wire::{SequenceLimitBody, SetSequenceLimitBody};
 
@@ -78,16 +78,8 @@ impl Service {
         deadline: Instant,
     ) -> Result<Committed, ApiError> {
         let tables = self.consensus.tables();
-        let (names, size) = tables.while_read(|table| match &command {
-            Command::GrantAllEntitled { token, parts, .. }
-                if table.header().level < FeatureLevel::NEW_NAMES =>
-            {
-                let names = table.missing_names(parts);
-                let is_limited = 0 < names && table.non_admin_token(*token).is_some();
-                (if is_limited { names } else { 0 }, table.len())
-            }
-            _ => (0, table.len()),
-        });
+        let (names, size) =
+            tables.while_read(|table| (uncounted_names(table, &command), table.len()));
         if names == 0 {
             return Ok(self.batcher.submit(command, deadline).await?);
         }
@@ -116,6 +108,23 @@ impl Service {
         if let Err(error) = self.raise_level(FeatureLevel::NEW_NAMES, until).await {
             tracing::warn!(%error, "the name table is large, but per-token name limits are not enforced yet");
         }
+    }
+}
+
+/// Counts the names that a non-admin token would create with this command, unless the state machine limits them itself.
+pub(super) fn uncounted_names(table: &Table, command: &Command) -> usize {
+    match command {
+        Command::GrantAllEntitled {
+            token,
+            parts,
+            create: Some(_),
+            ..
+        } if table.header().level < FeatureLevel::NEW_NAMES => {
+            let names = table.missing_names(parts);
+            let is_limited = 0 < names && table.non_admin_token(*token).is_some();
+            if is_limited { names } else { 0 }
+        }
+        _ => 0,
     }
 }
 

@@ -168,6 +168,10 @@ mod tests {
         for (name, sequence) in raised.iter() {
             again.restore(name.clone(), sequence.clone());
         }
+        assert_ne!(raised.state_hash(), again.state_hash());
+        for (name, step) in raised.restore_steps().iter() {
+            again.push_restore_step(name, step);
+        }
 
         assert_eq!(raised.state_hash(), again.state_hash());
         let grant = Command::Grant {
