@@ -240,13 +240,19 @@ async fn quota_pays_for_the_windows_that_a_request_discards() {
     let cluster = Secured::start(ClusterSize::One).await;
     let admin = &cluster.leader;
     admin.create("p", r#"{"cache":1000,"max_lease":600}"#).await;
-    // A burst of 1,200 values: enough for the request, but not for a window.
-    let worker = admin.worker("w", json!({"ids_per_second": 20})).await;
-    let body = r#"[{"sequence":"p","count":600},{"sequence":"p","count":600}]"#;
+    admin
+        .send(&format!("POST {LEASES}?count=500"), "", "")
+        .await;
+    // A burst of 900 values: enough for the request, but not for a window.
+    let worker = admin.worker("w", json!({"ids_per_second": 15})).await;
+    // At each try, the second lease needs a new window, which invalidates the values of the first.
+    let body = r#"[{"sequence":"p","count":300},{"sequence":"p","count":600}]"#;
 
-    let answer = worker.send("POST /v1/leases?timeout=20s", body, "").await;
+    let limited = worker.send("POST /v1/leases?timeout=15s", body, "").await;
+    let unlimited = admin.send("POST /v1/leases?timeout=60s", body, "").await;
 
-    assert_eq!(answer.status, 503, "{}", answer.text);
+    assert_eq!(limited.status, 503, "{}", limited.text);
+    assert_eq!(unlimited.status, 201, "{}", unlimited.text);
 }
 
 #[tokio::test]

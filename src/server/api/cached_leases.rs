@@ -35,6 +35,8 @@ struct Claim {
     /// Whether the sequence is too close to `max_value` for another window, so that the leader may reject the claim.
     may_fail: bool,
     tries_left: usize,
+    /// Whether it is granted above the mark.
+    skips_window: bool,
     taken: Option<Taken>,
 }
 
@@ -70,13 +72,11 @@ impl Service {
             claims(&table, parts)
         };
         let committed = loop {
-            if let Err(error) = self.take_claims(&mut claims, by.deadline).await {
+            if let Err(error) = self.charge_failed_claims(caller, &mut claims) {
                 break Err(error);
             }
-            match self.may_end_windows(caller, &mut claims) {
-                Ok(true) => {}
-                Ok(false) => continue,
-                Err(error) => break Err(error),
+            if let Err(error) = self.take_claims(&mut claims, by.deadline).await {
+                break Err(error);
             }
             let committed = self.submit(command(with_taken(parts, &claims)), by).await;
             let Some(closed) = closed_sequence(&committed, parts) else {
@@ -97,7 +97,7 @@ impl Service {
 
     /// Takes values for each claim that has none. Claims that may fail go first, so that their failure wastes no other values.
     async fn take_claims(&self, claims: &mut [Claim], deadline: Instant) -> Result<(), ApiError> {
-        let is_open = |claim: &&mut Claim| claim.taken.is_none() && 0 < claim.tries_left;
+        let is_open = |claim: &&mut Claim| claim.taken.is_none() && !claim.skips_window;
         let open = claims.iter_mut().filter(is_open);
         let (mut first, mut rest): (Vec<_>, Vec<_>) = open.partition(|claim| claim.may_fail);
         for claim in &mut first {
@@ -125,32 +125,32 @@ impl Service {
         result
     }
 
-    /// Whether the claims without values may be granted above the mark, which ends the windows of their sequences. The quotas
-    /// are charged one window for each. If they cannot pay for the window, they pay for another try instead.
-    fn may_end_windows(
+    /// Decides about the claims that have used up their tries. A grant above the mark ends the window, so the quotas are
+    /// charged one window for it. If they cannot pay for the window, they pay for another try instead.
+    fn charge_failed_claims(
         &self,
         caller: Option<&Caller>,
         claims: &mut [Claim],
-    ) -> Result<bool, ApiError> {
-        let mut may_end = true;
-        for claim in claims.iter_mut().filter(|claim| claim.taken.is_none()) {
+    ) -> Result<(), ApiError> {
+        for claim in claims {
+            if claim.taken.is_some() || claim.skips_window || 0 < claim.tries_left {
+                continue;
+            }
             let name = &claim.total.sequence;
             let pay = |values| {
                 caller.is_none_or(|caller| caller.take_discarded(values))
                     && self.quotas.take_discarded(name, values)
             };
             let sequence = self.consensus.tables().while_read(|table| table.get(name));
-            let living = sequence.filter(|sequence| !sequence.retired);
-            if pay(living.map_or(0, |sequence| sequence.settings.cache())) {
-                continue;
-            }
-            if !pay(claim.total.count.get().into()) {
+            if pay(sequence.map_or(0, |sequence| sequence.settings.cache())) {
+                claim.skips_window = true;
+            } else if pay(claim.total.count.get().into()) {
+                claim.tries_left = 1;
+            } else {
                 return Err(ApiError::Refused(Refusal::WindowClosed));
             }
-            claim.tries_left = 1;
-            may_end = false;
         }
-        Ok(may_end)
+        Ok(())
     }
 
     fn discard<'a>(&self, claims: impl Iterator<Item = &'a mut Claim>) {
@@ -168,7 +168,7 @@ impl Claim {
                 self.taken = Some(Taken { index, range });
                 self.tries_left -= 1;
             }
-            CachedReply::NotCached => self.tries_left = 0,
+            CachedReply::NotCached => self.skips_window = true,
             CachedReply::Refused(refusal) => {
                 let position = self.leases.first().map(|(position, _)| *position);
                 return Err(ApiError::Refused(refusal).at(position));
@@ -222,6 +222,7 @@ fn claims(table: &Table, parts: &GrantParts) -> Vec<Claim> {
                 leases: vec![(position, part.count)],
                 may_fail: false,
                 tries_left: WINDOW_TRIES,
+                skips_window: false,
                 taken: None,
             });
         }

@@ -25,8 +25,8 @@ pub(super) enum Told {
     Refused(RangeCount, Refusal),
     /// The disk is full.
     DiskFull,
-    /// A window of this many values is open.
-    Opened(u64),
+    /// A window is open, but it is too small for all the leases that waited for it.
+    Contended,
     /// The entry that the line was held for has left its windows open.
     Released,
 }
@@ -63,6 +63,8 @@ pub(super) struct Line {
 pub(super) struct Reserving {
     pub(super) ticket: u64,
     pub(super) count: RangeCount,
+    /// The values of all leases that wait for it.
+    pub(super) demand: u64,
     pub(super) told: watch::Sender<Told>,
 }
 
@@ -172,10 +174,9 @@ impl Line {
                 // There is one already where somebody did not fit into it.
                 let passed = place.replace(window);
                 metrics.lost(Loss::Remainder, passed.map_or(0, |window| window.free()));
-                Some(Told::Opened(values_from(
-                    reserved.range.first(),
-                    reserved.range,
-                )))
+                let values = values_from(reserved.range.first(), reserved.range);
+                let demand = self.reserving.as_ref().map(|reserving| reserving.demand);
+                (Some(values) < demand).then_some(Told::Contended)
             }
             Reply::Applied(_, Outcome::Refused(refusal)) => {
                 self.is_last |= matches!(refusal, Refusal::Exhausted { .. });

@@ -31,11 +31,6 @@ use crate::server::types::{Leadership, NodeId};
 
 /// Reservations of one batch: with the longest names they fit.
 const RESERVATIONS_MAX: usize = 256;
-/// How many reservations a command waits for. If other leases have used all of these windows, the cache is small for the
-/// load, and the log grants the command's values instead.
-const COMMAND_WAITS: usize = 4;
-/// A window is large for a lease if it has more than this many times the lease's values.
-const LARGE_WINDOW_LEASES: u64 = 64;
 
 /// A lease of a cached sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -250,7 +245,7 @@ impl Consensus {
         mut taking: Taking,
         deadline: Instant,
     ) -> CachedReply {
-        let (mut is_fresh, mut waits, mut is_large) = (false, 0, false);
+        let mut is_fresh = false;
         loop {
             match taking {
                 Taking::Given(grant, entry) => return CachedReply::Given(grant, entry),
@@ -262,23 +257,16 @@ impl Consensus {
                     Ok(()) => is_fresh = true,
                     Err(_) => return CachedReply::NotTaken,
                 },
-                Taking::Waits(_)
-                    if lease.taken_for == TakenFor::Command && waits == COMMAND_WAITS =>
-                {
-                    return CachedReply::NotCached;
-                }
                 Taking::Waits(mut told) => match timeout_at(deadline, heard(&mut told)).await {
                     Ok(Told::Refused(count, refusal)) if count == lease.part.count => {
                         return CachedReply::Refused(refusal);
                     }
                     Ok(Told::DiskFull) => return CachedReply::DiskFull,
-                    Ok(Told::Opened(values)) => {
-                        waits += 1;
-                        is_large = LARGE_WINDOW_LEASES * u64::from(lease.part.count.get()) < values;
+                    // The next reservation would overtake the command. The window that it ends instead is smaller than the demand.
+                    Ok(Told::Contended) if lease.taken_for == TakenFor::Command => {
+                        return CachedReply::NotCached;
                     }
-                    // The window was ended, not used up. If that counted, each grant by the log would cause the next one.
-                    Ok(Told::Nothing) if is_large => waits = 0,
-                    Ok(Told::Nothing | Told::Refused(..) | Told::Released) => {}
+                    Ok(Told::Nothing | Told::Refused(..) | Told::Contended | Told::Released) => {}
                     Err(_elapsed) => return CachedReply::NotTaken,
                 },
             }

@@ -123,6 +123,7 @@ impl Windows {
         }
         let wish = || self.wishes.add(sequence, *count);
         let reserving = line.reserving.get_or_insert_with(wish);
+        reserving.demand = reserving.demand.saturating_add(count.get().into());
         Taking::Waits(reserving.told.subscribe())
     }
 
@@ -329,6 +330,7 @@ impl Wishes {
         Reserving {
             ticket,
             count,
+            demand: 0,
             told: watch::Sender::new(Told::Nothing),
         }
     }
@@ -554,11 +556,11 @@ mod tests {
             sequence: name("p"),
             count: count(20),
         };
-        world.0.settle(leadership(1, 1), &wish, reserved(6, 5, 30));
+        world.0.settle(leadership(1, 1), &wish, reserved(6, 5, 31));
 
         assert!(first.has_changed().is_err() && second.has_changed().is_err());
-        assert_eq!(*first.borrow_and_update(), Told::Opened(26));
-        assert_eq!(*second.borrow_and_update(), Told::Opened(26));
+        assert_eq!(*first.borrow_and_update(), Told::Nothing);
+        assert_eq!(*second.borrow_and_update(), Told::Nothing);
         assert_eq!(world.given(20), (5, 24, 6));
     }
 
@@ -632,6 +634,19 @@ mod tests {
             drop(told);
             assert_eq!(world.wish().count, count(1), "{command:?}");
             world.has_lost(Loss::Command, 100);
+        }
+    }
+
+    #[test]
+    fn window_is_contended_if_its_waiters_need_more_values_than_it_has() {
+        for (second, expected) in [(4, Told::Nothing), (5, Told::Contended)] {
+            let mut world = World::new();
+            let told = world.waits(6);
+            let _second = world.waits(second);
+
+            world.reserve(reserved(5, 1, 10));
+
+            assert_eq!(*told.borrow(), expected);
         }
     }
 
