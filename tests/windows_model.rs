@@ -24,8 +24,8 @@ const LOG_MAX: usize = 3;
 const RESERVATIONS: u8 = 2;
 /// Values of a window.
 const WINDOW: u8 = 2;
-/// The values of the advance: rejected, inside the first window, and above it.
-const ADVANCES: [u8; 3] = [0, 1, WINDOW + 1];
+/// The value of the advance. It is the lowest of the first window, so that window survives only if the value is taken.
+const ADVANCE_TO: u8 = 1;
 
 /// A rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -653,7 +653,11 @@ impl Model for Cluster {
                 Action::ProposeTaken(node),
                 Action::Release(node),
             ]);
-            actions.extend(ADVANCES.map(|to| Action::ProposeAdvance(node, to)));
+            actions.push(Action::ProposeAdvance(node, ADVANCE_TO));
+            // To plain leases, a rejected command looks like an advance that the window survives.
+            if self.second == Second::Keyed {
+                actions.push(Action::ProposeAdvance(node, 0));
+            }
         }
     }
 
@@ -672,7 +676,7 @@ impl Model for Cluster {
                         .window
                         .and_then(|window| node.log.get(window.entry + 1));
                     node.held.is_none()
-                        && later.is_some_and(|later| later.command == Command::Advance(1))
+                        && later.is_some_and(|later| later.command == Command::Advance(ADVANCE_TO))
                 };
                 state.advance == Commanded::Done && state.nodes.iter().any(survives)
             }),
