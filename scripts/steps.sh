@@ -48,7 +48,7 @@ install_test_packages() {
     local wanted=()
     command -v strace >/dev/null || wanted+=(strace)
     command -v curl >/dev/null || wanted+=(curl)
-    command -v unshare >/dev/null || wanted+=(util-linux)
+    { command -v unshare && command -v setpriv; } >/dev/null || wanted+=(util-linux)
     command -v mount >/dev/null || wanted+=(mount)
     command -v ip >/dev/null || wanted+=(iproute2)
     command -v xz >/dev/null || wanted+=(xz-utils)

@@ -12,10 +12,13 @@ import highwater
 
 # Longer than any step takes on a busy machine.
 PATIENCE = 40.0
+# Prefixes a command, so that its process exits even if the test is killed before its cleanup.
+DIES_WITH_TEST = ["setpriv", "--pdeathsig", "KILL"]
+PROGRAM = [*DIES_WITH_TEST, os.environ["HIGHWATER_TEST_PROGRAM"]]
 
 
 def cli(*arguments):
-    done = subprocess.run([os.environ["HIGHWATER_TEST_PROGRAM"], *map(str, arguments)], capture_output=True, text=True)
+    done = subprocess.run([*PROGRAM, *map(str, arguments)], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -39,7 +42,7 @@ class Node:
         command = ["serve", "--data-dir", data, "--admin-token-file", self.admin_token, *addresses, *arguments]
         log = self.directory / "log"
         with log.open("w") as output:
-            self.process = subprocess.Popen([os.environ["HIGHWATER_TEST_PROGRAM"], *command], stdout=output, stderr=output)
+            self.process = subprocess.Popen([*PROGRAM, *command], stdout=output, stderr=output)
         case.addCleanup(self.kill)
         ready = data / "ready.json"
         wait_until(lambda: ready.exists() or self.process.poll() is not None)

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
-from nodes import PATIENCE, Case, Node, cli, wait_until
+from nodes import DIES_WITH_TEST, PATIENCE, Case, Node, cli, wait_until
 
 HERE = Path(__file__).resolve().parent
 PYTHON = HERE.parents[2] / "target/tools/python/bin/python"
@@ -42,7 +42,8 @@ class PreforkServers(RuntimeCase):
         with socket.create_server(("127.0.0.1", 0)) as listener, log.open("w") as output:
             address, fd = listener.getsockname(), listener.fileno()
             options = {"cwd": HERE, "env": environment, "pass_fds": [fd], "start_new_session": True}
-            server = subprocess.Popen([*command, f"fd://{fd}"], stdin=subprocess.DEVNULL, stderr=output, **options)
+            command = [*DIES_WITH_TEST, *command, f"fd://{fd}"]
+            server = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=output, **options)
         self.addCleanup(server.wait)
         self.addCleanup(os.killpg, server.pid, signal.SIGKILL)
         responses = []
@@ -66,7 +67,8 @@ class PreforkServers(RuntimeCase):
         self.assertGreater(min(ids), 100, "the master holds the first range")
 
     def uwsgi(self, *options):
-        return ["uwsgi_python3", "--master", "--need-app", "--processes", "3", "--module", "wsgi_app", *options, "--http-socket"]
+        common = ["--master", "--no-orphans", "--need-app", "--processes", "3"]
+        return ["uwsgi_python3", "--module", "wsgi_app", *common, *options, "--http-socket"]
 
     def gunicorn(self, *options):
         common = ["--preload", "--workers", "3", "--no-control-socket"]
@@ -100,7 +102,7 @@ class GreenCase(RuntimeCase):
         for scenario in self.SCENARIOS:
             with self.subTest(scenario=scenario):
                 node.process.send_signal(signal.SIGCONT)  # a failed scenario may leave it paused
-                command = [PYTHON, HERE / "green_worker.py", library, scenario, str(node.process.pid)]
+                command = [*DIES_WITH_TEST, PYTHON, HERE / "green_worker.py", library, scenario, str(node.process.pid)]
 
                 done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE)
 
