@@ -29,14 +29,15 @@ async fn core_recovers_from_a_disk_stall_that_would_fill_its_queue_with_ticks() 
     tokio::spawn(pause_ticks_while_blocked(raft.clone(), interval));
 
     place.disk.hang();
-    let election = raft.initialize(cluster.members.clone());
-    let stalled = tokio::time::timeout(Duration::from_secs(3), election).await;
+    let mut election = std::pin::pin!(async {
+        raft.initialize(cluster.members.clone()).await.unwrap();
+        let wait = raft.wait(None);
+        wait.state(ServerState::Leader, "elected").await.unwrap();
+    });
+    let stalled = tokio::time::timeout(Duration::from_secs(3), &mut election).await;
     place.disk.go_on();
 
-    assert!(stalled.is_err(), "{stalled:?}");
-    let wait = raft.wait(None);
-    within(wait.state(ServerState::Leader, "elected"))
-        .await
-        .unwrap();
+    assert!(stalled.is_err(), "a vote needs the disk");
+    within(election).await;
     raft.shutdown().await.unwrap();
 }
