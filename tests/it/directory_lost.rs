@@ -10,7 +10,7 @@ use crate::pages::run;
 
 async fn serving(data_dir: &Path) -> Node {
     let node = Node::start(&data_dir.with_extension("log"), serve(data_dir));
-    lease(&[wait_until_ready(data_dir).await]).await;
+    wait_until_ready(data_dir).await;
     node
 }
 
@@ -77,8 +77,10 @@ async fn node_exits_when_its_current_snapshot_is_deleted() {
     let root = tempfile::tempdir().unwrap();
     let (old, restored) = (root.path().join("old"), root.path().join("restored"));
     let _old = serving(&old).await;
+    let url = wait_until_ready(&old).await;
+    lease(std::slice::from_ref(&url)).await;
     let script = "highwater backup b && highwater restore b --data-dir restored --no-advance --old-cluster-is-stopped";
-    run(root.path(), &wait_until_ready(&old).await, script);
+    run(root.path(), &url, script);
     let node = serving(&restored).await;
     let mut snapshots = fs::read_dir(restored.join("snapshots")).unwrap();
     let snapshot = snapshots.next().unwrap().unwrap().path();
