@@ -1,7 +1,7 @@
-//! A rejected request loses no values of a cached sequence (I5).
+//! A rejected request loses no values of a cached sequence (I5), and one token cannot use up the idempotency keys.
 
 use highwater::TokenSecret;
-use highwater::chaos::{ClusterSize, LocalCluster};
+use highwater::chaos::{ClusterSize, LocalCluster, Program};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -26,13 +26,17 @@ struct Caller {
 }
 
 impl Secured {
+    /// A leader change would end the windows, so elections are slow.
     async fn start(size: ClusterSize) -> Self {
+        Self::start_with(size, program(), "500").await
+    }
+
+    async fn start_with(size: ClusterSize, program: Program, heartbeat_ms: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut cluster = LocalCluster::create(directory.path(), size, program()).unwrap();
+        let mut cluster = LocalCluster::create(directory.path(), size, program).unwrap();
         let file = directory.path().join("admin.token");
-        // A leader change would end the windows, so elections are slow.
         let path = file.to_str().unwrap();
-        cluster.serve_with(&["--admin-token-file", path, "--heartbeat-ms", "500"]);
+        cluster.serve_with(&["--admin-token-file", path, "--heartbeat-ms", heartbeat_ms]);
         cluster.start_all().unwrap();
         cluster.all_ready(PATIENCE).await.unwrap();
         let token = std::fs::read_to_string(&file).unwrap().trim().to_owned();
@@ -280,5 +284,50 @@ async fn concurrent_keyed_leases_are_served_from_any_cache_size() {
         values.dedup();
         assert_eq!(values.len(), 100, "I1");
         assert!(values[99] < 10_000, "cache {cache}: {values:?}");
+    }
+}
+
+/// The binary with clocks that run 50 times slower, so that a key stays recent for longer than the test takes.
+fn with_slow_clock() -> Program {
+    let folders = std::fs::read_dir("/usr/lib").unwrap();
+    let folders = folders.map(|entry| entry.unwrap().path());
+    let mut libraries = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
+    let library = libraries.find(|library| library.exists());
+    let preload = format!(
+        "LD_PRELOAD={}",
+        library.expect("libfaketime is installed").display()
+    );
+    let binary = program().path.display().to_string();
+    let arguments = [preload, "FAKETIME=+0 x0.02".to_owned(), binary];
+    Program {
+        path: "env".into(),
+        arguments: arguments.into_iter().map(Into::into).collect(),
+    }
+}
+
+#[tokio::test]
+async fn token_that_floods_idempotency_keys_is_limited_and_others_are_served() {
+    const RANGES: usize = 250;
+    const SHARE: usize = 800_000;
+    let cluster = Secured::start_with(ClusterSize::One, with_slow_clock(), "10").await;
+    let admin = &cluster.leader;
+    admin.create("p", "").await;
+    let flooder = admin.worker("flooder", json!({})).await;
+    let other = admin.worker("other", json!({})).await;
+    let body = Value::from(vec![json!({"sequence": "p"}); RANGES]).to_string();
+    let lease = async |caller: &Caller, key: &str| caller.send("POST /v1/leases", &body, key).await;
+    for number in 0..SHARE / RANGES {
+        let answer = lease(&flooder, &format!("k{number}")).await;
+        assert_eq!(answer.status, 201, "{number}: {}", answer.text);
+    }
+
+    let rejected = lease(&flooder, "new").await;
+
+    assert_eq!((rejected.status, &*rejected.field("code")), (429, "quota"));
+    assert!(rejected.headers.contains_key("retry-after"));
+    let retried = lease(&flooder, "k0").await;
+    assert_eq!(retried.headers["idempotency-replayed"], "true");
+    for (caller, key) in [(&flooder, ""), (&other, "new"), (admin, "new")] {
+        assert_eq!(lease(caller, key).await.status, 201);
     }
 }
