@@ -45,13 +45,11 @@ impl<'a> Changes<'a> {
         settings: &CreateBody,
     ) -> Result<Created, ClientError> {
         let request = self.request(Method::PUT, format!("/v1/sequences/{sequence}"));
-        let mut invalidation = self.invalidation(Stale::Settings, [sequence.clone()]);
+        // If this call creates the sequence, any buffered ids are from before the name was retired.
+        let mut invalidation = self.invalidation(Stale::Ids, [sequence.clone()]);
         let answer = invalidation.call(request.with_body(settings)).await?;
         let fresh = answer.status() == StatusCode::CREATED;
-        if fresh {
-            // Any buffered ids are from before the name was retired.
-            invalidation.stale = Stale::Ids;
-        } else {
+        if !fresh {
             invalidation.sequences.clear();
         }
         answer.understood(|sequence| Some(Created { fresh, sequence }))

@@ -123,7 +123,12 @@ impl Client {
             .iter()
             .filter_map(|(node, report)| Some((node, report.identity()?)))
             .collect();
-        let Some((node, selected)) = select(&members, &shared.fence)? else {
+        // Another cluster may reuse a learned address. The user cannot remove that address, so it is skipped without an error.
+        let mut candidates = members.clone();
+        candidates.retain(|(node, found)| {
+            shared.nodes.is_given(node) || !shared.fence.is_foreign(found.epoch, &found.cluster)
+        });
+        let Some((node, selected)) = select(&candidates, &shared.fence)? else {
             for (_, report) in reports {
                 if let Report::Unauthenticated(problem) = report {
                     let problem = problem.clone();
@@ -142,14 +147,15 @@ impl Client {
                 excluded.push(node.clone());
             }
         }
-        let status = if excluded.is_empty() && reports.len() / 2 < members.len() {
+        let has_majority = reports.len() / 2 < members.len() - excluded.len();
+        let status = if excluded.is_empty() && has_majority {
             Status::Confirmed
         } else {
             Status::Provisional
         };
         shared
             .fence
-            .expect_cluster(selected.epoch, &selected.cluster);
+            .expect_cluster(selected.epoch, &selected.cluster, has_majority);
         shared.nodes.exclude(excluded);
         shared.nodes.prefer(node);
         shared.check.set(status);

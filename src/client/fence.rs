@@ -66,6 +66,8 @@ pub(super) struct Fence {
 struct Seen {
     /// The latest epoch, and the cluster that it was seen of.
     history: Option<(u64, String)>,
+    /// Whether a majority of the nodes has ever reported one cluster.
+    confirmed: bool,
     /// The most recently leased sequences.
     recent: BTreeMap<SequenceName, Known>,
     /// The previous contents of `recent`.
@@ -107,12 +109,21 @@ impl Fence {
         !seen.recent.is_empty() && current.is_some_and(|(_, current)| current == cluster)
     }
 
-    /// Records the cluster that the nodes reported. Earlier grants take precedence, unless the epoch is higher.
-    pub(super) fn expect_cluster(&self, epoch: u64, cluster: &str) {
+    /// Whether this cluster differs from the client's current one and has no higher epoch.
+    pub(super) fn is_foreign(&self, epoch: u64, cluster: &str) -> bool {
+        let seen = self.lock();
+        let current = seen.history.as_ref();
+        current.is_some_and(|(highest, current)| epoch <= *highest && current != cluster)
+    }
+
+    /// Records the cluster that the nodes reported. Unless its epoch is higher, it does not replace a cluster that has granted
+    /// ids, and a minority's report does not replace a majority's.
+    pub(super) fn expect_cluster(&self, epoch: u64, cluster: &str, has_majority: bool) {
         let mut seen = self.lock();
-        if seen.recent.is_empty() {
+        if seen.recent.is_empty() && (has_majority || !seen.confirmed) {
             seen.history = None;
         }
+        seen.confirmed |= has_majority;
         seen.remember_cluster(epoch, cluster);
     }
 

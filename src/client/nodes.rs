@@ -191,6 +191,11 @@ impl Nodes {
         Arc::new(Known { first, rest })
     }
 
+    /// Whether the user listed this node.
+    pub(super) fn is_given(&self, node: &NodeUrl) -> bool {
+        self.given.iter().any(|given| given == node)
+    }
+
     /// Replaces the set of nodes that belong to another cluster.
     pub(super) fn exclude(&self, nodes: Vec<NodeUrl>) {
         let excluded = self.excluded.write();

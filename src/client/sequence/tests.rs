@@ -451,6 +451,22 @@ async fn advance_with_an_unknown_outcome_drops_the_buffer() {
 }
 
 #[tokio::test]
+async fn create_drops_the_buffer_only_if_it_may_have_created_the_sequence() {
+    let (cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let (photos, settings) = (client.sequence("photos").unwrap(), CreateBody::default());
+    taken(&photos, 1).await;
+    let create = || client.create_sequence(photos.name(), &settings);
+    create().await.unwrap();
+    assert_eq!(photos.remaining(), 99);
+    cluster.set_fault(FakeFault::NotAnswered);
+
+    let cancelled = tokio::time::timeout(Duration::from_millis(10), create()).await;
+
+    assert!(cancelled.is_err());
+    assert_eq!(photos.remaining(), 0);
+}
+
+#[tokio::test]
 async fn cancelled_advance_drops_the_buffer() {
     let (cluster, client) = cluster(CreateBody::default(), WITHIN).await;
     let photos = client.sequence("photos").unwrap();

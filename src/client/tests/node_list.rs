@@ -86,6 +86,41 @@ async fn node_that_missed_the_check_cannot_grant_for_another_cluster() {
 }
 
 #[tokio::test]
+async fn wiped_node_cannot_replace_the_cluster_that_a_majority_reported() {
+    let (wiped, good) = (node("new", 1, 1).await, node("c", 1, 101).await);
+    wiped.reply_to_probes([Reply::Close]);
+    let client = builder(&[&wiped, &good, &good]).spread(Spread::RoundRobin);
+    let client = client.build().unwrap();
+    lease(&client).await.unwrap_err();
+    wiped.reply_to_probes([member_of("new", 1)]);
+    good.reply_to_probes([Reply::Close]);
+
+    for _ in 0..3 {
+        if let Ok(grant) = lease(&client).await {
+            assert_eq!(grant.cluster(), "c");
+        }
+    }
+
+    assert_eq!(wiped.asked().len(), 2);
+}
+
+#[tokio::test]
+async fn learned_address_of_another_cluster_does_not_block_the_client() {
+    let (good, reused) = (node("c", 1, 101).await, node("other", 1, 1).await);
+    let client = builder(&[&good, &good]).spread(Spread::RoundRobin);
+    let client = client.build().unwrap();
+    let learned = reused.address.to_string().parse().unwrap();
+    lease(&client).await.unwrap();
+    client.shared().nodes.learn([learned]);
+    lease(&client).await.unwrap();
+
+    let fenced = lease(&client).await.unwrap_err();
+
+    assert!(matches!(fenced, ClientError::Fenced { .. }), "{fenced}");
+    assert_eq!(lease(&client).await.unwrap().cluster(), "c");
+}
+
+#[tokio::test]
 async fn concurrent_and_later_calls_share_one_check() {
     let stubs = [node("c", 1, 1).await, node("c", 1, 101).await];
     let client = builder(&[&stubs[0], &stubs[1]]).build().unwrap();
