@@ -24,11 +24,13 @@ import io
 import ipaddress
 import itertools
 import json
+import mmap
 import os
 import random
 import re
 import socket
 import ssl
+import sys
 import threading
 import time
 import urllib.parse
@@ -61,6 +63,7 @@ LIMIT_SECONDS = 30.0
 # The node list check, in seconds: how long a node may poll its peers, how long the client waits for starting or busy nodes,
 # and how often it repeats the check while no majority of the listed nodes has responded.
 CHECK_SURVEY_MAX, CHECK_WAIT_MAX, CHECK_INTERVAL = 0.05, 3.0, 1.0
+MADV_WIPEONFORK = 18  # Linux 4.14 and later; the mmap module does not define it
 
 NAME, KEY = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,127}"), re.compile(r"(?! )[ -~]{1,255}(?<! )")
 NUMBERS = {"start", "increment", "max_value", "high", "next", "remaining", "previous", "first", "last", "count", "epoch"}
@@ -174,10 +177,12 @@ class Client:
         self._nodes = self._given  # in the order of the next call
         self._lock = threading.Lock()
         self._pid = os.getpid()
+        self._fork_marker = _fork_marker()
         self._fork_locks: dict[int, threading.Lock] = {}
         self._fence = _Fence(cluster_id and cluster_id.lower())
         self._checked = False  # whether the node list has passed its check
         self._confirmed = False  # whether enough nodes responded to make that result final
+        self._mismatch: dict[str, tuple[int, str]] = {}  # each node's epoch and cluster, if the last check found several
         self._foreign: set[str] = set()  # listed nodes that are not in the pinned cluster
         self._probes: dict[str, _Task[Union[_Answer, _Setback]]] = {}  # the latest one per node
         self._sequences: dict[str, Sequence] = {}
@@ -312,7 +317,9 @@ class Client:
                 if self._members_after < now:
                     self._members_after = now + MEMBERS_INTERVAL
                     with suppress(RuntimeError):  # there are no more threads
-                        threading.Thread(target=self._learn_members, name="highwater-members", daemon=True).start()
+                        learning = _Task(self._learn_members)
+                        learning.start("highwater-members")
+                        learning.join_before_fork()
                 return result
             last = result
             if result.unknown and unknown_attempts is not None:
@@ -356,13 +363,17 @@ class Client:
                 if isinstance(result, _Answer):
                     is_foreign = _names_cluster(result.body) and self._fence.pinned not in (None, result.body["cluster"])
                     (foreign if is_foreign else bodies)[node] = result.body
-                elif not result.problem and 300 <= result.status < 500 and result.status not in (408, 429):
-                    bodies[node] = {}  # a proxy may forward only leases
+                elif _lacks_cluster_route(result):
+                    bodies[node] = {}
                 else:
                     failed[node] = result
             clusters = {node: (body["epoch"], body["cluster"]) for node, body in bodies.items() if _names_cluster(body)}
-            if 1 < len(set(clusters.values())):
-                found = ", ".join(f"{node} is in {cluster} (epoch {epoch})" for node, (epoch, cluster) in clusters.items())
+            # A slow or starting node still counts with the cluster that it last reported. An unreachable one may have been stopped.
+            running = {node for node, setback in failed.items() if setback.unknown or (setback.problem and not setback.final)}
+            reported = {**{node: last for node, last in self._mismatch.items() if node in running}, **clusters}
+            if 1 < len(set(reported.values())):
+                self._mismatch = reported
+                found = ", ".join(f"{node} is in {cluster} (epoch {epoch})" for node, (epoch, cluster) in reported.items())
                 raise Fenced(f"the nodes belong to different clusters: {found}; stop the wrong nodes or remove them from the list")
             if len(foreign) == len(listed):
                 self._fence.expect(listed[0], foreign[listed[0]]["epoch"], foreign[listed[0]]["cluster"])  # raises
@@ -392,6 +403,7 @@ class Client:
             with suppress(ValueError, LookupError, TypeError):
                 self._add_members(bodies[node]["members"])
         with self._lock:
+            self._mismatch = {}
             self._nodes = sorted(self._nodes, key=lambda node: node in listed and node not in bodies)
             if clusters or not confirmed:
                 self._members_after = time.monotonic() + (MEMBERS_INTERVAL if confirmed else CHECK_INTERVAL)
@@ -406,6 +418,7 @@ class Client:
         results: dict[str, Union[_Answer, _Setback]] = {}
         for node, probe in probes.items():
             probe.join()
+            probe.join_before_fork()
             results[node] = probe.result() if probe.done() else _Setback(f"{node} did not respond in time")
         return results
 
@@ -452,6 +465,9 @@ class Client:
             connection = self._connection(node, min(share, CONNECT_TIMEOUT_MAX, self.deadline / 4))
         except OSError as error:
             return _Setback(f"{node} could not be reached ({error})", unknown=False)
+        if connection.owner[0] != os.getpid():  # a green thread survives a fork
+            connection.close()
+            return _Setback(f"the process forked while it connected to {node}", unknown=False)
         self._in_use.add(connection)
         try:
             response, text = connection.ask(request, int(node_timeout * 1000), until, token)
@@ -512,10 +528,10 @@ class Client:
     def _detect_fork(self) -> None:
         """Resets the client in a forked child. A fork from C, as in uWSGI, runs no Python hooks. Call this before any lock."""
         pid = os.getpid()
-        if pid != self._pid:
+        if pid != self._pid or not self._fork_marker[0]:
             # Any inherited lock may be held. setdefault is atomic, so all threads of this process get the same new lock.
             with self._fork_locks.setdefault(pid, threading.Lock()):
-                if pid != self._pid:
+                if pid != self._pid or not self._fork_marker[0]:
                     self._after_fork()
 
     def _after_fork(self) -> None:
@@ -529,7 +545,7 @@ class Client:
         while self._in_use:
             self._in_use.pop().close()  # a green thread survives a fork and would read the parent's response
         self._probes = {}
-        self._pid = os.getpid()  # last, because other threads skip the reset as soon as they see it
+        self._pid, self._fork_marker[0] = os.getpid(), 1  # last, because other threads skip the reset once they see both
 
 
 class Sequence:
@@ -550,6 +566,7 @@ class Sequence:
         self._left = 0
         self._low = 0  # the next range is fetched when no more are left
         self._refill: Optional[_Task[None]] = None  # the one in flight
+        self._refill_expires = 0.0
         self._failure: Optional[Exception] = None  # of the last one
         self._failure_raised = False
         self._refill_after = 0.0
@@ -577,8 +594,8 @@ class Sequence:
                     refill = joined or self._begin_refill(count)
             if refill is None:
                 return taken
-            if not joined:
-                self._start(refill)
+            if not joined and not self._start(refill):
+                continue
             if taken:
                 return taken
             until = until or time.monotonic() + self._client.deadline
@@ -601,8 +618,8 @@ class Sequence:
             failure = None if taken or isinstance(self._failure, MAY_PASS) else self._failure
             if failure:
                 self._failure_raised = True
-        if refill is not None:
-            self._start(refill)
+        if refill is not None and not self._start(refill):
+            return None
         if failure:
             raise failure.with_traceback(None)
         return taken[0] if taken else None
@@ -667,11 +684,14 @@ class Sequence:
 
     def _awaitable_refill(self) -> Optional[_Task[None]]:
         """Returns the refill in flight, if the caller can wait for it. Requires the lock."""
-        return self._refill if self._refill and self._refill.can_be_awaited() else None
+        # An overdue refill may never finish: a green thread runs only while the event loop of its OS thread does.
+        is_live = self._refill and self._refill.can_be_awaited() and time.monotonic() < self._refill_expires
+        return self._refill if is_live else None
 
     def _refill_ahead(self) -> Optional[_Task[None]]:
         """Prepares a refill if the buffer is low, unless one is in flight or has just failed. Requires the lock."""
-        if self._left <= self._low and len(self._ranges) < 2 and self._refill is None and self._refill_after <= time.monotonic():
+        is_low = self._left <= self._low and len(self._ranges) < 2
+        if is_low and not self._awaitable_refill() and self._refill_after <= time.monotonic():
             return self._begin_refill()
         return None
 
@@ -705,13 +725,18 @@ class Sequence:
                 self._refill = self._failure = None
 
         self._refill = refill = _Task(run)
+        self._refill_expires = begun + self._client.deadline
         return refill
 
-    def _start(self, refill: _Task[None]) -> None:
+    def _start(self, refill: _Task[None]) -> bool:
+        """Returns False in a child that another green thread forked meanwhile. The caller's ids then belong to the parent."""
+        pid = os.getpid()
         try:
             refill.start(f"highwater-{self.name}")
         except RuntimeError as error:  # the process ends, or the machine has no more threads
             self._fail(refill, Unavailable(f"no thread can be started ({error}); lease() needs none"))
+        refill.join_before_fork()
+        return pid == os.getpid()
 
     def _fail(self, refill: _Task[None], error: Exception) -> None:
         self._client._detect_fork()
@@ -769,11 +794,13 @@ class _Task(Future[_T]):
         super().__init__()
         self._work = work
         self._lock_type = threading.Lock
+        self._thread: Optional[threading.Thread] = None
         self._exiting: Optional[threading.Thread] = None
 
     def start(self, name: str) -> None:
         thread = threading.Thread(target=lambda: self.run(thread), name=name, daemon=True)
         thread.start()
+        self._thread = thread
 
     def run(self, thread: Optional[threading.Thread] = None) -> None:
         try:
@@ -797,6 +824,11 @@ class _Task(Future[_T]):
         A fork from C may follow, and the child would deadlock if that thread still held the interpreter lock."""
         if self._exiting is not None:
             self._exiting.join(MARGIN_MAX)
+
+    def join_before_fork(self) -> None:
+        """In a uWSGI master, waits for the thread to exit. A worker can deadlock if it is forked while a Python thread runs."""
+        if self._thread is not None and _is_uwsgi_master():
+            self._thread.join()
 
     def can_be_awaited(self) -> bool:
         """False if `threading` was patched after the task began: a native thread cannot reliably wake a green one."""
@@ -977,6 +1009,30 @@ def _socket_owner() -> tuple[int, type, int]:
     """A connection is reused only if this value is unchanged. A green socket works only in the OS thread that created it."""
     is_green = socket.socket.__module__ != "socket"
     return os.getpid(), socket.socket, threading.get_native_id() if is_green else 0
+
+
+def _fork_marker() -> Union[mmap.mmap, bytearray]:
+    """Returns a byte that is 1, and that Linux resets to 0 in a child. A descendant may reuse the id of an exited process."""
+    if sys.platform == "linux":
+        with suppress(OSError, AttributeError):
+            page = mmap.mmap(-1, 1, flags=mmap.MAP_PRIVATE)
+            page.madvise(MADV_WIPEONFORK)
+            page[0] = 1
+            return page
+    return bytearray([1])
+
+
+def _is_uwsgi_master() -> bool:
+    """Whether uWSGI has yet to fork its workers from this process."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    return hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0 and uwsgi.mule_id() == 0
+
+
+def _lacks_cluster_route(setback: _Setback) -> bool:
+    """Whether the address does not serve `GET /v1/cluster`. A proxy may forward only leases."""
+    if setback.problem:
+        return setback.final and setback.problem["code"] != "unauthenticated"
+    return 200 <= setback.status < 500 and setback.status not in (408, 429)
 
 
 def _names_cluster(body: Mapping[str, Any]) -> bool:

@@ -74,6 +74,13 @@ class Discard(Case):
             self.assertEqual(waiter.result(PATIENCE / 2), 101)
             release.set()
 
+    def test_refill_that_outlives_its_deadline_is_replaced(self):
+        # A green refill never finishes if the event loop of its OS thread stops running.
+        with mock.patch.object(highwater._Task, "start"), mock.patch.object(self.owner, "deadline", 0.0):
+            self.photos.try_next_id()
+
+        self.assertEqual(self.photos.next_id(), 1)
+
     def test_change_with_an_unknown_outcome_drops_the_buffer(self):
         for path, change in self.changes():
             for last in (PAST_THE_DEADLINE, say(problem(403, "denied"))):

@@ -6,6 +6,7 @@ tests/it/python/test_runtimes.py tests a real fork from C under uWSGI.
 import json
 import os
 import signal
+import sys
 import threading
 import unittest
 from unittest import mock
@@ -50,6 +51,11 @@ class ForkWithoutHooks(Case):
         self.assertEqual(self.parent.lease("photos").first, 301)
         self.assertEqual(len(self.server.peers), 3, "the parent keeps its connection")
         self.assertEqual(len(set(self.server.keys())), 4)
+
+    @unittest.skipUnless(sys.platform == "linux", "only Linux wipes memory at a fork")
+    def test_descendant_that_reuses_the_process_id_gets_its_own_range(self):
+        with mock.patch.object(os, "getpid", return_value=os.getpid()):
+            self.assertEqual(in_child(self.photos.next_id), 101)
 
     def test_no_call_returns_the_parents_ids(self):
         for call, expected in (

@@ -87,12 +87,29 @@ class NodeCheck(Case):
 
         self.assertEqual(client.lease("photos").first, 1)
 
-    def test_client_works_behind_a_proxy_that_forwards_only_leases(self):
-        nodes = self.node(), self.node()
-        for node in nodes:
-            node.other_faults[STATUS].extend([say(Reply(404, {}))] * 100)
+    @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, CHECK_WAIT_MAX=0.0)
+    def test_mismatch_lasts_until_the_other_node_agrees_or_stops(self):
+        wiped, healthy = self.wiped_node(), self.node()
+        client = self.client(wiped.address, healthy.address)
+        self.assertRaises(highwater.Fenced, client.lease, "photos")
 
-        self.assertEqual(self.client(*(node.address for node in nodes)).lease("photos").first, 1)
+        for fault in (disconnect, say(problem(503, "starting"))):
+            healthy.other_faults[STATUS].append(fault)
+            self.assertRaises(highwater.Fenced, client.lease, "photos")
+        self.assertEqual(wiped.leases, [])
+
+        client.close()  # drops the idle connections, which a stopped test node would still serve
+        wiped.close()
+        self.assertEqual(client.lease("photos").cluster, "c")
+
+    def test_client_works_behind_a_proxy_that_forwards_only_leases(self):
+        for reply in (Reply(404, {}), Reply(200, {}), problem(404, "unknown_path")):
+            nodes = self.node(), self.node()
+            for node in nodes:
+                node.other_faults[STATUS].extend([say(reply)] * 1000)
+
+            with self.subTest(reply=reply):
+                self.assertEqual(self.client(*(node.address for node in nodes)).lease("photos").count, 1)
 
     def test_members_of_another_cluster_are_not_learned(self):
         node = self.node()

@@ -108,4 +108,44 @@ def forked_during_requests():
     assert len({*child_ids, *parent_ids, *parent_lease}) == 9, (child_ids, parent_ids, parent_lease)
 
 
+def forked_while_a_refill_starts():
+    """A call that starts a refill yields after it has taken its id."""
+    spawn, photos = patch(), connect()
+    for take in (photos.next_id, photos.try_next_id):
+        photos.discard()
+        photos.next_ids(79)
+        job = spawn(take)
+        reader, writer = os.pipe()
+        if spawn(os.fork)() == 0:
+            try:
+                os.write(writer, json.dumps(job()).encode())
+            finally:
+                os._exit(0)
+        os.close(writer)
+        in_child, in_parent = json.loads(os.read(reader, 4096)), job()
+        assert in_child != in_parent, in_child
+
+
+def forked_while_connecting():
+    """A connection that is still being opened at the fork belongs to the parent."""
+    patch()
+    highwater, photos, parent = importlib.import_module("highwater"), connect(), os.getpid()
+    photos.lease()
+    photos._client._idle.pop().close()
+
+    class Connection(highwater._Connection):
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            if os.getpid() == parent and os.fork():
+                assert os.wait()[1] == 0, "the child used the parent's connection"
+
+        def ask(self, *arguments):
+            if os.getpid() != parent:
+                os._exit(self.owner[0] == parent)
+            return super().ask(*arguments)
+
+    highwater._Connection = Connection
+    photos.lease()
+
+
 globals()[SCENARIO]()

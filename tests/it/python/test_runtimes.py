@@ -110,7 +110,7 @@ class GreenCase(RuntimeCase):
 
 
 class Gevent(GreenCase):
-    SCENARIOS = (*GreenCase.SCENARIOS, "forked_during_requests")
+    SCENARIOS = (*GreenCase.SCENARIOS, "forked_during_requests", "forked_while_a_refill_starts", "forked_while_connecting")
 
     def test_without_tls(self):
         self.assert_scenarios_pass("gevent", tls=False)

@@ -2,11 +2,16 @@
 
 import json
 import os
+import sys
+import threading
 
 import highwater
 
 photos = highwater.Client(deadline=30).sequence("photos")
 photos.next_id()
+if "uwsgi" in sys.modules:
+    photos.next_ids(90)  # triggers a refill
+    assert threading.active_count() == 1, "a worker can deadlock if uWSGI forks it while a thread runs"
 
 
 def application(_environ, start_response):
