@@ -74,6 +74,7 @@ serve --heartbeat-ms 5; serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --d
 REQUESTS: list[tuple[str, str, Any]] = [
     ("PUT", "/v1/sequences/h", {"start": 1, "increment": 1, "max_value": 900, "cache": 0, "max_lease": 99}),
     ("PUT", "/v1/sequences/wide", {"max_value": "18446744073709551615"}),
+    *[("PUT", f"/v1/sequences/column-{column}", {"column": column}) for column in ("int4", "js", "int8")],
     ("PATCH", "/v1/sequences/h", {"max_value": 1000}),
     ("POST", "/v1/sequences/h/leases", {"count": 2}),
     ("POST", "/v1/sequences/wide/leases?count=2&timeout=30s", None),
@@ -177,7 +178,8 @@ def openapi(highwater: Highwater) -> Facts:
     document = json.loads(highwater.run("openapi").stdout)
     components = document["components"]
     for name, value in components["schemas"].items():
-        yield from schema(f"body {name}", value)
+        if name != "Column":  # The set of accepted types is open. REQUESTS checks that each is accepted.
+            yield from schema(f"body {name}", value)
     for path, operations in document["paths"].items():
         for method, operation in operations.items():
             subject = f"route {method.upper()} {path}:"
