@@ -283,6 +283,7 @@ impl Report {
             ..
         } = self;
         let mut more = more(self.sequences.len());
+        more.push_str("\ntake a new backup before workers connect: restoring this one again would repeat their ids");
         if self.pending {
             more.push_str(
                 "\nnew sequences are advanced too, until you run highwater cluster finish-restore",

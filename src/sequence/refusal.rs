@@ -124,14 +124,14 @@ pub(crate) enum Refusal {
         /// How many fit.
         limit: u64,
     },
-    /// A restore would raise the mark of a new sequence to its end.
+    /// A restore would exhaust a new sequence.
     #[error(
         "the cluster was restored, and this sequence may have granted ids up to {high}: none are left below max_value {max_value}"
     )]
     RestoreExhausts {
         /// The mark that the sequence would get.
         high: u64,
-        /// Its bound.
+        /// Its `max_value`.
         max_value: u64,
     },
     /// The token has used its share of the name table.

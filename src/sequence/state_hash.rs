@@ -112,7 +112,7 @@ impl Part<'_> {
                 layout.number(position as u64);
                 layout.optional(match skip {
                     Skip::Distance(distance) => Some(distance),
-                    Skip::Share => None,
+                    Skip::Percent => None,
                 });
                 layout.optional(floor);
                 layout.hash()

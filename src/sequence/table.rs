@@ -166,8 +166,8 @@ impl Table {
         }
     }
 
-    /// The same sequences, tokens, name shares and restore steps at the beginning of an epoch: sessions, request keys and whatever else belongs to one
-    /// cluster's life are no part of it. The feature level is, because of what these may hold.
+    /// Copies sequences, tokens, name shares, restore steps and the feature level into a new epoch. Drops sessions, windows,
+    /// nodes and idempotency keys.
     pub(crate) fn restored(&self, epoch: u64) -> Self {
         let header = TableHeader {
             epoch,

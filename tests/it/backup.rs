@@ -287,7 +287,10 @@ async fn a_backup_says_how_fast_sequences_rose_and_a_restore_makes_a_suggestion_
     std::fs::remove_file(&file).unwrap();
     backed_up(&url, &file);
     wait_until("the suggestion grows with the age", async || {
-        1_000_000 < advice(&file)["suggested_advance"].as_u64().unwrap()
+        1_000_000
+            < advice(&file)["sequences"][0]["suggested_advance"]
+                .as_u64()
+                .unwrap()
     })
     .await;
 }

@@ -140,10 +140,7 @@ async fn sequence_recreated_with_other_settings_is_advanced_from_its_new_start()
 async fn every_way_to_create_a_sequence_applies_the_advance_until_the_restore_is_finished() {
     let mut drill = Drill::backed_up_after(&[]).await;
     drill.restore(&MILLION).await;
-    let marks = json!([
-        {"sequence": "imported", "at_least": 7},
-        {"sequence": "imported-higher", "at_least": 2_000_000},
-    ]);
+    let marks = json!([{"sequence": "imported", "at_least": 7}]);
 
     drill.run("sequence create put");
     let import = format!("{}/v1/sequences", drill.url);
@@ -154,10 +151,10 @@ async fn every_way_to_create_a_sequence_applies_the_advance_until_the_restore_is
     let small = format!("{}/v1/sequences/small", drill.url);
     let rejected = send("PUT", &small, r#"{"max_value":99}"#, &[]).await;
 
-    for name in ["put", "imported", "auto-created"] {
+    for name in ["put", "auto-created"] {
         assert_eq!(drill.next(name), 1_000_001, "{name}");
     }
-    assert_eq!(drill.next("imported-higher"), 2_000_001);
+    assert_eq!(drill.next("imported"), 1_000_008);
     assert_eq!(rejected.field("code"), "exhausted");
     let status = drill.run("cluster status");
     assert!(
@@ -169,6 +166,39 @@ async fn every_way_to_create_a_sequence_applies_the_advance_until_the_restore_is
     assert_eq!(drill.json("cluster status")["restore"], Value::Null);
     drill.run("sequence create small --max-value 99");
     assert_eq!(drill.next("small"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_import_is_advanced_once_from_its_own_mark() {
+    let mut drill = Drill::backed_up_after(&["lease known"]).await;
+    drill.restore(&MILLION).await;
+    let url = format!("{}/v1/sequences", drill.url);
+    let marks = json!([
+        {"sequence": "known", "at_least": 900_000},
+        {"sequence": "new", "at_least": 5_000_000},
+    ]);
+
+    for _ in 0..2 {
+        assert_eq!(
+            send("POST", &url, &marks.to_string(), &[]).await.status,
+            200
+        );
+    }
+
+    assert_eq!(drill.next("known"), 1_900_001);
+    assert_eq!(drill.next("new"), 6_000_001);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn widening_after_a_suggested_advance_skips_a_percentage_of_the_new_range() {
+    let mut drill = Drill::backed_up_after(&["sequence create tickets --max-value 1000"]).await;
+    drill.restore(&["--advance-suggested"]).await;
+
+    for _ in 0..2 {
+        drill.run("sequence alter tickets --max-value 1000100");
+    }
+
+    assert_eq!(drill.next("tickets"), 100_101);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -291,7 +321,7 @@ async fn suggested_advance_skips_a_share_of_each_sequence() {
     let said = drill.restore(&["--advance-suggested"]).await;
 
     assert!(
-        said.err.contains("close to max_value: full\n"),
+        said.err.contains("suggested advance of: even, full\n"),
         "{}",
         said.err
     );

@@ -131,7 +131,7 @@ async fn auto_create_and_rejected_limits_keep_a_small_cluster_at_level_2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_table_starts_counting_unless_the_feature_level_is_capped() {
+async fn large_growing_table_starts_counting_unless_the_feature_level_is_capped() {
     let mut server = Server::new(&["--feature-level-max", "2"]).await;
     for first in (0..=LARGE).step_by(250) {
         assert_eq!(server.lease("a", first..first + 250).await.status, 201);
@@ -139,8 +139,14 @@ async fn large_table_starts_counting_unless_the_feature_level_is_capped() {
     assert_eq!(server.level().await, 2);
 
     server.restart(&[]).await;
-    assert_eq!(server.lease("a", 0..250).await.status, 201);
-    assert_eq!(server.level().await, 2, "no name was created");
+    for first in (3 * LARGE..3 * LARGE + 10_000).step_by(250) {
+        assert_eq!(server.lease("a", first..first + 250).await.status, 201);
+    }
+    assert_eq!(
+        server.level().await,
+        2,
+        "only further growth raises the level"
+    );
     assert_eq!(
         server.lease("a", 2 * LARGE..2 * LARGE + 7).await.status,
         201

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{HEADING, Row, SHOWN_MAX, more};
 use crate::cli::output::{Table, or_dash};
-use crate::sequence::{Sequence, SequenceName, Skip};
+use crate::sequence::{Sequence, SequenceName, Settings, Skip};
 use crate::server::offline::Backup;
 
 /// How many times what the rate makes of the age is suggested: rates change, and values that are skipped cost nothing.
@@ -26,7 +26,7 @@ pub(super) struct Advice {
     age_seconds: Option<u64>,
     /// The time over which rates were measured; none where there are none.
     window_seconds: Option<u64>,
-    /// The largest suggestion. As an advance for all sequences it may exhaust the small ones.
+    /// One value for `--advance-by`. It must suit the smallest sequence, so it can be far below the suggestion for a large one.
     suggested_advance: u64,
     sequences: Vec<AdviceRow>,
 }
@@ -55,7 +55,6 @@ impl Advice {
             }
         });
         let sequences: Vec<AdviceRow> = rows.collect();
-        let suggested = sequences.iter().map(|row| row.suggested_advance);
         let window_ms = backup.rises.window_ms;
         Self {
             cluster: backup.cluster.to_string(),
@@ -64,7 +63,7 @@ impl Advice {
             taken_ms: backup.taken_ms,
             age_seconds: age.map(|age| age.as_secs()),
             window_seconds: (0 < window_ms).then_some(window_ms / 1_000),
-            suggested_advance: suggested.max().unwrap_or_default(),
+            suggested_advance: common_advance(backup, age.unwrap_or_default()),
             sequences,
         }
     }
@@ -113,16 +112,35 @@ impl Advice {
     }
 }
 
-/// The larger of rate × age × 10 and a share of the remaining ids.
+/// The larger of the rate estimate and a percentage of the remaining ids.
 fn suggested(backup: &Backup, (name, sequence): (&SequenceName, &Sequence), age: Duration) -> u64 {
+    let percent = Skip::Percent.distance(&sequence.settings, sequence.high);
+    rate_estimate(backup, name, age).max(percent)
+}
+
+/// Covers the rate estimate and one largest lease of every sequence, and the percentage of the smallest one.
+fn common_advance(backup: &Backup, age: Duration) -> u64 {
+    let mut needed = 0;
+    // New sequences with default settings must remain possible.
+    let mut affordable = Skip::Percent.distance(&Settings::default(), None);
+    for (name, Sequence { settings, high, .. }) in backup.table.iter() {
+        let lease =
+            u64::from(settings.max_lease().get()).saturating_mul(settings.increment().get());
+        needed = rate_estimate(backup, name, age).max(lease).max(needed);
+        affordable = Skip::Percent.distance(&settings, high).min(affordable);
+    }
+    needed.max(affordable)
+}
+
+/// Rate × age × 10.
+fn rate_estimate(backup: &Backup, name: &SequenceName, age: Duration) -> u64 {
     let rise = backup.rises.by_name.get(name).copied().unwrap_or_default();
     let window_ms = u128::from(backup.rises.window_ms.max(1));
     let since = u128::from(rise)
         .saturating_mul(age.as_millis())
         .saturating_mul(CAUTION)
         .div_ceil(window_ms);
-    let share = Skip::Share.distance(&sequence.settings, sequence.high);
-    u64::try_from(since).unwrap_or(u64::MAX).max(share)
+    u64::try_from(since).unwrap_or(u64::MAX)
 }
 
 /// A time in its two largest units.
@@ -139,7 +157,7 @@ fn spoken(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sequence::{RangeCount, Settings, Table as Sequences};
+    use crate::sequence::{RangeCount, Table as Sequences};
     use crate::server::offline::Rises;
     use crate::server::types::ClusterId;
 
@@ -186,6 +204,18 @@ mod tests {
         assert_eq!(suggested(&advice), [180_000, 99_900]);
         assert_eq!(advice.suggested_advance, 180_000);
         assert_eq!(suggested(&young), [99_900, 99_900]);
+    }
+
+    #[test]
+    fn common_advance_does_not_exhaust_a_small_sequence_for_the_sake_of_a_large_one() {
+        let mut backup = backup();
+        let large = Sequence {
+            settings: Settings::new(1, 1, u64::MAX, RangeCount::ONE).unwrap(),
+            ..backup.table.get(&name("idle")).unwrap()
+        };
+        backup.table.restore(name("large"), large);
+
+        assert_eq!(Advice::at(&backup, None).suggested_advance, 99_900);
     }
 
     #[test]

@@ -6,17 +6,14 @@ use crate::cli::output::{Format, Output};
 use crate::sequence::{Sequence, SequenceName, Table};
 use crate::server::offline::Raise;
 
-/// A sequence with at most this percentage of its ids left has probably triggered an alert, and may have been widened since.
-const NEAR_MAX_VALUE_PERCENT: u128 = 20;
-
 #[derive(Debug, Serialize)]
 pub(super) struct Warnings {
     /// Sequences that had ids left in the backup and have none after the restore.
     exhausted: Vec<SequenceName>,
     /// Names that have a floor but are not in the backup.
     unknown_floors: Vec<SequenceName>,
-    /// Sequences whose only advance is an estimate based on a `max_value` that they had almost reached.
-    near_max_value: Vec<SequenceName>,
+    /// Sequences without a floor whose suggested advance is smaller than two leases or two cached windows.
+    low_estimates: Vec<SequenceName>,
 }
 
 impl Warnings {
@@ -30,17 +27,19 @@ impl Warnings {
             .floors
             .keys()
             .filter(|name| before.get(name).is_none());
-        let near_max_value = before.iter().filter(|(name, sequence)| {
-            let Sequence { settings, high, .. } = sequence;
-            raise.estimates.is_some()
+        let low_estimates = before.iter().filter(|(name, Sequence { settings, .. })| {
+            let ids = settings.cache().max(settings.max_lease().get().into());
+            let two_leases = ids
+                .saturating_mul(2)
+                .saturating_mul(settings.increment().get());
+            let estimate = raise.estimates.as_ref().and_then(|all| all.get(*name));
+            estimate.is_some_and(|estimate| *estimate < two_leases)
                 && !raise.floors.contains_key(*name)
-                && settings.remaining_above(*high) * 100
-                    <= settings.remaining_above(None) * NEAR_MAX_VALUE_PERCENT
         });
         Self {
             exhausted: exhausted.map(|(name, _)| name.clone()).collect(),
             unknown_floors: unknown.cloned().collect(),
-            near_max_value: near_max_value.map(|(name, _)| name.clone()).collect(),
+            low_estimates: low_estimates.map(|(name, _)| name.clone()).collect(),
         }
     }
 
@@ -53,7 +52,7 @@ impl Warnings {
             (
                 &self.exhausted,
                 "this restore exhausts",
-                "raise max_value above the new mark, or restore into another directory with a smaller advance",
+                "restore into another directory with a smaller advance, or raise max_value above the new mark if the id type allows it",
             ),
             (
                 &self.unknown_floors,
@@ -61,9 +60,9 @@ impl Warnings {
                 "check the spelling; each floor applies when a sequence of that name is created",
             ),
             (
-                &self.near_max_value,
-                "these sequences were close to max_value",
-                "if max_value was raised after the backup, the suggested advance is too small: restore with a --floor",
+                &self.low_estimates,
+                "two leases can exceed the suggested advance of",
+                "ids may repeat: restore with a --floor for each of them",
             ),
         ] {
             if !names.is_empty() {

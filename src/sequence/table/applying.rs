@@ -14,7 +14,7 @@ use super::trial::Trial;
 #[cfg(test)]
 use crate::sequence::Applied;
 use crate::sequence::{
-    Answered, Batch, BatchOutcome, Changes, Command, EntryId, FeatureLevel, GrantPart, Imported,
+    Answered, Batch, BatchOutcome, Command, EntryId, FeatureLevel, GrantPart, Imported,
     KeyedAnswer, NodeCard, Origin, Outcome, RangeCount, Refusal, RequestKey, SequenceName,
     SessionId, Settings, Taken, TokenChange, Window, WindowParts,
 };
@@ -178,14 +178,6 @@ impl<'table> Applying<'table> {
                 high,
                 id_form: found.settings.id_form(),
             })
-        })
-    }
-
-    fn alter(&mut self, name: &SequenceName, changes: &Changes) -> Result<Outcome, Refusal> {
-        self.change(name, |found| {
-            found.living()?.alter(changes)?;
-            let sequence = found.clone();
-            Ok(Outcome::Altered { sequence })
         })
     }
 

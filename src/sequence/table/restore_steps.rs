@@ -18,20 +18,20 @@ pub(crate) enum Skip {
     /// By this distance.
     Distance(u64),
     /// By [`Skip::PERCENT`] of the sequence's remaining ids.
-    Share,
+    Percent,
 }
 
 impl Skip {
     /// Leaves the mark unchanged.
     pub(crate) const NONE: Self = Self::Distance(0);
-    /// The size of [`Skip::Share`]: 9 × 10^14 ids with default settings, and 90% of any sequence stays usable.
+    /// The size of [`Skip::Percent`]: 9 × 10^14 ids with default settings, and 90% of any sequence stays usable.
     pub(crate) const PERCENT: u64 = 10;
 
     /// Returns the distance for a sequence with these settings and this mark.
     pub(crate) fn distance(self, settings: &Settings, high: Option<u64>) -> u64 {
         match self {
             Self::Distance(distance) => distance,
-            Self::Share => {
+            Self::Percent => {
                 let ids =
                     (settings.remaining_above(high) * u128::from(Self::PERCENT)).div_ceil(100);
                 let ids = u64::try_from(ids).unwrap_or(u64::MAX);
@@ -83,6 +83,11 @@ impl RestoreSteps {
         &self.pending
     }
 
+    /// The steps that apply to this name.
+    pub(super) fn of(&self, name: &SequenceName) -> &[RestoreStep] {
+        self.named.get(name).unwrap_or(&self.pending)
+    }
+
     /// The names that have a floor and do not exist yet, in order.
     pub(crate) fn names(&self) -> impl ExactSizeIterator<Item = &SequenceName> {
         self.named.keys()
@@ -130,24 +135,47 @@ impl Table {
     /// Returns the sequence that creating this name would produce.
     ///
     /// # Errors
-    /// [`Refusal::RestoreExhausts`] if the steps leave no id. A stored mark could never be lowered again.
+    /// [`Refusal::RestoreExhausts`] if the steps leave no id.
     pub(super) fn new_sequence(
         &self,
         name: &SequenceName,
         settings: Settings,
     ) -> Result<Sequence, Refusal> {
-        let RestoreSteps { pending, named } = &self.restore_steps;
-        let steps = named.get(name).unwrap_or(pending).iter();
-        let high = steps.fold(None, |high, step| step.raise(&settings, high));
-        match high {
-            Some(high) if settings.next_above(Some(high)).is_none() => {
-                let max_value = settings.max_value();
-                Err(Refusal::RestoreExhausts { high, max_value })
-            }
-            _ => Ok(Sequence {
-                high,
-                ..Sequence::new(settings)
-            }),
+        let mut sequence = Sequence::new(settings);
+        sequence.replay(self.restore_steps.of(name), None)?;
+        Ok(sequence)
+    }
+}
+
+impl Sequence {
+    /// Raises the mark as if the backup had held this sequence with the mark `from`. Repeating the call changes nothing.
+    ///
+    /// # Errors
+    /// [`Refusal::RestoreExhausts`] if that would leave no id. The mark is unchanged then, because it could never be lowered again.
+    pub(super) fn replay(
+        &mut self,
+        steps: &[RestoreStep],
+        from: Option<u64>,
+    ) -> Result<(), Refusal> {
+        let raised = steps
+            .iter()
+            .fold(from, |high, step| step.raise(&self.settings, high));
+        let Some(high) = raised.filter(|_| self.high.max(from) < raised) else {
+            return Ok(());
+        };
+        if self.settings.next_above(raised).is_none() {
+            let max_value = self.settings.max_value();
+            return Err(Refusal::RestoreExhausts { high, max_value });
+        }
+        self.high = raised;
+        Ok(())
+    }
+
+    /// Skips a percentage of the range that a higher `max_value` has opened. The old cluster may have used that range, and a
+    /// percentage of the narrower range does not cover it. A fixed distance was already applied in full.
+    pub(super) fn skip_widened_range(&mut self, steps: &[RestoreStep]) {
+        for step in steps.iter().filter(|step| step.skip == Skip::Percent) {
+            self.high = step.raise(&self.settings, self.high);
         }
     }
 }

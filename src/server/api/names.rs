@@ -3,7 +3,7 @@
 //! The state machine enforces the limits from feature level 3 on. Below that level it must behave like older versions, so this node
 //! checks the admin reserve before it proposes, and raises the level once the table is large.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::Json;
@@ -24,6 +24,8 @@ use crate::wire::{SequenceLimitBody, SetSequenceLimitBody};
 
 /// The table size at which auto-create raises the feature level. A smaller cluster can still be downgraded.
 const COUNT_FROM_NAMES: usize = 100_000;
+/// The growth that this process must also have seen, so that a table that was already large can be downgraded after an upgrade.
+const COUNT_AFTER_GROWTH: usize = 10_000;
 /// The pause between attempts to raise the level: an attempt delays a lease if a member is unreachable.
 const RAISE_INTERVAL: Duration = Duration::from_secs(5);
 /// The most new names in flight from one node. The reserve check cannot see them, so 16 nodes together must fit into the reserve.
@@ -33,6 +35,8 @@ const NAMES_IN_FLIGHT_MAX: usize = 4_096;
 #[derive(Debug)]
 pub(crate) struct NameGate {
     in_flight: Semaphore,
+    /// The table size at the first auto-create.
+    first_size: OnceLock<usize>,
     last_raise: Mutex<Option<Instant>>,
 }
 
@@ -40,6 +44,7 @@ impl Default for NameGate {
     fn default() -> Self {
         Self {
             in_flight: Semaphore::new(NAMES_IN_FLIGHT_MAX),
+            first_size: OnceLock::new(),
             last_raise: Mutex::default(),
         }
     }
@@ -55,8 +60,12 @@ impl NameGate {
         }
     }
 
-    /// Returns true at most once per [`RAISE_INTERVAL`].
-    fn raise_is_due(&self) -> bool {
+    /// Returns true if a table of this size needs counting, at most once per [`RAISE_INTERVAL`].
+    fn try_begin_raise(&self, size: usize) -> bool {
+        let first_size = *self.first_size.get_or_init(|| size);
+        if size < COUNT_FROM_NAMES.max(first_size + COUNT_AFTER_GROWTH) {
+            return false;
+        }
         // Nothing panics while the lock is held.
         let mut last = self
             .last_raise
@@ -83,7 +92,7 @@ impl Service {
         if names == 0 {
             return Ok(self.batcher.submit(command, deadline).await?);
         }
-        if COUNT_FROM_NAMES <= size && self.names.raise_is_due() {
+        if self.names.try_begin_raise(size) {
             self.start_counting(deadline).await;
         }
         let _in_flight = self.names.admit(names, deadline).await?;

@@ -8,7 +8,7 @@ use super::Api;
 use super::error::ApiError;
 use super::extract::{Consistency, Name, Options, Timeout};
 use super::headroom::Headroom;
-use crate::sequence::{NameError, Refusal, Sequence, SequenceName, Table};
+use crate::sequence::{IdForm, NameError, Refusal, Sequence, SequenceName, Table};
 use crate::server::host;
 use crate::server::store::Speeds;
 use crate::wire::{Number, SequenceBody, SequencesBody};
@@ -146,7 +146,11 @@ pub(super) fn describe(
         max_value: number(settings.max_value()),
         cache: settings.cache(),
         max_lease: settings.max_lease().get(),
-        high: sequence.high.map(number),
+        // A restore can raise the mark beyond the numbers that JSON carries exactly.
+        high: sequence.high.map(|high| match form {
+            IdForm::Number => Number::from(high),
+            IdForm::Text => number(high),
+        }),
         next: settings.next_above(sequence.high).map(number),
         remaining: Number::new(headroom.remaining, form),
         used_ratio: headroom.used_ratio,

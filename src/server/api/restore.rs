@@ -19,7 +19,7 @@ pub(super) fn describe(steps: &RestoreSteps) -> Option<RestoreBody> {
         match step.skip {
             Skip::Distance(more) => distance = distance.saturating_add(more),
             // Each share is taken from the ids that the previous one left.
-            Skip::Share => advance_percent += (100 - advance_percent) * Skip::PERCENT / 100,
+            Skip::Percent => advance_percent += (100 - advance_percent) * Skip::PERCENT / 100,
         }
     }
     (!steps.is_empty()).then(|| RestoreBody {

@@ -11,7 +11,7 @@ pub(crate) struct Raise {
     pub(crate) by: Option<u64>,
     /// The suggested advance of each sequence in the backup, used if `by` is not given.
     pub(crate) estimates: Option<BTreeMap<SequenceName, u64>>,
-    /// Marks of single sequences to at least so much. A name need not be in the backup.
+    /// Minimum marks by sequence name. A name need not be in the backup.
     pub(crate) floors: BTreeMap<SequenceName, u64>,
     /// The operator declares that every sequence created after the backup has a floor.
     pub(crate) all_sequences_known: bool,
@@ -81,7 +81,7 @@ impl Raise {
             (Some(by), _) => Skip::Distance(by),
             (None, Some(_)) if self.estimates.is_none() => Skip::NONE,
             // Floors alone give no bound for a name without one, so that name gets the estimate.
-            (None, _) => Skip::Share,
+            (None, _) => Skip::Percent,
         };
         (skip != Skip::NONE || floor.is_some()).then_some(RestoreStep { skip, floor })
     }

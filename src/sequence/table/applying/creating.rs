@@ -1,10 +1,10 @@
-//! The commands that create names, and those that change the rules for new names.
+//! The commands that a pending restore or a name share affects, and those that change these rules.
 
 use super::Applying;
-use crate::sequence::table::sequence::Advance;
+use crate::sequence::table::sequence::{Advance, Sequence};
 use crate::sequence::{
-    FeatureLevel, ImportPart, Imported, NameShare, Outcome, Refusal, RequestKey, SequenceName,
-    Settings, TokenId, TokenName, WindowParts,
+    Changes, FeatureLevel, ImportPart, Imported, NameShare, Outcome, Refusal, RequestKey,
+    SequenceName, Settings, TokenId, TokenName, WindowParts,
 };
 
 impl Applying<'_> {
@@ -38,19 +38,48 @@ impl Applying<'_> {
         Ok(Outcome::Created { fresh, sequence })
     }
 
+    pub(super) fn alter(
+        &mut self,
+        name: &SequenceName,
+        changes: &Changes,
+    ) -> Result<Outcome, Refusal> {
+        let steps = self.table.restore_steps.pending().to_vec();
+        self.change(name, |found| {
+            let max_value = found.settings.max_value();
+            found.living()?.alter(changes)?;
+            if max_value < found.settings.max_value() {
+                found.skip_widened_range(&steps);
+            }
+            let sequence = found.clone();
+            Ok(Outcome::Altered { sequence })
+        })
+    }
+
     pub(super) fn import(&mut self, part: &ImportPart) -> Result<Imported, Refusal> {
+        let steps = self.table.restore_steps.of(&part.sequence).to_vec();
+        let raise = |sequence: &mut Sequence| -> Result<Advance, Refusal> {
+            let mut raised = sequence.clone();
+            let previous = raised.advance(part.at_least)?.previous;
+            // The old cluster may have run the same import after the backup, and granted ids above `at_least`.
+            raised.replay(&steps, Some(part.at_least))?;
+            *sequence = raised;
+            Ok(Advance {
+                previous,
+                high: sequence.high,
+            })
+        };
         let advanced = self.change(&part.sequence, |found| {
             let found = found.living()?;
             if !part.means(&found.settings) {
                 return Err(Refusal::SequenceExists);
             }
-            Ok((found.advance(part.at_least)?, found.settings.id_form()))
+            Ok((raise(found)?, found.settings.id_form()))
         });
         let fresh = advanced == Err(Refusal::UnknownSequence);
         let (Advance { previous, high }, id_form) = if fresh {
             self.table.check_room(0)?;
-            let mut sequence = self.table.new_sequence(&part.sequence, part.settings)?;
-            let advance = sequence.advance(part.at_least)?;
+            let mut sequence = Sequence::new(part.settings);
+            let advance = raise(&mut sequence)?;
             self.put(&part.sequence, sequence);
             (advance, part.settings.id_form())
         } else {

@@ -519,7 +519,7 @@ fn restore_steps_and_name_shares_keep_their_bytes_in_a_snapshot() {
     use crate::sequence::{NameShare, RestoreStep, Skip};
     let mut table = Table::default();
     let step = |skip, floor| RestoreStep { skip, floor };
-    table.push_restore_step(None, step(Skip::Share, None));
+    table.push_restore_step(None, step(Skip::Percent, None));
     let name = "ab".parse().unwrap();
     table.push_restore_step(Some(&name), step(Skip::Distance(5), Some(6)));
     let share = NameShare {
