@@ -30,7 +30,7 @@ const PROBATION: Duration = Duration::from_secs(600);
 pub(crate) enum BootstrapError {
     /// `--require-init` is set and the directory was not prepared.
     #[error(
-        "{} holds no cluster, and --require-init forbids starting a new one: mount or put back the node's directory, or \
+        "{} contains no cluster data, and --require-init forbids starting a new one: mount or put back the node's directory, or \
          replace the node by a new one with --join; only for the first start of a new cluster, run highwater init",
         path.display()
     )]
@@ -40,7 +40,7 @@ pub(crate) enum BootstrapError {
     },
     /// `--cluster-id` is set and the directory belongs to no cluster.
     #[error(
-        "{} holds no data of cluster {pinned}, which --cluster-id requires: mount or put back the node's directory, or \
+        "{} contains no data of cluster {pinned}, which --cluster-id requires: mount or put back the node's directory, or \
          replace the node by a new one with --join",
         path.display()
     )]
@@ -81,10 +81,10 @@ pub(crate) enum BootstrapError {
     },
 }
 
-/// What is known of a node's place in a cluster when it starts.
+/// How the node gets its id.
 pub(super) enum Entrance {
     Known(Plan),
-    /// It is given an id by the cluster of these nodes.
+    /// The cluster of these nodes assigns it.
     Joins(JoinWay),
 }
 
@@ -122,7 +122,7 @@ fn check(
             found,
             pinned,
         }),
-        (Some(own), None, Some(BootstrapState::Conflict(dial))) => {
+        (Some(own), None, Some(BootstrapState::Conflict(dial))) if dial.cluster != own => {
             Err(BootstrapError::Conflict { path, own, dial })
         }
         (Some(_), ..) => Ok(()),
@@ -143,13 +143,15 @@ fn next_state(
     found: Option<BootstrapState>,
 ) -> Option<BootstrapState> {
     // The system picks a new port at each start, so no peer can know this address from an earlier one.
-    let is_unreachable = config.entry == Entry::Alone && config.peer_listen.port() == 0;
-    let probation = (!is_unreachable).then_some(BootstrapState::Probation);
+    let has_ephemeral_peer_port = config.entry == Entry::Alone && config.peer_listen.port() == 0;
+    let probation = (!has_ephemeral_peer_port).then_some(BootstrapState::Probation);
     match (&identity.formation, found) {
         (None, _) if matches!(config.entry, Entry::Join(_)) => None,
         (None, Some(BootstrapState::Allowed)) => found,
         // The operator has confirmed that this is the intended cluster.
         (Some(_), _) if config.bootstrap.cluster_id.is_some() => None,
+        // The original directory was copied back over the new one.
+        (Some(own), Some(BootstrapState::Conflict(dial))) if dial.cluster == own.cluster => None,
         (None, _) | (Some(_), Some(BootstrapState::Allowed)) => probation,
         (Some(_), _) => found,
     }
@@ -168,8 +170,8 @@ impl Node {
         Ok(())
     }
 
-    /// Forms the cluster if necessary and opens the store. On probation, waits until running peers of an older cluster
-    /// must have dialed this node.
+    /// Forms the cluster if necessary and opens the store. On probation, waits long enough for any running peer of an
+    /// older cluster to dial this node.
     pub(super) async fn form_and_open(
         &mut self,
         plan: &Plan,
@@ -182,9 +184,9 @@ impl Node {
         let deadline = Instant::now() + redial;
         let store = Store::open_aside(&self.dir, self.config.level_max).await?;
         // A restarted member of a larger cluster does not wait: it cannot grant alone, and its peers need it back.
-        let waits = store.vote.is_none() || record.members.len() == 1;
+        let must_wait = store.vote.is_none() || record.members.len() == 1;
         if self.on_probation
-            && waits
+            && must_wait
             && let Ok(dial) = timeout_at(deadline, self.foreign_dials.wait()).await
         {
             return Err(store_conflict(&self.dir, record.cluster, dial).await.into());
@@ -210,7 +212,7 @@ impl Node {
         self.dir.identity().formation.is_none() && self.config.entry != Entry::Alone
     }
 
-    /// What this node is to be in its cluster, if that is known already.
+    /// Returns the formation plan, or the nodes to join through.
     pub(super) fn entrance(&self) -> Entrance {
         match &self.config.entry {
             Entry::Alone => Entrance::Known(self.plan_of(NodeId::from(1))),
@@ -230,7 +232,7 @@ impl Node {
         }
     }
 
-    /// This node by itself.
+    /// Returns a plan with this node as the only member.
     pub(super) fn plan_of(&self, node: NodeId) -> Plan {
         Plan {
             node,

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::config::{Config, Entry, JoinWay};
-use super::consensus::{Plan, PlannedMember, Told};
+use super::consensus::{Consensus, Plan, PlannedMember, Told};
 use super::store::{FormationRecord, Identity};
 use super::types::{ClusterId, Member, NodeId};
 use super::{Node, ServerError};
@@ -33,7 +33,18 @@ pub(crate) enum JoinError {
         /// In its words.
         reason: String,
     },
-    /// The nodes to ask are not in the pinned cluster.
+    /// The directory holds a one-node cluster of its own, probably from a start without `--join`.
+    #[error(
+        "this directory contains the one-node cluster {own}, but the nodes given by --join belong to cluster {other}: to join \
+         them, use an empty data directory; to keep this cluster, remove --join"
+    )]
+    NeverJoined {
+        /// The directory's cluster.
+        own: ClusterId,
+        /// The cluster that responded.
+        other: String,
+    },
+    /// The `--join` nodes are not in the pinned cluster.
     #[error(
         "the nodes given by --join belong to cluster {other}, but --cluster-id is {pinned}: give --join the nodes of that cluster"
     )]
@@ -89,30 +100,67 @@ impl Node {
         Ok(plan)
     }
 
-    /// Logs a warning if `--join` names nodes of another cluster. The member keeps running: its directory decides where it
-    /// belongs, and the node at that address may be the one that is wrong.
-    pub(super) fn warn_if_join_names_another_cluster(&self) {
-        if let Entry::Join(way) = &self.config.entry
-            && let Some(record) = &self.dir.identity().formation
-            && let Ok(client) = client(way, self.admin_token.as_ref())
-        {
-            let own = record.cluster.to_string();
-            self.tasks.spawn(async move {
-                let other = loop {
-                    match client.cluster().await {
-                        Ok(there) => break there.cluster,
-                        Err(_) => tokio::time::sleep(ROUND_PAUSE).await,
-                    }
-                };
-                if other != own {
-                    tracing::warn!(
-                        cluster = own,
-                        other,
-                        "--join names another cluster and is ignored"
-                    );
-                }
-            });
+    /// Gives the `--join` nodes a short time to respond before a node that is alone in its own cluster serves.
+    ///
+    /// # Errors
+    /// [`JoinError::NeverJoined`] if they belong to another cluster.
+    pub(super) async fn check_join_before_serving(
+        &self,
+        consensus: &Consensus,
+    ) -> Result<(), JoinError> {
+        let check = async {
+            if self.ignores_join(consensus).await {
+                return Ok(());
+            }
+            self.check_join(consensus).await
+        };
+        // If they do not respond, the check is repeated while the node runs.
+        timeout(ASK_TIMEOUT, check).await.unwrap_or(Ok(()))
+    }
+
+    /// Resolves if this node is alone in a cluster that it created, and `--join` names another cluster.
+    pub(super) async fn never_joined(&self, consensus: &Consensus) -> JoinError {
+        match self.check_join(consensus).await {
+            Ok(()) => std::future::pending().await,
+            Err(error) => error,
         }
+    }
+
+    /// Compares the cluster of the `--join` nodes with the directory's, once they respond.
+    async fn check_join(&self, consensus: &Consensus) -> Result<(), JoinError> {
+        let (Entry::Join(way), Some(record)) = (&self.config.entry, &self.dir.identity().formation)
+        else {
+            return Ok(());
+        };
+        let client = client(way, self.admin_token.as_ref())?;
+        let other = loop {
+            match client.cluster().await {
+                Ok(there) => break there.cluster,
+                Err(_) => tokio::time::sleep(ROUND_PAUSE).await,
+            }
+        };
+        let own = record.cluster;
+        if other == own.to_string() {
+            return Ok(());
+        }
+        if !self.ignores_join(consensus).await {
+            return Err(JoinError::NeverJoined { own, other });
+        }
+        tracing::warn!(cluster = %own, other, "--join names another cluster and is ignored");
+        Ok(())
+    }
+
+    /// Whether this node runs regardless of `--join`. A member does, because the node at that address may be the one that
+    /// lost its data. A node that created its own cluster and is still alone in it was probably meant to join.
+    async fn ignores_join(&self, consensus: &Consensus) -> bool {
+        let record = self.dir.identity().formation.as_ref();
+        if !matches!(self.config.entry, Entry::Join(_))
+            || self.config.bootstrap.cluster_id.is_some()
+            || record.is_none_or(|record| record.members.len() != 1)
+        {
+            return true;
+        }
+        1 < consensus.member_count().await
     }
 }
 

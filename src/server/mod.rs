@@ -268,8 +268,9 @@ impl Node {
             events: self.events.clone(),
             grant_log: self.grant_log.clone(),
         };
-        self.service
-            .send_replace(Some(Arc::new(engine.start(&inbound))));
+        let service = Arc::new(engine.start(&inbound));
+        self.check_join_before_serving(&consensus).await?;
+        self.service.send_replace(Some(service));
         Ok((consensus, plan))
     }
 
@@ -290,7 +291,6 @@ impl Node {
                 None => std::future::pending().await,
             }
         };
-        self.warn_if_join_names_another_cluster();
         let record = self.dir.identity().formation.as_ref();
         let refused = async {
             match consensus::initialize(consensus, plan, record).await {
@@ -304,6 +304,7 @@ impl Node {
             failure = failed => ServerError::store(self.dir.path(), failure),
             reason = consensus.ended() => ServerError::Ended { reason },
             refused = refused => refused.into(),
+            mistake = self.never_joined(consensus) => mistake.into(),
             lost = lost => lost.into(),
             conflict = self.failed_probation() => conflict.into(),
             diverged = consensus.diverged() => diverged.into(),

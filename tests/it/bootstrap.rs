@@ -8,7 +8,8 @@ use highwater::chaos::ClaimedPort;
 use tempfile::TempDir;
 
 use crate::node::{
-    Node, cluster_file, ended, lease, member, started, wait_until, wait_until_ready, with, words,
+    Node, cluster_file, copy_tree, ended, lease, member, started, wait_until, wait_until_ready,
+    with, words,
 };
 use crate::pages::run;
 use crate::world::send;
@@ -154,7 +155,7 @@ async fn wiped_first_node_of_a_restored_cluster_never_grants() {
     site.wipe(1, first).await;
 
     let pinned = site.serve(1, &pin);
-    site.assert_refused(1, pinned, "holds no data of cluster")
+    site.assert_refused(1, pinned, "contains no data of cluster")
         .await;
     let plain = site.serve(1, &LONG_WAIT);
     site.assert_refused(1, plain, CONFLICT).await;
@@ -362,4 +363,54 @@ async fn cluster_id_rejects_another_clusters_directory_and_join_address() {
     first.kill().await;
     let wrong_directory = site.serve(1, &["--cluster-id", OTHER_ID]);
     site.assert_refused(1, wrong_directory, &mismatch).await;
+}
+
+#[tokio::test]
+async fn node_that_bootstrapped_by_mistake_exits_once_join_is_added() {
+    let site = Site::new(2);
+    let _real = site.start(1, &[]).await;
+    site.start(2, &[]).await.kill().await;
+
+    let mistaken = site.spawn(2, site.serve(2, &["--join", &site.url(1)]));
+
+    let log = mistaken.wait_until_failed().await;
+    assert!(log.contains("contains the one-node cluster"), "{log}");
+}
+
+#[tokio::test]
+async fn first_node_of_a_grown_cluster_restarts_when_join_names_another_cluster() {
+    let site = Site::new(3);
+    let first = site.start(1, &[]).await;
+    let _second = site.add_voter(2).await;
+    let id = site.cluster_id(1).await;
+    let _other = site.start(3, &[]).await;
+    first.kill().await;
+
+    let first = site.start(1, &["--join", &site.url(3)]).await;
+
+    first
+        .wait_until_said("--join names another cluster and is ignored", 1)
+        .await;
+    assert_eq!(lease(&[site.url(1)]).await.cluster(), id);
+}
+
+#[tokio::test]
+async fn original_directory_copied_over_a_conflict_starts() {
+    let site = Site::new(2);
+    let first = site.start(1, &[]).await;
+    let _second = site.add_voter(2).await;
+    let before = lease(&[site.url(1)]).await;
+    first.kill().await;
+    let saved = site.root.path().join("saved");
+    fs::rename(site.dir(1), &saved).unwrap();
+    // An established node's directory has no such file, so the copy does not overwrite the conflict.
+    fs::remove_file(saved.join("bootstrap")).unwrap();
+    site.assert_refused(1, site.serve(1, &LONG_WAIT), CONFLICT)
+        .await;
+
+    fs::remove_dir_all(site.dir(1).join("sled")).unwrap();
+    copy_tree(&saved, &site.dir(1));
+    let _first = site.start(1, &[]).await;
+
+    assert!(before.last() < lease(&[site.url(1)]).await.first());
 }

@@ -271,7 +271,20 @@ async fn the_container_file_builds_this_program_and_starts_it_without_root() {
     let words: Vec<_> = words.map(Into::into).collect();
     assert_eq!(words[0], serve(&data_dir)[0]);
     let ports = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"];
-    let node = Node::start(&guard.path().join("stderr"), with(words, &ports));
+    let variables = instructions(&text, "ENV");
+    let container = || {
+        let mut command = started(with(words.clone(), &ports));
+        command.envs(variables.iter().filter_map(|pair| pair.split_once('=')));
+        command
+    };
+    let refused = String::from_utf8(ended(container()).await.stderr).unwrap();
+    assert!(refused.contains("--require-init forbids"), "{refused}");
+    let init = started(["init", "--data-dir", data_dir.to_str().unwrap()]);
+    assert!(ended(init).await.status.success());
+    let stderr = guard.path().join("stderr");
+    let log = fs::File::create(&stderr).unwrap();
+    let child = container().stderr(log).spawn().unwrap();
+    let node = Node { child, stderr };
     wait_until_ready(&data_dir).await;
     assert!(node.terminate().await.success());
 }

@@ -58,6 +58,18 @@ pub(crate) async fn refused(plan: &Plan, record: Option<&FormationRecord>) -> Fo
 }
 
 impl Consensus {
+    /// The number of voters and learners, once Raft has a membership.
+    pub(crate) async fn member_count(&self) -> usize {
+        let mut changes = self.changes();
+        loop {
+            let count = self.membership().nodes().count();
+            if count != 0 {
+                return count;
+            }
+            self.settle(&mut changes).await;
+        }
+    }
+
     /// Says so where the cluster file names nodes that are no members, once this node knows who is: naming them makes none of
     /// them one, and a node that was restored serves alone whatever its file says.
     pub(crate) fn compare_members(&self, plan: &Plan) {

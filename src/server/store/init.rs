@@ -11,7 +11,7 @@ use crate::server::types::ClusterId;
 /// Why a directory was not prepared.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InitError {
-    /// The directory is already a member's.
+    /// The directory already belongs to a cluster.
     #[error(
         "{} already belongs to cluster {cluster}: start it with highwater serve, or choose an empty directory",
         path.display()
