@@ -281,14 +281,7 @@ impl World {
                 self.around(node, |sim, one, other| sim.partition_oneway(one, other));
                 true
             }
-            (Fault::Hold(_), Some(node)) => {
-                // A delay in progress delivers from held links, also those of an isolated node.
-                if self.delay.is_some() {
-                    self.end_partitions();
-                }
-                self.around(node, |sim, one, other| sim.hold(one, other));
-                true
-            }
+            (Fault::Hold(_), Some(node)) => self.hold(node),
             (Fault::Delay(_, scope, seed), Some(node)) => self.delay(node, scope, seed),
             (Fault::SlowDisk(_, millis), Some(node)) => {
                 self.disk(node)
@@ -340,13 +333,20 @@ impl World {
         }
     }
 
-    fn delay(&mut self, node: u64, scope: Scope, seed: u64) -> bool {
-        // Holding a link replaces its partition, so an isolated node may reach a majority again.
-        self.end_partitions();
+    fn hold(&mut self, node: u64) -> bool {
+        // Holding a link replaces its partition, and a delay delivers from held links. An isolated
+        // node may then reach a majority again.
+        if self.delay.is_some() {
+            self.end_partitions();
+        }
         self.around(node, |sim, one, other| sim.hold(one, other));
+        true
+    }
+
+    fn delay(&mut self, node: u64, scope: Scope, seed: u64) -> bool {
         let address = self.sim.lookup(machine::name(node));
         self.delay = Some(Delay::new(address, scope, seed, self.sim.elapsed()));
-        true
+        self.hold(node)
     }
 
     fn end_partitions(&mut self) {
