@@ -26,7 +26,9 @@ async fn core_recovers_from_a_disk_stall_that_would_fill_its_queue_with_ticks() 
     let raft = Raft::new(place.node, config, network, store.log, store.machine);
     let raft = raft.await.unwrap();
     let interval = Duration::from_millis(10);
-    tokio::spawn(pause_ticks_while_blocked(raft.clone(), interval));
+    caller
+        .tasks
+        .spawn(pause_ticks_while_blocked(raft.clone(), interval));
 
     place.disk.hang();
     let mut election = std::pin::pin!(async {
