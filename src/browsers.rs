@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN, USER_AGENT};
 use http::uri::Authority;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use serde::Deserialize;
 
 /// Node.js sends `Sec-Fetch-Mode`, but only browsers send this header.
@@ -50,7 +50,7 @@ pub(crate) enum CrossSite {
 pub(crate) struct BrowserPolicy {
     /// Pages of these origins may send requests, and their hosts are names of this server.
     pub(crate) origins: Vec<WebOrigin>,
-    /// Further names of this server. IP addresses and `localhost` always are.
+    /// Additional host names. IP addresses and `localhost` are always accepted.
     pub(crate) hosts: Vec<String>,
     /// Whether the listener uses TLS. The browser has then checked the host name against the certificate.
     pub(crate) has_tls: bool,
@@ -61,13 +61,19 @@ impl BrowserPolicy {
     ///
     /// # Errors
     /// [`CrossSite`].
-    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), CrossSite> {
+    pub(crate) fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), CrossSite> {
         let origin = headers.get(ORIGIN).map(text);
         let is_allowed = |origin: &str| self.origins.iter().any(|allowed| allowed.text == origin);
         if !is_from_browser(headers) || origin.is_some_and(is_allowed) {
             return Ok(());
         }
         self.check_host(headers)?;
+        let is_read = method == Method::GET || method == Method::HEAD;
+        let has = |name: &str, value: &str| headers.get(name).map(text) == Some(value);
+        if is_read && has("sec-fetch-mode", "navigate") && has("sec-fetch-dest", "document") {
+            // The user followed a link, and the linking page cannot read the response.
+            return Ok(());
+        }
         let is_same_origin = match (headers.get(SEC_FETCH_SITE).map(text), origin) {
             // `none`: the user typed the address.
             (Some(site), _) => matches!(site, "same-origin" | "none"),
@@ -75,7 +81,7 @@ impl BrowserPolicy {
                 .split_once("://")
                 .is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host(headers))),
             // Browsers omit `Origin` only from a GET or HEAD, and hide the response from other origins.
-            (None, None) => true,
+            (None, None) => is_read,
         };
         is_same_origin.then_some(()).ok_or(CrossSite::Origin)
     }
@@ -188,14 +194,18 @@ mod tests {
         }
     }
 
-    /// Checks a request to this host with these headers, separated by `|`.
+    /// Checks a GET to this host with these headers, separated by `|`.
     fn check(policy: &BrowserPolicy, host: &str, others: &str) -> Result<(), CrossSite> {
+        policy.check(&Method::GET, &headers(host, others))
+    }
+
+    fn headers(host: &str, others: &str) -> HeaderMap {
         let all = format!("host: {host}|{others}");
         let headers = all.split('|').map(|line| {
             let (name, value) = line.split_once(": ").unwrap();
             (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())
         });
-        policy.check(&headers.collect())
+        headers.collect()
     }
 
     #[test]
@@ -242,6 +252,22 @@ mod tests {
                 "{headers}"
             );
         }
+    }
+
+    #[test]
+    fn link_from_another_site_and_request_without_origin_may_only_read() {
+        let link = "sec-fetch-site: cross-site|sec-fetch-mode: navigate|sec-fetch-dest: document";
+        for others in [link, FIREFOX] {
+            let headers = headers("localhost", others);
+
+            assert_eq!(policy().check(&Method::GET, &headers), Ok(()));
+            assert_eq!(
+                policy().check(&Method::POST, &headers),
+                Err(CrossSite::Origin)
+            );
+        }
+        assert!(check(&policy(), "rebound.example", link).is_err());
+        assert!(check(&policy(), "localhost", &link.replace("document", "iframe")).is_err());
     }
 
     #[test]

@@ -22,6 +22,6 @@ async fn check(
     State(policy): State<Arc<BrowserPolicy>>,
     request: Request,
 ) -> Result<Request, Problems> {
-    policy.check(request.headers())?;
+    policy.check(request.method(), request.headers())?;
     Ok(request)
 }

@@ -155,7 +155,10 @@ async fn chromium_cannot_lease_from_another_site_but_follows_a_link_to_the_statu
     }
     assert_eq!(high(&url).await, Value::Null);
 
-    for target in [url.clone(), named("ids.test")] {
+    page.run(&format!("location = '{url}/metrics'")).await;
+    page.wait_for("body", |text| text.contains("highwater_"))
+        .await;
+    for target in [named("ids.test"), url.clone()] {
         page.run(&format!("location = '{target}/'")).await;
         wait_for_status_page(&mut page, &target).await;
     }

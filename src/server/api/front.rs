@@ -74,7 +74,7 @@ impl Front {
         if request.method() == Method::GET && is_page(request.uri().path()) {
             self.browsers.check_host(request.headers())
         } else {
-            self.browsers.check(request.headers())
+            self.browsers.check(request.method(), request.headers())
         }
     }
 
