@@ -24,8 +24,6 @@ const LOG_MAX: usize = 3;
 const RESERVATIONS: u8 = 2;
 /// Values of a window.
 const WINDOW: u8 = 2;
-/// The value of the advance. It is the lowest of the first window, so that window survives only if the value is taken.
-const ADVANCE_TO: u8 = 1;
 
 /// A rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +38,7 @@ enum Broken {
     /// An advance ends no window.
     OpenAfterAdvance,
     /// Values are taken while an advance is in flight.
-    NotHeld,
+    NotPaused,
     /// An advance whose outcome is unknown ends no window.
     OpenAfterUnknown,
     /// Values that were taken and not proved are given again.
@@ -127,7 +125,7 @@ struct Node {
     /// The reservation that is not answered yet.
     reserving: Option<(usize, Leadership)>,
     /// The place of the advance that this node has in flight. Until its outcome is known, the window grants nothing.
-    held: Option<(usize, Leadership)>,
+    paused: Option<(usize, Leadership)>,
     /// The proof under way, and whether another node has answered it: with this one that is a majority.
     round: Option<(Leadership, bool)>,
 }
@@ -173,6 +171,27 @@ struct Cluster {
     broken: Broken,
     /// The second lease is under a key, else it is one as the first.
     second: Second,
+    advance: Advance,
+}
+
+/// What the advance does to the first window.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Advance {
+    /// It covers the whole window.
+    Ends,
+    /// It covers the first value, so the window survives if that value is taken.
+    MayKeep,
+    Rejected,
+}
+
+impl Advance {
+    fn to(self) -> u8 {
+        match self {
+            Self::Ends => WINDOW,
+            Self::MayKeep => 1,
+            Self::Rejected => 0,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -240,8 +259,8 @@ impl State {
     ) -> Option<Commanded> {
         let by = self.leads(node)?;
         // A node has one entry in flight at a time.
-        let Node { log, held, .. } = &mut self.nodes[node];
-        if log.len() == LOG_MAX || held.is_some() {
+        let Node { log, paused, .. } = &mut self.nodes[node];
+        if log.len() == LOG_MAX || paused.is_some() {
             return None;
         }
         log.push(Entry { by, command });
@@ -277,7 +296,7 @@ impl State {
             return None;
         }
         self.advance = self.propose(node, Command::Advance(to), (0, to))?;
-        self.nodes[node].held = Some((self.nodes[node].log.len() - 1, self.leads(node)?));
+        self.nodes[node].paused = Some((self.nodes[node].log.len() - 1, self.leads(node)?));
         Some(())
     }
 
@@ -333,6 +352,8 @@ impl Cluster {
     /// What becomes of the state, or `None` where this cannot happen.
     fn step(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
+            // A window survives only within its leadership, so one leader change is enough for those advances.
+            Action::Elect(..) if self.advance != Advance::Ends && state.leaderships == 2 => None,
             Action::Elect(node, voter) => state.elect(node, voter),
             Action::Append(from, to) => self.append(state, from, to),
             Action::Reserve(node) => state.reserve(node),
@@ -470,7 +491,7 @@ impl Cluster {
 
     /// The proposer learns the outcome of its advance, or stops waiting for it. Another node may have answered it already.
     fn release(&self, state: &mut State, node: usize) -> Option<()> {
-        let (at, by) = state.nodes[node].held.take()?;
+        let (at, by) = state.nodes[node].paused.take()?;
         let lowest = state.nodes[node]
             .window
             .filter(|window| window.free <= window.end);
@@ -545,7 +566,7 @@ impl Cluster {
 
     /// The next value of the node's window, which is of the leadership that it has.
     fn take(&self, state: &mut State, node: usize) -> Option<u8> {
-        if state.nodes[node].held.is_some() && !self.is(Broken::NotHeld) {
+        if state.nodes[node].paused.is_some() && !self.is(Broken::NotPaused) {
             return None;
         }
         let leads = state.leads(node);
@@ -605,7 +626,7 @@ impl Model for Cluster {
             log: Vec::new(),
             window: None,
             reserving: None,
-            held: None,
+            paused: None,
             round: None,
         };
         // Whoever leads first is as good as any other.
@@ -653,11 +674,7 @@ impl Model for Cluster {
                 Action::ProposeTaken(node),
                 Action::Release(node),
             ]);
-            actions.push(Action::ProposeAdvance(node, ADVANCE_TO));
-            // To plain leases, a rejected command looks like an advance that the window survives.
-            if self.second == Second::Keyed {
-                actions.push(Action::ProposeAdvance(node, 0));
-            }
+            actions.push(Action::ProposeAdvance(node, self.advance.to()));
         }
     }
 
@@ -670,16 +687,20 @@ impl Model for Cluster {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("unique and ordered", |_, state: &State| !state.wrong),
-            Property::sometimes("a window survives an advance", |_, state: &State| {
-                let survives = |node: &Node| {
-                    let later = node
-                        .window
-                        .and_then(|window| node.log.get(window.entry + 1));
-                    node.held.is_none()
-                        && later.is_some_and(|later| later.command == Command::Advance(ADVANCE_TO))
-                };
-                state.advance == Commanded::Done && state.nodes.iter().any(survives)
-            }),
+            Property::sometimes(
+                "a window survives the advance",
+                |cluster: &Self, state: &State| {
+                    let advance = Command::Advance(cluster.advance.to());
+                    let survives = |node: &Node| {
+                        let later = node
+                            .window
+                            .and_then(|window| node.log.get(window.entry + 1));
+                        node.paused.is_none() && later.is_some_and(|later| later.command == advance)
+                    };
+                    cluster.advance == Advance::Ends
+                        || state.advance == Commanded::Done && state.nodes.iter().any(survives)
+                },
+            ),
             Property::sometimes("all is answered", |_, state: &State| {
                 state.granted.len() == 2 && state.advance == Commanded::Done
             }),
@@ -687,15 +708,21 @@ impl Model for Cluster {
     }
 }
 
-fn check(broken: Broken, second: Second) -> impl Checker<Cluster> {
-    let cluster = Cluster { broken, second };
+fn check(broken: Broken, second: Second, advance: Advance) -> impl Checker<Cluster> {
+    let cluster = Cluster {
+        broken,
+        second,
+        advance,
+    };
     cluster.checker().threads(2).spawn_bfs().join()
 }
 
 #[test]
 fn in_every_state_values_are_unique_and_ordered() {
     for second in [Second::Lease, Second::Keyed] {
-        check(Broken::Nothing, second).assert_properties();
+        for advance in [Advance::Ends, Advance::MayKeep, Advance::Rejected] {
+            check(Broken::Nothing, second, advance).assert_properties();
+        }
     }
 }
 
@@ -706,7 +733,7 @@ fn without_any_one_of_the_rules_a_state_is_reached_in_which_they_are_not() {
         (Broken::WindowsKept, Second::Lease),
         (Broken::LateReservation, Second::Lease),
         (Broken::OpenAfterAdvance, Second::Lease),
-        (Broken::NotHeld, Second::Lease),
+        (Broken::NotPaused, Second::Lease),
         (Broken::OpenAfterUnknown, Second::Lease),
         (Broken::GivenAgain, Second::Lease),
         (Broken::AnyReservation, Second::Keyed),
@@ -714,7 +741,7 @@ fn without_any_one_of_the_rules_a_state_is_reached_in_which_they_are_not() {
         (Broken::NoLastWord, Second::Lease),
         (Broken::AnyWitness, Second::Lease),
     ] {
-        let found = check(broken, second).discovery("unique and ordered");
+        let found = check(broken, second, Advance::Ends).discovery("unique and ordered");
         assert!(found.is_some(), "{broken:?} is not found");
     }
 }

@@ -260,6 +260,25 @@ async fn quota_pays_for_the_windows_that_a_request_discards() {
 }
 
 #[tokio::test]
+async fn concurrent_keyed_leases_share_the_last_window() {
+    let cluster = Secured::start(ClusterSize::One).await;
+    let node = &cluster.leader;
+    for round in 0..10 {
+        node.create(&format!("s{round}"), r#"{"cache":100,"max_value":100}"#)
+            .await;
+        let request = format!("POST /v1/sequences/s{round}/leases?count=60&timeout=60s");
+
+        let (a, b) = tokio::join!(node.send(&request, "", "a"), node.send(&request, "", "b"));
+
+        let mut statuses = [a.status, b.status];
+        statuses.sort_unstable();
+        assert_eq!(statuses, [201, 409], "{} {}", a.text, b.text);
+        let winner = if a.status == 201 { "a" } else { "b" };
+        assert_eq!(node.send(&request, "", winner).await.json()["last"], 60);
+    }
+}
+
+#[tokio::test]
 async fn concurrent_keyed_leases_are_served_from_any_cache_size() {
     for cache in [1, 1_000_000] {
         let cluster = Secured::start(ClusterSize::One).await;

@@ -4,6 +4,7 @@
 //! the request before anything is taken (I5), and only a sequence whose windows are heavily contended is granted above its mark.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::slice;
 
 use tokio::time::Instant;
@@ -54,29 +55,32 @@ impl Service {
     ) -> Result<Committed, ApiError> {
         let create = self.settings_to_create();
         let command = |parts| Command::GrantTaken { key, parts, create };
-        let mut claims = {
-            let (table, _) = self.table_for_write(by.deadline).await?;
-            let best_case = command(table.best_case(parts)).entitled(by.token);
-            if let names @ 1.. = uncounted_names(&table, &best_case) {
-                table.check_unreserved(names).map_err(ApiError::Refused)?;
+        let tables = self.consensus.tables();
+        let mut claims = match tables.while_read(|table| self.single_claim(table, key, parts)) {
+            Some(claims) => claims,
+            None => {
+                let dry_run = |table: &Table| {
+                    let best_case = command(table.best_case(parts)).entitled(by.token);
+                    self.claims_or_outcome(table, &best_case, parts)
+                };
+                let local = dry_run(&tables.table());
+                // Only a table that has all committed entries may reject or replay the request.
+                let confirmed = match local {
+                    Ok(claims) => Ok(claims),
+                    Err(_) => dry_run(&self.table_for_write(by.deadline).await?.0),
+                };
+                match confirmed {
+                    Ok(claims) => claims,
+                    Err(unchanged) => return Ok(*unchanged),
+                }
             }
-            let outcome = table.dry_run(&best_case);
-            // Only entries advance state time, so an idle table can look full after its keys have become evictable.
-            let is_outdated = matches!(outcome, Outcome::Refused(Refusal::TooManyKeys { .. }))
-                && self.key_shares.has_room(&table, parts.iter().len());
-            if outcome.is_unchanged() && !is_outdated {
-                // A replay names its own entry, and a rejection has none.
-                let entry = EntryId { term: 0, index: 0 };
-                return Ok(Committed { outcome, entry });
-            }
-            claims(&table, parts)
         };
         let committed = loop {
             if let Err(error) = self.charge_failed_claims(caller, &mut claims) {
                 break Err(error);
             }
             if let Err(error) = self.take_claims(&mut claims, by.deadline).await {
-                break Err(error);
+                break self.replay_or(error, key, parts, by).await;
             }
             let committed = self.submit(command(with_taken(parts, &claims)), by).await;
             let Some(closed) = closed_sequence(&committed, parts) else {
@@ -93,6 +97,74 @@ impl Service {
             self.discard(claims.iter_mut());
         }
         committed
+    }
+
+    /// The claim of the usual request, a single lease that plainly fits. It needs no dry run, which copies part of the table.
+    fn single_claim(
+        &self,
+        table: &Table,
+        key: Option<RequestKey>,
+        parts: &GrantParts,
+    ) -> Option<Vec<Claim>> {
+        let is_new = |key| !table.keys().contains(key) && self.key_shares.has_room(table, 1);
+        let fits = |part: &GrantPart| table.reservable(part) == Reservable::Yes;
+        let is_plain = parts.iter().len() == 1 && parts.iter().all(fits) && key.is_none_or(is_new);
+        is_plain.then(|| claims(table, parts))
+    }
+
+    /// The claims of a request, or its rejection or replay if a dry run of its best case changes nothing.
+    fn claims_or_outcome(
+        &self,
+        table: &Table,
+        best_case: &Command,
+        parts: &GrantParts,
+    ) -> Result<Vec<Claim>, Box<Committed>> {
+        let room = match uncounted_names(table, best_case) {
+            0 => Ok(()),
+            names => table.check_unreserved(names),
+        };
+        let outcome = room.map_or_else(Outcome::Refused, |()| table.dry_run(best_case));
+        // Only entries advance state time, so an idle table can look full after its keys have become evictable.
+        let is_outdated = matches!(outcome, Outcome::Refused(Refusal::TooManyKeys { .. }))
+            && self.key_shares.has_room(table, parts.iter().len());
+        if outcome.is_unchanged() && !is_outdated {
+            // A replay names its own entry, and a rejection has none.
+            let entry = EntryId { term: 0, index: 0 };
+            return Err(Box::new(Committed { outcome, entry }));
+        }
+        Ok(claims(table, parts))
+    }
+
+    /// The leader may have rejected a keyed lease because an earlier attempt took the last values, and that attempt may still
+    /// be in flight. So the log checks the key first, with a command that can neither grant nor end a window (I4).
+    async fn replay_or(
+        &self,
+        error: ApiError,
+        key: Option<RequestKey>,
+        parts: &GrantParts,
+        by: By,
+    ) -> Result<Committed, ApiError> {
+        // Of the errors of taking, only the leader's rejections have a position.
+        let (Some(_), ApiError::At { .. }) = (key, &error) else {
+            return Err(error);
+        };
+        let Some(range) = Range::starting_at(0, RangeCount::ONE, NonZeroU64::MIN) else {
+            return Err(error);
+        };
+        // No window is reserved at log index 0.
+        let taken = Some(Taken { index: 0, range });
+        let parts = parts.map(|part| WindowPart {
+            part: part.clone(),
+            taken,
+        });
+        let create = None;
+        let probed = self
+            .submit(Command::GrantTaken { key, parts, create }, by)
+            .await?;
+        match probed.outcome {
+            Outcome::Replayed { .. } | Outcome::Refused(Refusal::KeyReused) => Ok(probed),
+            _ => Err(error),
+        }
     }
 
     /// Takes values for each claim that has none. Claims that may fail go first, so that their failure wastes no other values.
@@ -125,7 +197,7 @@ impl Service {
         result
     }
 
-    /// Decides about the claims that have used up their tries. A grant above the mark ends the window, so the quotas are
+    /// Charges claims that have no tries left. A grant above the mark ends the window, so the quotas are
     /// charged one window for it. If they cannot pay for the window, they pay for another try instead.
     fn charge_failed_claims(
         &self,
@@ -141,8 +213,13 @@ impl Service {
                 caller.is_none_or(|caller| caller.take_discarded(values))
                     && self.quotas.take_discarded(name, values)
             };
-            let sequence = self.consensus.tables().while_read(|table| table.get(name));
-            if pay(sequence.map_or(0, |sequence| sequence.settings.cache())) {
+            let (sequence, reservable) = self
+                .consensus
+                .tables()
+                .while_read(|table| (table.get(name), table.reservable(&claim.total)));
+            // Near `max_value`, only the window may still have enough values.
+            let fits_above_mark = !matches!(reservable, Reservable::No(_));
+            if fits_above_mark && pay(sequence.map_or(0, |sequence| sequence.settings.cache())) {
                 claim.skips_window = true;
             } else if pay(claim.total.count.get().into()) {
                 claim.tries_left = 1;

@@ -9,7 +9,7 @@ use super::extract::By;
 use crate::sequence::{Command, Imported, Outcome, SequenceName};
 
 impl Service {
-    /// Has a change of sequences applied, unless a read shows that it would change nothing.
+    /// Applies a change, unless a read shows that it would change nothing.
     ///
     /// # Errors
     /// [`ApiError`], which says whether the command may have been applied.
@@ -26,7 +26,7 @@ impl Service {
         let (table, leader) = self.table_for_write(by.deadline).await?;
         // An advance below the mark still has to end a window that holds a lower value. Only the leader of the last entry can
         // have such a window: earlier leaders can no longer confirm their leadership, and later ones reserve above the mark.
-        let is_passed = |name: &SequenceName, to| {
+        let windows_are_above = |name: &SequenceName, to| {
             leader == Some(self.consensus.node()) && self.consensus.windows_are_above(name, to)
         };
         let outcome = table.dry_run(command);
@@ -36,7 +36,7 @@ impl Service {
                 table.get(name).as_ref() == Some(sequence)
             }
             (Command::Advance { sequence, to }, Outcome::Advanced { previous, high, .. }) => {
-                previous == high && is_passed(sequence, *to)
+                previous == high && windows_are_above(sequence, *to)
             }
             (Command::Import { parts }, Outcome::Imported { parts: outcomes }) => parts
                 .iter()
@@ -47,7 +47,11 @@ impl Service {
                         previous,
                         high,
                         ..
-                    } => !fresh && previous == high && is_passed(&part.sequence, part.at_least),
+                    } => {
+                        !fresh
+                            && previous == high
+                            && windows_are_above(&part.sequence, part.at_least)
+                    }
                     Imported::Refused(_) => true,
                 }),
             _ => false,

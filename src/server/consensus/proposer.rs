@@ -215,9 +215,9 @@ impl Staged {
 
     /// Commits the entry. The windows that it could end grant nothing until its outcome shows whether they may continue.
     async fn commit(&self, consensus: &Consensus) -> Result<Applied, ForwardReply> {
-        let is_holding = consensus.cached.hold(self.batches());
+        let is_paused = consensus.cached.pause(self.batches());
         let committed = self.propose(consensus).await;
-        if is_holding {
+        if is_paused {
             let (appended, outcomes) = match &committed {
                 Ok(applied) => (self.group.len(), applied.batches.as_slice()),
                 Err(ForwardReply::NotLeader { .. }) => (0, [].as_slice()),

@@ -25,9 +25,11 @@ pub(super) enum Told {
     Refused(RangeCount, Refusal),
     /// The disk is full.
     DiskFull,
-    /// A window is open, but it is too small for all the leases that waited for it.
-    Contended,
-    /// The entry that the line was held for has left its windows open.
+    /// A window is open.
+    Opened,
+    /// A window is open, but the leases that waited for it need this many values, which is more than it has.
+    Contended(u64),
+    /// The entry that the line was paused for has left its windows open.
     Released,
 }
 
@@ -55,7 +57,7 @@ pub(super) struct Line {
     /// The table may have no record of windows reserved up to this log index. They serve answers, but no commands.
     unrecorded_through: u64,
     /// Set while an entry that could end the windows is in flight. No values are taken until its outcome is known.
-    pub(super) held: Option<watch::Sender<Told>>,
+    pub(super) paused: Option<watch::Sender<Told>>,
 }
 
 /// A reservation on its way.
@@ -116,7 +118,7 @@ impl Line {
     }
 
     /// The entry at this index has removed the table's record of the sequence's window.
-    pub(super) fn unrecord(&mut self, index: u64) {
+    pub(super) fn mark_unusable_for_commands(&mut self, index: u64) {
         self.unrecorded_through = self.unrecorded_through.max(index);
     }
 
@@ -176,7 +178,8 @@ impl Line {
                 metrics.lost(Loss::Remainder, passed.map_or(0, |window| window.free()));
                 let values = values_from(reserved.range.first(), reserved.range);
                 let demand = self.reserving.as_ref().map(|reserving| reserving.demand);
-                (Some(values) < demand).then_some(Told::Contended)
+                let excessive = demand.filter(|demand| values < *demand);
+                Some(excessive.map_or(Told::Opened, Told::Contended))
             }
             Reply::Applied(_, Outcome::Refused(refusal)) => {
                 self.is_last |= matches!(refusal, Refusal::Exhausted { .. });
@@ -184,7 +187,7 @@ impl Line {
             }
             Reply::Applied(..) | Reply::Lost => {
                 // It may have replaced the table's record.
-                self.unrecord(self.latest_index());
+                self.mark_unusable_for_commands(self.latest_index());
                 None
             }
             Reply::DiskFull => Some(Told::DiskFull),

@@ -3,8 +3,8 @@
 //!
 //! That every value is unique, and that values follow the order of requests, is argued in `docs/cached-sequences.md`.
 
-mod hold;
 mod line;
+mod pause;
 mod windows;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,6 +31,8 @@ use crate::server::types::{Leadership, NodeId};
 
 /// Reservations of one batch: with the longest names they fit.
 const RESERVATIONS_MAX: usize = 256;
+/// How many windows may open for a command without serving it. Each of them can discard the one before.
+const COMMAND_WINDOWS: usize = 4;
 
 /// A lease of a cached sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -237,6 +239,14 @@ impl Consensus {
         taking
     }
 
+    /// Whether the sequence of this lease has this many values above its mark.
+    fn has_values_left(&self, lease: &CachedLease, values: u64) -> bool {
+        let found = self
+            .tables
+            .while_read(|table| table.get(&lease.part.sequence));
+        found.is_some_and(|found| u128::from(values) <= found.settings.remaining_above(found.high))
+    }
+
     /// What came of it in the end.
     async fn settled(
         &self,
@@ -245,7 +255,8 @@ impl Consensus {
         mut taking: Taking,
         deadline: Instant,
     ) -> CachedReply {
-        let mut is_fresh = false;
+        let (mut is_fresh, mut opened) = (false, 0);
+        let is_command = lease.taken_for == TakenFor::Command;
         loop {
             match taking {
                 Taking::Given(grant, entry) => return CachedReply::Given(grant, entry),
@@ -257,16 +268,22 @@ impl Consensus {
                     Ok(()) => is_fresh = true,
                     Err(_) => return CachedReply::NotTaken,
                 },
+                Taking::Waits(_) if is_command && opened == COMMAND_WINDOWS => {
+                    return CachedReply::Refused(Refusal::WindowClosed);
+                }
                 Taking::Waits(mut told) => match timeout_at(deadline, heard(&mut told)).await {
                     Ok(Told::Refused(count, refusal)) if count == lease.part.count => {
                         return CachedReply::Refused(refusal);
                     }
                     Ok(Told::DiskFull) => return CachedReply::DiskFull,
                     // The next reservation would overtake the command. The window that it ends instead is smaller than the demand.
-                    Ok(Told::Contended) if lease.taken_for == TakenFor::Command => {
+                    Ok(Told::Contended(demand))
+                        if is_command && self.has_values_left(lease, demand) =>
+                    {
                         return CachedReply::NotCached;
                     }
-                    Ok(Told::Nothing | Told::Refused(..) | Told::Contended | Told::Released) => {}
+                    Ok(Told::Opened | Told::Contended(_)) => opened += 1,
+                    Ok(Told::Nothing | Told::Refused(..) | Told::Released) => {}
                     Err(_elapsed) => return CachedReply::NotTaken,
                 },
             }

@@ -2,7 +2,7 @@
 //!
 //! All of them belong to one leadership, and go with it: a later one of the same node has none of them, because others may
 //! have granted higher values between the two. While another command on a sequence is in flight, the sequence's line is
-//! held and grants nothing. Unless the outcome shows that the command has no effect on the free values, the line then ends
+//! paused and grants nothing. Unless the outcome shows that the command has no effect on the free values, the line then ends
 //! together with its reservation in flight. Values therefore only rise (I2), and a rejected command loses none (I5).
 
 use std::collections::BTreeMap;
@@ -58,8 +58,8 @@ pub(super) struct Windows {
     /// Not used since there were half as many as may be.
     older: BTreeMap<SequenceName, Line>,
     wishes: Wishes,
-    /// The sequences whose lines are held for the entry in flight.
-    held: Vec<SequenceName>,
+    /// The sequences whose lines are paused for the entry in flight.
+    paused: Vec<SequenceName>,
 }
 
 /// Reservations that were not proposed yet.
@@ -103,8 +103,8 @@ impl Windows {
         let Some(line) = self.lines.get_mut(sequence) else {
             return Taking::NotCached;
         };
-        if let Some(held) = &line.held {
-            return Taking::Waits(held.subscribe());
+        if let Some(paused) = &line.paused {
+            return Taking::Waits(paused.subscribe());
         }
         if let Some((grant, entry)) = line.take(*count, taken_for, &self.metrics) {
             // Not for a command: the next reservation would end the window that it is of.
@@ -127,9 +127,9 @@ impl Windows {
         Taking::Waits(reserving.told.subscribe())
     }
 
-    /// Holds the lines that these commands could end, and returns whether any line is held. Call it before the commands are
+    /// Pauses the lines that these commands could end, and returns whether any line is paused. Call it before the commands are
     /// proposed. Then call [`Windows::conclude`] for each command that may have been applied, and [`Windows::release`].
-    pub(super) fn hold<'a>(&mut self, commands: impl Iterator<Item = &'a Command>) -> bool {
+    pub(super) fn pause<'a>(&mut self, commands: impl Iterator<Item = &'a Command>) -> bool {
         if self.lines.is_empty() && self.older.is_empty() {
             return false;
         }
@@ -141,16 +141,16 @@ impl Windows {
                 continue;
             }
             command.each_closed(|sequence| {
-                if let Some(line) = self.line_mut(sequence).filter(|line| line.held.is_none()) {
-                    line.held = Some(watch::Sender::new(Told::Nothing));
-                    self.held.push(sequence.clone());
+                if let Some(line) = self.line_mut(sequence).filter(|line| line.paused.is_none()) {
+                    line.paused = Some(watch::Sender::new(Told::Nothing));
+                    self.paused.push(sequence.clone());
                 }
             });
         }
-        !self.held.is_empty()
+        !self.paused.is_empty()
     }
 
-    /// Ends the held lines whose free values this command has made unusable. `applied` is the index of its entry and its
+    /// Ends the paused lines whose free values this command has made unusable. `applied` is the index of its entry and its
     /// outcome, if these are known.
     pub(super) fn conclude(&mut self, command: &Command, applied: Option<(u64, &Outcome)>) {
         match (command, applied) {
@@ -159,7 +159,7 @@ impl Windows {
                 Command::Create { sequence, .. },
                 Some((index, Outcome::Created { fresh: false, .. })),
             ) => {
-                self.unrecord(sequence, index);
+                self.mark_unusable_for_commands(sequence, index);
             }
             (
                 Command::Advance { sequence, to } | Command::AdvanceKeyed { sequence, to, .. },
@@ -176,11 +176,11 @@ impl Windows {
         }
     }
 
-    /// Lets the held lines that have not ended grant again.
+    /// Lets the paused lines that have not ended grant again.
     pub(super) fn release(&mut self) {
-        for sequence in mem::take(&mut self.held) {
-            if let Some(held) = self.line_mut(&sequence).and_then(|line| line.held.take()) {
-                held.send_replace(Told::Released);
+        for sequence in mem::take(&mut self.paused) {
+            if let Some(paused) = self.line_mut(&sequence).and_then(|line| line.paused.take()) {
+                paused.send_replace(Told::Released);
             }
         }
     }
@@ -192,21 +192,21 @@ impl Windows {
 
     fn advanced(&mut self, sequence: &SequenceName, to: u64, index: u64) {
         if self.is_above(sequence, to) {
-            self.unrecord(sequence, index);
+            self.mark_unusable_for_commands(sequence, index);
         } else {
             self.end(sequence);
         }
     }
 
-    fn unrecord(&mut self, sequence: &SequenceName, index: u64) {
+    fn mark_unusable_for_commands(&mut self, sequence: &SequenceName, index: u64) {
         if let Some(line) = self.line_mut(sequence) {
-            line.unrecord(index);
+            line.mark_unusable_for_commands(index);
         }
     }
 
-    /// Ends a held line. Any other line was created after the hold, so its reservations follow the entry in the log.
+    /// Ends a paused line. Any other line was created after the pause, so its reservations follow the entry in the log.
     fn end(&mut self, sequence: &SequenceName) {
-        if let Some(line) = self.line(sequence).filter(|line| line.held.is_some()) {
+        if let Some(line) = self.line(sequence).filter(|line| line.paused.is_some()) {
             self.metrics.lost(Loss::Command, line.free());
             self.lines.remove(sequence);
             self.older.remove(sequence);
@@ -347,7 +347,7 @@ mod tests {
     impl Windows {
         /// An entry with these commands, whose outcome is unknown.
         fn close(&mut self, commands: &[Command]) {
-            self.hold(commands.iter());
+            self.pause(commands.iter());
             for command in commands {
                 self.conclude(command, None);
             }
@@ -559,8 +559,8 @@ mod tests {
         world.0.settle(leadership(1, 1), &wish, reserved(6, 5, 31));
 
         assert!(first.has_changed().is_err() && second.has_changed().is_err());
-        assert_eq!(*first.borrow_and_update(), Told::Nothing);
-        assert_eq!(*second.borrow_and_update(), Told::Nothing);
+        assert_eq!(*first.borrow_and_update(), Told::Opened);
+        assert_eq!(*second.borrow_and_update(), Told::Opened);
         assert_eq!(world.given(20), (5, 24, 6));
     }
 
@@ -639,7 +639,7 @@ mod tests {
 
     #[test]
     fn window_is_contended_if_its_waiters_need_more_values_than_it_has() {
-        for (second, expected) in [(4, Told::Nothing), (5, Told::Contended)] {
+        for (second, expected) in [(4, Told::Opened), (5, Told::Contended(11))] {
             let mut world = World::new();
             let told = world.waits(6);
             let _second = world.waits(second);
@@ -651,9 +651,9 @@ mod tests {
     }
 
     #[test]
-    fn held_line_grants_nothing_and_survives_a_rejected_command() {
+    fn paused_line_grants_nothing_and_survives_a_rejected_command() {
         let mut world = World::with(1, 100);
-        assert!(world.0.hold([advance(500)].iter()));
+        assert!(world.0.pause([advance(500)].iter()));
         let told = world.waits(1);
         assert!(world.wishes().is_empty());
 
@@ -676,7 +676,7 @@ mod tests {
             let mut world = World::with(1, 100);
             world.given(10);
 
-            world.0.hold([advance(to)].iter());
+            world.0.pause([advance(to)].iter());
             world.0.conclude(&advance(to), Some((6, &advanced)));
             world.0.release();
 

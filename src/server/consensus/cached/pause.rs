@@ -6,12 +6,12 @@ use crate::sequence::{Batch, BatchOutcome};
 impl Cached {
     /// Pauses the windows that these batches could end, before the batches are proposed. If it returns true, call
     /// [`Cached::release`] before the next entry is proposed.
-    pub(in crate::server::consensus) fn hold<'a>(
+    pub(in crate::server::consensus) fn pause<'a>(
         &self,
         batches: impl Iterator<Item = &'a Batch>,
     ) -> bool {
         self.windows()
-            .hold(batches.flat_map(|batch| &batch.commands))
+            .pause(batches.flat_map(|batch| &batch.commands))
     }
 
     /// Ends the paused windows that these batches have made unusable, and resumes the others. It needs every batch that may
