@@ -1,5 +1,6 @@
 //! What goes wrong in a run, and when: drawn from its seed before it begins.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use rand::Rng;
@@ -107,6 +108,23 @@ pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<Ste
         });
         begins += Duration::from_millis(chance.random_range(100..1_200));
     }
+    // Every run has one delay of each scope, in different halves of the run.
+    let mut scopes = [Scope::OneFlow, Scope::Replies];
+    scopes.shuffle(chance);
+    for (scope, half) in scopes.into_iter().zip([Duration::ZERO, length / 2]) {
+        let earliest = half + Duration::from_millis(700);
+        let begins = chance.random_range(earliest..half + length / 2 - delay::LENGTH);
+        let ends = begins + delay::LENGTH;
+        // Other faults usually prevent the election that makes delayed replies dangerous.
+        if scope == Scope::Replies && chance.random_bool(0.6) {
+            clear(&mut steps, begins - Duration::from_millis(500)..ends);
+        }
+        steps.push(Step {
+            begins,
+            ends,
+            fault: Fault::Delay(Who::Leader, scope, chance.random()),
+        });
+    }
     // At most one machine loses its store: the promises are kept by a majority of stores.
     if chance.random_bool(0.3) {
         steps.push(Step {
@@ -115,20 +133,16 @@ pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<Ste
             fault: Fault::LoseStore(chance.random_range(1..=nodes)),
         });
     }
-    // Every run has one delay of each scope, in different halves of the run.
-    let mut scopes = [Scope::OneFlow, Scope::Replies];
-    scopes.shuffle(chance);
-    for (scope, half) in scopes.into_iter().zip([Duration::ZERO, length / 2]) {
-        let earliest = half + Duration::from_millis(700);
-        let begins = chance.random_range(earliest..half + length / 2 - delay::LENGTH);
-        steps.push(Step {
-            begins,
-            ends: begins + delay::LENGTH,
-            fault: Fault::Delay(Who::Leader, scope, chance.random()),
-        });
-    }
     steps.sort_by_key(|step| step.begins);
     steps
+}
+
+/// Removes the steps that begin in this period, and shortens those that reach into it.
+fn clear(steps: &mut Vec<Step>, period: Range<Duration>) {
+    steps.retain(|step| !period.contains(&step.begins));
+    for step in steps.iter_mut().filter(|step| step.begins < period.start) {
+        step.ends = step.ends.min(period.start);
+    }
 }
 
 fn fault(chance: &mut StdRng, nodes: u64) -> Fault {
