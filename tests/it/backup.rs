@@ -284,7 +284,7 @@ async fn a_backup_says_how_fast_sequences_rose_and_a_restore_makes_a_suggestion_
     let high = send("GET", &photos, "", &[]).await.json()["high"].as_u64();
     let narrow = format!("{{\"max_value\":{}}}", high.unwrap() + 1);
     assert_eq!(send("PATCH", &photos, &narrow, &[]).await.status, 200);
-    std::fs::remove_file(&file).unwrap();
+    fs::remove_file(&file).unwrap();
     backed_up(&url, &file);
     wait_until("the suggestion grows with the age", async || {
         1_000_000

@@ -244,6 +244,13 @@ mod tests {
         changes.map(Command::Token)
     }
 
+    fn largest_name_limit() -> Command {
+        Command::LimitNames {
+            token: "x".repeat(64).parse().unwrap(),
+            limit: u64::MAX,
+        }
+    }
+
     const KEY: RequestKey = RequestKey {
         id: u128::MAX,
         request: u128::MAX,
@@ -300,10 +307,7 @@ mod tests {
                 sequence,
                 to: u64::MAX,
             },
-            Command::LimitNames {
-                token: "x".repeat(64).parse().unwrap(),
-                limit: u64::MAX,
-            },
+            largest_name_limit(),
             largest_lease(),
             largest_taken(),
             largest_import(),
