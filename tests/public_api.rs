@@ -59,7 +59,6 @@ use highwater::{
     IMPORT_PARTS_MAX, IdForm, NAME_LENGTH_MAX, NUMBER_SAFE_MAX, NameError, Range, RangeCount,
     RangeError, Scope, ScopeError, Scopes, ScopesError, SecretError, SequenceName, Settings,
     SettingsError, TokenLimits, TokenName, TokenNameError, TokenSecret, TokenSecretError, cli,
-    client,
 };
 
 /// Stands in for a value of any type. The checks below are only compiled, never run.
