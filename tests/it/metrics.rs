@@ -275,7 +275,7 @@ async fn every_value_that_was_reserved_is_granted_lost_or_can_still_be_granted()
     );
 
     // 11 to 1,000 end here.
-    post(&url, "/v1/sequences/p/advance", &json!({"to": 1}), &[]).await;
+    post(&url, "/v1/sequences/p/advance", &json!({"to": 20}), &[]).await;
     assert_eq!(counted(&leader, &lost("command")).await, 990);
 
     // So much of a window has the next one reserved.
@@ -300,7 +300,7 @@ async fn every_value_that_was_reserved_is_granted_lost_or_can_still_be_granted()
 }
 
 #[tokio::test]
-async fn what_is_taken_for_a_key_that_was_used_before_is_lost() {
+async fn replayed_lease_loses_no_reserved_values() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let (_, leader) = cached(&mut cluster).await;
@@ -311,9 +311,9 @@ async fn what_is_taken_for_a_key_that_was_used_before_is_lost() {
     assert_eq!(keyed().await, first, "I4");
 
     assert_eq!(counted(&leader, RESERVED).await, 1_000);
-    assert_eq!(counted(&leader, &lost("refused")).await, 5);
-    post(&leader, "/v1/sequences/p/advance", &json!({"to": 1}), &[]).await;
-    assert_eq!(counted(&leader, &lost("command")).await, 990);
+    assert_eq!(counted(&leader, &lost("refused")).await, 0);
+    post(&leader, "/v1/sequences/p/advance", &json!({"to": 20}), &[]).await;
+    assert_eq!(counted(&leader, &lost("command")).await, 995);
 }
 
 #[tokio::test]
