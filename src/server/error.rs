@@ -349,6 +349,7 @@ mod tests {
         ServerError::Join(_) => [
             ServerError::Join(JoinError::Refused { reason: "REASON".to_owned() }),
             ServerError::Join(JoinError::NeverJoined { own: own(), other: other().to_string() }),
+            ServerError::Join(JoinError::Superseded { own: own(), other: other().to_string() }),
             ServerError::Join(JoinError::OtherCluster { pinned: own(), other: other().to_string() }),
             ServerError::Join(JoinError::NotUnderstood { reason: "REASON".to_owned() })
         ],

@@ -44,6 +44,17 @@ pub(crate) enum JoinError {
         /// The cluster that responded.
         other: String,
     },
+    /// The `--join` nodes belong to a cluster that was restored after this directory's.
+    #[error(
+        "this directory belongs to cluster {own}, but the nodes given by --join belong to the restored cluster {other}: to join \
+         them, use an empty data directory; only if the two clusters are unrelated, remove --join"
+    )]
+    Superseded {
+        /// The directory's cluster.
+        own: ClusterId,
+        /// The cluster that responded.
+        other: String,
+    },
     /// The `--join` nodes are not in the pinned cluster.
     #[error(
         "the nodes given by --join belong to cluster {other}, but --cluster-id is {pinned}: give --join the nodes of that cluster"
@@ -118,8 +129,8 @@ impl Node {
         timeout(ASK_TIMEOUT, check).await.unwrap_or(Ok(()))
     }
 
-    /// Resolves if this node is alone in a cluster that it created, and `--join` names another cluster.
-    pub(super) async fn never_joined(&self, consensus: &Consensus) -> JoinError {
+    /// Resolves if `--join` shows that this node must not serve the cluster in its directory.
+    pub(super) async fn join_conflict(&self, consensus: &Consensus) -> JoinError {
         match self.check_join(consensus).await {
             Ok(()) => std::future::pending().await,
             Err(error) => error,
@@ -133,15 +144,20 @@ impl Node {
             return Ok(());
         };
         let client = client(way, self.admin_token.as_ref())?;
-        let other = loop {
+        let (other, epoch) = loop {
             match client.cluster().await {
-                Ok(there) => break there.cluster,
+                Ok(there) => break (there.cluster, there.epoch),
                 Err(_) => tokio::time::sleep(ROUND_PAUSE).await,
             }
         };
         let own = record.cluster;
         if other == own.to_string() {
             return Ok(());
+        }
+        // Old members would serve beside their restored successor and repeat its ids (I1). A node
+        // that lost its data starts at the first epoch, so it can never stop a member this way.
+        if self.config.bootstrap.cluster_id.is_none() && consensus.tables().epoch() < epoch {
+            return Err(JoinError::Superseded { own, other });
         }
         if !self.ignores_join(consensus).await {
             return Err(JoinError::NeverJoined { own, other });

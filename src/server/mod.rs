@@ -304,7 +304,7 @@ impl Node {
             failure = failed => ServerError::store(self.dir.path(), failure),
             reason = consensus.ended() => ServerError::Ended { reason },
             refused = refused => refused.into(),
-            mistake = self.never_joined(consensus) => mistake.into(),
+            mistake = self.join_conflict(consensus) => mistake.into(),
             lost = lost => lost.into(),
             conflict = self.failed_probation() => conflict.into(),
             diverged = consensus.diverged() => diverged.into(),

@@ -10,6 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::node::{Node, lease, serve, serve_at, wait_until, wait_until_ready, with};
+use crate::restore::{backup_of, restored};
 use crate::world::send;
 
 /// Answers with these bytes whoever has said something, and then keeps the connection.
@@ -145,4 +146,26 @@ async fn member_restarts_and_warns_when_join_names_another_cluster() {
     let url = wait_until_ready(&path.join("2")).await;
     assert_eq!(lease(&[url]).await.cluster(), own);
     assert!(member.terminate().await.success());
+}
+
+#[tokio::test]
+async fn old_member_exits_when_join_names_the_restored_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let (first, first_url, old) = alone(path, "first").await;
+    let member = joins(path, "2", &first_url);
+    wait_until_ready(&path.join("2")).await;
+    assert!(member.terminate().await.success());
+    assert!(first.terminate().await.success());
+    let backup = path.join("backup");
+    backup_of(&path.join("first"), &backup);
+    restored(&backup, &path.join("restored"), &["--no-advance"]);
+    let (_restored, restored_url, new) = alone(path, "restored").await;
+
+    let error = joins(path, "2", &restored_url).wait_until_failed().await;
+
+    let expected = format!(
+        "this directory belongs to cluster {old}, but the nodes given by --join belong to the restored cluster {new}"
+    );
+    assert!(error.contains(&expected), "{error}");
 }

@@ -36,7 +36,7 @@ fn make(file: &Path, data_dir: &Path, choices: &[&str]) {
 }
 
 /// A backup of a stopped node's directory.
-fn backup_of(data_dir: &Path, file: &Path) {
+pub(crate) fn backup_of(data_dir: &Path, file: &Path) {
     let (file, from) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
     let said = highwater(&["backup", file, "--from-dir", from]);
     assert_eq!(said.exit, 0, "{}", said.err);
