@@ -11,7 +11,7 @@ const LEASES: &str = "/v1/sequences/p/leases";
 
 /// A cluster that requires tokens.
 struct Secured {
-    _cluster: LocalCluster,
+    nodes: LocalCluster,
     _directory: tempfile::TempDir,
     leader: Caller,
     /// The leader, if there is only one node.
@@ -48,7 +48,7 @@ impl Secured {
             token: token.clone(),
         });
         Self {
-            _cluster: cluster,
+            nodes: cluster,
             _directory: directory,
             leader,
             follower,
@@ -257,6 +257,41 @@ async fn quota_pays_for_the_windows_that_a_request_discards() {
 
     assert_eq!(limited.status, 503, "{}", limited.text);
     assert_eq!(unlimited.status, 201, "{}", unlimited.text);
+}
+
+#[tokio::test]
+async fn retry_is_not_rejected_while_its_first_attempt_holds_the_last_values() {
+    let cluster = Secured::start(ClusterSize::Three).await;
+    let (nodes, leader) = (&cluster.nodes, &cluster.leader);
+    leader.create("p", r#"{"cache":100,"max_value":100}"#).await;
+    leader.next("").await;
+    let mut followers = nodes.ids();
+    followers.retain(|id| nodes.url(*id).as_ref() != Some(&leader.url));
+    for id in &followers {
+        nodes.freeze(*id, PATIENCE).await.unwrap();
+    }
+    let lease = async |timeout: &str| {
+        let request = format!("POST {LEASES}?count=99&timeout={timeout}");
+        leader.send(&request, "", "k").await
+    };
+    lease("100ms").await;
+
+    let (retry, ()) = tokio::join!(lease("60s"), async {
+        // This read times out, so the retry has arrived before the first attempt can commit.
+        leader
+            .send("GET /v1/sequences/p?timeout=100ms", "", "")
+            .await;
+        for id in &followers {
+            nodes.thaw(*id).unwrap();
+        }
+    });
+
+    assert_eq!(
+        retry.status,
+        lease("60s").await.status,
+        "I4: {}",
+        retry.text
+    );
 }
 
 #[tokio::test]
