@@ -155,9 +155,8 @@ async fn chromium_cannot_lease_from_another_site_but_follows_a_link_to_the_statu
     }
     assert_eq!(high(&url).await, Value::Null);
 
-    page.run(&format!("location = '{url}/metrics'")).await;
-    page.wait_for("body", |text| text.contains("highwater_"))
-        .await;
+    page.run(&format!("location = '{url}/v1/cluster'")).await;
+    page.wait_for("body", |text| text.contains("members")).await;
     for target in [named("ids.test"), url.clone()] {
         page.run(&format!("location = '{target}/'")).await;
         wait_for_status_page(&mut page, &target).await;

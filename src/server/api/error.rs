@@ -204,10 +204,7 @@ impl ApiError {
                 ProblemCode::MethodNotAllowed,
                 "the Allow header names the path's methods",
             ),
-            Self::TlsRequired => kind(
-                ProblemCode::TlsRequired,
-                "write https:// in the node's address",
-            ),
+            Self::TlsRequired => access::tls_required(),
             Self::Hosts { .. } => kind(ProblemCode::InvalidRequest, "send one Host header"),
             Self::InvalidName(_) | Self::NameEncoding => kind(
                 ProblemCode::InvalidName,
@@ -262,8 +259,7 @@ impl ApiError {
             Self::Unauthenticated => access::unauthenticated(),
             Self::Denied { .. } => access::denied(),
             Self::CrossSite(_) => kind(ProblemCode::CrossSite, CROSS_SITE_HINT),
-            Self::Quota(QuotaError::Keys) => access::key_share(),
-            Self::Quota(_) => access::quota(),
+            Self::Quota(error) => access::quota(error),
             Self::NoAdmin => access::no_admin(),
             Self::InvalidTokenName(_) => kind(ProblemCode::InvalidTokenName, "correct the name"),
             Self::Read(error) => read_kind(error),

@@ -1,6 +1,7 @@
 //! What fails because of who asks, and where that is to be changed.
 
 use super::{Kind, kind};
+use crate::server::api::quota::QuotaError;
 use crate::wire::ProblemCode;
 
 pub(super) fn unauthenticated() -> Kind {
@@ -24,17 +25,22 @@ pub(super) fn no_admin() -> Kind {
     )
 }
 
-pub(super) fn quota() -> Kind {
-    kind(
-        ProblemCode::Quota,
-        "ask less often, or have the limit raised: highwater token list and the node's --quota show it",
-    )
+pub(super) fn quota(error: &QuotaError) -> Kind {
+    let hint = match error {
+        QuotaError::Keys => {
+            "retry after a pause; lease more values in fewer requests, or omit the Idempotency-Key header"
+        }
+        _ => {
+            "ask less often, or have the limit raised: highwater token list and the node's --quota show it"
+        }
+    };
+    kind(ProblemCode::Quota, hint)
 }
 
-pub(super) fn key_share() -> Kind {
+pub(super) fn tls_required() -> Kind {
     kind(
-        ProblemCode::Quota,
-        "retry after a pause; lease more values in fewer requests, or omit the Idempotency-Key header",
+        ProblemCode::TlsRequired,
+        "write https:// in the node's address",
     )
 }
 
