@@ -719,10 +719,15 @@ fn check(broken: Broken, second: Second, advance: Advance) -> impl Checker<Clust
 
 #[test]
 fn in_every_state_values_are_unique_and_ordered() {
-    for second in [Second::Lease, Second::Keyed] {
-        for advance in [Advance::Ends, Advance::MayKeep, Advance::Rejected] {
-            check(Broken::Nothing, second, advance).assert_properties();
-        }
+    for (second, advance) in [
+        (Second::Lease, Advance::Ends),
+        (Second::Keyed, Advance::Ends),
+        (Second::Lease, Advance::MayKeep),
+        (Second::Keyed, Advance::MayKeep),
+        // To plain leases, a rejected command looks like an advance that the window survives.
+        (Second::Keyed, Advance::Rejected),
+    ] {
+        check(Broken::Nothing, second, advance).assert_properties();
     }
 }
 
