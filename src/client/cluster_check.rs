@@ -13,7 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::{Instant, timeout_at};
 
 use super::call::NODE_TIMEOUT_MIN;
-use super::fence::Fence;
+use super::fence::{Fence, ReportedBy};
 use super::{Client, ClientError, NodeUrl};
 use crate::wire::ProblemCode;
 use probe::{Identity, Report};
@@ -147,15 +147,19 @@ impl Client {
                 excluded.push(node.clone());
             }
         }
-        let has_majority = reports.len() / 2 < members.len() - excluded.len();
-        let status = if excluded.is_empty() && has_majority {
+        let by = if reports.len() / 2 < members.len() - excluded.len() {
+            ReportedBy::Majority
+        } else {
+            ReportedBy::Minority
+        };
+        let status = if excluded.is_empty() && by == ReportedBy::Majority {
             Status::Confirmed
         } else {
             Status::Provisional
         };
         shared
             .fence
-            .expect_cluster(selected.epoch, &selected.cluster, has_majority);
+            .expect_cluster(selected.epoch, &selected.cluster, by);
         shared.nodes.exclude(excluded);
         shared.nodes.prefer(node);
         shared.check.set(status);

@@ -54,6 +54,13 @@ impl FenceReason {
     }
 }
 
+/// How many of the client's nodes reported a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReportedBy {
+    Majority,
+    Minority,
+}
+
 /// What a client has been granted so far.
 #[derive(Debug, Default)]
 pub(super) struct Fence {
@@ -118,7 +125,8 @@ impl Fence {
 
     /// Records the cluster that the nodes reported. Unless its epoch is higher, it does not replace a cluster that has granted
     /// ids, and a minority's report does not replace a majority's.
-    pub(super) fn expect_cluster(&self, epoch: u64, cluster: &str, has_majority: bool) {
+    pub(super) fn expect_cluster(&self, epoch: u64, cluster: &str, by: ReportedBy) {
+        let has_majority = by == ReportedBy::Majority;
         let mut seen = self.lock();
         if seen.recent.is_empty() && (has_majority || !seen.confirmed) {
             seen.history = None;
