@@ -12,13 +12,15 @@ the child has nothing of its parent's ranges and connections, and leases its own
 Every error says by its `outcome` whether the request may have happened. A lease whose answer was lost is sent again under
 its key, to the next node, and granted once. A grant that cannot follow what this client was granted before is refused.
 
-Two rules keep this module correct under gevent and eventlet, which may patch the standard library at any time. Never subclass
+Three rules keep this module correct under gevent and eventlet, which may patch the standard library at any time. Never subclass
 a socket or TLS class. Never do I/O, wait or start a thread while holding a lock: the lock may predate the patch, and a switch
-to another green thread would then deadlock the process.
+to another green thread would then deadlock the process. Never enter an event loop from a native background thread: the
+process can crash if it exits while such a thread runs greenlets.
 """
 
 from __future__ import annotations
 
+import _socket
 import http.client
 import io
 import ipaddress
@@ -76,6 +78,8 @@ UNAVAILABLE_HINT = "does a majority of the nodes run, at these addresses?"
 _T = TypeVar("_T")
 # Has no state, so forked workers do not retry in lockstep.
 _jitter = random.SystemRandom()
+# In a native background thread of this module, `timer` is an unpatched lock that is never released.
+_background = threading.local()
 
 
 class HighwaterError(Exception):
@@ -308,7 +312,7 @@ class Client:
             begins = max(now, not_before[node], self._next_retry() if tries else now)
             if until - 2 * NODE_TIMEOUT_MIN <= begins:
                 break
-            time.sleep(begins - now)
+            _sleep(begins - now)
             left = until - begins
             share = left if len(not_before) == 1 else min(FIRST_SHARE * 2 ** min(tries, 10), left / 2)
             token = self._token
@@ -395,7 +399,7 @@ class Client:
             if until - 2 * NODE_TIMEOUT_MIN <= resume:
                 last = list((busy or failed).values())[-1]
                 raise Unavailable(f"nothing was changed: {last.text}; {UNAVAILABLE_HINT}", last.problem)
-            time.sleep(max(resume - time.monotonic(), 0.0))
+            _sleep(max(resume - time.monotonic(), 0.0))
             pending = list(retried)
         if clusters:
             node, (epoch, cluster) = next(iter(clusters.items()))
@@ -478,7 +482,7 @@ class Client:
             self._in_use.discard(connection)
         connection.idle_since = time.monotonic()
         with self._lock:
-            if response.will_close or IDLE_CONNECTIONS_MAX <= len(self._idle):
+            if response.will_close or connection.bypasses_patch or IDLE_CONNECTIONS_MAX <= len(self._idle):
                 connection.close()
             else:
                 self._idle.append(connection)
@@ -486,6 +490,8 @@ class Client:
 
     def _connection(self, node: str, timeout: float) -> _Connection:
         """An idle connection or a new one. Calls stay with a node, so those to another are of no use."""
+        if _must_bypass_patch():
+            return _Connection(node, timeout, self._trust)  # even closing an idle green socket may create an event loop
         owner, now = _socket_owner(), time.monotonic()
         with self._lock:
             for idle in list(self._idle):
@@ -798,7 +804,15 @@ class _Task(Future[_T]):
         self._exiting: Optional[threading.Thread] = None
 
     def start(self, name: str) -> None:
-        thread = threading.Thread(target=lambda: self.run(thread), name=name, daemon=True)
+        timer = threading.Lock()
+
+        def main() -> None:
+            if not _is_green(type(timer)):
+                timer.acquire()
+                _background.timer = timer
+            self.run(thread)
+
+        thread = threading.Thread(target=main, name=name, daemon=True)
         thread.start()
         self._thread = thread
 
@@ -915,10 +929,60 @@ class _Setback(NamedTuple):
     status: int = 0  # of a response that did not come from a node
 
 
+class _BlockingTls:
+    """TLS over an unpatched socket. gevent and eventlet replace `ssl.SSLSocket`, but not `ssl.SSLObject`."""
+
+    def __init__(self, sock: _socket.socket, context: ssl.SSLContext, host: str, timeout: float) -> None:
+        self._sock, self._incoming, self._outgoing = sock, ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        self.settimeout(timeout)
+        self._complete(self._tls.do_handshake)
+
+    def settimeout(self, timeout: float) -> None:
+        self._until = time.monotonic() + timeout
+
+    def sendall(self, data: bytes) -> None:
+        self._complete(lambda: self._tls.write(data))
+
+    def recv_into(self, buffer: Any) -> int:
+        try:
+            data = self._complete(lambda: self._tls.read(len(buffer)))
+        except ssl.SSLEOFError:
+            return 0  # as `ssl.SSLSocket` does; the caller detects a truncated response
+        buffer[: len(data)] = data
+        return len(data)
+
+    def close(self) -> None:
+        self._sock.close()
+
+    def _complete(self, operation: Callable[[], _T]) -> _T:
+        """Retries a TLS operation until it has all its input, and sends its output."""
+        while True:
+            with suppress(ssl.SSLWantReadError):
+                result = operation()
+                self._flush()
+                return result
+            self._flush()
+            self._sock.settimeout(max(self._until - time.monotonic(), 0.001))
+            data = self._sock.recv(io.DEFAULT_BUFFER_SIZE)
+            if data:
+                self._incoming.write(data)
+            else:
+                self._incoming.write_eof()
+
+    def _flush(self) -> None:
+        if self._outgoing.pending:
+            self._sock.settimeout(max(self._until - time.monotonic(), 0.001))
+            self._sock.sendall(self._outgoing.read())
+
+
+_Socket = Union[_socket.socket, _BlockingTls]
+
+
 class _Reader(io.RawIOBase):
     """Reads from a socket until a deadline, however slowly the bytes arrive."""
 
-    def __init__(self, sock: socket.socket, until: float) -> None:
+    def __init__(self, sock: _Socket, until: float) -> None:
         self._sock, self._until = sock, until
 
     def readable(self) -> bool:
@@ -932,7 +996,7 @@ class _Reader(io.RawIOBase):
 class _Exchange(NamedTuple):
     """The socket interface that http.client uses for one request."""
 
-    sock: socket.socket
+    sock: _Socket
     until: float
 
     def sendall(self, data: bytes) -> None:
@@ -977,11 +1041,15 @@ class _Connection:
         host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
         self.node, self.owner = node, _socket_owner()
         self._http = http.client.HTTPConnection(host, port)
-        self._sock = socket.create_connection((host, port), timeout)
+        self.bypasses_patch = _must_bypass_patch()
+        sock: Any = (_connect_unpatched if self.bypasses_patch else socket.create_connection)((host, port), timeout)
+        self._sock: _Socket = sock
         try:
-            self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if parts.scheme == "https":
-                self._sock = trust.context().wrap_socket(self._sock, server_hostname=host)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if parts.scheme == "https" and self.bypasses_patch:
+                self._sock = _BlockingTls(sock, trust.context(), host, timeout)
+            elif parts.scheme == "https":
+                self._sock = trust.context().wrap_socket(sock, server_hostname=host)
         except BaseException:
             self._sock.close()
             raise
@@ -1003,6 +1071,41 @@ class _Connection:
         if response.length or not response.isclosed():
             raise http.client.IncompleteRead(answer)
         return response, answer
+
+
+def _is_green(item: object) -> bool:
+    """Whether gevent or eventlet defines this class or function."""
+    return str(item.__module__).startswith(("gevent.", "eventlet."))
+
+
+def _must_bypass_patch() -> bool:
+    """Whether this is a native background thread in which a patched function would start an event loop."""
+    patchable = (socket.socket, socket.getaddrinfo, ssl.SSLContext, time.sleep)
+    return hasattr(_background, "timer") and any(map(_is_green, patchable))
+
+
+def _sleep(seconds: float) -> None:
+    if _must_bypass_patch():
+        _background.timer.acquire(timeout=seconds)
+    else:
+        time.sleep(seconds)
+
+
+def _connect_unpatched(address: tuple[str, int], timeout: float) -> _socket.socket:
+    """Like `socket.create_connection`, but uses only the C module, which gevent and eventlet do not patch."""
+    failure = OSError(f"{address[0]} has no address")
+    for family, kind, protocol, _, target in _socket.getaddrinfo(*address, 0, _socket.SOCK_STREAM):
+        sock = None
+        try:
+            sock = _socket.socket(family, kind, protocol)
+            sock.settimeout(timeout)
+            sock.connect(target)
+            return sock
+        except OSError as error:
+            failure = error
+            if sock is not None:
+                sock.close()
+    raise failure
 
 
 def _socket_owner() -> tuple[int, type, int]:

@@ -71,6 +71,44 @@ def threads_not_patched():
     assert len({value for job in jobs for value in job()}) == 4 * 301
 
 
+def native_threads_run_no_greenlets():
+    """The process can crash if it exits while a daemon thread runs greenlets."""
+    patch(thread=False)
+    hub_calls = set()
+
+    def record_hub_call(frame, *_):
+        if frame.f_globals.get("__name__", "").startswith(f"{LIBRARY}.hub"):
+            hub_calls.add(frame.f_code.co_name)
+
+    importlib.import_module("threading").setprofile(record_hub_call)  # applies only to new threads
+    photos = connect()
+    for _ in range(3):
+        photos.next_id()
+        photos.discard()
+    assert not hub_calls, hub_calls
+
+
+def native_threads_verify_certificates():
+    """The node's certificate is valid only for 127.0.0.1."""
+    patch(thread=False)
+    highwater, url = importlib.import_module("highwater"), os.environ["HIGHWATER_URL"]
+    photos = highwater.Client([url.replace("127.0.0.1", "localhost")], deadline=20).sequence("photos")
+    if url.startswith("http:"):
+        photos.next_id()
+        return
+    probe = photos._client._begin_probe(photos._client._given[0], 20)
+    assert "CERTIFICATE_VERIFY_FAILED" in probe.result().text, probe.result()
+
+
+def exits_while_a_native_refill_hangs():
+    """The client's deadline exceeds the test's timeout, so an exit that waits for the refill fails the test."""
+    patch(thread=False)
+    photos = importlib.import_module("highwater").Client(deadline=60).sequence("photos")
+    photos.lease()
+    os.kill(NODE_PID, signal.SIGSTOP)
+    assert photos.try_next_id() is None
+
+
 def first_node_hangs():
     patch()
     with importlib.import_module("socket").create_server(("127.0.0.1", 0)) as hung:
