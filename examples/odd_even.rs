@@ -9,23 +9,23 @@ mod common;
 use std::collections::BTreeSet;
 use std::error::Error;
 
-use common::{Told, new_sequence, nodes, tell};
+use common::{ExampleResult, new_sequence, nodes, print_step};
 use highwater::client::Client;
 use highwater::wire::CreateBody;
 use highwater::{RangeCount, SequenceName};
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Told {
+async fn main() -> ExampleResult {
     let [odd, even] = pair().await?;
     let mut ids = Vec::new();
     for server in [&odd, &odd, &odd, &even, &odd, &even] {
         ids.push(server.ticket().await?);
     }
-    tell(format!("tickets, one after another: {ids:?}"));
+    print_step(format!("tickets, one after another: {ids:?}"));
     assert_eq!(ids, [1, 3, 5, 2, 7, 4]);
     assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len());
     assert!(!ids.is_sorted());
-    tell("none came twice, and they are not in order");
+    print_step("none came twice, and they are not in order");
 
     // First both end, so that nothing is above what is read of them then.
     for server in [&odd, &even] {
@@ -35,7 +35,7 @@ async fn main() -> Told {
     let client = odd.client;
     let photos = new_sequence(&client, "tickets", CreateBody::default()).await?;
     client.advance(&photos, highest).await?;
-    tell(format!(
+    print_step(format!(
         "both are retired, and one sequence begins above {highest}"
     ));
 
@@ -43,18 +43,18 @@ async fn main() -> Told {
     for _ in 0..4 {
         later.push(client.lease(&photos, RangeCount::ONE).await?.first());
     }
-    tell(format!("from there on: {later:?}"));
+    print_step(format!("from there on: {later:?}"));
     assert_eq!(later, [8, 9, 10, 11], "in order, and above all tickets");
     Ok(())
 }
 
 /// One of the two.
-struct Server {
+struct TicketServer {
     client: Client,
     tickets: SequenceName,
 }
 
-impl Server {
+impl TicketServer {
     /// Its tickets have this first one and are two apart.
     async fn new(url: String, start: u64) -> Result<Self, Box<dyn Error>> {
         let client = Client::builder().nodes([url]).build()?;
@@ -73,8 +73,11 @@ impl Server {
     }
 }
 
-async fn pair() -> Result<[Server; 2], Box<dyn Error>> {
+async fn pair() -> Result<[TicketServer; 2], Box<dyn Error>> {
     let two = <[String; 2]>::try_from(nodes());
     let [odd, even] = two.map_err(|_other| "name two nodes, each of a cluster of its own")?;
-    Ok([Server::new(odd, 1).await?, Server::new(even, 2).await?])
+    Ok([
+        TicketServer::new(odd, 1).await?,
+        TicketServer::new(even, 2).await?,
+    ])
 }

@@ -5,33 +5,37 @@
 
 mod common;
 
-use common::{Told, new_sequence, nodes, tell};
+use common::{ExampleResult, new_sequence, nodes, print_step};
 use highwater::RangeCount;
 use highwater::client::Client;
 use highwater::wire::CreateBody;
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Told {
+async fn main() -> ExampleResult {
     let client = Client::builder().nodes(nodes()).build()?;
     let photos = new_sequence(&client, "order", CreateBody::default()).await?;
     let mut stored = Vec::new();
 
-    let of_a = client.lease(&photos, RangeCount::constant(3)).await?;
-    tell(format!(
+    let grant_a = client.lease(&photos, RangeCount::constant(3)).await?;
+    print_step(format!(
         "A leases {} to {}, and pauses",
-        of_a.first(),
-        of_a.last()
+        grant_a.first(),
+        grant_a.last()
     ));
-    let of_b = client.lease(&photos, RangeCount::constant(3)).await?;
-    tell(format!("B leases {} to {}", of_b.first(), of_b.last()));
-    assert!(of_a.last() < of_b.first(), "B asked after A's answer");
+    let grant_b = client.lease(&photos, RangeCount::constant(3)).await?;
+    print_step(format!(
+        "B leases {} to {}",
+        grant_b.first(),
+        grant_b.last()
+    ));
+    assert!(grant_a.last() < grant_b.first(), "B asked after A's answer");
 
-    stored.push(of_b.first());
-    tell(format!("B stores {}", of_b.first()));
-    stored.push(of_a.first());
-    tell(format!("A goes on, and stores {}", of_a.first()));
+    stored.push(grant_b.first());
+    print_step(format!("B stores {}", grant_b.first()));
+    stored.push(grant_a.first());
+    print_step(format!("A goes on, and stores {}", grant_a.first()));
 
-    tell("the newest id is not the newest row: for that, store a time");
+    print_step("the newest id is not the newest row: for that, store a time");
     assert_eq!(stored, [4, 1]);
     Ok(())
 }

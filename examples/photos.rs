@@ -7,15 +7,15 @@ mod common;
 
 use std::collections::BTreeSet;
 
-use common::{Told, new_sequence, nodes, tell};
+use common::{ExampleResult, new_sequence, nodes, print_step};
 use highwater::RangeCount;
 use highwater::client::Client;
 use highwater::wire::CreateBody;
 use rusqlite::{Connection, ErrorCode};
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Told {
-    collide()?;
+async fn main() -> ExampleResult {
+    show_collision()?;
 
     let client = Client::builder().nodes(nodes()).build()?;
     let photos = new_sequence(&client, "photos", CreateBody::default()).await?;
@@ -31,7 +31,7 @@ async fn main() -> Told {
             let row = (i64::try_from(id)?, format!("a photo of {place}"));
             database.execute("INSERT INTO photos VALUES (?, ?)", row)?;
         }
-        tell(format!(
+        print_step(format!(
             "{place} stores {} to {}",
             grant.first(),
             grant.last()
@@ -39,11 +39,11 @@ async fn main() -> Told {
     }
 
     let moved = move_photos(&europe, &america, "id % 2 = 0")?;
-    tell(format!(
+    print_step(format!(
         "{moved} photos move from Europe to America, each with its id"
     ));
     let moved = move_photos(&america, &europe, "title = 'a photo of America'")?;
-    tell(format!(
+    print_step(format!(
         "{moved} photos move from America to Europe, each with its id"
     ));
 
@@ -51,12 +51,12 @@ async fn main() -> Told {
     assert!(in_europe.is_disjoint(&in_america), "no id is in both");
     move_photos(&europe, &america, "TRUE")?;
     assert_eq!(ids(&america)?, (1..=15).collect(), "all fit into one");
-    tell("all of them fit into one database");
+    print_step("all of them fit into one database");
     Ok(())
 }
 
 /// What happens with the databases' own ids.
-fn collide() -> Told {
+fn show_collision() -> ExampleResult {
     let (europe, america) = (database()?, database()?);
     for database in [&europe, &america] {
         database.execute("INSERT INTO photos (title) VALUES ('a photo')", ())?;
@@ -67,7 +67,7 @@ fn collide() -> Told {
     let refused = moved.err().ok_or("both have a photo 1")?;
     let code = refused.sqlite_error_code();
     assert_eq!(code, Some(ErrorCode::ConstraintViolation));
-    tell(format!("with ids of the databases' own: {refused}"));
+    print_step(format!("with ids of the databases' own: {refused}"));
     Ok(())
 }
 
@@ -79,18 +79,18 @@ fn database() -> rusqlite::Result<Connection> {
 }
 
 /// Moves the photos of which this is true. How many they are.
-fn move_photos(from: &Connection, to: &Connection, which: &str) -> rusqlite::Result<usize> {
-    let mut chosen = from.prepare(&format!("SELECT id, title FROM photos WHERE {which}"))?;
-    let rows = chosen.query_map((), |row| {
+fn move_photos(from: &Connection, to: &Connection, condition: &str) -> rusqlite::Result<usize> {
+    let mut statement = from.prepare(&format!("SELECT id, title FROM photos WHERE {condition}"))?;
+    let rows = statement.query_map((), |row| {
         Ok((row.get::<_, i64>("id")?, row.get::<_, String>("title")?))
     })?;
     for row in rows {
         to.execute("INSERT INTO photos VALUES (?, ?)", row?)?;
     }
-    from.execute(&format!("DELETE FROM photos WHERE {which}"), ())
+    from.execute(&format!("DELETE FROM photos WHERE {condition}"), ())
 }
 
 fn ids(database: &Connection) -> rusqlite::Result<BTreeSet<i64>> {
-    let mut chosen = database.prepare("SELECT id FROM photos")?;
-    chosen.query_map((), |row| row.get("id"))?.collect()
+    let mut statement = database.prepare("SELECT id FROM photos")?;
+    statement.query_map((), |row| row.get("id"))?.collect()
 }

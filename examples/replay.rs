@@ -7,7 +7,7 @@ mod common;
 
 use std::collections::BTreeSet;
 
-use common::{Told, new_sequence, nodes, tell};
+use common::{ExampleResult, new_sequence, nodes, print_step};
 use highwater::RangeCount;
 use highwater::client::{Client, Grant, IdempotencyKey};
 use highwater::wire::CreateBody;
@@ -15,47 +15,56 @@ use highwater::wire::CreateBody;
 const THREE: RangeCount = RangeCount::constant(3);
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Told {
+async fn main() -> ExampleResult {
     let client = Client::builder().nodes(nodes()).build()?;
     let photos = new_sequence(&client, "replay", CreateBody::default()).await?;
     let mut used = BTreeSet::new();
 
-    let of_a = client.lease(&photos, THREE).await?;
-    used.insert(of_a.first());
-    tell(format!(
+    let grant_a = client.lease(&photos, THREE).await?;
+    used.insert(grant_a.first());
+    print_step(format!(
         "A gets {}, uses {} and dies",
-        text(&of_a),
-        of_a.first()
+        format_range(&grant_a),
+        grant_a.first()
     ));
-    let of_b = client.lease(&photos, THREE).await?;
-    used.insert(of_b.first());
-    tell(format!("B gets {} and uses {}", text(&of_b), of_b.first()));
-    let of_next = client.lease(&photos, THREE).await?;
-    used.extend(of_next.first()..=of_next.last());
-    tell(format!(
+    let grant_b = client.lease(&photos, THREE).await?;
+    used.insert(grant_b.first());
+    print_step(format!(
+        "B gets {} and uses {}",
+        format_range(&grant_b),
+        grant_b.first()
+    ));
+    let grant_next = client.lease(&photos, THREE).await?;
+    used.extend(grant_next.first()..=grant_next.last());
+    print_step(format!(
         "A's replacement gets {} and uses them",
-        text(&of_next)
+        format_range(&grant_next)
     ));
-    used.extend(of_b.first() + 1..=of_b.last());
-    assert_eq!([of_a.first(), of_b.first(), of_next.first()], [1, 4, 7]);
+    used.extend(grant_b.first() + 1..=grant_b.last());
+    assert_eq!(
+        [grant_a.first(), grant_b.first(), grant_next.first()],
+        [1, 4, 7]
+    );
 
     // It writes the key down before it asks, so it can ask again whatever happens.
     let key = IdempotencyKey::random();
     let lost = client.lease_keyed(&photos, THREE, &key).await?;
-    let again = client.lease_keyed(&photos, THREE, &key).await?;
-    assert_eq!(again.range(), lost.range(), "one key gets one range");
-    used.extend(again.first()..=again.last());
-    tell(format!(
+    let retried = client.lease_keyed(&photos, THREE, &key).await?;
+    assert_eq!(retried.range(), lost.range(), "one key gets one range");
+    used.extend(retried.first()..=retried.last());
+    print_step(format!(
         "a reply is lost; asked again under its key: {}",
-        text(&again)
+        format_range(&retried)
     ));
 
-    let gaps: Vec<u64> = (1..=again.last()).filter(|id| !used.contains(id)).collect();
+    let gaps: Vec<u64> = (1..=retried.last())
+        .filter(|id| !used.contains(id))
+        .collect();
     assert_eq!(gaps, [2, 3], "what A had not used, and nothing else");
-    tell(format!("gaps: {gaps:?}"));
+    print_step(format!("gaps: {gaps:?}"));
     Ok(())
 }
 
-fn text(grant: &Grant) -> String {
+fn format_range(grant: &Grant) -> String {
     format!("{} to {}", grant.first(), grant.last())
 }

@@ -24,16 +24,16 @@ pub fn names(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
     };
-    if let Some(name) = stays::<SequenceName>(text) {
+    if let Some(name) = parse_round_trip::<SequenceName>(text) {
         assert!(name.as_str().len() <= NAME_LENGTH_MAX, "{name}");
     }
-    if let Some(key) = stays::<IdempotencyKey>(text) {
+    if let Some(key) = parse_round_trip::<IdempotencyKey>(text) {
         assert!(key.as_str().len() <= IDEMPOTENCY_KEY_BYTES_MAX);
     }
 }
 
 /// What a text is, where it is something: then it is written as it was read.
-fn stays<T: FromStr + ToString + PartialEq + Debug>(text: &str) -> Option<T> {
+fn parse_round_trip<T: FromStr + ToString + PartialEq + Debug>(text: &str) -> Option<T> {
     let parsed: T = text.parse().ok()?;
     assert_eq!(parsed.to_string(), text);
     Some(parsed)
@@ -75,24 +75,24 @@ mod tests {
     ];
 
     #[test]
-    fn every_target_holds_on_the_bytes_that_are_kept() {
+    fn every_target_passes_on_its_corpus() {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus");
         for (name, target) in TARGETS {
             let files = fs::read_dir(corpus.join(name)).unwrap();
-            let kept: Vec<Vec<u8>> = files
+            let inputs: Vec<Vec<u8>> = files
                 .map(|file| fs::read(file.unwrap().path()).unwrap())
                 .collect();
 
-            for bytes in &kept {
+            for bytes in &inputs {
                 target(bytes);
             }
 
-            assert!(3 <= kept.len(), "{name}");
+            assert!(3 <= inputs.len(), "{name}");
         }
     }
 
     #[test]
-    fn every_target_is_built_and_run_by_its_name() {
+    fn every_target_has_a_fuzz_binary() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let manifest = fs::read_to_string(root.join("fuzz/Cargo.toml")).unwrap();
         for (name, _) in TARGETS {

@@ -21,7 +21,7 @@ static CAUGHT: Mutex<Option<String>> = Mutex::new(None);
 
 thread_local! {
     /// How many of them run on this thread.
-    static HELD_HERE: Cell<u32> = const { Cell::new(0) };
+    static THREAD_GUARDS: Cell<u32> = const { Cell::new(0) };
 }
 
 /// Makes every panic outside [`catch_panics`], of whichever thread, end the process: one line, exit code 1.
@@ -32,19 +32,19 @@ pub(crate) fn install() {
             *caught() = Some(text);
             return;
         }
-        end_process(&text);
+        exit_process(&text);
     }));
 }
 
 /// Whether a guard counts for this thread.
 fn is_guarded() -> bool {
     let current = std::thread::current();
-    let is_sleds = || {
+    let is_sled_thread = || {
         current
             .name()
             .is_some_and(|name| name.starts_with(SLED_THREADS))
     };
-    0 < HELD_HERE.get() || (0 < GUARDS.load(Ordering::SeqCst) && is_sleds())
+    0 < THREAD_GUARDS.get() || (0 < GUARDS.load(Ordering::SeqCst) && is_sled_thread())
 }
 
 /// Runs `work`; a panic meanwhile, in this thread or (where the hook is installed) in one of sled's, is an error.
@@ -52,16 +52,16 @@ fn is_guarded() -> bool {
 /// # Errors
 /// [`Panicked`] with what the panic said. `work` may have succeeded nevertheless, with a thread of it dead: its
 /// result is dropped.
-pub(crate) fn catch_panics<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
-    let guard = Guard::take();
+pub(crate) fn catch_panics<T>(work: impl FnOnce() -> T) -> Result<T, PanicError> {
+    let guard = Guard::acquire();
     // What `work` leaves half done is dropped with it: it is never looked at again.
     let result = catch_unwind(AssertUnwindSafe(work));
     drop(guard);
     let said = caught().take();
     match (result, said) {
         (Ok(value), None) => Ok(value),
-        (Ok(_), Some(text)) => Err(Panicked { text }),
-        (Err(payload), said) => Err(Panicked {
+        (Ok(_), Some(text)) => Err(PanicError { text }),
+        (Err(payload), said) => Err(PanicError {
             text: said.unwrap_or_else(|| message(payload.as_ref())),
         }),
     }
@@ -70,23 +70,23 @@ pub(crate) fn catch_panics<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
 /// Something panicked under the guard.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct Panicked {
+pub(crate) struct PanicError {
     text: String,
 }
 
 struct Guard;
 
 impl Guard {
-    fn take() -> Self {
+    fn acquire() -> Self {
         GUARDS.fetch_add(1, Ordering::SeqCst);
-        HELD_HERE.set(HELD_HERE.get() + 1);
+        THREAD_GUARDS.set(THREAD_GUARDS.get() + 1);
         Self
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        HELD_HERE.set(HELD_HERE.get() - 1);
+        THREAD_GUARDS.set(THREAD_GUARDS.get() - 1);
         GUARDS.fetch_sub(1, Ordering::SeqCst);
     }
 }
@@ -117,7 +117,7 @@ fn message(payload: &(dyn Any + Send)) -> String {
     clippy::exit,
     reason = "a node with a dead thread must not go on, and unwinding ends only the thread"
 )]
-fn end_process(text: &str) {
+fn exit_process(text: &str) {
     let line = format!("highwater: internal error, the process ends: {text}; please report this\n");
     // Where stderr is gone there is nobody left to tell.
     drop(std::io::stderr().write_all(line.as_bytes()));
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_under_the_guard_is_an_error_and_the_rest_a_value() {
+    fn guarded_panic_becomes_error() {
         // The hook is not installed in tests, where it would end them all: the payload is what remains.
         let panicked = catch_panics(|| panic!("page 7\n is damaged")).unwrap_err();
 
@@ -178,7 +178,7 @@ mod tests {
     }
 
     /// A panic of a thread with this name while the guard is held, and what the guard makes of it.
-    fn panic_elsewhere(name: &str) -> Result<u32, Panicked> {
+    fn panic_on_thread(name: &str) -> Result<u32, PanicError> {
         catch_panics(|| {
             let other = thread::Builder::new().name(name.to_owned());
             let other = other.spawn(|| panic!("page 7 is damaged")).unwrap();
@@ -191,7 +191,7 @@ mod tests {
     fn a_panic_of_a_thread_of_sleds_under_the_guard_is_an_error_and_the_process_goes_on() {
         if is_child() {
             install();
-            let panicked = panic_elsewhere("sled-io-3").unwrap_err().to_string();
+            let panicked = panic_on_thread("sled-io-3").unwrap_err().to_string();
             assert!(panicked.starts_with("page 7 is damaged (at src/panic_guard.rs:"));
             assert_eq!(catch_panics(|| 7), Ok(7));
             drop(std::io::stdout().write_all(b"went on\n"));
@@ -215,7 +215,7 @@ mod tests {
     fn a_panic_of_a_thread_that_serves_meanwhile_is_no_damage_and_ends_the_process() {
         if is_child() {
             install();
-            drop(panic_elsewhere("tokio-rt-worker"));
+            drop(panic_on_thread("tokio-rt-worker"));
             drop(std::io::stdout().write_all(b"went on\n"));
             return;
         }

@@ -3,10 +3,10 @@
 use std::sync::LazyLock;
 
 /// Names the bug that this process has.
-pub(crate) const PLANTED: &str = "HIGHWATER_TEST_PLANTED";
+pub(crate) const INJECTED_BUG_VARIABLE: &str = "HIGHWATER_TEST_PLANTED";
 
-static HERE: LazyLock<Option<Bug>> = LazyLock::new(|| {
-    let name = std::env::var(PLANTED).ok()?;
+static ACTIVE_BUG: LazyLock<Option<Bug>> = LazyLock::new(|| {
+    let name = std::env::var(INJECTED_BUG_VARIABLE).ok()?;
     let found = Bug::ALL.into_iter().find(|bug| bug.name() == name);
     Some(found.unwrap_or_else(|| panic!("no bug is called {name:?}")))
 });
@@ -87,7 +87,7 @@ impl Bug {
     }
 
     /// Whether this process has it.
-    pub(crate) fn is_planted(self) -> bool {
-        *HERE == Some(self)
+    pub(crate) fn is_injected(self) -> bool {
+        *ACTIVE_BUG == Some(self)
     }
 }

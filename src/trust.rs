@@ -72,7 +72,7 @@ pub(crate) fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
 }
 
 /// The authorities in a file's bytes, where each certificate in it can be one.
-pub(crate) fn authorities(pem: &[u8]) -> Option<Arc<RootCertStore>> {
+pub(crate) fn root_store(pem: &[u8]) -> Option<Arc<RootCertStore>> {
     let mut store = RootCertStore::empty();
     for certificate in certificates(pem) {
         store.add(certificate).ok()?;
@@ -81,8 +81,8 @@ pub(crate) fn authorities(pem: &[u8]) -> Option<Arc<RootCertStore>> {
 }
 
 /// Believes servers whose certificates are from one of these.
-pub(crate) fn verifier(authorities: Arc<RootCertStore>) -> Option<Arc<WebPkiServerVerifier>> {
-    let builder = WebPkiServerVerifier::builder_with_provider(authorities, provider());
+pub(crate) fn verifier(root_store: Arc<RootCertStore>) -> Option<Arc<WebPkiServerVerifier>> {
+    let builder = WebPkiServerVerifier::builder_with_provider(root_store, provider());
     builder.build().ok()
 }
 
@@ -94,13 +94,14 @@ pub(crate) fn is_host(text: &str) -> bool {
 
 /// Whether who has these authorities believes a certificate now, whatever names it is for.
 #[cfg(feature = "cli")]
-pub(crate) fn is_believed(certificate: &CertificateDer<'_>, authorities_pem: &[u8]) -> bool {
-    let Some(verifier) = authorities(authorities_pem).and_then(verifier) else {
+pub(crate) fn is_trusted(certificate: &CertificateDer<'_>, ca_pem: &[u8]) -> bool {
+    let Some(verifier) = root_store(ca_pem).and_then(verifier) else {
         return false;
     };
     // The name is looked at last.
-    let nobody = ServerName::from(std::net::IpAddr::from([0; 16]));
-    let verified = verifier.verify_server_cert(certificate, &[], &nobody, &[], UnixTime::now());
+    let placeholder_name = ServerName::from(std::net::IpAddr::from([0; 16]));
+    let verified =
+        verifier.verify_server_cert(certificate, &[], &placeholder_name, &[], UnixTime::now());
     matches!(
         verified,
         Ok(_)
@@ -111,7 +112,7 @@ pub(crate) fn is_believed(certificate: &CertificateDer<'_>, authorities_pem: &[u
 }
 
 /// The authorities that this machine's system believes.
-pub(crate) fn system_authorities() -> Arc<RootCertStore> {
+pub(crate) fn system_root_store() -> Arc<RootCertStore> {
     let mut store = RootCertStore::empty();
     // Some systems have a few that nobody can read. Without any, no node is believed, which is told then.
     store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -120,18 +121,18 @@ pub(crate) fn system_authorities() -> Arc<RootCertStore> {
 
 /// Believes the authorities in a file, and reads it again when it has changed: so they are replaced while a program runs.
 #[derive(Debug)]
-pub(crate) struct AuthoritiesFile {
+pub(crate) struct CaFileVerifier {
     path: PathBuf,
-    read: RwLock<Reading>,
+    current: RwLock<LoadedCaFile>,
 }
 
 #[derive(Debug, Clone)]
-struct Reading {
-    changed: Option<Changed>,
+struct LoadedCaFile {
+    file_version: Option<FileVersion>,
     verifier: Arc<WebPkiServerVerifier>,
 }
 
-impl AuthoritiesFile {
+impl CaFileVerifier {
     /// Reads the file for the first time.
     ///
     /// # Errors
@@ -139,32 +140,32 @@ impl AuthoritiesFile {
     pub(crate) fn open(path: &Path) -> Result<Self, TrustError> {
         Ok(Self {
             path: path.to_owned(),
-            read: RwLock::new(Reading::of(path)?),
+            current: RwLock::new(LoadedCaFile::load(path)?),
         })
     }
 
     fn verifier(&self) -> Arc<WebPkiServerVerifier> {
         // Cloned in one statement, so that nothing holds the lock when it is to be written.
-        let known = (self.read.read())
+        let known = (self.current.read())
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        if known.changed == changed(&self.path) {
+        if known.file_version == file_version(&self.path) {
             return known.verifier;
         }
         // One that is gone or half written is looked at again at the next connection.
-        let Ok(new) = Reading::of(&self.path) else {
+        let Ok(new) = LoadedCaFile::load(&self.path) else {
             return known.verifier;
         };
         let verifier = Arc::clone(&new.verifier);
-        *self.read.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = new;
         verifier
     }
 }
 
-impl Reading {
-    fn of(path: &Path) -> Result<Self, TrustError> {
+impl LoadedCaFile {
+    fn load(path: &Path) -> Result<Self, TrustError> {
         // Before the file is read: what changes meanwhile is read once more.
-        let changed = changed(path);
+        let file_version = file_version(path);
         let unreadable = |source| TrustError::Unreadable {
             path: path.to_owned(),
             source,
@@ -172,27 +173,30 @@ impl Reading {
         let pem = File::open(path)
             .and_then(read_bounded)
             .map_err(unreadable)?;
-        let verifier = authorities(&pem).and_then(verifier);
+        let verifier = root_store(&pem).and_then(verifier);
         let verifier = verifier.ok_or_else(|| TrustError::NoCertificate {
             path: path.to_owned(),
         })?;
-        Ok(Self { changed, verifier })
+        Ok(Self {
+            file_version,
+            verifier,
+        })
     }
 }
 
 /// When a file was written, and which it is: one that takes another's place may have been written in the same moment.
-type Changed = (SystemTime, u64);
+type FileVersion = (SystemTime, u64);
 
-fn changed(path: &Path) -> Option<Changed> {
+fn file_version(path: &Path) -> Option<FileVersion> {
     let found = path.metadata().ok()?;
     #[cfg(unix)]
-    let which = std::os::unix::fs::MetadataExt::ino(&found);
+    let file_id = std::os::unix::fs::MetadataExt::ino(&found);
     #[cfg(not(unix))]
-    let which = found.len();
-    Some((found.modified().ok()?, which))
+    let file_id = found.len();
+    Some((found.modified().ok()?, file_id))
 }
 
-impl ServerCertVerifier for AuthoritiesFile {
+impl ServerCertVerifier for CaFileVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -231,25 +235,25 @@ impl ServerCertVerifier for AuthoritiesFile {
 }
 
 /// What TLS itself has against the other end, in words, where that is why there is no connection.
-pub(crate) fn objection(error: &(dyn Error + 'static)) -> Option<String> {
+pub(crate) fn describe_tls_failure(error: &(dyn Error + 'static)) -> Option<String> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(error) = error.downcast_ref::<TlsError>() {
-            return Some(in_words(error));
+            return Some(describe_tls_error(error));
         }
         // An I/O error does not tell what it holds as its source, only that one's.
-        let held = error
+        let inner = error
             .downcast_ref::<io::Error>()
             .and_then(io::Error::get_ref);
-        next = match held {
-            Some(held) => Some(held),
+        next = match inner {
+            Some(inner) => Some(inner),
             None => error.source(),
         };
     }
     None
 }
 
-fn in_words(error: &TlsError) -> String {
+fn describe_tls_error(error: &TlsError) -> String {
     let text = match error {
         TlsError::InvalidCertificate(fault) => match fault {
             CertificateError::UnknownIssuer => "its certificate is from an unknown authority",

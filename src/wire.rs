@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_null_is_no_number() {
+    fn null_or_missing_number_is_rejected() {
         for json in ["{\"count\":null}", "{\"count\":\"\"}"] {
             assert!(serde_json::from_str::<LeaseBody>(json).is_err(), "{json}");
         }
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_of_a_request_are_refused() {
+    fn unknown_request_fields_are_rejected() {
         assert!(serde_json::from_str::<LeaseBody>("{\"cuont\":1}").is_err());
         assert!(serde_json::from_str::<CreateBody>("{\"start\":1,\"cycle\":true}").is_err());
         assert!(serde_json::from_str::<AlterBody>("{\"colour\":\"id\"}").is_err());
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_given_twice_is_refused() {
+    fn duplicate_field_is_rejected() {
         for json in ["{\"count\":1,\"count\":1}", "{\"count\":1,\"count\":2}"] {
             let error = serde_json::from_str::<LeaseBody>(json).unwrap_err();
 

@@ -18,7 +18,7 @@ mod buffer;
 use loom::sync::{Arc, Mutex};
 use loom::thread;
 
-use buffer::{Buffer, Empty, Piece, Taken};
+use buffer::{Allocation, Buffer, Empty, Piece};
 
 /// What grants ranges of two values, one after another.
 #[derive(Debug)]
@@ -61,8 +61,8 @@ impl Source {
     }
 
     /// The refill, done by whoever is the one to ask for it.
-    fn ask(&self) {
-        while self.buffer.is_low() && self.buffer.ask() {
+    fn refill(&self) {
+        while self.buffer.is_low() && self.buffer.claim_refill() {
             let fetching = {
                 let mut fetching = self.fetching.lock().unwrap();
                 *fetching += 1;
@@ -74,7 +74,7 @@ impl Source {
                 self.fetch();
             }
             *self.fetching.lock().unwrap() -= 1;
-            self.buffer.refilled();
+            self.buffer.finish_refill();
         }
     }
 
@@ -83,14 +83,14 @@ impl Source {
         let mut taken = Vec::new();
         while taken.len() < wanted {
             match self.buffer.take(1) {
-                Ok(Taken { piece, is_low }) => {
+                Ok(Allocation { piece, is_low }) => {
                     taken.push(piece.first);
                     if is_low {
-                        self.ask();
+                        self.refill();
                     }
                 }
-                Err(Empty::Dry) => {
-                    self.ask();
+                Err(Empty::Drained) => {
+                    self.refill();
                     thread::yield_now();
                 }
                 Err(Empty::Closed) => return taken,
@@ -108,7 +108,7 @@ fn check(switches: usize, model: impl Fn() + Sync + Send + 'static) {
 }
 
 #[test]
-fn two_callers_over_a_seam_get_all_values_once_and_each_rising() {
+fn two_callers_get_unique_increasing_values_across_ranges() {
     check(3, || {
         let source = Source::new();
         let other = Arc::clone(&source);
@@ -127,7 +127,7 @@ fn two_callers_over_a_seam_get_all_values_once_and_each_rising() {
 }
 
 #[test]
-fn whoever_falls_asleep_over_a_range_gets_no_value_of_a_later_one() {
+fn stalled_caller_gets_no_duplicate_after_slot_reuse() {
     check(2, || {
         let source = Source::new();
         let other = Arc::clone(&source);
@@ -143,10 +143,10 @@ fn whoever_falls_asleep_over_a_range_gets_no_value_of_a_later_one() {
 }
 
 #[test]
-fn what_is_closed_tells_of_every_value_that_nobody_took() {
+fn close_returns_every_unused_value() {
     check(3, || {
         let source = Source::new();
-        source.ask();
+        source.refill();
         let other = Arc::clone(&source);
 
         let taker = thread::spawn(move || other.take(3));
@@ -156,7 +156,7 @@ fn what_is_closed_tells_of_every_value_that_nobody_took() {
         assert_eq!(source.buffer.take(1), Err(Empty::Closed));
         assert_eq!(source.buffer.close(), None, "it is closed once");
         let late = source.late.lock().unwrap().clone();
-        for piece in source.buffer.rest(ended).into_iter().chain(late) {
+        for piece in source.buffer.unused(ended).into_iter().chain(late) {
             all.extend(piece.first..piece.first + u64::from(piece.count));
         }
         all.sort_unstable();
@@ -177,7 +177,7 @@ fn drain_leaves_no_earlier_value_and_shares_none_with_a_caller() {
         let (drained, mark) = (source.buffer.drain(), *next);
         drop(next);
         let later = source.buffer.take(1).map(|taken| taken.piece.first);
-        source.ask();
+        source.refill();
         let mut all = taker.join().unwrap();
 
         assert!(later.iter().all(|later| mark <= *later), "{later:?}");
@@ -191,7 +191,7 @@ fn drain_leaves_no_earlier_value_and_shares_none_with_a_caller() {
 }
 
 #[test]
-fn whoever_finds_nothing_is_not_forgotten() {
+fn refill_request_is_never_lost() {
     check(3, || {
         let source = Source::new();
         let other = Arc::clone(&source);
@@ -199,11 +199,11 @@ fn whoever_finds_nothing_is_not_forgotten() {
         // The last value goes while a refill ends: either its taker asks, or the refill sees that there is more to do.
         let taker = thread::spawn(move || {
             let taken = other.buffer.take(2);
-            let asked = taken.is_ok_and(|taken| taken.is_low) && other.buffer.ask();
+            let asked = taken.is_ok_and(|taken| taken.is_low) && other.buffer.claim_refill();
             (taken.is_ok(), asked)
         });
-        let was_asked = source.buffer.ask();
-        source.buffer.refilled();
+        let was_asked = source.buffer.claim_refill();
+        source.buffer.finish_refill();
         let sees_more = source.buffer.is_low();
         let (took, asked) = taker.join().unwrap();
 

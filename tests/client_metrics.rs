@@ -17,7 +17,7 @@ use metrics::{
 
 /// Sums and counts, by name and labels.
 #[derive(Debug, Default, Clone)]
-struct Seen(Arc<Mutex<BTreeMap<String, Arc<Cell>>>>);
+struct TestRecorder(Arc<Mutex<BTreeMap<String, Arc<Cell>>>>);
 
 #[derive(Debug, Default)]
 struct Cell(AtomicU64);
@@ -38,7 +38,7 @@ impl HistogramFn for Cell {
     }
 }
 
-impl Seen {
+impl TestRecorder {
     fn cell(&self, key: &Key) -> Arc<Cell> {
         let labels: Vec<String> = key
             .labels()
@@ -49,14 +49,14 @@ impl Seen {
     }
 
     fn all(&self) -> Vec<(String, u64)> {
-        let seen = self.0.lock().unwrap();
+        let recorder = self.0.lock().unwrap();
         let value =
             |(name, cell): (&String, &Arc<Cell>)| (name.clone(), cell.0.load(Ordering::SeqCst));
-        seen.iter().map(value).collect()
+        recorder.iter().map(value).collect()
     }
 }
 
-impl Recorder for Seen {
+impl Recorder for TestRecorder {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -77,9 +77,9 @@ impl Recorder for Seen {
 }
 
 #[tokio::test]
-async fn handles_count_what_they_lease_wait_for_and_leave_unused() {
-    let seen = Seen::default();
-    metrics::set_global_recorder(seen.clone()).unwrap();
+async fn handles_report_leases_failures_waits_and_unused_ids() {
+    let recorder = TestRecorder::default();
+    metrics::set_global_recorder(recorder.clone()).unwrap();
     let cluster = FakeCluster::new();
     let client = cluster.client_builder().build().unwrap();
     let name = "photos".parse().unwrap();
@@ -101,5 +101,5 @@ async fn handles_count_what_they_lease_wait_for_and_leave_unused() {
         ("highwater_client_waits_total sequence=photos", 1),
     ];
     let expected = expected.map(|(name, value)| (name.to_owned(), value));
-    assert_eq!(seen.all(), expected);
+    assert_eq!(recorder.all(), expected);
 }

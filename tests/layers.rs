@@ -9,7 +9,7 @@ mod source;
 
 use std::collections::BTreeMap;
 
-use source::reading::Reading;
+use source::reading::References;
 
 /// A row: the layer, the modules it is made of, the layers they may name, all of them above in this table. A module
 /// holds what lies below it, except where that has rows of its own (`server`, `server::store`).
@@ -71,7 +71,7 @@ impl Layers {
         layers
     }
 
-    fn may_name(&self, layer: &str, other: &str) -> bool {
+    fn may_import(&self, layer: &str, other: &str) -> bool {
         layer == other
             || self
                 .imports
@@ -82,7 +82,7 @@ impl Layers {
     }
 
     /// The listed module that holds this path: the longest, so `server::store` wins over `server`.
-    fn holder(&self, path: &str) -> Option<(&String, &String)> {
+    fn owner(&self, path: &str) -> Option<(&String, &String)> {
         self.modules
             .iter()
             .rev()
@@ -91,12 +91,12 @@ impl Layers {
 
     /// The layer of a source file. `server`, whose parts have rows of their own, holds nothing but its `mod.rs`.
     fn layer_of_file(&self, path: &str) -> Option<&str> {
-        let (holder, layer) = self.holder(path)?;
+        let (owner, layer) = self.owner(path)?;
         let is_split = self
             .modules
             .keys()
-            .any(|other| other != holder && is_within(other, holder));
-        (path == holder || !is_split).then_some(layer)
+            .any(|other| other != owner && is_within(other, owner));
+        (path == owner || !is_split).then_some(layer)
     }
 }
 
@@ -107,7 +107,7 @@ fn is_within(path: &str, module: &str) -> bool {
 }
 
 /// Everything wrong with a tree of source files, one line each.
-fn offences(layers: &Layers, tree: &BTreeMap<String, String>) -> Vec<String> {
+fn violations(layers: &Layers, tree: &BTreeMap<String, String>) -> Vec<String> {
     let mut found = Vec::new();
     for module in layers.modules.keys() {
         let stem = format!("src/{}", module.replace("::", "/"));
@@ -123,7 +123,7 @@ fn offences(layers: &Layers, tree: &BTreeMap<String, String>) -> Vec<String> {
         .keys()
         .map(|module| (module.clone(), module.clone()))
         .collect();
-    roots.extend(Reading::of(tree.get("src/lib.rs").unwrap(), "").names);
+    roots.extend(References::scan(tree.get("src/lib.rs").unwrap(), "").names);
     for (file, text) in tree.iter().filter(|(file, _)| *file != "src/lib.rs") {
         let module = file
             .trim_start_matches("src/")
@@ -136,13 +136,13 @@ fn offences(layers: &Layers, tree: &BTreeMap<String, String>) -> Vec<String> {
             ));
             continue;
         };
-        for (line, path) in Reading::of(text, &module).paths {
+        for (line, path) in References::scan(text, &module).paths {
             let (head, tail) = path.split_at(path.find("::").unwrap_or(path.len()));
             let target = roots.get(head).map(|root| format!("{root}{tail}"));
-            let holder = target.as_deref().and_then(|target| layers.holder(target));
-            match holder.map(|(_, layer)| layer) {
+            let owner = target.as_deref().and_then(|target| layers.owner(target));
+            match owner.map(|(_, layer)| layer) {
                 None => found.push(format!("{file}:{line}: `{path}` is in no layer")),
-                Some(other) if layers.may_name(layer, other) => {}
+                Some(other) if layers.may_import(layer, other) => {}
                 Some(other) => found.push(format!(
                     "{file}:{line}: {layer} may not name {other}: `{path}`"
                 )),
@@ -153,8 +153,8 @@ fn offences(layers: &Layers, tree: &BTreeMap<String, String>) -> Vec<String> {
 }
 
 #[test]
-fn every_source_file_names_only_what_its_layer_may() {
-    let found = offences(&Layers::parse(LAYERS), &source::rust_files(&["src"]));
+fn source_files_import_only_allowed_layers() {
+    let found = violations(&Layers::parse(LAYERS), &source::rust_files(&["src"]));
 
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }

@@ -27,10 +27,10 @@ const WINDOW: u8 = 2;
 
 /// A rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Broken {
+enum DisabledRule {
     Nothing,
     /// Who takes values while a proof is under way shares it.
-    ProofTooEarly,
+    CheckTooEarly,
     /// A window is used, and a proof is taken, whichever leadership of the node it is of.
     WindowsKept,
     /// A reservation that is answered late opens a window of the present leadership.
@@ -42,15 +42,15 @@ enum Broken {
     /// An advance whose outcome is unknown ends no window.
     OpenAfterUnknown,
     /// Values that were taken and not proved are given again.
-    GivenAgain,
+    ValuesReused,
     /// A range that was taken out of a window is granted whatever came after its reservation.
     AnyReservation,
     /// There are no proofs.
-    NoProof,
+    NoLeaderCheck,
     /// The node that a lease came to answers it whatever it has heard of.
-    NoLastWord,
+    NoFollowerCheck,
     /// A witness confirms whatever it has heard of.
-    AnyWitness,
+    StalePeerConfirms,
 }
 
 /// Leaderships are numbered as they are won: the node does not matter for their order.
@@ -97,7 +97,7 @@ enum Lease {
 
 /// Where the lease under a key, or the advance, is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Commanded {
+enum CommandState {
     NotSent,
     /// A value was taken out of the window of this entry.
     Taken {
@@ -139,14 +139,14 @@ struct State {
     gave_up: bool,
     committed: Vec<Entry>,
     leases: [Lease; 2],
-    keyed: Commanded,
-    advance: Commanded,
+    keyed: CommandState,
+    advance: CommandState,
     /// The values that were answered.
     granted: Vec<u8>,
     /// The highest value that was granted, or that an advance was answered with.
     highest: u8,
     /// What must never be.
-    wrong: bool,
+    violated: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -157,9 +157,9 @@ enum Action {
     Open(usize),
     Take(usize, usize),
     Acknowledge(usize, usize),
-    Witness(usize, usize),
-    Prove(usize),
-    LastWord(usize, usize),
+    PeerCheck(usize, usize),
+    ConfirmLeadership(usize),
+    FollowerCheck(usize, usize),
     GiveUp(usize),
     TakeForCommand(usize),
     ProposeTaken(usize),
@@ -168,7 +168,7 @@ enum Action {
 }
 
 struct Cluster {
-    broken: Broken,
+    broken: DisabledRule,
     /// The second lease is under a key, else it is one as the first.
     second: Second,
     advance: Advance,
@@ -221,7 +221,7 @@ impl State {
     }
 
     /// The node hears of this leadership.
-    fn hear(&mut self, node: usize, of: Leadership) -> bool {
+    fn observe_leadership(&mut self, node: usize, of: Leadership) -> bool {
         let node = &mut self.nodes[node];
         if of < node.vote {
             return false;
@@ -244,7 +244,7 @@ impl State {
         self.leaderships += 1;
         let won = self.leaderships;
         for heard in [node, voter] {
-            self.hear(heard, won);
+            self.observe_leadership(heard, won);
         }
         self.nodes[node].leads = true;
         Some(())
@@ -256,7 +256,7 @@ impl State {
         node: usize,
         command: Command,
         (floor, value): (u8, u8),
-    ) -> Option<Commanded> {
+    ) -> Option<CommandState> {
         let by = self.leads(node)?;
         // A node has one entry in flight at a time.
         let Node { log, paused, .. } = &mut self.nodes[node];
@@ -265,7 +265,7 @@ impl State {
         }
         log.push(Entry { by, command });
         let at = log.len() - 1;
-        Some(Commanded::Proposed {
+        Some(CommandState::Proposed {
             floor,
             value,
             at,
@@ -282,7 +282,7 @@ impl State {
         {
             return None;
         }
-        let Commanded::Proposed { at, by, .. } = self.propose(node, Command::Reserve, (0, 0))?
+        let CommandState::Proposed { at, by, .. } = self.propose(node, Command::Reserve, (0, 0))?
         else {
             return None;
         };
@@ -292,7 +292,7 @@ impl State {
     }
 
     fn propose_advance(&mut self, node: usize, to: u8) -> Option<()> {
-        if self.advance != Commanded::NotSent {
+        if self.advance != CommandState::NotSent {
             return None;
         }
         self.advance = self.propose(node, Command::Advance(to), (0, to))?;
@@ -302,7 +302,7 @@ impl State {
 
     fn acknowledge(&mut self, from: usize, to: usize) -> Option<()> {
         let (by, _) = self.nodes[from].round?;
-        if !self.hear(to, by) {
+        if !self.observe_leadership(to, by) {
             return None;
         }
         self.nodes[from].round = Some((by, true));
@@ -328,7 +328,7 @@ impl State {
     }
 
     fn answer(&mut self, floor: u8, value: u8) {
-        self.wrong |= value <= floor || self.granted.contains(&value);
+        self.violated |= value <= floor || self.granted.contains(&value);
         self.granted.push(value);
         self.granted.sort_unstable();
         self.highest = self.highest.max(value);
@@ -345,7 +345,7 @@ impl State {
 }
 
 impl Cluster {
-    fn is(&self, broken: Broken) -> bool {
+    fn is(&self, broken: DisabledRule) -> bool {
         self.broken == broken
     }
 
@@ -360,13 +360,13 @@ impl Cluster {
             Action::Open(node) => self.open(state, node),
             Action::Take(node, lease) => self.lease(state, node, lease),
             Action::Acknowledge(from, to) => state.acknowledge(from, to),
-            Action::Witness(node, witness) => self.witness(state, node, witness),
-            Action::Prove(node) => self.prove(state, node),
-            Action::LastWord(node, lease) => self.last_word(state, node, lease),
+            Action::PeerCheck(node, witness) => self.peer_check(state, node, witness),
+            Action::ConfirmLeadership(node) => self.confirm_leadership(state, node),
+            Action::FollowerCheck(node, lease) => self.follower_check(state, node, lease),
             Action::GiveUp(node) => self.give_up(state, node),
             Action::TakeForCommand(node) => self.take_for_command(state, node),
             Action::ProposeTaken(node) => {
-                let Commanded::Taken {
+                let CommandState::Taken {
                     floor,
                     value,
                     entry,
@@ -384,7 +384,7 @@ impl Cluster {
 
     fn append(&self, state: &mut State, from: usize, to: usize) -> Option<()> {
         let by = state.leads(from)?;
-        if !state.hear(to, by) {
+        if !state.observe_leadership(to, by) {
             return None;
         }
         let log = state.nodes[from].log.clone();
@@ -410,7 +410,7 @@ impl Cluster {
         let floor = state.highest;
         let owner = state.leads(node)?;
         let value = self.take(state, node)?;
-        let in_round = self.is(Broken::ProofTooEarly) && state.nodes[node].round.is_some();
+        let in_round = self.is(DisabledRule::CheckTooEarly) && state.nodes[node].round.is_some();
         state.leases[lease] = Lease::Taken {
             floor,
             node,
@@ -423,18 +423,18 @@ impl Cluster {
     }
 
     /// The witness says what it has heard of. Unlike a heartbeat, the question tells it of nothing.
-    fn witness(&self, state: &mut State, node: usize, witness: usize) -> Option<()> {
+    fn peer_check(&self, state: &mut State, node: usize, witness: usize) -> Option<()> {
         let (by, _) = state.nodes[node].round?;
-        if by < state.nodes[witness].vote && !self.is(Broken::AnyWitness) {
+        if by < state.nodes[witness].vote && !self.is(DisabledRule::StalePeerConfirms) {
             return None;
         }
         state.nodes[node].round = Some((by, true));
         Some(())
     }
 
-    fn prove(&self, state: &mut State, node: usize) -> Option<()> {
+    fn confirm_leadership(&self, state: &mut State, node: usize) -> Option<()> {
         let (by, is_answered) = state.nodes[node].round?;
-        if !is_answered && !self.is(Broken::NoProof) || state.leads(node) != Some(by) {
+        if !is_answered && !self.is(DisabledRule::NoLeaderCheck) || state.leads(node) != Some(by) {
             return None;
         }
         self.end_round(state, node, Some(by));
@@ -443,7 +443,7 @@ impl Cluster {
 
     /// The lease came to this node. With the one that took the value it is a majority, and that one had heard of no later
     /// leadership when it did.
-    fn last_word(&self, state: &mut State, node: usize, lease: usize) -> Option<()> {
+    fn follower_check(&self, state: &mut State, node: usize, lease: usize) -> Option<()> {
         let Lease::Taken {
             floor,
             node: by,
@@ -454,7 +454,7 @@ impl Cluster {
         else {
             return None;
         };
-        let knows_later = owner < state.nodes[node].vote && !self.is(Broken::NoLastWord);
+        let knows_later = owner < state.nodes[node].vote && !self.is(DisabledRule::NoFollowerCheck);
         if node == by || knows_later {
             return None;
         }
@@ -473,7 +473,7 @@ impl Cluster {
     }
 
     fn take_for_command(&self, state: &mut State, node: usize) -> Option<()> {
-        let is_asked = self.second == Second::Keyed && state.keyed == Commanded::NotSent;
+        let is_asked = self.second == Second::Keyed && state.keyed == CommandState::NotSent;
         if !is_asked || state.nodes[node].reserving.is_some() {
             return None;
         }
@@ -481,7 +481,7 @@ impl Cluster {
         let value = self.take(state, node)?;
         let entry = state.nodes[node].window?.entry;
         let floor = state.highest;
-        state.keyed = Commanded::Taken {
+        state.keyed = CommandState::Taken {
             floor,
             value,
             entry,
@@ -503,9 +503,9 @@ impl Cluster {
                     ..
                 }),
             ) => *to == 0 || lowest.is_some_and(|window| *to < window.free),
-            _ => self.is(Broken::OpenAfterUnknown),
+            _ => self.is(DisabledRule::OpenAfterUnknown),
         };
-        if !stays && !self.is(Broken::OpenAfterAdvance) {
+        if !stays && !self.is(DisabledRule::OpenAfterAdvance) {
             let node = &mut state.nodes[node];
             (node.window, node.reserving) = (None, None);
         }
@@ -514,15 +514,15 @@ impl Cluster {
 
     /// The advance and the lease under a key are answered when they are committed.
     fn answer_commands(&self, state: &mut State) {
-        if let Commanded::Proposed { at, by, value, .. } = state.advance
+        if let CommandState::Proposed { at, by, value, .. } = state.advance
             && state.outcome(at, by) != Some(false)
         {
             if state.outcome(at, by) == Some(true) {
                 state.highest = state.highest.max(value);
             }
-            state.advance = Commanded::Done;
+            state.advance = CommandState::Done;
         }
-        if let Commanded::Proposed {
+        if let CommandState::Proposed {
             floor,
             value,
             at,
@@ -530,12 +530,12 @@ impl Cluster {
         } = state.keyed
             && state.outcome(at, by) != Some(false)
         {
-            state.keyed = Commanded::Done;
+            state.keyed = CommandState::Done;
             if let (Some(true), Command::Taken(_, entry)) =
                 (state.outcome(at, by), state.committed[at].command)
             {
                 let (_, latest) = applied(&state.committed[..at]);
-                if latest == Some(entry) || self.is(Broken::AnyReservation) {
+                if latest == Some(entry) || self.is(DisabledRule::AnyReservation) {
                     state.answer(floor, value);
                 }
             }
@@ -551,7 +551,7 @@ impl Cluster {
         }
         state.nodes[node].reserving = None;
         let leads = state.leads(node);
-        let is_own = leads == Some(by) || self.is(Broken::LateReservation) && leads.is_some();
+        let is_own = leads == Some(by) || self.is(DisabledRule::LateReservation) && leads.is_some();
         if is_committed == Some(true) && is_own {
             let (end, _) = applied(&state.committed[..=at]);
             state.nodes[node].window = Some(Window {
@@ -566,7 +566,7 @@ impl Cluster {
 
     /// The next value of the node's window, which is of the leadership that it has.
     fn take(&self, state: &mut State, node: usize) -> Option<u8> {
-        if state.nodes[node].paused.is_some() && !self.is(Broken::NotPaused) {
+        if state.nodes[node].paused.is_some() && !self.is(DisabledRule::NotPaused) {
             return None;
         }
         let leads = state.leads(node);
@@ -574,7 +574,7 @@ impl Cluster {
         if window.end < window.free {
             return None;
         }
-        if Some(window.owner) != leads && !self.is(Broken::WindowsKept) {
+        if Some(window.owner) != leads && !self.is(DisabledRule::WindowsKept) {
             return None;
         }
         window.free += 1;
@@ -597,14 +597,14 @@ impl Cluster {
             if by != node {
                 continue;
             }
-            if proved == Some(owner) || self.is(Broken::WindowsKept) && proved.is_some() {
+            if proved == Some(owner) || self.is(DisabledRule::WindowsKept) && proved.is_some() {
                 state.leases[at] = Lease::Answered;
                 state.answer(floor, value);
                 continue;
             }
             // Whoever asks next knows more than who asked before.
             state.leases[at] = Lease::NotSent;
-            if self.is(Broken::GivenAgain)
+            if self.is(DisabledRule::ValuesReused)
                 && let Some(window) = &mut state.nodes[node].window
                 && window.owner == owner
             {
@@ -637,14 +637,14 @@ impl Model for Cluster {
             gave_up: false,
             committed: Vec::new(),
             leases: [Lease::NotSent; 2],
-            keyed: Commanded::NotSent,
-            advance: Commanded::NotSent,
+            keyed: CommandState::NotSent,
+            advance: CommandState::NotSent,
             granted: Vec::new(),
             highest: 0,
-            wrong: false,
+            violated: false,
         };
         for heard in 0..NODES {
-            state.hear(heard, 1);
+            state.observe_leadership(heard, 1);
         }
         state.nodes[0].leads = true;
         vec![state]
@@ -652,7 +652,10 @@ impl Model for Cluster {
 
     fn actions(&self, _: &State, actions: &mut Vec<Action>) {
         for node in 0..NODES {
-            actions.extend([Action::LastWord(node, 0), Action::LastWord(node, 1)]);
+            actions.extend([
+                Action::FollowerCheck(node, 0),
+                Action::FollowerCheck(node, 1),
+            ]);
         }
         for node in 0..LEADERS {
             for other in (0..NODES).filter(|other| *other != node) {
@@ -660,7 +663,7 @@ impl Model for Cluster {
                     Action::Elect(node, other),
                     Action::Append(node, other),
                     Action::Acknowledge(node, other),
-                    Action::Witness(node, other),
+                    Action::PeerCheck(node, other),
                 ]);
             }
             actions.extend([
@@ -668,7 +671,7 @@ impl Model for Cluster {
                 Action::Open(node),
                 Action::Take(node, 0),
                 Action::Take(node, 1),
-                Action::Prove(node),
+                Action::ConfirmLeadership(node),
                 Action::GiveUp(node),
                 Action::TakeForCommand(node),
                 Action::ProposeTaken(node),
@@ -686,7 +689,7 @@ impl Model for Cluster {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("unique and ordered", |_, state: &State| !state.wrong),
+            Property::always("unique and ordered", |_, state: &State| !state.violated),
             Property::sometimes(
                 "a window survives the advance",
                 |cluster: &Self, state: &State| {
@@ -698,17 +701,17 @@ impl Model for Cluster {
                         node.paused.is_none() && later.is_some_and(|later| later.command == advance)
                     };
                     cluster.advance == Advance::Ends
-                        || state.advance == Commanded::Done && state.nodes.iter().any(survives)
+                        || state.advance == CommandState::Done && state.nodes.iter().any(survives)
                 },
             ),
             Property::sometimes("all is answered", |_, state: &State| {
-                state.granted.len() == 2 && state.advance == Commanded::Done
+                state.granted.len() == 2 && state.advance == CommandState::Done
             }),
         ]
     }
 }
 
-fn check(broken: Broken, second: Second, advance: Advance) -> impl Checker<Cluster> {
+fn check(broken: DisabledRule, second: Second, advance: Advance) -> impl Checker<Cluster> {
     let cluster = Cluster {
         broken,
         second,
@@ -718,7 +721,7 @@ fn check(broken: Broken, second: Second, advance: Advance) -> impl Checker<Clust
 }
 
 #[test]
-fn in_every_state_values_are_unique_and_ordered() {
+fn values_are_unique_and_ordered_in_every_state() {
     for (second, advance) in [
         (Second::Lease, Advance::Ends),
         (Second::Keyed, Advance::Ends),
@@ -727,24 +730,24 @@ fn in_every_state_values_are_unique_and_ordered() {
         // To plain leases, a rejected command looks like an advance that the window survives.
         (Second::Keyed, Advance::Rejected),
     ] {
-        check(Broken::Nothing, second, advance).assert_properties();
+        check(DisabledRule::Nothing, second, advance).assert_properties();
     }
 }
 
 #[test]
-fn without_any_one_of_the_rules_a_state_is_reached_in_which_they_are_not() {
+fn disabling_any_rule_causes_a_violation() {
     for (broken, second) in [
-        (Broken::ProofTooEarly, Second::Lease),
-        (Broken::WindowsKept, Second::Lease),
-        (Broken::LateReservation, Second::Lease),
-        (Broken::OpenAfterAdvance, Second::Lease),
-        (Broken::NotPaused, Second::Lease),
-        (Broken::OpenAfterUnknown, Second::Lease),
-        (Broken::GivenAgain, Second::Lease),
-        (Broken::AnyReservation, Second::Keyed),
-        (Broken::NoProof, Second::Lease),
-        (Broken::NoLastWord, Second::Lease),
-        (Broken::AnyWitness, Second::Lease),
+        (DisabledRule::CheckTooEarly, Second::Lease),
+        (DisabledRule::WindowsKept, Second::Lease),
+        (DisabledRule::LateReservation, Second::Lease),
+        (DisabledRule::OpenAfterAdvance, Second::Lease),
+        (DisabledRule::NotPaused, Second::Lease),
+        (DisabledRule::OpenAfterUnknown, Second::Lease),
+        (DisabledRule::ValuesReused, Second::Lease),
+        (DisabledRule::AnyReservation, Second::Keyed),
+        (DisabledRule::NoLeaderCheck, Second::Lease),
+        (DisabledRule::NoFollowerCheck, Second::Lease),
+        (DisabledRule::StalePeerConfirms, Second::Lease),
     ] {
         let found = check(broken, second, Advance::Ends).discovery("unique and ordered");
         assert!(found.is_some(), "{broken:?} is not found");

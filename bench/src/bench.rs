@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::checker::{Marks, Received};
 use crate::error::BenchError;
-use crate::load::{Seen, Workers};
+use crate::load::{Observations, Workers};
 use crate::measured::Window;
 use crate::peers::Offer;
 use crate::process::Server;
@@ -55,25 +55,25 @@ impl Bench {
         self.verified += u64::try_from(received.len()).unwrap_or(u64::MAX);
         let checked = self.marks.entry(offer.counter).or_default().check(received);
         let subject = offer.subject;
-        checked.map_err(|findings| BenchError::Broken { subject, findings })
+        checked.map_err(|findings| BenchError::InvalidGrants { subject, findings })
     }
 
     /// Measures one load and keeps its sample.
     ///
     /// # Errors
     /// Where no worker can begin, or a grant is not unique and rising.
-    pub(crate) async fn load(&mut self, asked: Asked<'_>, round: u32) -> Result<(), BenchError> {
+    pub(crate) async fn load(&mut self, asked: LoadSpec<'_>, round: u32) -> Result<(), BenchError> {
         let (warm, measured) = self.times;
-        let mut load = Running::begin(asked, &self.directory).await?;
-        load.workers.go_on(warm).await;
+        let mut load = ActiveLoad::start(asked, &self.directory).await?;
+        load.workers.run_for(warm).await;
         let begin_ns = load.workers.now_ns();
         let begin = read(&load.meter, Meter::read).await?;
-        load.workers.go_on(measured).await;
+        load.workers.run_for(measured).await;
         let end_ns = load.workers.now_ns();
         let end = read(&load.meter, Meter::read).await?;
         load.window.add(begin_ns..end_ns, end.since(&begin));
         let (window, seen) = load.stop().await?;
-        self.keep(asked, &window, seen, round)
+        self.record_sample(asked, &window, seen, round)
     }
 
     /// Measures two loads that take turns, each for so many times as long as others, and keeps their samples. A machine whose speed
@@ -83,14 +83,14 @@ impl Bench {
     /// As [`Self::load`].
     pub(crate) async fn loads_in_turns(
         &mut self,
-        [one, other]: [Asked<'_>; 2],
+        [one, other]: [LoadSpec<'_>; 2],
         longer: u32,
         round: u32,
     ) -> Result<(), BenchError> {
         let (warm, measured) = self.times;
-        let mut first = Running::begin(one, &self.directory).await?;
-        let mut second = Running::begin(other, &self.directory).await?;
-        second.workers.go_on(warm).await;
+        let mut first = ActiveLoad::start(one, &self.directory).await?;
+        let mut second = ActiveLoad::start(other, &self.directory).await?;
+        second.workers.run_for(warm).await;
         let both = |signal| one.signal(signal).and_then(|()| other.signal(signal));
         both(Signal::STOP)?;
         for _ in 0..(measured * longer).as_millis().div_ceil(TURN.as_millis()) {
@@ -100,21 +100,21 @@ impl Bench {
         both(Signal::CONT)?;
         let stopped = [(one, first.stop().await?), (other, second.stop().await?)];
         for (asked, (window, seen)) in stopped {
-            self.keep(asked, &window, seen, round)?;
+            self.record_sample(asked, &window, seen, round)?;
         }
         Ok(())
     }
 
-    fn keep(
+    fn record_sample(
         &mut self,
-        asked: Asked<'_>,
+        asked: LoadSpec<'_>,
         window: &Window,
-        mut seen: Seen,
+        mut seen: Observations,
         round: u32,
     ) -> Result<(), BenchError> {
         self.check(asked.offer, &mut seen.received)?;
         let load = window.sample(round, asked.work, seen);
-        tell(&line(&load));
+        log_progress(&line(&load));
         self.samples.push(Sample::Load(load));
         Ok(())
     }
@@ -122,13 +122,13 @@ impl Bench {
 
 /// What a load asks for, and of whom.
 #[derive(Clone, Copy)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct LoadSpec<'a> {
     pub(crate) offer: &'a Offer,
     pub(crate) work: Work,
     pub(crate) servers: &'a [Server],
 }
 
-impl Asked<'_> {
+impl LoadSpec<'_> {
     fn signal(self, signal: Signal) -> Result<(), BenchError> {
         self.servers
             .iter()
@@ -137,16 +137,16 @@ impl Asked<'_> {
 }
 
 /// A load that goes on, and what of it was measured so far.
-struct Running {
+struct ActiveLoad {
     workers: Workers,
     meter: Arc<Meter>,
     window: Window,
 }
 
-impl Running {
-    async fn begin(asked: Asked<'_>, directory: &Path) -> Result<Self, BenchError> {
+impl ActiveLoad {
+    async fn start(asked: LoadSpec<'_>, directory: &Path) -> Result<Self, BenchError> {
         let subject = asked.work.subject;
-        let workers = Workers::begin(Arc::clone(&asked.offer.source), asked.work.workers).await;
+        let workers = Workers::start(Arc::clone(&asked.offer.source), asked.work.workers).await;
         Ok(Self {
             workers: workers.map_err(|fault| BenchError::Worker { subject, fault })?,
             meter: Arc::new(Meter::new(asked.servers, directory)),
@@ -155,11 +155,11 @@ impl Running {
     }
 
     /// All of a turn counts: what fell due meanwhile is done at its beginning.
-    async fn take_turn(&mut self, asked: Asked<'_>) -> Result<(), BenchError> {
+    async fn take_turn(&mut self, asked: LoadSpec<'_>) -> Result<(), BenchError> {
         let begin = read(&self.meter, Meter::read).await?;
         let begin_ns = self.workers.now_ns();
         asked.signal(Signal::CONT)?;
-        self.workers.go_on(TURN).await;
+        self.workers.run_for(TURN).await;
         asked.signal(Signal::STOP)?;
         let end_ns = self.workers.now_ns();
         let end = read(&self.meter, Meter::read).await?;
@@ -167,7 +167,7 @@ impl Running {
         Ok(())
     }
 
-    async fn stop(mut self) -> Result<(Window, Seen), BenchError> {
+    async fn stop(mut self) -> Result<(Window, Observations), BenchError> {
         self.window.memory = read(&self.meter, Meter::memory).await?;
         Ok((self.window, self.workers.stop().await))
     }
@@ -212,7 +212,7 @@ fn line(load: &Load) -> String {
 }
 
 /// Writes a line for whoever watches.
-pub(crate) fn tell(line: &str) {
+pub(crate) fn log_progress(line: &str) {
     // Nobody may watch any more; the samples are kept all the same.
     let _written = writeln!(std::io::stderr(), "{line}");
 }

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_that_overlap_in_time_may_come_in_any_order() {
+    fn concurrent_grants_may_arrive_in_any_order() {
         let mut grants = [grant(4, 6, 0, 9), grant(1, 3, 5, 20), grant(7, 7, 10, 30)];
 
         assert_eq!(Marks::default().check(&mut grants), Ok(()));
@@ -84,14 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_was_granted_twice_is_found() {
+    fn detects_duplicate_value() {
         let findings = Marks::default().check(&mut [grant(1, 3, 0, 1), grant(3, 4, 2, 3)]);
 
         assert_eq!(findings.unwrap_err().overlaps, 1);
     }
 
     #[test]
-    fn a_grant_below_one_that_was_answered_before_it_was_asked_for_is_found() {
+    fn detects_out_of_order_grant() {
         let findings = Marks::default().check(&mut [grant(2, 2, 0, 1), grant(1, 1, 2, 3)]);
 
         let found = Findings {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_an_earlier_load_received_is_found_and_another_sequence_has_its_own() {
+    fn detects_duplicate_across_loads_per_sequence() {
         let mut marks = Marks::default();
         marks.check(&mut [grant(1, 5, 0, 1)]).unwrap();
         let other = Received {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_ends_before_it_begins_is_found() {
+    fn detects_inverted_range() {
         let findings = Marks::default().check(&mut [grant(2, 1, 0, 1)]);
 
         assert_eq!(findings.unwrap_err().overlaps, 1);

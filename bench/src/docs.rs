@@ -18,7 +18,7 @@ pub(crate) fn write(docs: &Path, run: &Run) -> Result<(), BenchError> {
     let path = docs.join("benchmarks.json");
     let text = data(run).map_err(BenchError::data(&path))?;
     std::fs::write(&path, text).map_err(BenchError::file(path, "written"))?;
-    make(docs)
+    regenerate(docs)
 }
 
 /// A line for each sample, so that a change shows what has changed.
@@ -36,7 +36,7 @@ fn data(run: &Run) -> serde_json::Result<String> {
 ///
 /// # Errors
 /// The system's, and where the data or a page is not what it should be.
-pub(crate) fn make(docs: &Path) -> Result<(), BenchError> {
+pub(crate) fn regenerate(docs: &Path) -> Result<(), BenchError> {
     let read = |name: &str| {
         let path = docs.join(name);
         std::fs::read_to_string(&path).map_err(BenchError::file(path, "read"))
@@ -49,7 +49,7 @@ pub(crate) fn make(docs: &Path) -> Result<(), BenchError> {
     ] {
         let path = docs.join(name);
         let page = with_tables(&read(name)?, &tables);
-        let page = page.ok_or_else(|| BenchError::NoPlace { path: path.clone() })?;
+        let page = page.ok_or_else(|| BenchError::MissingMarkers { path: path.clone() })?;
         std::fs::write(&path, page).map_err(BenchError::file(path, "written"))?;
     }
     let path = docs.join("benchmarks.svg");

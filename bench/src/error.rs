@@ -24,7 +24,7 @@ pub(crate) enum BenchError {
         source: io::Error,
     },
     #[error("{name} ended while it was needed; the end of its log {log}:\n{last_lines}")]
-    Ended {
+    Exited {
         name: String,
         log: PathBuf,
         last_lines: String,
@@ -47,7 +47,7 @@ pub(crate) enum BenchError {
     #[error("{subject:?}: a worker cannot begin: {fault}")]
     Worker { subject: Subject, fault: Fault },
     #[error("{subject:?} gave numbers that are not unique and rising: {findings:?}")]
-    Broken {
+    InvalidGrants {
         subject: Subject,
         findings: Findings,
     },
@@ -63,7 +63,7 @@ pub(crate) enum BenchError {
         source: serde_json::Error,
     },
     #[error("{path} has no place for tables: two lines `made from benchmarks.json`, begin and end")]
-    NoPlace { path: PathBuf },
+    MissingMarkers { path: PathBuf },
 }
 
 impl BenchError {

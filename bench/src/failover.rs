@@ -6,20 +6,20 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use crate::bench::{Bench, tell};
+use crate::bench::{Bench, log_progress};
 use crate::checker::Received;
 use crate::error::BenchError;
 use crate::load::Workers;
 use crate::measured::rounded;
 use crate::peers::{self, Offer, Peer};
-use crate::process::{PATIENCE, POLL_INTERVAL, Server};
+use crate::process::{POLL_INTERVAL, Server, WAIT_TIMEOUT};
 use crate::report::data::{Ending, Failover, Sample};
 
 const WORKERS: usize = 8;
 /// Before the leader ends, and after the next grant.
-const STEADY: Duration = Duration::from_millis(300);
+const STEADY_TIME: Duration = Duration::from_millis(300);
 /// A node that came back has what it missed by then, and all follow one leader.
-const SETTLED: Duration = Duration::from_millis(1000);
+const SETTLE_TIME: Duration = Duration::from_millis(1000);
 
 /// Loses the leader so often in each way.
 ///
@@ -33,35 +33,35 @@ pub(crate) async fn run(
     let mut servers = peers::start(peer).await?;
     for ending in [Ending::Killed, Ending::Told] {
         for _ in 0..losses {
-            sleep(SETTLED).await;
+            sleep(SETTLE_TIME).await;
             let leader = peers::leader(peer).await?;
             let Some(offer) = peer.offers(leader).into_iter().next() else {
                 continue;
             };
-            let Some(source) = peer.without(leader) else {
+            let Some(source) = peer.source_without(leader) else {
                 continue;
             };
             let offer = Offer { source, ..offer };
-            lose(bench, &offer, servers.get(leader), ending).await?;
+            measure_failover(bench, &offer, servers.get(leader), ending).await?;
             // Gone before another has its ports.
-            servers.remove(leader).end(Signal::KILL).await?;
+            servers.remove(leader).stop(Signal::KILL).await?;
             servers.insert(leader, peer.start(leader)?);
             peer.ready(&mut servers).await?;
         }
     }
-    peers::end(peer, servers).await
+    peers::stop(peer, servers).await
 }
 
-async fn lose(
+async fn measure_failover(
     bench: &mut Bench,
     offer: &Offer,
     leader: Option<&Server>,
     ending: Ending,
 ) -> Result<(), BenchError> {
     let subject = offer.subject;
-    let workers = Workers::begin(Arc::clone(&offer.source), WORKERS).await;
+    let workers = Workers::start(Arc::clone(&offer.source), WORKERS).await;
     let workers = workers.map_err(|fault| BenchError::Worker { subject, fault })?;
-    workers.go_on(STEADY).await;
+    workers.run_for(STEADY_TIME).await;
     let lost_ns = workers.now_ns();
     if let Some(leader) = leader {
         leader.signal(match ending {
@@ -69,19 +69,20 @@ async fn lose(
             Ending::Told => Signal::TERM,
         })?;
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while workers.latest_sent_ns() <= lost_ns && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
     }
-    workers.go_on(STEADY).await;
+    workers.run_for(STEADY_TIME).await;
     let mut seen = workers.stop().await;
 
-    let (next_grant_ms, gap_ms) = times(&seen.received, lost_ns).ok_or(BenchError::NoGrant {
-        subject,
-        within: PATIENCE,
-    })?;
+    let (next_grant_ms, gap_ms) =
+        failover_times(&seen.received, lost_ns).ok_or(BenchError::NoGrant {
+            subject,
+            within: WAIT_TIMEOUT,
+        })?;
     bench.check(offer, &mut seen.received)?;
-    tell(&format!(
+    log_progress(&format!(
         "{} · {ending:?} · next grant after {next_grant_ms:.0} ms · longest gap {gap_ms:.0} ms · faults {:?}",
         subject.title(),
         seen.faults
@@ -98,7 +99,7 @@ async fn lose(
 
 /// In milliseconds, the time until the first answer to a request that was sent after the loss, and the longest time from
 /// one answer to the next; nothing where there was none.
-fn times(received: &[Received], lost_ns: u64) -> Option<(f64, f64)> {
+fn failover_times(received: &[Received], lost_ns: u64) -> Option<(f64, f64)> {
     let later = received.iter().filter(|grant| lost_ns < grant.sent_ns);
     let next_ns = later.map(|grant| grant.received_ns).min()?;
     let mut answers: Vec<u64> = received.iter().map(|grant| grant.received_ns).collect();
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_was_under_way_when_the_leader_ended_is_not_the_next_grant() {
+    fn request_in_flight_at_leader_loss_is_not_the_next_grant() {
         let grant = |sent_ms: u64, received_ms: u64| Received {
             sequence: 0,
             first: received_ms,
@@ -125,7 +126,7 @@ mod tests {
         };
         let received = [grant(1, 2), grant(9, 11), grant(12, 300), grant(300, 301)];
 
-        assert_eq!(times(&received, 10_000_000), Some((290.0, 289.0)));
-        assert_eq!(times(&received[..2], 10_000_000), None);
+        assert_eq!(failover_times(&received, 10_000_000), Some((290.0, 289.0)));
+        assert_eq!(failover_times(&received[..2], 10_000_000), None);
     }
 }

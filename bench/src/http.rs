@@ -11,7 +11,7 @@ use crate::load::Fault;
 /// More than any answer of the servers here has.
 const HEADERS_MAX: usize = 32;
 /// An answer of a hundred grants has a fifth of that.
-const ANSWER_BYTES_MAX: usize = 128 * 1024;
+const RESPONSE_BYTES_MAX: usize = 128 * 1024;
 
 /// A connection to a server.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl HttpConnection {
     }
 
     async fn fill(&mut self) -> Result<(), Fault> {
-        if ANSWER_BYTES_MAX < self.buffer.len() {
+        if RESPONSE_BYTES_MAX < self.buffer.len() {
             return Err(Fault::lost("answer too large"));
         }
         match self.stream.read_buf(&mut self.buffer).await? {

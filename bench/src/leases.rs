@@ -6,17 +6,17 @@ use rand::Rng as _;
 use serde::Deserialize;
 
 use crate::http::{HttpConnection, request};
-use crate::load::{Answer, Connection, Fault, Granted, Source};
+use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 
 /// Where workers ask: the first at the first address, the next at the next.
 pub(crate) struct HttpSource {
     addresses: Vec<SocketAddr>,
-    form: Form,
+    form: RequestKind,
 }
 
 /// What each request asks for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Form {
+pub(crate) enum RequestKind {
     /// One lease of this sequence.
     One(&'static str),
     /// So many leases of this sequence.
@@ -32,7 +32,7 @@ pub(crate) fn spread_name(number: u32) -> String {
     format!("s{number:06}")
 }
 
-impl Form {
+impl RequestKind {
     /// A request, and the number of the sequence that it asks for.
     fn request(self) -> (u32, Vec<u8>) {
         const ONE: &str = r#"{"count":1}"#;
@@ -57,20 +57,20 @@ impl Form {
 }
 
 impl HttpSource {
-    pub(crate) fn new(addresses: Vec<SocketAddr>, form: Form) -> Self {
+    pub(crate) fn new(addresses: Vec<SocketAddr>, form: RequestKind) -> Self {
         Self { addresses, form }
     }
 }
 
 impl Source for HttpSource {
-    fn connect(&self, worker: usize, attempt: usize) -> Answer<'_, Box<dyn Connection>> {
+    fn connect(&self, worker: usize, attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async move {
             let turn = worker
                 .wrapping_add(attempt)
                 .checked_rem(self.addresses.len());
             let address = turn.and_then(|turn| self.addresses.get(turn));
             let address = address.ok_or_else(|| Fault::lost("nobody to ask"))?;
-            let lessee = Lessee {
+            let lessee = LeaseConnection {
                 http: HttpConnection::open(*address).await?,
                 form: self.form,
                 request: self.form.request(),
@@ -80,9 +80,9 @@ impl Source for HttpSource {
     }
 }
 
-struct Lessee {
+struct LeaseConnection {
     http: HttpConnection,
-    form: Form,
+    form: RequestKind,
     request: (u32, Vec<u8>),
 }
 
@@ -98,10 +98,10 @@ struct Ranges {
     grants: Vec<Range>,
 }
 
-impl Connection for Lessee {
-    fn ask<'a>(&'a mut self, granted: &'a mut Vec<Granted>) -> Answer<'a, ()> {
+impl Connection for LeaseConnection {
+    fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
-            if let Form::Spread(_) = self.form {
+            if let RequestKind::Spread(_) = self.form {
                 self.request = self.form.request();
             }
             let (sequence, request) = &self.request;
@@ -111,11 +111,13 @@ impl Connection for Lessee {
                 return Err(Fault::lost(format!("status {status}")));
             }
             let ranges = match self.form {
-                Form::Several(..) => serde_json::from_slice::<Ranges>(body).map(|body| body.grants),
+                RequestKind::Several(..) => {
+                    serde_json::from_slice::<Ranges>(body).map(|body| body.grants)
+                }
                 _ => serde_json::from_slice(body).map(|range| vec![range]),
             };
             let ranges = ranges.map_err(|error| Fault::lost(error.to_string()))?;
-            granted.extend(ranges.into_iter().map(|range: Range| Granted {
+            granted.extend(ranges.into_iter().map(|range: Range| Grant {
                 sequence: *sequence,
                 first: range.first,
                 last: range.last,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use highwater::client::{Client, Sequence};
 use tokio::task::spawn_blocking;
 
-use crate::bench::{Bench, tell};
+use crate::bench::{Bench, log_progress};
 use crate::error::BenchError;
 use crate::load::Fault;
 use crate::measured::rounded;
@@ -16,7 +16,7 @@ use crate::report::data::{Library, Sample, Subject};
 
 const SEQUENCE: &str = "library";
 /// Between two looks at the clock, which costs more than an id.
-const AT_ONCE: u32 = 4096;
+const IDS_PER_BATCH: u32 = 4096;
 
 /// Measures both, round by round, and judges each run: what handles gave rises, and together with what they left unused it is
 /// all that was granted.
@@ -28,7 +28,7 @@ pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError
     std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "made"))?;
     let mut cluster = Highwater::new(plan.program.clone(), directory)?;
     let servers = peers::start(&mut cluster).await?;
-    let urls = cluster.from(peers::leader(&cluster).await?);
+    let urls = cluster.addresses_from(peers::leader(&cluster).await?);
     let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
     for round in 1..=plan.rounds {
         for handles in [1, 2] {
@@ -41,7 +41,7 @@ pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError
                 fault,
             };
             let ids_per_second = taken.and_then(|taken| taken).map_err(failed)?;
-            tell(&format!(
+            log_progress(&format!(
                 "round {round} · worker library · {handles} handles on as many threads · {:.1} million ids/s",
                 ids_per_second / 1e6
             ));
@@ -52,7 +52,7 @@ pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError
             }));
         }
     }
-    peers::end(&cluster, servers).await
+    peers::stop(&cluster, servers).await
 }
 
 /// Ids per second of all handles together.
@@ -81,7 +81,7 @@ fn measure(
     let opened: Result<Vec<Sequence>, _> =
         (0..handles).map(|_| client.sequence(SEQUENCE)).collect();
     let opened = opened.map_err(|error| lost(&error))?;
-    let taken: Vec<Result<Taken, Fault>> = thread::scope(|scope| {
+    let taken: Vec<Result<HandleResult, Fault>> = thread::scope(|scope| {
         let threads: Vec<_> = opened
             .iter()
             .map(|handle| scope.spawn(move || take(handle, warm, measured)))
@@ -93,7 +93,7 @@ fn measure(
             })
             .collect()
     });
-    let taken: Vec<Taken> = taken.into_iter().collect::<Result<_, _>>()?;
+    let taken: Vec<HandleResult> = taken.into_iter().collect::<Result<_, _>>()?;
     let unused = opened.iter().flat_map(|handle| handle.blocking().close());
     let unused: u64 = unused.map(|range| range.count()).sum();
     let used: u64 = taken.iter().map(|taken| taken.all).sum();
@@ -106,13 +106,13 @@ fn measure(
 }
 
 /// What one handle gave.
-struct Taken {
+struct HandleResult {
     /// Ids, those before the measurement among them.
     all: u64,
     per_second: f64,
 }
 
-fn take(handle: &Sequence, warm: Duration, measured: Duration) -> Result<Taken, Fault> {
+fn take(handle: &Sequence, warm: Duration, measured: Duration) -> Result<HandleResult, Fault> {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.map_err(|error| Fault::lost(error.to_string()))?;
     let mut last = 0;
@@ -122,7 +122,7 @@ fn take(handle: &Sequence, warm: Duration, measured: Duration) -> Result<Taken, 
             let begun = Instant::now();
             let mut batches: u32 = 0;
             while begun.elapsed() < time {
-                for _ in 0..AT_ONCE {
+                for _ in 0..IDS_PER_BATCH {
                     let id = handle.next_id().await;
                     let id = id.map_err(|error| Fault::lost(error.to_string()))?;
                     if id <= last {
@@ -137,8 +137,8 @@ fn take(handle: &Sequence, warm: Duration, measured: Duration) -> Result<Taken, 
     };
     let (before, _) = take_for(warm)?;
     let (batches, time) = take_for(measured)?;
-    Ok(Taken {
-        all: (u64::from(before) + u64::from(batches)) * u64::from(AT_ONCE),
-        per_second: f64::from(batches) * f64::from(AT_ONCE) / time.as_secs_f64(),
+    Ok(HandleResult {
+        all: (u64::from(before) + u64::from(batches)) * u64::from(IDS_PER_BATCH),
+        per_second: f64::from(batches) * f64::from(IDS_PER_BATCH) / time.as_secs_f64(),
     })
 }

@@ -33,8 +33,8 @@ pub(crate) fn measure(
 ) -> Result<Limit, BenchError> {
     let path = directory.join("synced");
     let measured = match limit {
-        LimitKind::SyncAppend => sync(&path, Place::End, time),
-        LimitKind::SyncOverwrite => sync(&path, Place::Within, time),
+        LimitKind::SyncAppend => sync(&path, WriteMode::Append, time),
+        LimitKind::SyncOverwrite => sync(&path, WriteMode::Overwrite, time),
         LimitKind::Loopback => loopback(time),
     };
     let latencies = measured.map_err(BenchError::file(path, "written and synced"))?;
@@ -48,14 +48,14 @@ pub(crate) fn measure(
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
-    End,
-    Within,
+enum WriteMode {
+    Append,
+    Overwrite,
 }
 
-fn sync(path: &Path, place: Place, time: Duration) -> std::io::Result<Latencies> {
+fn sync(path: &Path, place: WriteMode, time: Duration) -> std::io::Result<Latencies> {
     let mut file = File::create(path)?;
-    if place == Place::Within {
+    if place == WriteMode::Overwrite {
         file.write_all(&vec![1; OVERWRITTEN_BYTES])?;
         file.sync_all()?;
         file.rewind()?;
@@ -63,7 +63,7 @@ fn sync(path: &Path, place: Place, time: Duration) -> std::io::Result<Latencies>
     let bytes = [7; WRITE_BYTES];
     let mut written = 0;
     repeat(time, || {
-        if place == Place::Within && OVERWRITTEN_BYTES <= written {
+        if place == WriteMode::Overwrite && OVERWRITTEN_BYTES <= written {
             file.seek(SeekFrom::Start(0))?;
             written = 0;
         }

@@ -14,34 +14,34 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::checker::Received;
 
 /// What will be answered.
-pub(crate) type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'a>>;
+pub(crate) type LoadFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'a>>;
 
 /// How many connections are made at once: databases start a process for each.
-const CONNECTING: usize = 16;
+const CONCURRENT_CONNECTS: usize = 16;
 /// After a fault, so that a server that refuses at once is not asked all the time.
 const FAULT_PAUSE: Duration = Duration::from_millis(2);
 
 /// Where numbers come from.
 pub(crate) trait Source: Send + Sync {
     /// A connection for a worker; `attempt` rises by one with each that it lost.
-    fn connect(&self, worker: usize, attempt: usize) -> Answer<'_, Box<dyn Connection>>;
+    fn connect(&self, worker: usize, attempt: usize) -> LoadFuture<'_, Box<dyn Connection>>;
 }
 
 /// One worker's way to ask.
 pub(crate) trait Connection: Send {
     /// Sends one request, and adds what it is granted.
-    fn ask<'a>(&'a mut self, granted: &'a mut Vec<Granted>) -> Answer<'a, ()>;
+    fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()>;
 }
 
 /// A grant as the peer says it: an inclusive range of a sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Granted {
+pub(crate) struct Grant {
     pub(crate) sequence: u32,
     pub(crate) first: u64,
     pub(crate) last: u64,
 }
 
-impl Granted {
+impl Grant {
     /// One value of the only sequence.
     pub(crate) const fn one(value: u64) -> Self {
         Self {
@@ -56,13 +56,13 @@ impl Granted {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
     /// What the peer or the system said, short enough to count by it.
-    pub(crate) said: String,
-    pub(crate) connection: After,
+    pub(crate) message: String,
+    pub(crate) connection: ConnectionState,
 }
 
 /// What a fault leaves of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum After {
+pub(crate) enum ConnectionState {
     /// It can be asked again.
     Kept,
     /// The worker needs another one.
@@ -70,14 +70,20 @@ pub(crate) enum After {
 }
 
 impl Fault {
-    pub(crate) fn kept(said: impl Into<String>) -> Self {
-        let (said, connection) = (said.into(), After::Kept);
-        Self { said, connection }
+    pub(crate) fn kept(message: impl Into<String>) -> Self {
+        let (message, connection) = (message.into(), ConnectionState::Kept);
+        Self {
+            message,
+            connection,
+        }
     }
 
-    pub(crate) fn lost(said: impl Into<String>) -> Self {
-        let (said, connection) = (said.into(), After::Lost);
-        Self { said, connection }
+    pub(crate) fn lost(message: impl Into<String>) -> Self {
+        let (message, connection) = (message.into(), ConnectionState::Lost);
+        Self {
+            message,
+            connection,
+        }
     }
 }
 
@@ -89,13 +95,13 @@ impl From<std::io::Error> for Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.said)
+        f.write_str(&self.message)
     }
 }
 
 /// What workers saw.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Observations {
     pub(crate) received: Vec<Received>,
     /// How often each fault was met.
     pub(crate) faults: BTreeMap<String, u64>,
@@ -106,7 +112,7 @@ pub(crate) struct Workers {
     begun: Instant,
     latest_sent_ns: Arc<AtomicU64>,
     stop: watch::Sender<bool>,
-    tasks: JoinSet<Seen>,
+    tasks: JoinSet<Observations>,
 }
 
 impl Workers {
@@ -114,12 +120,12 @@ impl Workers {
     ///
     /// # Errors
     /// The first connection that cannot be had.
-    pub(crate) async fn begin(source: Arc<dyn Source>, workers: usize) -> Result<Self, Fault> {
+    pub(crate) async fn start(source: Arc<dyn Source>, workers: usize) -> Result<Self, Fault> {
         let mut connections = Vec::with_capacity(workers);
         let mut next = 0..workers;
         loop {
             let mut connecting = JoinSet::new();
-            for worker in next.by_ref().take(CONNECTING) {
+            for worker in next.by_ref().take(CONCURRENT_CONNECTS) {
                 let source = Arc::clone(&source);
                 connecting.spawn(async move { (worker, source.connect(worker, 0).await) });
             }
@@ -140,7 +146,7 @@ impl Workers {
                 source: Arc::clone(&source),
                 begun,
                 latest_sent_ns: Arc::clone(&latest_sent_ns),
-                seen: Seen::default(),
+                seen: Observations::default(),
             };
             tasks.spawn(worker.run(connection, stopped.clone()));
         }
@@ -163,19 +169,19 @@ impl Workers {
     }
 
     /// Lets them ask for so long.
-    pub(crate) async fn go_on(&self, time: Duration) {
+    pub(crate) async fn run_for(&self, time: Duration) {
         sleep_until(Instant::now() + time).await;
     }
 
     /// Stops them where they are: what is on its way then is not waited for.
-    pub(crate) async fn stop(self) -> Seen {
+    pub(crate) async fn stop(self) -> Observations {
         // There is nobody to tell where all have ended.
         let _told = self.stop.send(true);
-        let mut all = Seen::default();
+        let mut all = Observations::default();
         for mut seen in self.tasks.join_all().await {
             all.received.append(&mut seen.received);
-            for (said, times) in seen.faults {
-                *all.faults.entry(said).or_default() += times;
+            for (message, times) in seen.faults {
+                *all.faults.entry(message).or_default() += times;
             }
         }
         all
@@ -191,14 +197,18 @@ struct Worker {
     source: Arc<dyn Source>,
     begun: Instant,
     latest_sent_ns: Arc<AtomicU64>,
-    seen: Seen,
+    seen: Observations,
 }
 
 impl Worker {
-    async fn run(mut self, first: Box<dyn Connection>, mut stopped: watch::Receiver<bool>) -> Seen {
+    async fn run(
+        mut self,
+        first: Box<dyn Connection>,
+        mut stopped: watch::Receiver<bool>,
+    ) -> Observations {
         {
             let stop = pin!(stopped.wait_for(|stop| *stop));
-            let ask = pin!(self.ask_for_ever(first));
+            let ask = pin!(self.request_forever(first));
             tokio::select! {
                 // The sender lives until all have ended: that it is gone is a stop as well.
                 _stop = stop => {}
@@ -208,31 +218,32 @@ impl Worker {
         self.seen
     }
 
-    async fn ask_for_ever(&mut self, first: Box<dyn Connection>) {
+    async fn request_forever(&mut self, first: Box<dyn Connection>) {
         let mut connection = first;
         let mut granted = Vec::new();
         let mut attempt = 0;
         loop {
-            self.ask_until_lost(&mut *connection, &mut granted).await;
+            self.request_until_disconnected(&mut *connection, &mut granted)
+                .await;
             connection = loop {
                 attempt += 1;
                 match self.source.connect(self.number, attempt).await {
                     Ok(connection) => break connection,
-                    Err(fault) => self.met(fault).await,
+                    Err(fault) => self.record_fault(fault).await,
                 }
             };
         }
     }
 
-    async fn ask_until_lost(
+    async fn request_until_disconnected(
         &mut self,
         connection: &mut dyn Connection,
-        granted: &mut Vec<Granted>,
+        granted: &mut Vec<Grant>,
     ) {
         loop {
             granted.clear();
             let sent_ns = nanoseconds_since(self.begun);
-            match connection.ask(granted).await {
+            match connection.send_request(granted).await {
                 Ok(()) => {
                     let received_ns = nanoseconds_since(self.begun);
                     self.latest_sent_ns.fetch_max(sent_ns, Ordering::Relaxed);
@@ -248,8 +259,8 @@ impl Worker {
                 }
                 Err(fault) => {
                     let after = fault.connection;
-                    self.met(fault).await;
-                    if after == After::Lost {
+                    self.record_fault(fault).await;
+                    if after == ConnectionState::Lost {
                         return;
                     }
                 }
@@ -257,8 +268,8 @@ impl Worker {
         }
     }
 
-    async fn met(&mut self, fault: Fault) {
-        *self.seen.faults.entry(fault.said).or_default() += 1;
+    async fn record_fault(&mut self, fault: Fault) {
+        *self.seen.faults.entry(fault.message).or_default() += 1;
         sleep(FAULT_PAUSE).await;
     }
 }

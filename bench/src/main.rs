@@ -32,23 +32,23 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 
-use bench::{Bench, tell};
+use bench::{Bench, log_progress};
 use error::BenchError;
-use plan::{Arguments, Part, Plan, Verb, Who};
+use plan::{Arguments, BenchCommand, Part, Plan, System};
 use report::data::Run;
 
 fn main() -> ExitCode {
     let done = match Arguments::parse().verb {
-        Verb::Run(plan) => measured(&plan),
-        Verb::Page { docs } => docs::make(&docs),
-        Verb::Handler { listen } => handler(listen),
+        BenchCommand::Run(plan) => measured(&plan),
+        BenchCommand::Page { docs } => docs::regenerate(&docs),
+        BenchCommand::Handler { listen } => handler(listen),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let mut cause: Option<&dyn std::error::Error> = Some(&error);
             while let Some(error) = cause {
-                tell(&error.to_string());
+                log_progress(&error.to_string());
                 cause = error.source();
             }
             ExitCode::FAILURE
@@ -67,7 +67,7 @@ fn measured(plan: &Plan) -> Result<(), BenchError> {
     let run = runtime.block_on(run(plan, directory.path()));
     let run = run.inspect_err(|_| {
         let kept = directory.keep();
-        tell(&format!("logs and data are kept in {}", kept.display()));
+        log_progress(&format!("logs and data are kept in {}", kept.display()));
     })?;
     let written = std::io::stdout().write_all(report::tables(&run).as_bytes());
     written.map_err(BenchError::file("standard output", "written"))?;
@@ -80,26 +80,26 @@ fn measured(plan: &Plan) -> Result<(), BenchError> {
 async fn run(plan: &Plan, directory: &Path) -> Result<Run, BenchError> {
     let mut versions = BTreeMap::new();
     let mut all = Vec::new();
-    for who in plan.all() {
-        tell(&format!("{who:?} …"));
+    for who in plan.systems() {
+        log_progress(&format!("{who:?} …"));
         all.push((who, peers::make(who, plan, directory, &mut versions)?));
     }
     let about = machine::about(plan, directory, versions)?;
     let mut bench = Bench::new(directory, plan.warm(), plan.measured());
-    if plan.asks(Part::Load) {
+    if plan.includes(Part::Load) {
         rounds::run(&mut bench, plan, &mut all).await?;
         rounds::back_to_back(&mut bench, plan, &mut all).await?;
     }
-    if plan.asks(Part::Sequences) && plan.all().any(|who| who == Who::Ours) {
+    if plan.includes(Part::Sequences) && plan.systems().any(|who| who == System::Ours) {
         sequences::run(&mut bench, plan).await?;
     }
-    if plan.asks(Part::Library) && plan.all().any(|who| who == Who::Ours) {
+    if plan.includes(Part::Library) && plan.systems().any(|who| who == System::Ours) {
         library::run(&mut bench, plan).await?;
     }
-    if plan.asks(Part::Failover) {
+    if plan.includes(Part::Failover) {
         for (who, peer) in all.iter_mut().filter(|(_, peer)| 1 < peer.nodes()) {
             let losses = match who {
-                Who::Ours => plan.losses,
+                System::Ours => plan.losses,
                 _ => plan.losses.div_ceil(4),
             };
             failover::run(&mut bench, peer.as_mut(), losses).await?;

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::checker::Received;
-use crate::load::Seen;
+use crate::load::Observations;
 use crate::report::data::{Load, Work};
-use crate::usage::{Used, load_average};
+use crate::usage::{UsageDelta, load_average};
 
 /// The times that requests took.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ impl Latencies {
     }
 
     pub(crate) fn per_second(&self, time: Duration) -> f64 {
-        rounded(float(self.0.len()) / time.as_secs_f64())
+        rounded(usize_to_f64(self.0.len()) / time.as_secs_f64())
     }
 
     /// The time that so many per cent of the requests did not exceed, in µs.
@@ -37,13 +37,13 @@ impl Latencies {
 pub(crate) struct Window {
     /// Rising. Between them the servers stood still.
     turns: Vec<Range<u64>>,
-    used: Used,
+    used: UsageDelta,
     /// Of all servers at the end, in bytes.
     pub(crate) memory: u64,
 }
 
 impl Window {
-    pub(crate) fn add(&mut self, turn: Range<u64>, used: Used) {
+    pub(crate) fn add(&mut self, turn: Range<u64>, used: UsageDelta) {
         self.turns.push(turn);
         self.used.add(used);
     }
@@ -59,7 +59,7 @@ impl Window {
     }
 
     /// The sample of a load whose grants were checked.
-    pub(crate) fn sample(&self, round: u32, work: Work, seen: Seen) -> Load {
+    pub(crate) fn sample(&self, round: u32, work: Work, seen: Observations) -> Load {
         let mut latencies = Latencies::default();
         for latency in seen.received.iter().filter_map(|grant| self.latency(grant)) {
             latencies.add(latency);
@@ -67,14 +67,14 @@ impl Window {
         let grants = latencies.0.len();
         let lengths = self.turns.iter().map(|turn| turn.end - turn.start);
         let seconds = Duration::from_nanos(lengths.sum()).as_secs_f64();
-        let per_grant = |used: u64| rounded(wide(used) / float(grants).max(1.0));
-        let processors = float(std::thread::available_parallelism().map_or(1, usize::from));
+        let per_grant = |used: u64| rounded(u64_to_f64(used) / usize_to_f64(grants).max(1.0));
+        let processors = usize_to_f64(std::thread::available_parallelism().map_or(1, usize::from));
         let used = &self.used;
         Load {
             round,
             work,
             grants: u64::try_from(grants).unwrap_or(u64::MAX),
-            grants_per_second: rounded(float(grants) / seconds),
+            grants_per_second: rounded(usize_to_f64(grants) / seconds),
             p50_us: latencies.percentile_us(50),
             p99_us: latencies.percentile_us(99),
             server_cpu_us: per_grant(used.servers_us),
@@ -82,7 +82,7 @@ impl Window {
             syncs: used.disk.map(|disk| per_grant(disk.flushes)),
             written_bytes: used.disk.map(|disk| per_grant(disk.written_bytes)),
             memory_mib: mebibytes(self.memory),
-            others_busy: rounded(wide(used.others_us) / 1e6 / seconds / processors),
+            others_busy: rounded(u64_to_f64(used.others_us) / 1e6 / seconds / processors),
             load_average: load_average(),
             faults: seen.faults,
         }
@@ -90,7 +90,7 @@ impl Window {
 }
 
 pub(crate) fn mebibytes(bytes: u64) -> f64 {
-    rounded(wide(bytes) / f64::from(1 << 20))
+    rounded(u64_to_f64(bytes) / f64::from(1 << 20))
 }
 
 /// To four digits behind the point, which is more than a run repeats.
@@ -102,12 +102,12 @@ pub(crate) fn rounded(figure: f64) -> f64 {
     clippy::cast_precision_loss,
     reason = "2^53 of anything take longer than a run"
 )]
-pub(crate) fn wide(count: u64) -> f64 {
+pub(crate) fn u64_to_f64(count: u64) -> f64 {
     count as f64
 }
 
-fn float(count: usize) -> f64 {
-    wide(u64::try_from(count).unwrap_or(u64::MAX))
+fn usize_to_f64(count: usize) -> f64 {
+    u64_to_f64(u64::try_from(count).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
@@ -116,15 +116,15 @@ mod tests {
     use crate::report::data::Subject;
 
     #[test]
-    fn what_lies_between_turns_counts_neither_as_time_nor_as_grants() {
+    fn time_and_grants_between_slices_are_excluded() {
         const MS: u64 = 1_000_000;
         let mut window = Window::default();
         for turn in [100 * MS..200 * MS, 300 * MS..400 * MS] {
             window.add(
                 turn,
-                Used {
+                UsageDelta {
                     servers_us: 30,
-                    ..Used::default()
+                    ..UsageDelta::default()
                 },
             );
         }
@@ -136,9 +136,9 @@ mod tests {
             sent_ns: sent * MS,
             received_ns: received * MS,
         });
-        let seen = Seen {
+        let seen = Observations {
             received: received.into(),
-            ..Seen::default()
+            ..Observations::default()
         };
 
         let load = window.sample(1, Work::plain(Subject::Highwater, 1), seen);

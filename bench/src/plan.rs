@@ -10,11 +10,11 @@ use clap::{Parser, Subcommand, ValueEnum};
 #[command(name = "scripts/bench", bin_name = "scripts/bench")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
-    pub(crate) verb: Verb,
+    pub(crate) verb: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Verb {
+pub(crate) enum BenchCommand {
     /// Measures, and prints the tables
     Run(Plan),
     /// Makes pages and plot again, of the data beside them
@@ -35,7 +35,7 @@ pub(crate) struct Plan {
     pub(crate) program: PathBuf,
     /// What is measured
     #[arg(long, value_name = "WHO,…", value_delimiter = ',')]
-    only: Vec<Who>,
+    only: Vec<System>,
     /// What is asked: all of it, or only `load` where --only says of whom
     #[arg(long, value_name = "PART,…", value_delimiter = ',')]
     parts: Vec<Part>,
@@ -67,7 +67,7 @@ pub(crate) struct Plan {
 
 /// Who is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Who {
+pub(crate) enum System {
     /// Three nodes of Highwater.
     Ours,
     /// The disk, the loopback network and a handler in memory.
@@ -94,12 +94,12 @@ pub(crate) enum Part {
 
 impl Plan {
     /// Who is measured, in this order: those that are compared are neighbours.
-    pub(crate) fn all(&self) -> impl Iterator<Item = Who> {
-        let who = Who::value_variants().iter().copied();
+    pub(crate) fn systems(&self) -> impl Iterator<Item = System> {
+        let who = System::value_variants().iter().copied();
         who.filter(|who| self.only.is_empty() || self.only.contains(who))
     }
 
-    pub(crate) fn asks(&self, part: Part) -> bool {
+    pub(crate) fn includes(&self, part: Part) -> bool {
         match (&self.parts[..], self.only.is_empty()) {
             ([], true) => true,
             ([], false) => part == Part::Load,

@@ -23,7 +23,7 @@ const PORT_TRIES: usize = 1_000;
 /// How often a condition is looked at again.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a server may take until it answers, or has ended.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much of a log is shown of a server that failed.
 const LAST_LINES: usize = 15;
 /// Whom databases run as where the benchmark is root's, which they do not serve.
@@ -160,17 +160,17 @@ impl Server {
     ///
     /// # Errors
     /// Where it has ended, or is not ready within [`PATIENCE`].
-    pub(crate) async fn ready(
+    pub(crate) async fn wait_until_ready(
         &mut self,
         is_ready: impl AsyncFn() -> bool,
     ) -> Result<(), BenchError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !is_ready().await {
             self.check_running()?;
             if deadline <= Instant::now() {
                 return Err(BenchError::NotReady {
                     name: self.name.clone(),
-                    within: PATIENCE,
+                    within: WAIT_TIMEOUT,
                     log: self.log.clone(),
                     last_lines: self.last_lines(),
                 });
@@ -183,8 +183,8 @@ impl Server {
     /// # Errors
     /// Where it has ended.
     pub(crate) fn check_running(&mut self) -> Result<(), BenchError> {
-        if self.has_ended()? {
-            return Err(BenchError::Ended {
+        if self.has_exited()? {
+            return Err(BenchError::Exited {
                 name: self.name.clone(),
                 log: self.log.clone(),
                 last_lines: self.last_lines(),
@@ -209,16 +209,16 @@ impl Server {
     ///
     /// # Errors
     /// The system's.
-    pub(crate) async fn end(mut self, signal: Signal) -> Result<(), BenchError> {
+    pub(crate) async fn stop(mut self, signal: Signal) -> Result<(), BenchError> {
         self.signal(signal)?;
-        let deadline = Instant::now() + PATIENCE;
-        while !self.has_ended()? && Instant::now() < deadline {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while !self.has_exited()? && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    fn has_ended(&mut self) -> Result<bool, BenchError> {
+    fn has_exited(&mut self) -> Result<bool, BenchError> {
         let ended = self.child.try_wait();
         let ended = ended.map_err(process_error(&self.name, "waited for"))?;
         Ok(ended.is_some())
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_port_is_given_twice_although_nobody_listens_on_it() {
+    fn free_address_never_repeats_a_port() {
         let given: BTreeSet<_> = (0..1_000).map(|_| free_address().unwrap()).collect();
 
         assert_eq!(given.len(), 1_000);

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use crate::bench::{Asked, Bench, tell};
+use crate::bench::{Bench, LoadSpec, log_progress};
 use crate::error::BenchError;
 use crate::limits;
 use crate::peers::{self, Peer};
-use crate::plan::{Plan, Who};
+use crate::plan::{Plan, System};
 use crate::process::Server;
 use crate::report::data::{LimitKind, Sample, Subject, Work};
 
@@ -23,11 +23,11 @@ const PAIRS: u32 = 5;
 pub(crate) async fn run(
     bench: &mut Bench,
     plan: &Plan,
-    peers: &mut [(Who, Box<dyn Peer>)],
+    peers: &mut [(System, Box<dyn Peer>)],
 ) -> Result<(), BenchError> {
     for round in 1..=plan.rounds {
         for (who, peer) in peers.iter_mut() {
-            if *who == Who::Limits {
+            if *who == System::Limits {
                 limits(bench, plan, round)?;
             }
             measure(bench, plan, peer.as_mut(), round).await?;
@@ -50,10 +50,10 @@ pub(crate) async fn run(
 pub(crate) async fn back_to_back(
     bench: &mut Bench,
     plan: &Plan,
-    peers: &mut [(Who, Box<dyn Peer>)],
+    peers: &mut [(System, Box<dyn Peer>)],
 ) -> Result<(), BenchError> {
-    let is_compared = |who| matches!(who, Who::Ours | Who::Etcd);
-    if plan.all().filter(|who| is_compared(*who)).count() < 2 {
+    let is_compared = |who| matches!(who, System::Ours | System::Etcd);
+    if plan.systems().filter(|who| is_compared(*who)).count() < 2 {
         return Ok(());
     }
     let mut running = Vec::new();
@@ -67,7 +67,7 @@ pub(crate) async fn back_to_back(
         }
     }
     for (peer, servers) in running {
-        peers::end(peer, servers).await?;
+        peers::stop(peer, servers).await?;
     }
     Ok(())
 }
@@ -80,7 +80,7 @@ async fn half_of_pair(
 ) -> Result<(), BenchError> {
     for offer in &peer.offers(peers::leader(peer).await?) {
         if let (Subject::Highwater | Subject::EtcdPut, 1) = (offer.subject, offer.leases) {
-            let asked = Asked {
+            let asked = LoadSpec {
                 offer,
                 work: Work::back_to_back(offer.subject),
                 servers,
@@ -95,7 +95,7 @@ fn limits(bench: &mut Bench, plan: &Plan, round: u32) -> Result<(), BenchError> 
     for kind in LimitKind::ALL {
         let time = plan.measured().min(LIMIT_TIME_MAX);
         let limit = limits::measure(kind, &bench.directory, time, round)?;
-        tell(&format!(
+        log_progress(&format!(
             "round {round} · {} · {:.0}/s · p50 {:.3} ms · p99 {:.3} ms",
             kind.title(),
             limit.per_second,
@@ -122,7 +122,7 @@ async fn measure(
                 leases: offer.leases,
                 ..Work::plain(offer.subject, workers)
             };
-            let asked = Asked {
+            let asked = LoadSpec {
                 offer: &offer,
                 work,
                 servers: &servers,
@@ -130,5 +130,5 @@ async fn measure(
             bench.load(asked, round).await?;
         }
     }
-    peers::end(peer, servers).await
+    peers::stop(peer, servers).await
 }

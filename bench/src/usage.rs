@@ -30,7 +30,7 @@ pub(crate) struct Disk {
 
 /// What was used between two moments. Times are those of processors.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Used {
+pub(crate) struct UsageDelta {
     pub(crate) servers_us: u64,
     pub(crate) own_us: u64,
     /// By neither of them.
@@ -38,7 +38,7 @@ pub(crate) struct Used {
     pub(crate) disk: Option<Disk>,
 }
 
-impl Used {
+impl UsageDelta {
     pub(crate) fn add(&mut self, more: Self) {
         self.servers_us += more.servers_us;
         self.own_us += more.own_us;
@@ -53,7 +53,7 @@ impl Used {
 
 impl Usage {
     /// What was used since that earlier moment.
-    pub(crate) fn since(&self, begin: &Self) -> Used {
+    pub(crate) fn since(&self, begin: &Self) -> UsageDelta {
         let servers_us = microseconds_since(&self.servers, &begin.servers);
         let own_us = microseconds_since(&self.own, &begin.own);
         let machine_us = self.machine_us.saturating_sub(begin.machine_us);
@@ -61,7 +61,7 @@ impl Usage {
             flushes: end.flushes.saturating_sub(begin.flushes),
             written_bytes: end.written_bytes.saturating_sub(begin.written_bytes),
         });
-        Used {
+        UsageDelta {
             servers_us,
             own_us,
             others_us: machine_us.saturating_sub(servers_us + own_us),

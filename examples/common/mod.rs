@@ -7,7 +7,7 @@ use highwater::client::{Client, IdempotencyKey};
 use highwater::wire::CreateBody;
 
 /// What an example ends with.
-pub(crate) type Told = Result<(), Box<dyn Error>>;
+pub(crate) type ExampleResult = Result<(), Box<dyn Error>>;
 
 /// The addresses that are its arguments, else those of `HIGHWATER_URL`, else that of `highwater serve`.
 pub(crate) fn nodes() -> Vec<String> {
@@ -15,9 +15,9 @@ pub(crate) fn nodes() -> Vec<String> {
     if !arguments.is_empty() {
         return arguments;
     }
-    let named = std::env::var("HIGHWATER_URL");
-    let named = named.unwrap_or_else(|_unset| "http://127.0.0.1:7101".to_owned());
-    named.split(',').map(str::to_owned).collect()
+    let addresses = std::env::var("HIGHWATER_URL");
+    let addresses = addresses.unwrap_or_else(|_unset| "http://127.0.0.1:7101".to_owned());
+    addresses.split(',').map(str::to_owned).collect()
 }
 
 /// A sequence of its own for each run, so that the numbers are those of the story.
@@ -32,6 +32,6 @@ pub(crate) async fn new_sequence(
 }
 
 #[expect(clippy::print_stdout, reason = "a story is told")]
-pub(crate) fn tell(line: impl AsRef<str>) {
+pub(crate) fn print_step(line: impl AsRef<str>) {
     println!("{}", line.as_ref());
 }

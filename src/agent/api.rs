@@ -12,7 +12,7 @@ use axum::routing::{get, post};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, timeout};
 
-use super::error::{Problems, too_many};
+use super::error::{RequestError, count_too_large};
 use super::handles::Handles;
 use crate::client::{ClientError, IdempotencyKey, NextError};
 use crate::sequence::{Range, RangeCount, SequenceName};
@@ -32,8 +32,8 @@ pub(super) fn router(handles: Arc<Handles>) -> Router {
         .route("/v1/sequences/{name}/discard", post(discard))
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
-        .fallback(|| async { Problems::UnknownPath })
-        .method_not_allowed_fallback(|| async { Problems::MethodNotAllowed })
+        .fallback(|| async { RequestError::UnknownPath })
+        .method_not_allowed_fallback(|| async { RequestError::MethodNotAllowed })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(handles)
 }
@@ -45,17 +45,17 @@ async fn next(
     query: CountQuery,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Response, Problems> {
+) -> Result<Response, RequestError> {
     let name: SequenceName = name.parse()?;
     let count = count(query, &body)?;
     if IDS_MAX < count.get() {
-        return Err(too_many(count.get().into()));
+        return Err(count_too_large(count.get().into()));
     }
-    let handle = handles.of(&name)?;
+    let handle = handles.get_or_open(&name)?;
     let ids = match handle.next_ids(count.get()).await {
         Ok(ids) => ids,
         Err(error) => {
-            if is_unknown(&error) {
+            if is_unknown_or_retired(&error) {
                 handles.forget(handle);
             }
             return Err(error.into());
@@ -85,7 +85,7 @@ async fn lease(
     query: CountQuery,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Response, Problems> {
+) -> Result<Response, RequestError> {
     let name: SequenceName = name.parse()?;
     let count = count(query, &body)?;
     let client = handles.client();
@@ -93,7 +93,7 @@ async fn lease(
         Some(key) => client.lease_keyed(&name, count, &key).await,
         None => client.lease(&name, count).await,
     };
-    let grant = leased.map_err(Problems::Client)?;
+    let grant = leased.map_err(RequestError::Client)?;
     if wants_text(&headers) {
         let text = format!("{} {}\n", grant.first(), grant.last());
         return Ok((StatusCode::CREATED, text).into_response());
@@ -106,7 +106,7 @@ async fn discard(
     State(handles): State<Arc<Handles>>,
     Path(name): Path<String>,
     headers: HeaderMap,
-) -> Result<Response, Problems> {
+) -> Result<Response, RequestError> {
     let sequence: SequenceName = name.parse()?;
     let ranges = handles.client().discard(&sequence);
     let discarded = ranges.iter().map(Range::count).sum();
@@ -129,8 +129,8 @@ struct DiscardedBody {
 
 /// Whether a request sent now would be served: by the cluster, or for each sequence that was asked for, out of memory.
 async fn ready(State(handles): State<Arc<Handles>>) -> Response {
-    let asked = timeout(READY_TIMEOUT, handles.client().cluster()).await;
-    let has_leader = matches!(asked, Ok(Ok(cluster)) if cluster.leader.is_some());
+    let cluster_status = timeout(READY_TIMEOUT, handles.client().cluster()).await;
+    let has_leader = matches!(cluster_status, Ok(Ok(cluster)) if cluster.leader.is_some());
     let remaining = handles.remaining();
     let has_values = !remaining.is_empty() && remaining.iter().all(|(_, left)| 0 < *left);
     let body = ReadyBody {
@@ -176,14 +176,14 @@ struct CountFields {
 
 type CountQuery = Result<Query<CountFields>, axum::extract::rejection::QueryRejection>;
 
-fn count(query: CountQuery, body: &Bytes) -> Result<RangeCount, Problems> {
-    let invalid = |reason: String| Problems::InvalidCount { reason };
+fn count(query: CountQuery, body: &Bytes) -> Result<RangeCount, RequestError> {
+    let invalid = |reason: String| RequestError::InvalidCount { reason };
     let Query(query) = query.map_err(|error| invalid(error.body_text()))?;
     let in_body = match body.as_ref() {
         [] => None,
         body => {
             serde_json::from_slice::<LeaseBody>(body)
-                .map_err(|error| Problems::InvalidBody {
+                .map_err(|error| RequestError::InvalidBody {
                     reason: error.to_string(),
                 })?
                 .count
@@ -203,11 +203,11 @@ fn count(query: CountQuery, body: &Bytes) -> Result<RangeCount, Problems> {
     RangeCount::try_from(count).map_err(|error| invalid(error.to_string()))
 }
 
-fn key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Problems> {
+fn key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, RequestError> {
     let Some(value) = headers.get(KEY_HEADER) else {
         return Ok(None);
     };
-    let invalid = |reason: String| Problems::InvalidKey { reason };
+    let invalid = |reason: String| RequestError::InvalidKey { reason };
     let text = value.to_str().map_err(|error| invalid(error.to_string()))?;
     let key = text.parse::<IdempotencyKey>();
     Ok(Some(key.map_err(|error| invalid(error.to_string()))?))
@@ -218,7 +218,7 @@ fn wants_text(headers: &HeaderMap) -> bool {
     accept.is_some_and(|accept| accept.trim().starts_with("text/plain"))
 }
 
-fn is_unknown(error: &NextError) -> bool {
+fn is_unknown_or_retired(error: &NextError) -> bool {
     let NextError::Client(ClientError::Refused { problem }) = error else {
         return false;
     };

@@ -6,11 +6,11 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::map_request_with_state;
 
-use super::error::Problems;
+use super::error::RequestError;
 use crate::browsers::{BrowserPolicy, WebOrigin};
 
 /// These routes, for non-browser clients and for pages of these origins.
-pub(super) fn guarded(routes: Router, origins: Vec<WebOrigin>) -> Router {
+pub(super) fn with_cross_site_check(routes: Router, origins: Vec<WebOrigin>) -> Router {
     let policy = BrowserPolicy {
         origins,
         ..BrowserPolicy::default()
@@ -21,7 +21,7 @@ pub(super) fn guarded(routes: Router, origins: Vec<WebOrigin>) -> Router {
 async fn check(
     State(policy): State<Arc<BrowserPolicy>>,
     request: Request,
-) -> Result<Request, Problems> {
+) -> Result<Request, RequestError> {
     policy.check(request.method(), request.headers())?;
     Ok(request)
 }

@@ -14,7 +14,7 @@ use crate::wire::{Problem, ProblemCode, ProblemOutcome};
 
 /// Why not.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Problems {
+pub(super) enum RequestError {
     #[error(
         "there is nothing at this path: an agent serves /v1/sequences/NAME/next, …/leases and …/discard, /livez and /readyz"
     )]
@@ -41,7 +41,7 @@ pub(super) enum Problems {
     Client(ClientError),
 }
 
-impl From<NextError> for Problems {
+impl From<NextError> for RequestError {
     fn from(error: NextError) -> Self {
         match error {
             NextError::Client(error) => Self::Client(error),
@@ -53,9 +53,9 @@ impl From<NextError> for Problems {
     }
 }
 
-impl Problems {
+impl RequestError {
     /// What it is, and what to do.
-    fn kind(&self) -> (ProblemCode, &'static str) {
+    fn code_and_hint(&self) -> (ProblemCode, &'static str) {
         match self {
             Self::UnknownPath => (ProblemCode::UnknownPath, "correct the path"),
             Self::MethodNotAllowed => (
@@ -103,12 +103,12 @@ impl Problems {
         if let Self::Client(ClientError::Refused { problem }) = self {
             return (**problem).clone();
         }
-        let (code, hint) = self.kind();
+        let (code, hint) = self.code_and_hint();
         code.problem(self.to_string(), hint)
     }
 }
 
-impl IntoResponse for Problems {
+impl IntoResponse for RequestError {
     fn into_response(self) -> Response {
         let problem = self.problem();
         let status = StatusCode::from_u16(problem.status);
@@ -126,8 +126,8 @@ impl IntoResponse for Problems {
 }
 
 /// A count that no request may have.
-pub(super) fn too_many(count: u64) -> Problems {
-    Problems::InvalidCount {
+pub(super) fn count_too_large(count: u64) -> RequestError {
+    RequestError::InvalidCount {
         reason: format!("count {count} is not 1 to {IDS_MAX}"),
     }
 }

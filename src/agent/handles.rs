@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use tokio::task::JoinSet;
 
-use super::error::Problems;
+use super::error::RequestError;
 use crate::client::{Client, OpenError, Sequence};
 use crate::sequence::{Range, SequenceName};
 
@@ -50,7 +50,7 @@ impl Handles {
     }
 
     /// The handle of a sequence, of which nobody knows yet whether it is there.
-    pub(super) fn of(&self, name: &SequenceName) -> Result<Arc<Sequence>, Problems> {
+    pub(super) fn get_or_open(&self, name: &SequenceName) -> Result<Arc<Sequence>, RequestError> {
         let mut open = self.open();
         let last_used = Instant::now();
         if let Some(entry) = open.get_mut(name) {
@@ -60,11 +60,11 @@ impl Handles {
         if HANDLES_MAX <= open.len() {
             let idle = open.iter().filter(|(_, entry)| entry.is_idle());
             let oldest = idle.min_by_key(|(_, entry)| entry.last_used);
-            let oldest = oldest.ok_or(Problems::TooManySequences)?.0.clone();
+            let oldest = oldest.ok_or(RequestError::TooManySequences)?.0.clone();
             open.remove(&oldest);
         }
         let handle = self.client.sequence(name.as_str());
-        let handle = Arc::new(handle.map_err(|error: OpenError| Problems::NoHandle {
+        let handle = Arc::new(handle.map_err(|error: OpenError| RequestError::NoHandle {
             reason: error.to_string(),
         })?);
         let entry = Entry {
@@ -133,12 +133,12 @@ mod tests {
     #[test]
     fn full_agent_evicts_the_least_recently_used_idle_sequence() {
         let handles = handles();
-        let _in_use = handles.of(&name(0)).unwrap();
+        let _in_use = handles.get_or_open(&name(0)).unwrap();
         for number in (1..HANDLES_MAX).chain([1]) {
-            handles.of(&name(number)).unwrap();
+            handles.get_or_open(&name(number)).unwrap();
         }
 
-        handles.of(&name(HANDLES_MAX)).unwrap();
+        handles.get_or_open(&name(HANDLES_MAX)).unwrap();
 
         let open = handles.open();
         let kept = [0, 1, 2, HANDLES_MAX].map(|number| open.contains_key(&name(number)));
@@ -148,12 +148,12 @@ mod tests {
     #[test]
     fn full_agent_rejects_a_new_sequence_while_all_are_in_use() {
         let handles = handles();
-        let open = |number| handles.of(&name(number)).unwrap();
+        let open = |number| handles.get_or_open(&name(number)).unwrap();
         let mut in_use: Vec<_> = (0..HANDLES_MAX).map(open).collect();
 
-        let rejected = handles.of(&name(HANDLES_MAX)).unwrap_err();
+        let rejected = handles.get_or_open(&name(HANDLES_MAX)).unwrap_err();
 
-        assert!(matches!(rejected, Problems::TooManySequences));
+        assert!(matches!(rejected, RequestError::TooManySequences));
         in_use.pop();
         open(HANDLES_MAX);
     }
@@ -164,18 +164,28 @@ mod tests {
         let (photos, settings) = (name(0), CreateBody::default());
         let created = handles.client().create_sequence(&photos, &settings);
         created.await.unwrap();
-        let before = handles.of(&photos).unwrap().next_id().await.unwrap();
+        let before = handles
+            .get_or_open(&photos)
+            .unwrap()
+            .next_id()
+            .await
+            .unwrap();
 
         for number in 1..=HANDLES_MAX {
-            handles.of(&name(number)).unwrap();
+            handles.get_or_open(&name(number)).unwrap();
         }
 
-        let after = handles.of(&photos).unwrap().next_id().await.unwrap();
+        let after = handles
+            .get_or_open(&photos)
+            .unwrap()
+            .next_id()
+            .await
+            .unwrap();
         assert_eq!((before, after), (1, 101));
     }
 
     /// For what happens at once.
-    const WITHIN: Duration = Duration::from_secs(20);
+    const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
     async fn wait_until_granted(cluster: &FakeCluster, leases: u64) {
         while cluster.leases() < leases {
@@ -184,9 +194,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_cluster_all_handles_close_at_once_and_not_one_after_another() {
+    async fn handles_close_concurrently_when_cluster_is_unresponsive() {
         let cluster = FakeCluster::new();
-        let client = cluster.client_builder().deadline(WITHIN * 3);
+        let client = cluster.client_builder().deadline(WAIT_LIMIT * 3);
         let handles = Handles::new(client.build().unwrap());
         let [first, second] = ["a", "b"].map(|name| name.parse().unwrap());
         let settings = CreateBody::default();
@@ -196,25 +206,28 @@ mod tests {
         }
         // A lease of each is under way, and has no answer until the client's deadline.
         cluster.set_fault(FakeFault::AnswersLost);
-        let [first, second] = [first, second].map(|name| handles.of(&name).unwrap());
+        let [first, second] = [first, second].map(|name| handles.get_or_open(&name).unwrap());
         assert_eq!((first.try_next_id(), second.try_next_id()), (None, None));
         wait_until_granted(&cluster, 2).await;
 
-        let told = tokio::select! {
-            told = timeout(WITHIN, second.next_id()) => told.expect("it is closed beside the first"),
+        let result = tokio::select! {
+            result = timeout(WAIT_LIMIT, second.next_id()) => result.expect("it is closed beside the first"),
             _ = handles.close() => panic!("a lease is under way"),
         };
 
-        assert!(matches!(told, Err(NextError::Closed)), "{told:?}");
+        assert!(matches!(result, Err(NextError::Closed)), "{result:?}");
     }
 
     #[test]
     fn handle_is_forgotten_only_by_its_last_request() {
         let handles = handles();
-        let [first, second] = [(); 2].map(|()| handles.of(&name(0)).unwrap());
+        let [first, second] = [(); 2].map(|()| handles.get_or_open(&name(0)).unwrap());
 
         handles.forget(first);
-        assert!(Arc::ptr_eq(&handles.of(&name(0)).unwrap(), &second));
+        assert!(Arc::ptr_eq(
+            &handles.get_or_open(&name(0)).unwrap(),
+            &second
+        ));
         handles.forget(second);
 
         assert!(handles.remaining().is_empty());

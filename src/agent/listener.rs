@@ -33,7 +33,7 @@ pub(crate) enum AgentError {
     },
     /// Something else is there.
     #[error("{} is there already and is no socket: name another path", path.display())]
-    NoSocket {
+    NotASocket {
         /// The path given.
         path: PathBuf,
     },
@@ -100,18 +100,18 @@ impl Listener {
     pub(super) async fn serve(
         self,
         router: Router,
-        ended: impl Future<Output = ()> + Send + 'static,
+        shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), AgentError> {
         let address = self.address();
         let served = match self {
             Self::Tcp(listener, _) => {
                 axum::serve(listener, router)
-                    .with_graceful_shutdown(ended)
+                    .with_graceful_shutdown(shutdown)
                     .await
             }
             Self::Unix(listener, _file) => {
                 axum::serve(listener, router)
-                    .with_graceful_shutdown(ended)
+                    .with_graceful_shutdown(shutdown)
                     .await
             }
         };
@@ -126,7 +126,7 @@ fn remove_stale(path: &Path) -> Result<(), AgentError> {
     };
     if !found.file_type().is_socket() {
         let path = path.to_owned();
-        return Err(AgentError::NoSocket { path });
+        return Err(AgentError::NotASocket { path });
     }
     let in_use = |source| AgentError::Listen {
         address: path.display().to_string(),
@@ -134,7 +134,7 @@ fn remove_stale(path: &Path) -> Result<(), AgentError> {
     };
     match StdUnixStream::connect(path) {
         Ok(_) => Err(in_use(ErrorKind::AddrInUse.into())),
-        Err(_nobody) => fs::remove_file(path).map_err(in_use),
+        Err(_no_listener) => fs::remove_file(path).map_err(in_use),
     }
 }
 

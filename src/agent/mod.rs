@@ -54,13 +54,13 @@ impl Agent {
     pub(crate) async fn run(
         self,
         allowed_origins: Vec<WebOrigin>,
-        ended: impl Future<Output = ()> + Send + 'static,
+        shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> Result<BTreeMap<SequenceName, u64>, AgentError> {
         let router = api::router(Arc::clone(&self.handles));
-        let router = cross_site::guarded(router, allowed_origins);
+        let router = cross_site::with_cross_site_check(router, allowed_origins);
         let draining = CancellationToken::new();
         let drained = async {
-            ended.await;
+            shutdown.await;
             draining.cancel();
             sleep(DRAIN_TIMEOUT).await;
         };

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn constant_arrivals_are_as_far_apart_as_the_rate_says() {
+    fn constant_arrivals_are_evenly_spaced() {
         let arrivals = Arrivals::new(Rate::new(250).unwrap(), ArrivalKind::Constant);
 
         let due: Vec<u128> = arrivals.take(4).map(|due| due.as_millis()).collect();
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn poisson_arrivals_have_the_rate_and_no_pattern() {
+    fn poisson_arrivals_match_rate_with_exponential_gaps() {
         const COUNT: usize = 100_000;
         let arrivals = Arrivals::new(Rate::new(1_000).unwrap(), ArrivalKind::Poisson);
 
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_one_to_a_million() {
+    fn rate_is_limited_to_1_through_1_million() {
         assert_eq!(Rate::new(0), None);
         assert!(Rate::new(1).is_some());
         assert!(Rate::new(RATE_MAX).is_some());

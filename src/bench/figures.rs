@@ -9,7 +9,7 @@ use crate::sequence::SequenceName;
 
 /// The figures of one run. Its JSON form is an interface: docs/load.md.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Figures {
+pub(crate) struct LoadReport {
     pub(crate) sequence: SequenceName,
     /// Values a lease.
     pub(crate) count: u32,
@@ -82,13 +82,13 @@ pub(crate) struct Comparison {
     pub(crate) differs: Vec<&'static str>,
 }
 
-impl Figures {
+impl LoadReport {
     /// This run beside an earlier one.
-    pub(crate) fn beside(&self, earlier: &Self, file: String) -> Comparison {
-        let rate = |name, of: fn(&Self) -> f64| (name, of(self), of(earlier));
+    pub(crate) fn compare_with(&self, baseline: &Self, file: String) -> Comparison {
+        let rate = |name, of: fn(&Self) -> f64| (name, of(self), of(baseline));
         let latency = |name, of: fn(&Latency) -> u64| {
             let micros = |figures: &Self| of(&figures.latency_us) as f64;
-            (name, micros(earlier), micros(self))
+            (name, micros(baseline), micros(self))
         };
         let figures = [
             rate("grants_per_second", |figures| figures.grants_per_second),
@@ -98,20 +98,21 @@ impl Figures {
             latency("p99", |latency| latency.p99),
             latency("p99_9", |latency| latency.p99_9),
         ];
-        let known = |(_, above, below): &(_, f64, f64)| 0.0 < *above && 0.0 < *below;
+        let known =
+            |(_, numerator, denominator): &(_, f64, f64)| 0.0 < *numerator && 0.0 < *denominator;
         let ratios = figures.into_iter().filter(known);
         let differs = [
-            ("count", self.count != earlier.count),
-            ("clients", self.clients != earlier.clients),
-            ("buffered", self.buffered != earlier.buffered),
-            ("rate", self.rate != earlier.rate),
-            ("arrivals", self.arrivals != earlier.arrivals),
+            ("count", self.count != baseline.count),
+            ("clients", self.clients != baseline.clients),
+            ("buffered", self.buffered != baseline.buffered),
+            ("rate", self.rate != baseline.rate),
+            ("arrivals", self.arrivals != baseline.arrivals),
         ];
         let differs = differs.into_iter().filter(|(_, differs)| *differs);
         Comparison {
             file,
             ratios: ratios
-                .map(|(name, above, below)| (name, rounded(above / below)))
+                .map(|(name, numerator, denominator)| (name, rounded(numerator / denominator)))
                 .collect(),
             differs: differs.map(|(name, _)| name).collect(),
         }
@@ -134,8 +135,8 @@ pub(super) fn rounded(value: f64) -> f64 {
 mod tests {
     use super::*;
 
-    fn figures() -> Figures {
-        Figures {
+    fn figures() -> LoadReport {
+        LoadReport {
             sequence: "photos".parse().unwrap(),
             count: 10,
             clients: 8,
@@ -169,28 +170,28 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_read_as_they_were_written() {
+    fn report_round_trips_through_json() {
         let mut written = figures();
         written.rate = Rate::new(500);
         written.arrivals = Some(ArrivalKind::Poisson);
         let json = serde_json::to_string(&written).unwrap();
 
-        assert_eq!(serde_json::from_str::<Figures>(&json).unwrap(), written);
+        assert_eq!(serde_json::from_str::<LoadReport>(&json).unwrap(), written);
 
         // A run that was compared may be compared with.
-        let compared = Some(written.beside(&figures(), "old.json".to_owned()));
-        let json = serde_json::to_string(&Figures {
+        let compared = Some(written.compare_with(&figures(), "old.json".to_owned()));
+        let json = serde_json::to_string(&LoadReport {
             compared,
             ..written.clone()
         });
         assert_eq!(
-            serde_json::from_str::<Figures>(&json.unwrap()).unwrap(),
+            serde_json::from_str::<LoadReport>(&json.unwrap()).unwrap(),
             written
         );
     }
 
     #[test]
-    fn a_ratio_above_one_is_better_whether_more_or_less_is() {
+    fn ratio_above_one_means_better_for_throughput_and_latency() {
         let mut now = figures();
         now.grants_per_second = 150.0;
         now.latency_us.p50 = 500;
@@ -199,7 +200,7 @@ mod tests {
         now.clients = 16;
         now.rate = Rate::new(200);
 
-        let compared = now.beside(&figures(), "old.json".to_owned());
+        let compared = now.compare_with(&figures(), "old.json".to_owned());
 
         let ratios: Vec<(&str, f64)> = compared.ratios.clone().into_iter().collect();
         assert_eq!(

@@ -13,7 +13,7 @@ mod tally;
 mod verifier;
 
 pub(crate) use arrivals::{ArrivalKind, Rate};
-pub(crate) use figures::{Comparison, Figures, Verdict};
-pub(crate) use load::{LoadPlan, Measured, Pace, run_load};
+pub(crate) use figures::{Comparison, LoadReport, Verdict};
+pub(crate) use load::{LoadMode, LoadPlan, LoadResult, run_load};
 pub(crate) use source::Source;
 pub(crate) use tally::Progress;

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use super::verifier::{Sent, Verifier};
+use super::verifier::{OrderFloor, Verifier};
 use crate::client::{Client, ClientError, NextError, OpenError, Sequence};
 use crate::sequence::{Range, RangeCount, SequenceName};
 
@@ -12,7 +12,7 @@ pub(crate) enum Source {
     /// It asks the cluster for so many values each time.
     Leases(Client, SequenceName, RangeCount),
     /// It has a handle, and is given one value each time, which are so far apart.
-    Memory(Sequence, NonZeroU64),
+    Buffer(Sequence, NonZeroU64),
 }
 
 impl Source {
@@ -20,21 +20,21 @@ impl Source {
     ///
     /// # Errors
     /// [`OpenError`] where the machine gives no thread to fetch on.
-    pub(crate) fn memory(
+    pub(crate) fn buffered(
         client: &Client,
         sequence: &SequenceName,
         increment: NonZeroU64,
     ) -> Result<Self, OpenError> {
         let handle = client.sequence(sequence.as_str())?;
-        Ok(Self::Memory(handle, increment))
+        Ok(Self::Buffer(handle, increment))
     }
 
     /// What is known before the next values are asked for: of a handle, only what itself gave, because other clients may have
     /// later ranges in their memory.
-    pub(super) fn sent(&self, last: Option<u64>, verifier: &Verifier) -> Sent {
+    pub(super) fn order_floor(&self, last: Option<u64>, verifier: &Verifier) -> OrderFloor {
         match self {
-            Self::Leases(..) => verifier.sent(),
-            Self::Memory(..) => Sent::after(last),
+            Self::Leases(..) => verifier.order_floor(),
+            Self::Buffer(..) => OrderFloor::new(last),
         }
     }
 
@@ -45,7 +45,7 @@ impl Source {
                 let leased = client.lease(sequence, *count).await;
                 Some(leased.map(|grant| grant.range()))
             }
-            Self::Memory(handle, increment) => match handle.next_id().await {
+            Self::Buffer(handle, increment) => match handle.next_id().await {
                 Ok(id) => Range::starting_at(id, RangeCount::ONE, *increment).map(Ok),
                 Err(NextError::Client(error)) => Some(Err(error)),
                 Err(NextError::Closed | NextError::Forked { .. }) => None,
@@ -57,7 +57,7 @@ impl Source {
     pub(super) async fn close(&self) -> u64 {
         match self {
             Self::Leases(..) => 0,
-            Self::Memory(handle, _) => {
+            Self::Buffer(handle, _) => {
                 let unused = handle.close().await;
                 unused.iter().map(Range::count).sum()
             }

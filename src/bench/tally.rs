@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
 use super::figures::Latency;
-use super::verifier::{Sent, Verifier};
+use super::verifier::{OrderFloor, Verifier};
 use crate::client::ClientError;
 use crate::sequence::Range;
 use crate::wire::ProblemOutcome;
@@ -25,7 +25,7 @@ pub(super) struct Request {
     /// When it was.
     pub(super) sent_at: Instant,
     /// What was known then.
-    pub(super) sent: Sent,
+    pub(super) floor: OrderFloor,
 }
 
 /// From an instant on: of what is answered then it counts how much, of what is due then how long that takes. So a cluster that
@@ -76,53 +76,60 @@ impl Tally {
     }
 
     /// Takes what a request came to, and how long that took from when it should have been sent.
-    pub(super) fn answered(
+    pub(super) fn record_response(
         &mut self,
         request: Request,
-        (latency, answer): (Duration, Result<Range, ClientError>),
+        (latency, response): (Duration, Result<Range, ClientError>),
     ) {
-        let Request { due, sent_at, sent } = request;
-        let granted = match &answer {
+        let Request {
+            due,
+            sent_at,
+            floor,
+        } = request;
+        let granted = match &response {
             Ok(range) => Some(*range),
             // The client saw what is wrong with it; so shall the verifier.
             Err(ClientError::Fenced { grant, .. }) => Some(grant.range()),
             Err(_) => None,
         };
         if let Some(range) = granted {
-            self.verifier.received(range, sent);
+            self.verifier.record(range, floor);
         }
-        self.fenced += u64::from(matches!(answer, Err(ClientError::Fenced { .. })));
+        self.fenced += u64::from(matches!(response, Err(ClientError::Fenced { .. })));
         if self.counted_from <= due {
             self.late += u64::from(LATE_AFTER < sent_at.duration_since(due));
-            if answer.is_ok() {
-                self.record(latency);
+            if response.is_ok() {
+                self.record_latency(latency);
             }
         }
         if due + latency < self.counted_from {
             return;
         }
-        match answer {
+        match response {
             Ok(range) => {
                 self.grants += 1;
                 self.ids += range.count();
             }
             Err(error) => {
-                *self.errors.entry(name(&error).to_owned()).or_default() += 1;
+                *self
+                    .errors
+                    .entry(error_code(&error).to_owned())
+                    .or_default() += 1;
                 self.last_error = Some(error);
             }
         }
     }
 
     /// A request that was due, and for which no client was free before the end: it took longer than so.
-    pub(super) fn left(&mut self, due: Instant) {
+    pub(super) fn record_unsent(&mut self, due: Instant) {
         if self.counted_from <= due {
             self.late += 1;
             self.unsent += 1;
-            self.record(due.elapsed());
+            self.record_latency(due.elapsed());
         }
     }
 
-    fn record(&mut self, latency: Duration) {
+    fn record_latency(&mut self, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(LATENCY_MAX_US);
         self.latencies.saturating_record(micros.max(1));
     }
@@ -151,7 +158,7 @@ impl Tally {
 }
 
 /// What an error is counted as.
-fn name(error: &ClientError) -> &str {
+fn error_code(error: &ClientError) -> &str {
     if let ClientError::Fenced { .. } = error {
         return "fenced";
     }

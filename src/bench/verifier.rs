@@ -14,12 +14,12 @@ pub(super) struct Verifier {
     granted: BTreeMap<u64, u64>,
     /// The highest value of an answer that was received.
     highest: Option<u64>,
-    found: Found,
+    violations: Violations,
 }
 
 /// What is wrong.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct Violations {
     /// Grants with a value that was granted before.
     pub(super) duplicates: u64,
     /// Grants that are not above what was answered before they were asked for.
@@ -30,50 +30,50 @@ pub(super) struct Found {
 
 /// What was known when a lease was sent.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sent {
+pub(super) struct OrderFloor {
     floor: Option<u64>,
 }
 
-impl Sent {
+impl OrderFloor {
     /// That it has to be above this.
-    pub(super) fn after(floor: Option<u64>) -> Self {
+    pub(super) fn new(floor: Option<u64>) -> Self {
         Self { floor }
     }
 }
 
 impl Verifier {
     /// To be called before a lease is sent.
-    pub(super) fn sent(&self) -> Sent {
-        Sent::after(self.highest)
+    pub(super) fn order_floor(&self) -> OrderFloor {
+        OrderFloor::new(self.highest)
     }
 
     /// Takes the answer to it.
-    pub(super) fn received(&mut self, range: Range, sent: Sent) {
+    pub(super) fn record(&mut self, range: Range, sent: OrderFloor) {
         let (first, last) = (range.first(), range.last());
         if let Some(floor) = sent.floor.filter(|floor| first <= *floor) {
-            self.found.order_violations += 1;
-            self.found.tell(|| {
+            self.violations.order_violations += 1;
+            self.violations.describe_first(|| {
                 format!("I2: {first} to {last} is not above {floor}, which was answered before it was asked for")
             });
         }
         let (mut merged, mut is_duplicate) = ((first, last), false);
-        while let Some((other_first, other_last)) = self.touching(range) {
+        while let Some((other_first, other_last)) = self.find_mergeable(range) {
             if first <= other_last && other_first <= last {
                 is_duplicate = true;
-                self.found.tell(|| {
+                self.violations.describe_first(|| {
                     format!("I1: {first} to {last} has values of {other_first} to {other_last}, which was granted before")
                 });
             }
             self.granted.remove(&other_first);
             merged = (merged.0.min(other_first), merged.1.max(other_last));
         }
-        self.found.duplicates += u64::from(is_duplicate);
+        self.violations.duplicates += u64::from(is_duplicate);
         self.granted.insert(merged.0, merged.1);
         self.highest = self.highest.max(Some(last));
     }
 
     /// What was granted and overlaps this range, or is its neighbour.
-    fn touching(&self, range: Range) -> Option<(u64, u64)> {
+    fn find_mergeable(&self, range: Range) -> Option<(u64, u64)> {
         let step = range.increment().get();
         let (low, high) = (
             range.first().saturating_sub(step),
@@ -83,13 +83,13 @@ impl Verifier {
         (low <= *last).then_some((*first, *last))
     }
 
-    pub(super) fn found(&self) -> &Found {
-        &self.found
+    pub(super) fn violations(&self) -> &Violations {
+        &self.violations
     }
 }
 
-impl Found {
-    fn tell(&mut self, text: impl FnOnce() -> String) {
+impl Violations {
+    fn describe_first(&mut self, text: impl FnOnce() -> String) {
         if self.first.is_none() {
             self.first = Some(text());
         }
@@ -107,98 +107,98 @@ mod tests {
     }
 
     fn counts(verifier: &Verifier) -> (u64, u64) {
-        let found = verifier.found();
-        (found.duplicates, found.order_violations)
+        let violations = verifier.violations();
+        (violations.duplicates, violations.order_violations)
     }
 
     #[test]
-    fn what_is_granted_densely_is_one_range_in_whatever_order_answers_come() {
+    fn adjacent_grants_merge_in_any_order() {
         let mut verifier = Verifier::default();
-        let sent = verifier.sent();
+        let sent = verifier.order_floor();
 
         for [first, last] in [[7, 9], [1, 3], [13, 15], [4, 6], [10, 12]] {
-            verifier.received(range(first, last, 1), sent);
+            verifier.record(range(first, last, 1), sent);
         }
 
         assert_eq!(counts(&verifier), (0, 0));
         assert_eq!(verifier.granted, BTreeMap::from([(1, 15)]));
-        assert_eq!(verifier.found().first, None);
+        assert_eq!(verifier.violations().first, None);
     }
 
     #[test]
-    fn with_an_increment_neighbours_are_that_far_apart() {
+    fn adjacency_respects_increment() {
         let mut verifier = Verifier::default();
-        let sent = verifier.sent();
+        let sent = verifier.order_floor();
 
-        verifier.received(range(2, 8, 2), sent);
-        verifier.received(range(10, 10, 2), sent);
-        verifier.received(range(20, 22, 2), sent);
+        verifier.record(range(2, 8, 2), sent);
+        verifier.record(range(10, 10, 2), sent);
+        verifier.record(range(20, 22, 2), sent);
 
         assert_eq!(counts(&verifier), (0, 0));
         assert_eq!(verifier.granted, BTreeMap::from([(2, 10), (20, 22)]));
     }
 
     #[test]
-    fn a_value_that_is_granted_twice_is_found_also_inside_of_others() {
+    fn overlapping_grant_is_reported_as_duplicate() {
         for (first, last) in [(1, 3), (3, 4), (5, 5), (4, 6), (6, 9), (1, 20), (9, 9)] {
             let mut verifier = Verifier::default();
-            let sent = verifier.sent();
-            verifier.received(range(3, 9, 1), sent);
+            let sent = verifier.order_floor();
+            verifier.record(range(3, 9, 1), sent);
 
-            verifier.received(range(first, last, 1), sent);
+            verifier.record(range(first, last, 1), sent);
 
             assert_eq!(counts(&verifier), (1, 0), "{first} to {last}");
             assert_eq!(
-                verifier.found().first.clone().unwrap(),
+                verifier.violations().first.clone().unwrap(),
                 format!("I1: {first} to {last} has values of 3 to 9, which was granted before")
             );
         }
     }
 
     #[test]
-    fn a_duplicate_is_found_behind_a_neighbour_and_counted_once() {
+    fn duplicate_spanning_several_ranges_counts_once() {
         let mut verifier = Verifier::default();
-        let sent = verifier.sent();
+        let sent = verifier.order_floor();
         for [first, last] in [[1, 5], [10, 12], [20, 22]] {
-            verifier.received(range(first, last, 1), sent);
+            verifier.record(range(first, last, 1), sent);
         }
 
-        verifier.received(range(4, 9, 1), sent);
+        verifier.record(range(4, 9, 1), sent);
         assert_eq!(counts(&verifier), (1, 0));
-        verifier.received(range(11, 21, 1), sent);
+        verifier.record(range(11, 21, 1), sent);
 
         assert_eq!(counts(&verifier), (2, 0));
         assert_eq!(verifier.granted, BTreeMap::from([(1, 22)]));
     }
 
     #[test]
-    fn what_is_asked_for_after_an_answer_has_to_be_above_it() {
+    fn grant_below_earlier_response_is_order_violation() {
         let mut verifier = Verifier::default();
-        let early = verifier.sent();
-        verifier.received(range(10, 12, 1), early);
-        let late = verifier.sent();
+        let early = verifier.order_floor();
+        verifier.record(range(10, 12, 1), early);
+        let late = verifier.order_floor();
 
-        verifier.received(range(4, 6, 1), early);
+        verifier.record(range(4, 6, 1), early);
         assert_eq!(counts(&verifier), (0, 0), "they were on their way together");
-        verifier.received(range(7, 9, 1), late);
+        verifier.record(range(7, 9, 1), late);
 
         assert_eq!(counts(&verifier), (0, 1));
         assert_eq!(
-            verifier.found().first.clone().unwrap(),
+            verifier.violations().first.clone().unwrap(),
             "I2: 7 to 9 is not above 12, which was answered before it was asked for"
         );
     }
 
     #[test]
-    fn the_highest_values_have_no_neighbours_above() {
+    fn ranges_at_u64_max_do_not_overflow() {
         let mut verifier = Verifier::default();
-        let sent = verifier.sent();
-        verifier.received(range(u64::MAX - 1, u64::MAX - 1, 1), sent);
+        let sent = verifier.order_floor();
+        verifier.record(range(u64::MAX - 1, u64::MAX - 1, 1), sent);
 
-        verifier.received(range(u64::MAX, u64::MAX, 1), sent);
+        verifier.record(range(u64::MAX, u64::MAX, 1), sent);
 
         assert_eq!(counts(&verifier), (0, 0));
-        verifier.received(range(u64::MAX, u64::MAX, 1), sent);
+        verifier.record(range(u64::MAX, u64::MAX, 1), sent);
         assert_eq!(counts(&verifier), (1, 0));
     }
 }

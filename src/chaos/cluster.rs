@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep};
 
 use super::HarnessError;
 use super::network::{Network, PeerPort};
-use super::node::{NodeOrigin, NodeProcess, POLL_INTERVAL, Program, Wait};
+use super::node::{Deadline, NodeOrigin, NodeProcess, POLL_INTERVAL, Program};
 use super::ports::ClaimedPort;
 use crate::client::connections::{Connections, Security};
 use crate::secrets::TokenSecret;
 
 pub use size::ClusterSize;
-pub(super) use survey::Survey;
+pub(super) use survey::StatusClient;
 
 /// What is in the environment of a node's process, by the name of its directory.
 type Environment = Box<dyn Fn(&str) -> Vec<(OsString, OsString)> + Send + Sync>;
@@ -56,7 +56,7 @@ pub struct LocalCluster {
     directory: PathBuf,
     file: PathBuf,
     program: Program,
-    settings: Vec<String>,
+    serve_args: Vec<String>,
     nodes: Vec<NodeProcess>,
     network: Option<Network>,
     environment: Environment,
@@ -64,11 +64,11 @@ pub struct LocalCluster {
     scheme: &'static str,
     http: Connections,
     /// The token, where the nodes ask for one.
-    shown: Option<HeaderValue>,
+    authorization: Option<HeaderValue>,
     /// Those that have no id yet.
     joining: Vec<NodeProcess>,
     /// Those that left keep their ports: whoever calls there still is to find no other cluster's node.
-    gone: Vec<NodeProcess>,
+    removed: Vec<NodeProcess>,
 }
 
 impl LocalCluster {
@@ -81,14 +81,14 @@ impl LocalCluster {
         size: ClusterSize,
         program: Program,
     ) -> Result<Self, HarnessError> {
-        let wanted = usize::try_from(size.nodes()).unwrap_or(usize::MAX);
-        let mut apis = ClaimedPort::claim(wanted.saturating_mul(2))?;
-        let peers = apis.split_off(wanted);
+        let node_count = usize::try_from(size.nodes()).unwrap_or(usize::MAX);
+        let mut apis = ClaimedPort::claim(node_count.saturating_mul(2))?;
+        let peers = apis.split_off(node_count);
         let file = directory.join("cluster.toml");
         let nodes: Vec<NodeProcess> = (1..)
             .zip(apis.into_iter().zip(peers))
             .map(|(id, (api, peer))| {
-                let origin = NodeOrigin::Formation(file.clone());
+                let origin = NodeOrigin::ClusterFile(file.clone());
                 NodeProcess::new(directory, id, origin, (api, peer))
             })
             .collect();
@@ -97,15 +97,15 @@ impl LocalCluster {
             directory: directory.to_owned(),
             file,
             program,
-            settings: Vec::new(),
+            serve_args: Vec::new(),
             nodes,
             network: None,
             environment: Box::new(|_| Vec::new()),
             scheme: "http",
             http: survey::http(&Security::Plain)?,
-            shown: None,
+            authorization: None,
             joining: Vec::new(),
-            gone: Vec::new(),
+            removed: Vec::new(),
         })
     }
 
@@ -136,7 +136,7 @@ impl LocalCluster {
 
     /// Gives these arguments to every `serve` from now on.
     pub fn serve_with(&mut self, settings: &[&str]) {
-        self.settings = settings.iter().map(ToString::to_string).collect();
+        self.serve_args = settings.iter().map(ToString::to_string).collect();
     }
 
     /// Asks the nodes with this token from now on, where they are told to ask for one.
@@ -145,7 +145,7 @@ impl LocalCluster {
     /// [`HarnessError`] where the machine gives no HTTP client.
     pub fn show_token(&mut self, token: &TokenSecret) -> Result<(), HarnessError> {
         let shown = format!("Bearer {}", token.reveal()).parse();
-        self.shown = shown.ok();
+        self.authorization = shown.ok();
         Ok(())
     }
 
@@ -217,9 +217,9 @@ impl LocalCluster {
     pub fn start(&mut self, ids: &[u64]) -> Result<(), HarnessError> {
         for node in self.nodes.iter_mut().filter(|node| ids.contains(&node.id)) {
             let environment = (self.environment)(node.name());
-            node.start(&self.program, &self.settings, &environment)?;
+            node.start(&self.program, &self.serve_args, &environment)?;
             if let (Some(network), Some(pid)) = (&self.network, node.pid()) {
-                network.belongs_to(node.id, pid);
+                network.register_process(node.id, pid);
             }
         }
         Ok(())
@@ -230,14 +230,14 @@ impl LocalCluster {
     /// # Errors
     /// [`HarnessError`] where one ended, or is not ready within the limit.
     pub async fn all_ready(&mut self, within: Duration) -> Result<(), HarnessError> {
-        let wait = Wait::at_most(within);
+        let wait = Deadline::after(within);
         loop {
             // Whichever it is: the others may wait for it for ever.
             self.check_alive()?;
-            let Some(unready) = self.survey().first_unready().await else {
+            let Some(unready) = self.status_client().first_unready().await else {
                 return Ok(());
             };
-            if let (true, Some(unready)) = (wait.is_over(), self.node(unready)) {
+            if let (true, Some(unready)) = (wait.is_expired(), self.node(unready)) {
                 return Err(unready.not_ready(within));
             }
             sleep(POLL_INTERVAL).await;
@@ -257,13 +257,13 @@ impl LocalCluster {
     /// # Errors
     /// [`HarnessError`] where its process cannot be signalled, or does not stand still within the limit.
     pub async fn freeze(&self, id: u64, within: Duration) -> Result<(), HarnessError> {
-        let wait = Wait::at_most(within);
+        let wait = Deadline::after(within);
         let Some(node) = self.node(id) else {
             return Ok(());
         };
         node.signal(Signal::STOP)?;
-        while !node.stands_still()? {
-            if wait.is_over() {
+        while !node.is_frozen()? {
+            if wait.is_expired() {
                 let source = std::io::ErrorKind::TimedOut.into();
                 return Err(node.process_error("stopped")(source));
             }
@@ -290,7 +290,7 @@ impl LocalCluster {
             node.signal(Signal::KILL)?;
         }
         for node in self.nodes.iter_mut().filter(chosen) {
-            node.ended().await?;
+            node.wait_for_exit().await?;
         }
         Ok(())
     }
@@ -313,7 +313,7 @@ impl LocalCluster {
         }
         let deadline = Instant::now() + within;
         for node in &mut self.nodes {
-            node.ended_by(deadline).await?;
+            node.wait_or_kill(deadline).await?;
         }
         Ok(())
     }
@@ -342,12 +342,12 @@ impl LocalCluster {
         for node in self.nodes.iter_mut().filter(chosen) {
             node.signal(Signal::TERM)?;
         }
-        let wait = Wait::at_most(within);
-        let mut ended = Vec::new();
+        let wait = Deadline::after(within);
+        let mut statuses = Vec::new();
         for node in self.nodes.iter_mut().filter(chosen) {
-            ended.extend(node.exit_status(wait).await?);
+            statuses.extend(node.exit_status(wait).await?);
         }
-        Ok(ended)
+        Ok(statuses)
     }
 
     /// Waits until a node says that it leads.
@@ -355,13 +355,13 @@ impl LocalCluster {
     /// # Errors
     /// [`HarnessError`] where none does within the limit.
     pub async fn leader(&mut self, within: Duration) -> Result<u64, HarnessError> {
-        let wait = Wait::at_most(within);
+        let wait = Deadline::after(within);
         loop {
             self.check_alive()?;
-            if let Some(leader) = self.survey().leader().await {
+            if let Some(leader) = self.status_client().leader().await {
                 return Ok(leader);
             }
-            if wait.is_over() {
+            if wait.is_expired() {
                 return Err(HarnessError::NoLeader {
                     within,
                     logs: self.directory.clone(),
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_file_names_every_node_with_its_addresses() {
+    fn cluster_file_lists_every_node_with_addresses() {
         let directory = tempfile::tempdir().unwrap();
 
         let cluster = cluster(directory.path(), "");
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn killed_nodes_are_gone_and_the_others_run() {
+    async fn kill_affects_only_the_given_nodes() {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = cluster(directory.path(), "echo $$ >&2; exec sleep 600");
         cluster.start_all().unwrap();
@@ -460,13 +460,13 @@ mod tests {
 
         wait_until_gone(pid(directory.path(), 1)).await;
         wait_until_gone(pid(directory.path(), 3)).await;
-        let running: Vec<bool> = cluster.nodes.iter().map(NodeProcess::runs).collect();
+        let running: Vec<bool> = cluster.nodes.iter().map(NodeProcess::is_running).collect();
         assert_eq!(running, [false, true, false]);
         cluster.check_alive().unwrap();
     }
 
     #[tokio::test]
-    async fn no_node_outlives_its_cluster() {
+    async fn drop_kills_all_nodes() {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = cluster(directory.path(), "echo $$ >&2; exec sleep 600");
         cluster.start_all().unwrap();
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_does_not_end_when_asked_is_killed() {
+    async fn stop_all_kills_nodes_that_ignore_sigterm() {
         let directory = tempfile::tempdir().unwrap();
         let stubborn = "trap '' TERM; echo $$ >&2; while :; do sleep 0.1; done";
         let mut cluster = cluster(directory.path(), stubborn);
@@ -490,15 +490,15 @@ mod tests {
         cluster.stop_all(Duration::from_millis(50)).await.unwrap();
 
         wait_until_gone(pid(directory.path(), 1)).await;
-        assert!(cluster.nodes.iter().all(|node| !node.runs()));
+        assert!(cluster.nodes.iter().all(|node| !node.is_running()));
     }
 
     #[tokio::test]
-    async fn a_node_that_ends_by_itself_is_told_with_the_last_line_of_its_log() {
+    async fn unexpected_exit_is_reported_with_last_log_line() {
         let directory = tempfile::tempdir().unwrap();
         // The others run, and wait for it for ever.
-        let one_ends = "case \"$*\" in *'--node 2 '*) echo first >&2; echo the disk is full >&2; exit 1;; esac; exec sleep 600";
-        let mut cluster = cluster(directory.path(), one_ends);
+        let one_exits = "case \"$*\" in *'--node 2 '*) echo first >&2; echo the disk is full >&2; exit 1;; esac; exec sleep 600";
+        let mut cluster = cluster(directory.path(), one_exits);
         cluster.start_all().unwrap();
 
         let error = cluster
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_never_becomes_ready_is_told_at_the_deadline() {
+    async fn all_ready_times_out_on_unready_node() {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = cluster(directory.path(), "exec sleep 600");
         cluster.start_all().unwrap();

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// The largest answer that is read.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// A connection to one node, kept open from request to request.
 #[derive(Debug)]
@@ -79,21 +79,21 @@ impl Connection {
             self.read_more().await?;
         };
         let head = String::from_utf8_lossy(&head).into_owned();
-        let mut answer = RawAnswer {
-            status: status(&head).ok_or_else(no_http)?,
+        let mut response = RawAnswer {
+            status: status(&head).ok_or_else(invalid_http)?,
             head,
             body: Vec::new(),
         };
-        let length = answer.header("content-length").map(str::parse);
+        let length = response.header("content-length").map(str::parse);
         let length: usize = length
             .transpose()
-            .map_err(|_not_a_number| no_http())?
+            .map_err(|_not_a_number| invalid_http())?
             .unwrap_or(0);
         while self.received.len() < length {
             self.read_more().await?;
         }
-        answer.body = self.received.split_to(length).to_vec();
-        Ok(answer)
+        response.body = self.received.split_to(length).to_vec();
+        Ok(response)
     }
 
     /// Sends a request and waits for its answer.
@@ -106,7 +106,7 @@ impl Connection {
     }
 
     async fn read_more(&mut self) -> io::Result<()> {
-        if ANSWER_BYTES_MAX < self.received.len() {
+        if RESPONSE_BYTES_MAX < self.received.len() {
             return Err(io::Error::other("an answer without end"));
         }
         if self.stream.read_buf(&mut self.received).await? == 0 {
@@ -116,10 +116,10 @@ impl Connection {
     }
 }
 
-fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
+fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
     bytes
-        .windows(wanted.len())
-        .position(|window| window == wanted)
+        .windows(needle.len())
+        .position(|window| window == needle)
 }
 
 /// The status in a line such as `HTTP/1.1 201 Created`.
@@ -131,7 +131,7 @@ fn status(head: &str) -> Option<u16> {
         .ok()
 }
 
-fn no_http() -> io::Error {
+fn invalid_http() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the answer is not HTTP/1.1")
 }
 
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     /// A connection to somebody who answers with these bytes and closes.
-    async fn answered_with(bytes: &'static [u8]) -> (Connection, TcpStream) {
+    async fn connect_to_stub(bytes: &'static [u8]) -> (Connection, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let connection = Connection::open(&url).await.unwrap();
@@ -153,8 +153,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_are_read_one_after_the_other_to_their_length() {
-        let (mut connection, mut other) = answered_with(
+    async fn responses_are_split_by_content_length() {
+        let (mut connection, mut other) = connect_to_stub(
             b"HTTP/1.1 201 Created\r\nContent-Length: 3\r\nretry-after: 1\r\n\r\n1 3HTTP/1.1 204 No\r\n\r\n",
         )
         .await;
@@ -177,12 +177,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_http_is_an_error() {
+    async fn malformed_response_is_an_error() {
         for bytes in [
             &b"SSH-2.0\r\n\r\n"[..],
             b"HTTP/1.1 200 OK\r\ncontent-length: x\r\n\r\n",
         ] {
-            let (mut connection, _other) = answered_with(bytes).await;
+            let (mut connection, _other) = connect_to_stub(bytes).await;
 
             let error = connection.receive().await.unwrap_err();
 

@@ -20,11 +20,11 @@ use tokio::time::Instant;
 use super::HarnessError;
 use super::cluster::ClusterSize;
 use super::recorder::Recorder;
-use super::summary::{Ended, RunVerdict, Summary};
+use super::summary::{RunResult, RunVerdict, Summary};
 use crate::history::{Checker, GapRule, Report, Source, Verdict};
-use figures::Figures;
-use run::{Run, Wishes};
-use telling::{Lines, Telling};
+use figures::Stats;
+use run::{Controls, Run};
+use telling::{LineSink, Reporter};
 use view::{Console, Phase};
 
 pub(super) use run::duplicate_of;
@@ -39,12 +39,12 @@ pub(crate) struct DemoPlan {
     /// Where the history is kept; in the run's directory, removed with it, where none is named.
     pub(crate) history: Option<PathBuf>,
     /// A fault for the checker to find.
-    pub(crate) plant: Plant,
+    pub(crate) injection: DemoInjection,
 }
 
 /// A fault that is planted into the history, to see the checker find it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Plant {
+pub(crate) enum DemoInjection {
     /// None.
     Nothing,
     /// One grant that is recorded a second time, for another worker.
@@ -55,16 +55,16 @@ pub(crate) enum Plant {
 pub(crate) async fn run_demo(
     plan: &DemoPlan,
     console: Console,
-    lines: Option<Lines<'_>>,
-) -> Ended<Summary> {
+    lines: Option<LineSink<'_>>,
+) -> RunResult<Summary> {
     let started = Instant::now();
-    let telling = Telling::new(lines, console.views);
-    let wishes = Wishes {
+    let reporter = Reporter::new(lines, console.views);
+    let controls = Controls {
         commands: console.commands,
         finish: console.finish,
     };
     let (abort, interrupted) = (console.abort, console.interrupted);
-    let ended = async move {
+    let aborted = async move {
         tokio::select! {
             () = interrupted => {}
             () = abort.cancelled() => {}
@@ -81,12 +81,12 @@ pub(crate) async fn run_demo(
     let (outcome, kept) = match directory {
         Err(error) => ((None, Some(error)), None),
         Ok(directory) => {
-            let place = (plan, directory.path());
-            let outcome = record(place, &telling, wishes, ended).await;
-            let held =
+            let setup = (plan, directory.path());
+            let outcome = record(setup, &reporter, controls, aborted).await;
+            let passed =
                 matches!(&outcome, (Some(report), None) if report.verdict() == Verdict::Holds);
             // Removed when it is dropped; of a run that went wrong it is all there is to look at.
-            let kept = (!held).then(|| directory.keep());
+            let kept = (!passed).then(|| directory.keep());
             (outcome, kept)
         }
     };
@@ -101,52 +101,52 @@ pub(crate) async fn run_demo(
         verdict,
         grants: count(|report| report.grants),
         unknown: count(|report| report.unknown),
-        leader_kills: telling.shown().leader_kills,
+        leader_kills: reporter.view().leader_kills,
         overlaps: count(|report| report.overlaps),
         order_violations: count(|report| report.order_violations),
         gaps: count(|report| report.gaps),
         seconds: (started.elapsed().as_secs_f64() * 10.0).round() / 10.0,
     };
-    Ended {
+    RunResult {
         summary,
         report,
         failure,
-        kept,
+        kept_directory: kept,
     }
 }
 
 /// Makes the history and judges it, also where the run broke off.
 async fn record(
-    place: (&DemoPlan, &Path),
-    telling: &Telling<'_>,
-    wishes: Wishes,
-    ended: impl Future<Output = ()>,
+    setup: (&DemoPlan, &Path),
+    reporter: &Reporter<'_>,
+    controls: Controls,
+    aborted: impl Future<Output = ()>,
 ) -> (Option<Report>, Option<HarnessError>) {
-    let (plan, directory) = place;
+    let (plan, directory) = setup;
     let in_directory = || directory.join("history.ndjson");
     let path = plan.history.clone().unwrap_or_else(in_directory);
     let (recorder, lines) = match Recorder::create(&path) {
         Ok(created) => created,
         Err(error) => return (None, Some(error)),
     };
-    let run = Run::new(place, telling, (recorder.progress(), lines));
-    let figures = Arc::clone(&run.figures);
+    let run = Run::new(setup, reporter, (recorder.progress(), lines));
+    let stats = Arc::clone(&run.stats);
     let mut recording = JoinSet::new();
-    recording.spawn(recorder.run_seen_by(move |line| locked(&figures).see(line)));
-    let played = tokio::select! {
-        played = run.play(wishes) => played,
-        () = ended => Err(HarnessError::Interrupted),
+    recording.spawn(recorder.run_with_observer(move |line| lock_stats(&stats).observe(line)));
+    let result = tokio::select! {
+        result = run.execute(controls) => result,
+        () = aborted => Err(HarnessError::Interrupted),
     };
     // The last sender: the recorder ends.
     drop(run);
-    telling.show(|view| view.phase = Phase::Judging);
+    reporter.update_view(|view| view.phase = Phase::Checking);
     let Some(Ok(recorded)) = recording.join_next().await else {
-        return (None, played.err());
+        return (None, result.err());
     };
     if let Err(error) = recorded {
         return (None, Some(error));
     }
-    let (gap_rule, failure) = match played {
+    let (gap_rule, failure) = match result {
         Ok(()) => (GapRule::MustBeExplained, None),
         // Leases under way were not recorded: they would be gaps without an explanation.
         Err(error) => (GapRule::Allowed, Some(error)),
@@ -158,6 +158,6 @@ async fn record(
 }
 
 /// A panic with the figures locked ends the process.
-fn locked(figures: &Mutex<Figures>) -> std::sync::MutexGuard<'_, Figures> {
-    figures.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_stats(stats: &Mutex<Stats>) -> std::sync::MutexGuard<'_, Stats> {
+    stats.lock().unwrap_or_else(PoisonError::into_inner)
 }

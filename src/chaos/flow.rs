@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 /// What is read at once. An answer to a lease is smaller, and is written by its node at once.
 const CHUNK_BYTES: usize = 16 * 1024;
 /// Chunks that are on their way at most: who sends more waits, as for the windows of TCP.
-const CHUNKS_UNDER_WAY_MAX: usize = 256;
+const CHUNKS_IN_FLIGHT_MAX: usize = 256;
 
 /// What is wrong with one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl Flow {
     }
 
     /// Resolves as soon as it is like this.
-    pub(super) async fn becomes(&self, awaited: FlowFault) {
+    pub(super) async fn wait_for_fault(&self, awaited: FlowFault) {
         let mut fault = self.fault.subscribe();
         // The sender is this flow's own.
         drop(fault.wait_for(|fault| *fault == awaited).await);
@@ -97,23 +97,23 @@ impl Flow {
     ///
     /// # Errors
     /// The system's, and where a chunk is lost: the connection is to be closed.
-    pub(super) async fn carry(
+    pub(super) async fn forward(
         &self,
         from: OwnedReadHalf,
         mut to: OwnedWriteHalf,
     ) -> io::Result<()> {
-        let (sender, chunks) = mpsc::channel(CHUNKS_UNDER_WAY_MAX);
-        let give = async {
+        let (sender, chunks) = mpsc::channel(CHUNKS_IN_FLIGHT_MAX);
+        let deliver = async {
             tokio::select! {
-                given = self.give(chunks, &mut to) => given?,
-                () = self.becomes(FlowFault::HalfClose) => self.hit(),
+                delivered = self.deliver(chunks, &mut to) => delivered?,
+                () = self.wait_for_fault(FlowFault::HalfClose) => self.hit(),
             }
             to.shutdown().await
         };
-        tokio::try_join!(take(from, sender), give).map(drop)
+        tokio::try_join!(read_chunks(from, sender), deliver).map(drop)
     }
 
-    async fn give(
+    async fn deliver(
         &self,
         mut chunks: mpsc::Receiver<Chunk>,
         to: &mut OwnedWriteHalf,
@@ -121,9 +121,9 @@ impl Flow {
         let mut faults = self.fault.subscribe();
         let mut free = Instant::now();
         while let Some(chunk) = chunks.recv().await {
-            let fault = self.until_due(&mut faults, (chunk.sent, free)).await;
+            let fault = self.wait_until_due(&mut faults, (chunk.sent, free)).await;
             if let FlowFault::LoseEvery(number) = fault
-                && self.loses(number)
+                && self.should_drop(number)
             {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
@@ -134,18 +134,19 @@ impl Flow {
             }
         }
         // The end of a connection is held and delayed like all else.
-        self.until_due(&mut faults, (Instant::now(), free)).await;
+        self.wait_until_due(&mut faults, (Instant::now(), free))
+            .await;
         Ok(())
     }
 
     /// Waits until what was sent at this moment may arrive, on a connection that is free for it from then on, by the fault
     /// that there is when it does.
-    async fn until_due(
+    async fn wait_until_due(
         &self,
         faults: &mut watch::Receiver<FlowFault>,
         (sent, free): (Instant, Instant),
     ) -> FlowFault {
-        let mut met = FlowFault::None;
+        let mut counted = FlowFault::None;
         loop {
             let fault = *faults.borrow_and_update();
             let due = match fault {
@@ -155,8 +156,8 @@ impl Flow {
                 _ => return fault,
             };
             // Once for each fault that it waits for.
-            if fault != met {
-                met = fault;
+            if fault != counted {
+                counted = fault;
                 self.hit();
             }
             let Some(due) = due else {
@@ -170,7 +171,7 @@ impl Flow {
         }
     }
 
-    fn loses(&self, number: NonZeroU64) -> bool {
+    fn should_drop(&self, number: NonZeroU64) -> bool {
         let chunk = self.counts.chunks.fetch_add(1, Ordering::Relaxed) + 1;
         let lost = chunk.is_multiple_of(number.get());
         if lost {
@@ -187,7 +188,7 @@ struct Chunk {
 }
 
 /// Reads to the end, or until nobody wants more.
-async fn take(mut from: OwnedReadHalf, chunks: mpsc::Sender<Chunk>) -> io::Result<()> {
+async fn read_chunks(mut from: OwnedReadHalf, chunks: mpsc::Sender<Chunk>) -> io::Result<()> {
     loop {
         let mut bytes = BytesMut::with_capacity(CHUNK_BYTES);
         let length = tokio::select! {

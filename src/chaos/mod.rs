@@ -60,13 +60,13 @@ pub use recorder::{Progress, Recorder};
 pub use worker::Worker;
 
 #[cfg(feature = "cli")]
-pub(crate) use demo::{DemoPlan, Plant, run_demo, view as demo_view};
+pub(crate) use demo::{DemoInjection, DemoPlan, run_demo, view as demo_view};
 #[cfg(feature = "cli")]
 pub(crate) use run::{
-    ChaosPlan, ChaosPlant, ChaosSummary, Kind, LeftOut, Need, Place, Schedule, TargetPlan,
-    run_chaos, run_target,
+    ChaosInjection, ChaosPlan, ChaosSummary, Kind, Need, RunPaths, Schedule, SkippedKind,
+    TargetPlan, run_chaos, run_target,
 };
 #[cfg(feature = "cli")]
 pub(crate) use signals::interrupted;
 #[cfg(feature = "cli")]
-pub(crate) use summary::{Ended, RunVerdict, Summary};
+pub(crate) use summary::{RunResult, RunVerdict, Summary};

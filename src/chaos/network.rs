@@ -62,10 +62,10 @@ impl Callers {
     }
 
     /// Which node has dialed this connection. To look takes long where the machine has many, and holds up no other.
-    async fn of(&self, connection: (SocketAddr, SocketAddr)) -> Option<u64> {
+    async fn identify(&self, connection: (SocketAddr, SocketAddr)) -> Option<u64> {
         let pids = self.lock().clone();
-        let looked = spawn_blocking(move || process::dialer_of(connection, &pids));
-        looked.await.ok()?
+        let lookup = spawn_blocking(move || process::dialer_of(connection, &pids));
+        lookup.await.ok()?
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
@@ -79,7 +79,7 @@ impl Callers {
 pub(super) struct PeerPort {
     pub(super) node: u64,
     pub(super) advertised: SocketAddr,
-    pub(super) listens: SocketAddr,
+    pub(super) listen_address: SocketAddr,
 }
 
 impl Network {
@@ -103,16 +103,17 @@ impl Network {
         let link_of = move |from| {
             let (flows, callers) = (flows.clone(), callers.clone());
             async move {
-                let caller = callers.of((from, port.advertised)).await?;
+                let caller = callers.identify((from, port.advertised)).await?;
                 flows.link(caller, port.node)
             }
         };
-        self.proxies.spawn(accept(listener, port.listens, link_of));
+        self.proxies
+            .spawn(accept(listener, port.listen_address, link_of));
         Ok(())
     }
 
     /// What this process dials is this node's from now on.
-    pub(super) fn belongs_to(&self, node: u64, pid: u32) {
+    pub(super) fn register_process(&self, node: u64, pid: u32) {
         self.callers.set(node, pid);
     }
 

@@ -24,21 +24,21 @@ const LOG_TAIL_BYTES: u64 = 4 * 1024;
 
 /// For how long a condition is waited for.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wait {
+pub(super) struct Deadline {
     pub(super) within: Duration,
     until: Instant,
 }
 
-impl Wait {
+impl Deadline {
     /// From now on.
-    pub(super) fn at_most(within: Duration) -> Self {
+    pub(super) fn after(within: Duration) -> Self {
         Self {
             within,
             until: Instant::now() + within,
         }
     }
 
-    pub(super) fn is_over(self) -> bool {
+    pub(super) fn is_expired(self) -> bool {
         self.until <= Instant::now()
     }
 }
@@ -64,7 +64,7 @@ impl Program {
     }
 
     /// This very program.
-    pub(super) fn this() -> Result<Self, HarnessError> {
+    pub(super) fn current() -> Result<Self, HarnessError> {
         let path = std::env::current_exe().map_err(|source| HarnessError::File {
             path: PathBuf::from("highwater"),
             action: "found",
@@ -81,7 +81,7 @@ impl Program {
 #[derive(Debug)]
 pub(super) enum NodeOrigin {
     /// By this cluster file.
-    Formation(PathBuf),
+    ClusterFile(PathBuf),
     /// Admitted by one of the nodes at these addresses.
     Join(Vec<String>),
 }
@@ -99,7 +99,7 @@ pub(super) struct NodeProcess {
     log: PathBuf,
     child: Option<Child>,
     /// The pipe whose end ends the node. Kept apart from the child, which closes it as soon as it is waited for.
-    lifeline: Option<ChildStdin>,
+    stdin_pipe: Option<ChildStdin>,
 }
 
 impl NodeProcess {
@@ -119,7 +119,7 @@ impl NodeProcess {
             origin,
             log: directory.join(format!("node-{id}.log")),
             child: None,
-            lifeline: None,
+            stdin_pipe: None,
         }
     }
 
@@ -133,11 +133,11 @@ impl NodeProcess {
         PeerPort {
             node: self.id,
             advertised: self.peer_advertised(),
-            listens: self.peer.address(),
+            listen_address: self.peer.address(),
         }
     }
 
-    pub(super) fn runs(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.child.is_some()
     }
 
@@ -156,10 +156,10 @@ impl NodeProcess {
     pub(super) fn start(
         &mut self,
         program: &Program,
-        settings: &[String],
+        serve_args: &[String],
         environment: &[(OsString, OsString)],
     ) -> Result<(), HarnessError> {
-        if self.runs() {
+        if self.is_running() {
             return Ok(());
         }
         let log = OpenOptions::new()
@@ -175,10 +175,10 @@ impl NodeProcess {
         command
             .args(&program.arguments)
             .arg("serve")
-            .args(self.entrance())
+            .args(self.origin_args())
             .arg("--data-dir")
             .arg(&self.data_dir)
-            .args(settings);
+            .args(serve_args);
         if self.peer_proxy.is_some() {
             let listens = self.peer.address().to_string();
             command.args(["--peer-listen", &listens]);
@@ -201,14 +201,14 @@ impl NodeProcess {
         }
         command.envs(environment.iter().map(|(name, value)| (name, value)));
         let mut child = command.spawn().map_err(self.process_error("started"))?;
-        self.lifeline = child.stdin.take();
+        self.stdin_pipe = child.stdin.take();
         self.child = Some(child);
         Ok(())
     }
 
-    fn entrance(&self) -> Vec<OsString> {
+    fn origin_args(&self) -> Vec<OsString> {
         match &self.origin {
-            NodeOrigin::Formation(file) => {
+            NodeOrigin::ClusterFile(file) => {
                 let node = self.id.to_string().into();
                 vec!["--cluster".into(), file.into(), "--node".into(), node]
             }
@@ -238,13 +238,13 @@ impl NodeProcess {
     }
 
     /// Whether all of it stands still; one that does not run does.
-    pub(super) fn stands_still(&self) -> Result<bool, HarnessError> {
-        let stands = self.pid().map_or(Ok(true), process::stands_still);
-        stands.map_err(self.process_error("looked at"))
+    pub(super) fn is_frozen(&self) -> Result<bool, HarnessError> {
+        let frozen = self.pid().map_or(Ok(true), process::is_frozen);
+        frozen.map_err(self.process_error("looked at"))
     }
 
     /// Waits until its process has ended.
-    pub(super) async fn ended(&mut self) -> Result<(), HarnessError> {
+    pub(super) async fn wait_for_exit(&mut self) -> Result<(), HarnessError> {
         if let Some(child) = &mut self.child {
             let waited = child.wait().await;
             waited.map_err(self.process_error("waited for"))?;
@@ -256,7 +256,7 @@ impl NodeProcess {
     /// Waits until its process has ended by itself, and tells how; nothing where none runs.
     pub(super) async fn exit_status(
         &mut self,
-        wait: Wait,
+        wait: Deadline,
     ) -> Result<Option<ExitStatus>, HarnessError> {
         let Some(child) = &mut self.child else {
             return Ok(None);
@@ -276,7 +276,7 @@ impl NodeProcess {
     }
 
     /// How its process ended, if it has.
-    pub(super) fn has_ended(&mut self) -> Result<Option<ExitStatus>, HarnessError> {
+    pub(super) fn poll_exit(&mut self) -> Result<Option<ExitStatus>, HarnessError> {
         let Some(child) = &mut self.child else {
             return Ok(None);
         };
@@ -289,17 +289,17 @@ impl NodeProcess {
     }
 
     /// Waits until its process has ended, and kills it where that takes longer than the deadline.
-    pub(super) async fn ended_by(&mut self, deadline: Instant) -> Result<(), HarnessError> {
-        if let Ok(ended) = timeout_at(deadline, self.ended()).await {
+    pub(super) async fn wait_or_kill(&mut self, deadline: Instant) -> Result<(), HarnessError> {
+        if let Ok(ended) = timeout_at(deadline, self.wait_for_exit()).await {
             return ended;
         }
         self.signal(Signal::KILL)?;
-        self.ended().await
+        self.wait_for_exit().await
     }
 
     /// Says so where its process ended though nobody ended it.
     pub(super) fn check_alive(&mut self) -> Result<(), HarnessError> {
-        match self.has_ended()? {
+        match self.poll_exit()? {
             None => Ok(()),
             Some(status) => Err(HarnessError::Died {
                 node: self.id,

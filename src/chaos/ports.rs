@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claimed_ports_differ_and_can_be_listened_on() {
+    fn claimed_ports_are_distinct_and_bindable() {
         let claimed = ClaimedPort::claim(10).unwrap();
 
         let addresses: BTreeSet<_> = claimed.iter().map(ClaimedPort::address).collect();
@@ -100,26 +100,26 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_not_claimed_twice_although_nobody_listens_on_it() {
+    fn idle_claimed_port_cannot_be_claimed_again() {
         let [claimed] = <[_; 1]>::try_from(ClaimedPort::claim(1).unwrap()).unwrap();
         let port = claimed.address().port();
 
-        let refused = ClaimedPort::try_claim(port).unwrap_err();
+        let error = ClaimedPort::try_claim(port).unwrap_err();
 
-        assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         drop(claimed);
         ClaimedPort::try_claim(port).unwrap();
     }
 
     #[test]
-    fn a_port_on_which_somebody_listens_is_not_claimed() {
+    fn port_with_listener_cannot_be_claimed() {
         let [claimed] = <[_; 1]>::try_from(ClaimedPort::claim(1).unwrap()).unwrap();
         let address = claimed.address();
         drop(claimed);
         let _listener = TcpListener::bind(address).unwrap();
 
-        let refused = ClaimedPort::try_claim(address.port()).unwrap_err();
+        let error = ClaimedPort::try_claim(address.port()).unwrap_err();
 
-        assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 }

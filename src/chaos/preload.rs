@@ -19,15 +19,15 @@ const SOURCE: &str = include_str!("faults.c");
 pub fn compile_faults(directory: &Path) -> Result<PathBuf, HarnessError> {
     let (source, library) = (directory.join("faults.c"), directory.join("faults.so"));
     fs::write(&source, SOURCE).map_err(HarnessError::file(&source, "written"))?;
-    let said = Command::new("cc")
+    let output = Command::new("cc")
         .args([
             "-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror", "-o",
         ])
         .args([&library, &source])
         .output()
         .map_err(HarnessError::file(&source, "compiled by cc"))?;
-    if !said.status.success() {
-        let text = String::from_utf8_lossy(&said.stderr).into_owned();
+    if !output.status.success() {
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
         let error = io::Error::other(text);
         return Err(HarnessError::file(&source, "compiled by cc")(error));
     }

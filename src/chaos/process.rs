@@ -67,7 +67,7 @@ pub fn disk_use(directory: &Path) -> io::Result<u64> {
 }
 
 /// Whether every thread of a process stands still, as after SIGSTOP: before that it may answer once more.
-pub(super) fn stands_still(pid: u32) -> io::Result<bool> {
+pub(super) fn is_frozen(pid: u32) -> io::Result<bool> {
     for task in fs::read_dir(format!("/proc/{pid}/task"))? {
         let stat = fs::read_to_string(task?.path().join("stat"))?;
         // The state follows the name, which may hold anything.
@@ -103,13 +103,17 @@ pub(super) fn dialer_of(
 
 /// The inode of this socket in a table as proc(5) describes it. One port can lead to several others at once.
 fn inode_of(table: &str, (from, to): (SocketAddr, SocketAddr)) -> Option<&str> {
-    let ends = format!(" {} {} ", in_table(from)?, in_table(to)?);
-    let line = table.lines().find(|line| line.contains(&ends))?;
+    let endpoints = format!(
+        " {} {} ",
+        format_proc_address(from)?,
+        format_proc_address(to)?
+    );
+    let line = table.lines().find(|line| line.contains(&endpoints))?;
     line.split_whitespace().nth(9)
 }
 
 /// An address as it stands in that table: as the machine has it in memory.
-fn in_table(address: SocketAddr) -> Option<String> {
+fn format_proc_address(address: SocketAddr) -> Option<String> {
     let IpAddr::V4(ip) = address.ip() else {
         return None;
     };
@@ -124,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_known_by_the_process_that_dialed_it() {
+    fn finds_process_that_dialed_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let dialed = TcpStream::connect(address).unwrap();
@@ -146,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_was_not_stopped_does_not_stand_still() {
-        assert!(!stands_still(std::process::id()).unwrap());
-        assert!(stands_still(u32::MAX).is_err());
+    fn running_process_is_not_frozen() {
+        assert!(!is_frozen(std::process::id()).unwrap());
+        assert!(is_frozen(u32::MAX).is_err());
     }
 
     #[test]
-    fn this_process_uses_memory_and_what_it_writes_is_counted() {
+    fn measures_memory_and_disk_usage() {
         let directory = tempfile::tempdir().unwrap();
         let before = disk_use(directory.path()).unwrap();
         let inner = directory.path().join("inner");
@@ -169,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_is_not_there_is_an_error() {
+    fn missing_process_or_field_is_an_error() {
         assert!(ProcessUse::of(u32::MAX).is_err());
         let error = field("VmRSS: much\n", "VmRSS:").unwrap_err();
         assert_eq!(error.to_string(), "the system does not tell VmRSS:");

@@ -43,16 +43,16 @@ impl Link {
         caller.set_nodelay(true)?;
         let (from_caller, to_caller) = caller.into_split();
         let (from_node, to_node) = node.into_split();
-        let carried = async {
+        let forwarded = async {
             tokio::try_join!(
-                self.requests.carry(from_caller, to_node),
-                self.answers.carry(from_node, to_caller),
+                self.requests.forward(from_caller, to_node),
+                self.answers.forward(from_node, to_caller),
             )
         };
         tokio::select! {
-            carried = carried => return carried.map(drop),
-            () = self.requests.becomes(FlowFault::Cut) => self.requests.hit(),
-            () = self.answers.becomes(FlowFault::Cut) => self.answers.hit(),
+            forwarded = forwarded => return forwarded.map(drop),
+            () = self.requests.wait_for_fault(FlowFault::Cut) => self.requests.hit(),
+            () = self.answers.wait_for_fault(FlowFault::Cut) => self.answers.hit(),
         }
         Ok(())
     }
@@ -149,55 +149,57 @@ mod tests {
     async fn node() -> (SocketAddr, Arc<AtomicU64>, JoinSet<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let asked = Arc::new(AtomicU64::new(0));
-        let (mut task, counted) = (JoinSet::new(), Arc::clone(&asked));
+        let request_count = Arc::new(AtomicU64::new(0));
+        let (mut task, counted) = (JoinSet::new(), Arc::clone(&request_count));
         task.spawn(async move {
             let mut links = JoinSet::new();
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let asked = Arc::clone(&counted);
+                let request_count = Arc::clone(&counted);
                 links.spawn(async move {
                     let mut chunk = [0; 1024];
                     while 0 < stream.read(&mut chunk).await.unwrap_or(0) {
-                        let number = asked.fetch_add(1, Ordering::Relaxed) + 1;
+                        let number = request_count.fetch_add(1, Ordering::Relaxed) + 1;
                         let text = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{number}");
                         drop(stream.write_all(text.as_bytes()).await);
                     }
                 });
             }
         });
-        (address, asked, task)
+        (address, request_count, task)
     }
 
     /// A proxy in front of such a node, and a connection that has asked once.
-    struct World {
+    struct Fixture {
         proxy: Proxy,
         connection: Connection,
-        asked: Arc<AtomicU64>,
+        request_count: Arc<AtomicU64>,
         _node: JoinSet<()>,
     }
 
-    impl World {
+    impl Fixture {
         async fn new() -> Self {
-            let (address, asked, node) = node().await;
+            let (address, request_count, node) = node().await;
             let proxy = Proxy::start(address).await.unwrap();
             let mut connection = Connection::open(&proxy.url()).await.unwrap();
             assert_eq!(connection.ask("GET", "/", "").await.unwrap().body, b"1");
             Self {
                 proxy,
                 connection,
-                asked,
+                request_count,
                 _node: node,
             }
         }
 
-        async fn wait_until_asked(&self, times: u64) {
-            let asked = async {
-                while self.asked.load(Ordering::Relaxed) < times {
+        async fn wait_for_requests(&self, times: u64) {
+            let request_count = async {
+                while self.request_count.load(Ordering::Relaxed) < times {
                     tokio::task::yield_now().await;
                 }
             };
-            timeout(Duration::from_secs(20), asked).await.unwrap();
+            timeout(Duration::from_secs(20), request_count)
+                .await
+                .unwrap();
         }
 
         async fn receive(&mut self) -> Vec<u8> {
@@ -207,47 +209,51 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_is_lost_ends_its_connection_and_its_request_was_carried_out() {
-        let mut world = World::new().await;
+    async fn lost_response_closes_connection_after_request_is_executed() {
+        let mut fixture = Fixture::new().await;
         let every = NonZeroU64::new(2).unwrap();
-        world.proxy.link().answers.set(FlowFault::LoseEvery(every));
+        fixture
+            .proxy
+            .link()
+            .answers
+            .set(FlowFault::LoseEvery(every));
 
         // Only what comes under the fault is counted.
-        let second = world.connection.ask("GET", "/", "").await.unwrap();
-        world.connection.ask("GET", "/", "").await.unwrap_err();
-        let mut again = Connection::open(&world.proxy.url()).await.unwrap();
+        let second = fixture.connection.ask("GET", "/", "").await.unwrap();
+        fixture.connection.ask("GET", "/", "").await.unwrap_err();
+        let mut again = Connection::open(&fixture.proxy.url()).await.unwrap();
         let fourth = again.ask("GET", "/", "").await.unwrap();
 
         assert_eq!((second.body, fourth.body), (b"2".to_vec(), b"4".to_vec()));
-        assert_eq!(world.proxy.link().answers.lost(), 1);
-        assert_eq!(world.proxy.link().answers.hits(), 1);
-        assert_eq!(world.proxy.link().requests.lost(), 0);
+        assert_eq!(fixture.proxy.link().answers.lost(), 1);
+        assert_eq!(fixture.proxy.link().answers.hits(), 1);
+        assert_eq!(fixture.proxy.link().requests.lost(), 0);
     }
 
     #[tokio::test]
-    async fn a_cut_link_ends_what_there_is_and_what_comes() {
-        let mut world = World::new().await;
+    async fn cut_closes_existing_and_new_connections() {
+        let mut fixture = Fixture::new().await;
 
-        world.proxy.link().set(FlowFault::Cut);
+        fixture.proxy.link().set(FlowFault::Cut);
 
-        world.connection.receive().await.unwrap_err();
-        let link = world.proxy.link();
+        fixture.connection.receive().await.unwrap_err();
+        let link = fixture.proxy.link();
         // Whichever direction sees it first.
         assert_eq!(link.requests.hits() + link.answers.hits(), 1);
-        let mut other = Connection::open(&world.proxy.url()).await.unwrap();
+        let mut other = Connection::open(&fixture.proxy.url()).await.unwrap();
         other.ask("GET", "/", "").await.unwrap_err();
-        world.proxy.link().set(FlowFault::None);
-        let mut healed = Connection::open(&world.proxy.url()).await.unwrap();
+        fixture.proxy.link().set(FlowFault::None);
+        let mut healed = Connection::open(&fixture.proxy.url()).await.unwrap();
         assert_eq!(healed.ask("GET", "/", "").await.unwrap().status, 200);
     }
 
     #[tokio::test]
-    async fn what_is_held_or_late_arrives_when_the_fault_is_over() {
+    async fn held_or_delayed_data_arrives_when_fault_is_lifted() {
         let never = Duration::from_secs(100_000);
         for fault in [FlowFault::Hold, FlowFault::Delay(never)] {
-            let mut world = World::new().await;
-            world.proxy.link().requests.set(fault);
-            world.connection.send("GET", "/", "").await.unwrap();
+            let mut fixture = Fixture::new().await;
+            fixture.proxy.link().requests.set(fault);
+            fixture.connection.send("GET", "/", "").await.unwrap();
             // What overtakes it on a way of its own shows that it had its time.
             let (address, _, _other_node) = node().await;
             let mut other = Connection::open(&format!("http://{address}"))
@@ -255,51 +261,55 @@ mod tests {
                 .unwrap();
             other.ask("GET", "/", "").await.unwrap();
 
-            assert_eq!(world.asked.load(Ordering::Relaxed), 1, "{fault:?}");
-            assert!(world.connection.receive().now_or_never().is_none());
-            assert_eq!(world.proxy.link().requests.hits(), 1, "{fault:?}");
-            assert_eq!(world.proxy.link().answers.hits(), 0, "{fault:?}");
-            world.proxy.link().set(FlowFault::None);
-            assert_eq!(world.receive().await, b"2");
+            assert_eq!(
+                fixture.request_count.load(Ordering::Relaxed),
+                1,
+                "{fault:?}"
+            );
+            assert!(fixture.connection.receive().now_or_never().is_none());
+            assert_eq!(fixture.proxy.link().requests.hits(), 1, "{fault:?}");
+            assert_eq!(fixture.proxy.link().answers.hits(), 0, "{fault:?}");
+            fixture.proxy.link().set(FlowFault::None);
+            assert_eq!(fixture.receive().await, b"2");
         }
     }
 
     #[tokio::test]
-    async fn one_direction_is_held_and_the_other_is_not() {
-        let mut world = World::new().await;
-        world.proxy.link().answers.set(FlowFault::Hold);
+    async fn hold_affects_only_one_direction() {
+        let mut fixture = Fixture::new().await;
+        fixture.proxy.link().answers.set(FlowFault::Hold);
 
-        world.connection.send("GET", "/", "").await.unwrap();
-        world.wait_until_asked(2).await;
+        fixture.connection.send("GET", "/", "").await.unwrap();
+        fixture.wait_for_requests(2).await;
 
-        assert!(world.connection.receive().now_or_never().is_none());
-        world.proxy.link().set(FlowFault::None);
-        assert_eq!(world.receive().await, b"2");
+        assert!(fixture.connection.receive().now_or_never().is_none());
+        fixture.proxy.link().set(FlowFault::None);
+        assert_eq!(fixture.receive().await, b"2");
     }
 
     #[tokio::test]
-    async fn beyond_its_rate_a_connection_carries_nothing() {
-        let mut world = World::new().await;
+    async fn throttle_delays_data_above_the_rate() {
+        let mut fixture = Fixture::new().await;
         let bytes_per_second = NonZeroU64::MIN;
-        world
+        fixture
             .proxy
             .link()
             .requests
             .set(FlowFault::Throttle { bytes_per_second });
 
         // The first takes its time after it has passed.
-        world.connection.send("GET", "/", "").await.unwrap();
-        assert_eq!(world.receive().await, b"2");
-        world.connection.send("GET", "/", "").await.unwrap();
-        assert!(world.connection.receive().now_or_never().is_none());
-        assert_eq!(world.asked.load(Ordering::Relaxed), 2);
+        fixture.connection.send("GET", "/", "").await.unwrap();
+        assert_eq!(fixture.receive().await, b"2");
+        fixture.connection.send("GET", "/", "").await.unwrap();
+        assert!(fixture.connection.receive().now_or_never().is_none());
+        assert_eq!(fixture.request_count.load(Ordering::Relaxed), 2);
 
-        world.proxy.link().set(FlowFault::None);
-        assert_eq!(world.receive().await, b"3");
+        fixture.proxy.link().set(FlowFault::None);
+        assert_eq!(fixture.receive().await, b"3");
     }
 
     #[tokio::test]
-    async fn of_a_half_closed_link_one_end_hears_nothing_and_is_heard() {
+    async fn half_close_keeps_other_direction_open() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = Proxy::start(listener.local_addr().unwrap()).await.unwrap();
         let address = proxy.url().replace("http://", "");
@@ -311,11 +321,11 @@ mod tests {
         assert_eq!(node.read(&mut [0; 8]).await.unwrap(), 0, "the end");
         assert_eq!(proxy.link().requests.hits(), 1);
         node.write_all(b"heard").await.unwrap();
-        let mut heard = [0; 5];
-        caller.read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"heard");
+        let mut buffer = [0; 5];
+        caller.read_exact(&mut buffer).await.unwrap();
+        assert_eq!(&buffer, b"heard");
         // When the other direction ends as well, the connection does.
         drop(node);
-        assert_eq!(caller.read(&mut heard).await.unwrap(), 0);
+        assert_eq!(caller.read(&mut buffer).await.unwrap(), 0);
     }
 }

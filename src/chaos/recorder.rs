@@ -73,16 +73,16 @@ impl Recorder {
     /// # Errors
     /// [`HarnessError`] where the run has to end.
     pub async fn run(self) -> Result<(), HarnessError> {
-        self.run_seen_by(|_| ()).await
+        self.run_with_observer(|_| ()).await
     }
 
     /// The same, with somebody who sees each line.
-    pub(super) async fn run_seen_by(
+    pub(super) async fn run_with_observer(
         mut self,
-        mut see: impl FnMut(&Line),
+        mut observe: impl FnMut(&Line),
     ) -> Result<(), HarnessError> {
         while let Some(line) = self.lines.recv().await {
-            see(&line);
+            observe(&line);
             let written = self.write(&line);
             written.map_err(|source| self.file_error(source))?;
             let counter = match line.lease() {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_file_holds_every_line_that_was_sent() {
+    async fn writes_every_line_in_order() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("history.ndjson");
         let (recorder, lines) = Recorder::create(&path).unwrap();

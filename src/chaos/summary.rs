@@ -53,7 +53,7 @@ pub(crate) struct Summary {
 
 /// The end of a run.
 #[derive(Debug)]
-pub(crate) struct Ended<S> {
+pub(crate) struct RunResult<S> {
     /// What came out.
     pub(crate) summary: S,
     /// What the checker found; none where there is no history.
@@ -61,5 +61,5 @@ pub(crate) struct Ended<S> {
     /// What went wrong with the run itself.
     pub(crate) failure: Option<HarnessError>,
     /// The directory with data, logs and history, where it is left for a look.
-    pub(crate) kept: Option<PathBuf>,
+    pub(crate) kept_directory: Option<PathBuf>,
 }

@@ -89,7 +89,7 @@ impl Worker {
                     return Err(HarnessError::Call { step, source });
                 }
                 // Nothing else explains a gap that this leaves, and no node of ours answers so.
-                Err(source) if is_no_grant(&source) => {
+                Err(source) if is_malformed_response(&source) => {
                     let step = "a node's answer to a request is none";
                     return Err(HarnessError::Call { step, source });
                 }
@@ -150,7 +150,7 @@ impl Worker {
                     ProblemOutcome::NotApplied => LeaseOutcome::NotApplied,
                     ProblemOutcome::Unknown => LeaseOutcome::Unknown,
                 };
-                (self.asked_last(error), outcome)
+                (self.last_node_tried(error), outcome)
             }
         };
         let operation = Operation::Lease {
@@ -184,11 +184,11 @@ impl Worker {
     }
 
     async fn mark(&self) -> Result<Mark, ClientError> {
-        let shown = self.client.show_sequence(&self.sequence).await?;
+        let body = self.client.show_sequence(&self.sequence).await?;
         Ok(Mark {
-            high: shown.high.and_then(Number::get),
-            start: shown.start.get(),
-            cached: 0 < shown.cache,
+            high: body.high.and_then(Number::get),
+            start: body.start.get(),
+            cached: 0 < body.cache,
         })
     }
 
@@ -205,7 +205,7 @@ impl Worker {
         drop(self.lines.send(line).await);
     }
 
-    fn asked_last(&self, error: &ClientError) -> Option<u64> {
+    fn last_node_tried(&self, error: &ClientError) -> Option<u64> {
         let asked = error.node()?;
         let mut nodes = (self.first_node..).zip(self.client.nodes());
         nodes.find(|(_, url)| *url == *asked).map(|(id, _)| id)
@@ -221,7 +221,7 @@ fn random_count() -> RangeCount {
     RangeCount::try_from(count).unwrap_or(RangeCount::ONE)
 }
 
-fn is_no_grant(error: &ClientError) -> bool {
+fn is_malformed_response(error: &ClientError) -> bool {
     matches!(error, ClientError::Unknown { last, .. } if matches!(last.reason, SetbackReason::Foreign { .. }))
 }
 

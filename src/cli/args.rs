@@ -21,12 +21,12 @@ pub(super) struct NodeUrls {
     )]
     urls: Vec<String>,
     #[command(flatten)]
-    trust: Trust,
+    trust: ClientSecurityArgs,
 }
 
 /// What nodes are shown, and what they have to show.
 #[derive(Debug, Clone, clap::Args)]
-pub(super) struct Trust {
+pub(super) struct ClientSecurityArgs {
     /// The file of the token to show, where the cluster asks for one; only you may be able to read it
     #[arg(long, value_name = "FILE", env = "HIGHWATER_TOKEN_FILE")]
     token_file: Option<PathBuf>,
@@ -35,7 +35,7 @@ pub(super) struct Trust {
     ca_cert: Option<PathBuf>,
 }
 
-impl Trust {
+impl ClientSecurityArgs {
     /// A client that has no nodes yet.
     pub(super) fn client(&self) -> ClientBuilder {
         let mut client = Client::builder();
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_a_number_and_a_unit() {
+    fn duration_requires_integer_and_unit() {
         for (text, millis) in [
             ("500ms", 500),
             ("20s", 20_000),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_is_1_to_the_largest_lease() {
+    fn count_must_be_within_lease_limits() {
         assert_eq!(parse_count("3"), Ok(RangeCount::constant(3)));
         for text in ["0", "4294967296", "three", "-1"] {
             assert!(

@@ -77,20 +77,20 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let backup = Backup::read(temporary.reopen().map_err(failed)?, file)?;
     let bytes = temporary.as_file().metadata().map_err(failed)?.len();
 
-    let placed = if args.force {
+    let persisted = if args.force {
         temporary.persist(file)
     } else {
         temporary.persist_noclobber(file)
     };
-    placed.map_err(|error| match error.error.kind() {
+    persisted.map_err(|error| match error.error.kind() {
         io::ErrorKind::AlreadyExists => CliError::Exists { path: file.into() },
         _ => failed(error.error),
     })?;
     File::open(directory)
         .and_then(|directory| directory.sync_all())
         .map_err(failed)?;
-    let made = Made::new(file, &backup, bytes);
-    output.data(made.text(), &made)?;
+    let summary = BackupSummary::new(file, &backup, bytes);
+    output.data(summary.text(), &summary)?;
     Ok(Exit::Ok)
 }
 
@@ -99,9 +99,9 @@ async fn download(
     temporary: &mut NamedTempFile,
     (file, output): (&Path, &Output),
 ) -> Result<(), CliError> {
-    let mut coming = client.backup().await?;
+    let mut stream = client.backup().await?;
     let mut received: u64 = 0;
-    while let Some(piece) = coming.piece().await? {
+    while let Some(piece) = stream.piece().await? {
         temporary
             .write_all(&piece)
             .map_err(|source| CliError::Write {
@@ -112,7 +112,7 @@ async fn download(
         output.progress(format_args!(
             "{} KiB from {}",
             received / 1024,
-            coming.node()
+            stream.node()
         ));
     }
     Ok(())
@@ -120,7 +120,7 @@ async fn download(
 
 /// What was made.
 #[derive(Debug, Serialize)]
-struct Made {
+struct BackupSummary {
     file: String,
     bytes: u64,
     cluster: String,
@@ -132,7 +132,7 @@ struct Made {
     sequences: usize,
 }
 
-impl Made {
+impl BackupSummary {
     fn new(file: &Path, backup: &Backup, bytes: u64) -> Self {
         Self {
             file: file.display().to_string(),

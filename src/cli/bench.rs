@@ -10,8 +10,8 @@ use super::args::{Connect, parse_count, parse_duration};
 use super::error::{CliError, Exit};
 use super::output::{Output, Table};
 use crate::bench::{
-    ArrivalKind, Comparison, Figures, LoadPlan, Measured, Pace, Progress, Rate, Source, Verdict,
-    run_load,
+    ArrivalKind, Comparison, LoadMode, LoadPlan, LoadReport, LoadResult, Progress, Rate, Source,
+    Verdict, run_load,
 };
 use crate::client::{Client, ClientError, OpenError};
 use crate::sequence::{RangeCount, SequenceName};
@@ -92,33 +92,33 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let earlier = args.compare.as_deref().map(read).transpose()?;
+    let baseline = args.compare.as_deref().map(read_baseline).transpose()?;
     let clients = args.connect.clients(args.clients())?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .map_err(|source| CliError::Runtime { source })?;
-    let about = CliError::about(&args.sequence);
+    let about = CliError::for_sequence(&args.sequence);
     let increment = runtime
-        .block_on(args.find(clients.first()))
+        .block_on(args.prepare_sequence(clients.first()))
         .map_err(about)?;
     let sources = clients
         .into_iter()
         .map(|client| args.source(client, increment));
     let sources = sources.collect::<Result<Vec<Source>, CliError>>()?;
-    let tell = |progress| output.progress(line(progress));
-    let Measured {
-        mut figures,
+    let on_progress = |progress| output.progress(progress_line(progress));
+    let LoadResult {
+        report: mut figures,
         last_error,
-    } = runtime.block_on(run_load(&args.plan(), sources, &tell));
+    } = runtime.block_on(run_load(&args.plan(), sources, &on_progress));
     output.progress("");
-    let is_right = figures.verdict == Verdict::Holds;
-    if let Some(error) = last_error.filter(|_| is_right && figures.grants == 0) {
-        return Err(CliError::about(&args.sequence)(error));
+    let is_correct = figures.verdict == Verdict::Holds;
+    if let Some(error) = last_error.filter(|_| is_correct && figures.grants == 0) {
+        return Err(CliError::for_sequence(&args.sequence)(error));
     }
-    figures.compared = args.compare.as_ref().zip(earlier).map(|(path, earlier)| {
+    figures.compared = args.compare.as_ref().zip(baseline).map(|(path, baseline)| {
         let name = path.display().to_string();
-        figures.beside(&earlier, name)
+        figures.compare_with(&baseline, name)
     });
     output.data(text(&figures), &figures)?;
     let worst = figures.compared.as_ref().and_then(Comparison::worst);
@@ -126,7 +126,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         .fail_below
         .zip(worst)
         .is_some_and(|(limit, worst)| worst < limit);
-    Ok(if is_right && !is_worse {
+    Ok(if is_correct && !is_worse {
         Exit::Ok
     } else {
         Exit::VerificationFailed
@@ -147,12 +147,12 @@ impl Args {
             sequence: self.sequence.clone(),
             count: self.count,
             buffered: self.buffered,
-            pace: self
+            mode: self
                 .rate
-                .map_or(Pace::Closed, |rate| Pace::Open(rate, self.arrivals)),
+                .map_or(LoadMode::Closed, |rate| LoadMode::Open(rate, self.arrivals)),
             warmup: self.warmup,
             duration: self.duration,
-            patience: self.connect.timeout(),
+            grace_period: self.connect.timeout(),
         }
     }
 
@@ -160,7 +160,7 @@ impl Args {
         if !self.buffered {
             return Ok(Source::Leases(client, self.sequence.clone(), self.count));
         }
-        Source::memory(&client, &self.sequence, increment).map_err(|error| match error {
+        Source::buffered(&client, &self.sequence, increment).map_err(|error| match error {
             OpenError::Build(source) => source.into(),
             OpenError::Thread { source } => CliError::Runtime { source },
             other => CliError::usage(&other.to_string()),
@@ -168,7 +168,7 @@ impl Args {
     }
 
     /// Sees that the sequence is there before there is any load, and how far its values are apart.
-    async fn find(&self, client: Option<&Client>) -> Result<NonZeroU64, ClientError> {
+    async fn prepare_sequence(&self, client: Option<&Client>) -> Result<NonZeroU64, ClientError> {
         let Some(client) = client else {
             return Ok(NonZeroU64::MIN);
         };
@@ -180,7 +180,7 @@ impl Args {
                 let created = client.create_sequence(&self.sequence, &settings);
                 created.await.map(|created| created.sequence)
             }
-            shown => shown,
+            result => result,
         };
         let increment = found?.increment.get().and_then(NonZeroU64::new);
         Ok(increment.unwrap_or(NonZeroU64::MIN))
@@ -188,7 +188,7 @@ impl Args {
 }
 
 /// The figures of an earlier run.
-fn read(path: &Path) -> Result<Figures, CliError> {
+fn read_baseline(path: &Path) -> Result<LoadReport, CliError> {
     let name = || path.display().to_string();
     let file = File::open(path).map_err(|source| CliError::Open {
         name: name(),
@@ -201,7 +201,7 @@ fn read(path: &Path) -> Result<Figures, CliError> {
 }
 
 /// How it goes, on one line.
-fn line(progress: Progress) -> String {
+fn progress_line(progress: Progress) -> String {
     let Progress {
         elapsed,
         grants,
@@ -214,7 +214,7 @@ fn line(progress: Progress) -> String {
     format!("{seconds:>4} s  {grants} grants, p50 {p50}, p99 {p99}, {errors} errors")
 }
 
-fn text(figures: &Figures) -> String {
+fn text(figures: &LoadReport) -> String {
     let latency = figures.latency_us;
     let mut rows = vec![
         ("grants", figures.grants.to_string()),

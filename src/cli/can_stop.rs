@@ -20,7 +20,7 @@ impl CanStop {
     /// About this node of the cluster; none where it is no member.
     pub(super) fn of(node: u64, cluster: &ClusterBody) -> Option<Self> {
         cluster.members.iter().find(|member| member.id == node)?;
-        let (can_stop, reason) = judge(node, cluster);
+        let (can_stop, reason) = evaluate(node, cluster);
         Some(Self {
             node,
             can_stop,
@@ -43,18 +43,18 @@ impl CanStop {
     }
 }
 
-fn judge(node: u64, cluster: &ClusterBody) -> (bool, String) {
+fn evaluate(node: u64, cluster: &ClusterBody) -> (bool, String) {
     if cluster.leader.is_none() {
         return (false, "there is no leader, so nobody knows".to_owned());
     }
     let voters = || (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner);
     let (count, needed) = (voters().count(), voters().count() / 2 + 1);
     let others = voters().filter(|member| member.id != node);
-    let (fit, unfit): (Vec<&MemberBody>, Vec<&MemberBody>) =
-        others.partition(|member| is_fit(member));
-    let left = fit.len();
-    let mut reason = format!("of {count} voters {left} would serve on, and {needed} must");
-    for member in unfit {
+    let (healthy, unhealthy): (Vec<&MemberBody>, Vec<&MemberBody>) =
+        others.partition(|member| is_healthy(member));
+    let remaining = healthy.len();
+    let mut reason = format!("of {count} voters {remaining} would serve on, and {needed} must");
+    for member in unhealthy {
         let why = if member.reachable == Some(true) {
             "lags behind"
         } else {
@@ -62,10 +62,10 @@ fn judge(node: u64, cluster: &ClusterBody) -> (bool, String) {
         };
         reason.push_str(&format!("; node {} {why}", member.id));
     }
-    (needed <= left, reason)
+    (needed <= remaining, reason)
 }
 
-fn is_fit(member: &MemberBody) -> bool {
+fn is_healthy(member: &MemberBody) -> bool {
     member.reachable == Some(true) && member.lag.is_some_and(|lag| lag <= LAG_MAX)
 }
 
@@ -96,9 +96,9 @@ mod tests {
         }
     }
 
-    fn asked(node: u64, members: Vec<MemberBody>) -> (bool, String) {
-        let answer = CanStop::of(node, &cluster(Some(1), members)).unwrap();
-        (answer.can_stop, answer.text())
+    fn decide(node: u64, members: Vec<MemberBody>) -> (bool, String) {
+        let decision = CanStop::of(node, &cluster(Some(1), members)).unwrap();
+        (decision.can_stop, decision.text())
     }
 
     fn three(lags: [Option<u64>; 3]) -> Vec<MemberBody> {
@@ -115,51 +115,51 @@ mod tests {
     }
 
     #[test]
-    fn a_node_can_be_stopped_while_a_majority_of_the_others_is_well() {
-        let well = || three([Some(0), Some(0), Some(16)]);
+    fn node_can_stop_if_healthy_quorum_remains() {
+        let all_healthy = || three([Some(0), Some(0), Some(16)]);
 
-        let (can, text) = asked(1, well());
+        let (can, text) = decide(1, all_healthy());
         assert!(can, "the leader hands over");
         assert_eq!(
             text,
             "node 1 can be stopped: of 3 voters 2 would serve on, and 2 must"
         );
-        assert!(asked(2, well()).0);
+        assert!(decide(2, all_healthy()).0);
     }
 
     #[test]
-    fn who_is_needed_cannot_be_stopped_and_who_is_dead_already_can() {
+    fn with_one_voter_down_only_that_voter_can_stop() {
         let one_dead = || three([Some(0), Some(0), None]);
 
-        let (can, text) = asked(2, one_dead());
+        let (can, text) = decide(2, one_dead());
         assert!(!can);
         assert_eq!(
             text,
             "node 2 cannot be stopped: of 3 voters 1 would serve on, and 2 must; node 3 does not answer"
         );
-        assert!(asked(3, one_dead()).0);
+        assert!(decide(3, one_dead()).0);
     }
 
     #[test]
-    fn who_lags_does_not_count() {
-        let (can, text) = asked(2, three([Some(0), Some(0), Some(17)]));
+    fn lagging_voter_does_not_count_toward_quorum() {
+        let (can, text) = decide(2, three([Some(0), Some(0), Some(17)]));
 
         assert!(!can);
         assert!(text.ends_with("; node 3 lags behind"), "{text}");
     }
 
     #[test]
-    fn a_learner_is_nobodys_majority() {
+    fn learner_does_not_count_toward_quorum() {
         let mut members = three([Some(0), Some(0), None]);
         members.push(member(4, MemberRole::Learner, Some(0)));
 
-        assert!(!asked(2, members.clone()).0);
-        assert!(asked(4, members).0);
+        assert!(!decide(2, members.clone()).0);
+        assert!(decide(4, members).0);
     }
 
     #[test]
-    fn the_only_node_cannot_be_stopped() {
-        let (can, text) = asked(1, vec![member(1, MemberRole::Leader, Some(0))]);
+    fn sole_voter_cannot_stop() {
+        let (can, text) = decide(1, vec![member(1, MemberRole::Leader, Some(0))]);
 
         assert!(!can);
         assert_eq!(
@@ -169,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_nobody_knows() {
+    fn node_cannot_stop_without_leader() {
         let cluster = cluster(None, three([Some(0); 3]));
 
-        let answer = CanStop::of(2, &cluster).unwrap();
+        let decision = CanStop::of(2, &cluster).unwrap();
 
-        assert_eq!(answer.exit(), Exit::Unavailable);
+        assert_eq!(decision.exit(), Exit::Unavailable);
         assert_eq!(CanStop::of(9, &cluster), None);
     }
 }

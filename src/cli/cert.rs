@@ -16,7 +16,7 @@ use super::error::{CliError, Exit};
 use super::output::Output;
 use crate::server::ServerError;
 use crate::server::config::CertificateFiles;
-use crate::server::protection::ProtectionError;
+use crate::server::protection::SecurityError;
 use crate::trust;
 
 const EXAMPLES: &str = "\
@@ -41,7 +41,7 @@ Examples:
 /// What an authority's two files are called.
 const CA: &str = "ca";
 /// Clocks differ.
-const BEFORE: Duration = Duration::hours(1);
+const BACKDATE: Duration = Duration::hours(1);
 /// The longest time: dates have four digits.
 const DAYS_MAX: i64 = 36_500;
 
@@ -49,11 +49,11 @@ const DAYS_MAX: i64 = 36_500;
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: CertCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum CertCommand {
     /// Make an authority, whose certificates nodes and workers believe
     Ca(CaArgs),
     /// Make a node's certificate, for its API and for its peers
@@ -67,7 +67,7 @@ struct CaArgs {
     #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(i64).range(1..=DAYS_MAX))]
     days: i64,
     #[command(flatten)]
-    place: Place,
+    place: OutputArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -83,11 +83,11 @@ struct NodeArgs {
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(i64).range(1..=DAYS_MAX))]
     days: i64,
     #[command(flatten)]
-    place: Place,
+    place: OutputArgs,
 }
 
 #[derive(Debug, clap::Args)]
-struct Place {
+struct OutputArgs {
     /// Where the authority's files are, and where new ones go
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
@@ -97,12 +97,12 @@ struct Place {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let (made, place, name) = match &args.verb {
-        Verb::Ca(args) => (authority(args)?, &args.place, CA),
-        Verb::Node(args) => (node(args)?, &args.place, args.name()),
+    let (generated, place, name) = match &args.verb {
+        CertCommand::Ca(args) => (authority(args)?, &args.place, CA),
+        CertCommand::Node(args) => (node(args)?, &args.place, args.name()),
     };
     let files = place.files(name);
-    place.write(&made, &files)?;
+    place.write(&generated, &files)?;
     let CertificateFiles { certificate, key } = &files;
     let text = format!("{}\n{}", certificate.display(), key.display());
     output.data(text, &json!({"certificate": certificate, "key": key}))?;
@@ -110,7 +110,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
 }
 
 /// A certificate and its key, as they are written.
-struct Made {
+struct PemPair {
     certificate: String,
     key: String,
 }
@@ -122,7 +122,7 @@ impl NodeArgs {
     }
 }
 
-impl Place {
+impl OutputArgs {
     fn files(&self, name: &str) -> CertificateFiles {
         CertificateFiles {
             certificate: self.dir.join(format!("{name}.crt")),
@@ -131,7 +131,7 @@ impl Place {
     }
 
     /// The machine gives no randomness, or the like.
-    fn not_made(&self, error: rcgen::Error) -> CliError {
+    fn generation_error(&self, error: rcgen::Error) -> CliError {
         CliError::Write {
             path: self.dir.clone(),
             source: io::Error::other(error),
@@ -139,15 +139,15 @@ impl Place {
     }
 
     /// Each file is there whole or not at all, and nobody else may read the key.
-    fn write(&self, made: &Made, files: &CertificateFiles) -> Result<(), CliError> {
+    fn write(&self, generated: &PemPair, files: &CertificateFiles) -> Result<(), CliError> {
         let CertificateFiles { certificate, key } = files;
-        let there = [certificate, key].into_iter().find(|path| path.exists());
-        if let (false, Some(path)) = (self.force, there) {
+        let existing = [certificate, key].into_iter().find(|path| path.exists());
+        if let (false, Some(path)) = (self.force, existing) {
             return Err(CliError::Exists { path: path.clone() });
         }
         for (path, text, mode) in [
-            (certificate, &made.certificate, 0o644),
-            (key, &made.key, 0o600),
+            (certificate, &generated.certificate, 0o644),
+            (key, &generated.key, 0o600),
         ] {
             let written = fs::create_dir_all(&self.dir).and_then(|()| {
                 let mut new = tempfile::Builder::new().tempfile_in(&self.dir)?;
@@ -167,20 +167,20 @@ impl Place {
     }
 }
 
-fn authority(args: &CaArgs) -> Result<Made, CliError> {
-    let key = KeyPair::generate().map_err(|error| args.place.not_made(error))?;
-    let certificate = lasting(of_authority(&key), args.days);
+fn authority(args: &CaArgs) -> Result<PemPair, CliError> {
+    let key = KeyPair::generate().map_err(|error| args.place.generation_error(error))?;
+    let certificate = with_validity(ca_params(&key), args.days);
     let certificate = certificate
         .self_signed(&key)
-        .map_err(|error| args.place.not_made(error))?;
-    Ok(Made {
+        .map_err(|error| args.place.generation_error(error))?;
+    Ok(PemPair {
         certificate: certificate.pem(),
         key: key.serialize_pem(),
     })
 }
 
 /// What an authority's certificate says but for its time. All of it follows from the key, so that the key is enough to sign.
-fn of_authority(key: &KeyPair) -> CertificateParams {
+fn ca_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -191,30 +191,30 @@ fn of_authority(key: &KeyPair) -> CertificateParams {
     params
 }
 
-fn node(args: &NodeArgs) -> Result<Made, CliError> {
+fn node(args: &NodeArgs) -> Result<PemPair, CliError> {
     let authority = args.place.files(CA);
-    let refused = |error: ProtectionError| CliError::Server(ServerError::Protection(error));
-    let files = authority.read().map_err(refused)?;
-    let ends = authority.parse(&files).map_err(refused)?.expires;
+    let invalid_ca = |error: SecurityError| CliError::Server(ServerError::Security(error));
+    let files = authority.read().map_err(invalid_ca)?;
+    let ca_expiry = authority.parse(&files).map_err(invalid_ca)?.expires;
     let [certificate, key] = files;
-    let no_key = || ProtectionError::NoKey {
+    let no_key = || SecurityError::NoKey {
         path: authority.key.clone(),
     };
     let key = KeyPair::from_pem(&String::from_utf8_lossy(&key));
-    let key = key.map_err(|_no_key| refused(no_key()))?;
-    let issuer = Issuer::new(of_authority(&key), key);
+    let key = key.map_err(|_no_key| invalid_ca(no_key()))?;
+    let issuer = Issuer::new(ca_params(&key), key);
 
     if let Some(host) = args.hosts.iter().find(|host| !trust::is_host(host)) {
         return Err(CliError::usage(&format!(
             "{host:?} is no machine's name or address: leave out ports and http://"
         )));
     }
-    let params =
-        CertificateParams::new(args.hosts.clone()).map_err(|error| args.place.not_made(error))?;
-    let mut params = lasting(params, args.days);
-    if let Ok(ends) = OffsetDateTime::from_unix_timestamp(ends) {
+    let params = CertificateParams::new(args.hosts.clone())
+        .map_err(|error| args.place.generation_error(error))?;
+    let mut params = with_validity(params, args.days);
+    if let Ok(ca_expiry) = OffsetDateTime::from_unix_timestamp(ca_expiry) {
         // Nobody believes it after that.
-        params.not_after = params.not_after.min(ends);
+        params.not_after = params.not_after.min(ca_expiry);
     }
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     // It is shown to workers and to peers, and to the latter from both ends.
@@ -226,25 +226,25 @@ fn node(args: &NodeArgs) -> Result<Made, CliError> {
         .distinguished_name
         .push(DnType::CommonName, args.name());
     params.use_authority_key_identifier_extension = true;
-    let key = KeyPair::generate().map_err(|error| args.place.not_made(error))?;
-    let made = params
+    let key = KeyPair::generate().map_err(|error| args.place.generation_error(error))?;
+    let generated = params
         .signed_by(&key, &issuer)
-        .map_err(|error| args.place.not_made(error))?;
-    if !trust::is_believed(made.der(), &certificate) {
+        .map_err(|error| args.place.generation_error(error))?;
+    if !trust::is_trusted(generated.der(), &certificate) {
         let path = authority.certificate.display();
         return Err(CliError::usage(&format!(
             "{path} has ended, or was made by another program: make a new authority, or have that program sign"
         )));
     }
-    Ok(Made {
-        certificate: made.pem(),
+    Ok(PemPair {
+        certificate: generated.pem(),
         key: key.serialize_pem(),
     })
 }
 
-fn lasting(mut params: CertificateParams, days: i64) -> CertificateParams {
+fn with_validity(mut params: CertificateParams, days: i64) -> CertificateParams {
     let now = OffsetDateTime::now_utc();
-    params.not_before = now - BEFORE;
+    params.not_before = now - BACKDATE;
     params.not_after = now + Duration::days(days);
     params
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
-use super::args::{Trust, parse_duration};
-use super::demo::{conclude, parse_size};
+use super::args::{ClientSecurityArgs, parse_duration};
+use super::demo::{parse_size, report_result};
 use super::error::{CliError, Exit};
 use super::output::{Output, Table};
 use crate::chaos::{
-    ChaosPlan, ChaosPlant, ChaosSummary, ClusterSize, Ended, HarnessError, Kind, LeftOut, Need,
-    Place, Schedule, TargetPlan, run_chaos, run_target,
+    ChaosInjection, ChaosPlan, ChaosSummary, ClusterSize, HarnessError, Kind, Need, RunPaths,
+    RunResult, Schedule, SkippedKind, TargetPlan, run_chaos, run_target,
 };
 use crate::sequence::SequenceName;
 
@@ -49,7 +49,7 @@ pub(super) struct Args {
     nodes: ClusterSize,
     /// Kinds of faults, or all: those that this machine cannot make fail the run. Without it, all that it can make
     #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = faults())]
-    faults: Vec<Chosen>,
+    faults: Vec<FaultSelector>,
     /// Keep the history of all leases there, for `highwater verify`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
@@ -68,15 +68,15 @@ pub(super) struct Args {
     #[arg(long, value_name = "NAME", requires = "target")]
     sequence: Option<SequenceName>,
     #[command(flatten)]
-    trust: Trust,
+    trust: ClientSecurityArgs,
     /// Break the harness, to see that it can fail: idle carries out no fault, duplicate records a grant twice
-    #[arg(long, hide = true, value_parser = parse_plant)]
-    plant: Option<ChaosPlant>,
+    #[arg(long, hide = true, value_parser = parse_injection)]
+    plant: Option<ChaosInjection>,
 }
 
 /// What stands in that list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Chosen {
+enum FaultSelector {
     All,
     One(Kind),
 }
@@ -86,16 +86,16 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         .enable_all()
         .build()
         .map_err(|source| CliError::Runtime { source })?;
-    let tell = |line| output.note(line);
-    let ended = if args.target.is_empty() {
+    let log = |line| output.note(line);
+    let result = if args.target.is_empty() {
         let plan = plan(args)?;
         output.note(format_args!("seed {}", plan.schedule.seed));
-        runtime.block_on(run_chaos(&plan, &tell))
+        runtime.block_on(run_chaos(&plan, &log))
     } else {
-        runtime.block_on(run_target(&target_plan(args), &tell))
+        runtime.block_on(run_target(&target_plan(args), &log))
     };
-    let (verdict, text) = (ended.summary.verdict, text(&ended));
-    conclude(ended, (verdict, text), output)
+    let (verdict, text) = (result.summary.verdict, text(&result));
+    report_result(result, (verdict, text), output)
 }
 
 fn plan(args: Args) -> Result<ChaosPlan, CliError> {
@@ -110,11 +110,11 @@ fn plan(args: Args) -> Result<ChaosPlan, CliError> {
         repeat: repeat(&schedule, args.nodes, &args.faults),
         schedule,
         left_out,
-        place: Place {
+        paths: RunPaths {
             history: args.history,
             directory: args.directory,
         },
-        plant: args.plant.unwrap_or(ChaosPlant::Nothing),
+        injection: args.plant.unwrap_or(ChaosInjection::Nothing),
     })
 }
 
@@ -133,7 +133,7 @@ fn target_plan(args: Args) -> TargetPlan {
         client: args.trust.client(),
         sequence: args.sequence,
         duration: args.duration,
-        place: Place {
+        paths: RunPaths {
             history: args.history,
             directory: args.directory,
         },
@@ -142,19 +142,22 @@ fn target_plan(args: Args) -> TargetPlan {
 }
 
 /// The kinds that are chosen, and those that cannot be had here. What was asked for must be there.
-fn choose(chosen: &[Chosen], size: ClusterSize) -> Result<(Vec<Kind>, Vec<LeftOut>), HarnessError> {
-    let all = chosen.contains(&Chosen::All);
+fn choose(
+    chosen: &[FaultSelector],
+    size: ClusterSize,
+) -> Result<(Vec<Kind>, Vec<SkippedKind>), HarnessError> {
+    let all = chosen.contains(&FaultSelector::All);
     let (mut kinds, mut left_out) = (Vec::new(), Vec::new());
     for kind in Kind::ALL.iter().copied() {
-        let named = chosen.contains(&Chosen::One(kind));
+        let named = chosen.contains(&FaultSelector::One(kind));
         if !(named || all || chosen.is_empty()) {
             continue;
         }
-        match kind.need().lacking(size) {
+        match kind.need().unmet_reason(size) {
             None => kinds.push(kind),
             // All is all that there can be among so many nodes.
             Some(why) if !named && (!all || kind.need() == Need::FiveNodes) => {
-                left_out.push(LeftOut { kind, why });
+                left_out.push(SkippedKind { kind, why });
             }
             Some(why) => {
                 let kind = kind.name();
@@ -165,10 +168,10 @@ fn choose(chosen: &[Chosen], size: ClusterSize) -> Result<(Vec<Kind>, Vec<LeftOu
     Ok((kinds, left_out))
 }
 
-fn repeat(schedule: &Schedule, size: ClusterSize, chosen: &[Chosen]) -> String {
+fn repeat(schedule: &Schedule, size: ClusterSize, chosen: &[FaultSelector]) -> String {
     let names = chosen.iter().map(|chosen| match chosen {
-        Chosen::All => "all",
-        Chosen::One(kind) => kind.name(),
+        FaultSelector::All => "all",
+        FaultSelector::One(kind) => kind.name(),
     });
     let names: Vec<&str> = names.collect();
     let mut command = format!(
@@ -184,8 +187,8 @@ fn repeat(schedule: &Schedule, size: ClusterSize, chosen: &[Chosen]) -> String {
     command
 }
 
-fn text(ended: &Ended<ChaosSummary>) -> String {
-    let summary = &ended.summary;
+fn text(result: &RunResult<ChaosSummary>) -> String {
+    let summary = &result.summary;
     let verdict = summary.verdict;
     let mut faults = Table::new().row(["FAULT", "HAPPENED", "TRIED", "WHAT"]);
     for covered in &summary.faults {
@@ -211,7 +214,7 @@ fn text(ended: &Ended<ChaosSummary>) -> String {
         table = table.row([what, &count.to_string()]);
     }
     let mut text = format!("{faults}\n{table}\n");
-    for LeftOut { kind, why } in &summary.left_out {
+    for SkippedKind { kind, why } in &summary.left_out {
         text.push_str(&format!("left out: {kind}, because {why}\n"));
     }
     for finding in &summary.findings {
@@ -225,18 +228,18 @@ fn text(ended: &Ended<ChaosSummary>) -> String {
 }
 
 /// What can stand in the list of faults, each with what happens.
-fn faults() -> impl TypedValueParser<Value = Chosen> {
+fn faults() -> impl TypedValueParser<Value = FaultSelector> {
     let all = PossibleValue::new("all").help("all that there can be among so many nodes");
     let kinds = Kind::ALL.iter();
     let kinds = kinds.map(|kind| PossibleValue::new(kind.name()).help(kind.what()));
     let values = PossibleValuesParser::new(std::iter::once(all).chain(kinds));
-    values.map(|name| Kind::named(&name).map_or(Chosen::All, Chosen::One))
+    values.map(|name| Kind::from_name(&name).map_or(FaultSelector::All, FaultSelector::One))
 }
 
-fn parse_plant(text: &str) -> Result<ChaosPlant, String> {
+fn parse_injection(text: &str) -> Result<ChaosInjection, String> {
     match text {
-        "idle" => Ok(ChaosPlant::Idle),
-        "duplicate" => Ok(ChaosPlant::Duplicate),
+        "idle" => Ok(ChaosInjection::Idle),
+        "duplicate" => Ok(ChaosInjection::Duplicate),
         _ => Err("use idle or duplicate".to_owned()),
     }
 }

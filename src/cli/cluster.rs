@@ -44,11 +44,11 @@ New sequences then begin at their start value. This cannot be undone.";
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: ClusterCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum ClusterCommand {
     /// Show leader, term and members
     #[command(after_help = STATUS_EXAMPLES)]
     Status {
@@ -77,7 +77,7 @@ enum Verb {
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     match &args.verb {
-        Verb::Status { can_stop, connect } => {
+        ClusterCommand::Status { can_stop, connect } => {
             let status = block_on(connect.client()?.cluster_status())??;
             let Some(node) = *can_stop else {
                 let restore = status.restore.as_ref().map(restore_text);
@@ -85,16 +85,16 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
                 output.data(text, &status)?;
                 return Ok(Exit::Ok);
             };
-            let answer = CanStop::of(node, &status.cluster).ok_or(CliError::NoMember { node })?;
-            output.data(answer.text(), &answer)?;
-            return Ok(answer.exit());
+            let decision = CanStop::of(node, &status.cluster).ok_or(CliError::NoMember { node })?;
+            output.data(decision.text(), &decision)?;
+            return Ok(decision.exit());
         }
-        Verb::TransferLeader { to, connect } => {
+        ClusterCommand::TransferLeader { to, connect } => {
             let transferred = block_on(connect.client()?.transfer_leader(*to))??;
             let text = format!("node {} leads", transferred.leader);
             output.data(text, &transferred)?;
         }
-        Verb::FinishRestore { connect } => {
+        ClusterCommand::FinishRestore { connect } => {
             let finished = block_on(connect.client()?.finish_restore())??;
             output.data(finished_text(&finished), &finished)?;
         }
@@ -178,18 +178,18 @@ fn levels(in_use: u32, members: &[MemberBody]) -> Option<String> {
     let (first, others) = members.split_first()?;
     let first = first.feature_level_max;
     let alike = others.iter().all(|other| other.feature_level_max == first);
-    let known = match first {
-        Some(known) if alike && known == in_use => return None,
-        Some(known) if alike => format!("every member knows {known}"),
+    let supported = match first {
+        Some(supported) if alike && supported == in_use => return None,
+        Some(supported) if alike => format!("every member knows {supported}"),
         _ => {
-            let known = members.iter().map(|member| match member.feature_level_max {
-                Some(known) => format!("node {} knows {known}", member.id),
+            let supported = members.iter().map(|member| match member.feature_level_max {
+                Some(supported) => format!("node {} knows {supported}", member.id),
                 None => format!("node {} does not say", member.id),
             });
-            known.collect::<Vec<_>>().join(", ")
+            supported.collect::<Vec<_>>().join(", ")
         }
     };
-    Some(format!("feature level {in_use} in use; {known}\n"))
+    Some(format!("feature level {in_use} in use; {supported}\n"))
 }
 
 /// One row a member.
@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_unknown_of_a_member_is_a_dash() {
+    fn unknown_member_fields_print_as_dashes() {
         let cluster = ClusterBody {
             cluster: "c".to_owned(),
             epoch: 1,
@@ -262,8 +262,8 @@ mod tests {
     }
 
     #[test]
-    fn feature_levels_are_told_where_something_is_to_be_known_of_them() {
-        let told = |levels: &[Option<u32>]| {
+    fn feature_levels_are_shown_only_if_they_differ_from_level_in_use() {
+        let describe = |levels: &[Option<u32>]| {
             let members = (1..).zip(levels);
             let members = members.map(|(id, level)| MemberBody {
                 feature_level_max: *level,
@@ -273,10 +273,10 @@ mod tests {
         };
         let line = |text: &str| Some(format!("feature level 1 in use; {text}\n"));
 
-        assert_eq!(told(&[Some(1), Some(1)]), None);
-        assert_eq!(told(&[Some(2), Some(2)]), line("every member knows 2"));
+        assert_eq!(describe(&[Some(1), Some(1)]), None);
+        assert_eq!(describe(&[Some(2), Some(2)]), line("every member knows 2"));
         assert_eq!(
-            told(&[Some(2), Some(1), None]),
+            describe(&[Some(2), Some(1), None]),
             line("node 1 knows 2, node 2 knows 1, node 3 does not say")
         );
     }

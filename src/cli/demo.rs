@@ -16,10 +16,12 @@ use super::output::{Format, Output, Table};
 use super::screen::Screen;
 use super::verify;
 use crate::chaos::demo_view::{Remote, remote};
-use crate::chaos::{ClusterSize, DemoPlan, Ended, Plant, RunVerdict, Summary, run_demo};
+use crate::chaos::{
+    ClusterSize, DemoInjection, DemoPlan, RunResult, RunVerdict, Summary, run_demo,
+};
 use crate::history::Report;
 use draw::draw;
-use keys::{Action, Choice};
+use keys::{Action, InputState};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -36,8 +38,8 @@ On a terminal: k kills the leader, s stops it, 1-5 choose a node for k, s and r
 Exit codes: 0 all guarantees held, 10 one did not, 1 the run was not finished";
 
 /// With a terminal a line a second; a log wants fewer.
-const PROGRESS_INTERVAL_WATCHED: Duration = Duration::from_secs(1);
-const PROGRESS_INTERVAL_LOGGED: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL_TERMINAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL_LOG: Duration = Duration::from_secs(5);
 /// A shorter run kills no leader.
 const DURATION_MIN: Duration = Duration::from_secs(2);
 
@@ -66,10 +68,10 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         size: args.nodes,
         duration: args.duration,
         history: args.history,
-        plant: if args.plant_duplicate {
-            Plant::Duplicate
+        injection: if args.plant_duplicate {
+            DemoInjection::Duplicate
         } else {
-            Plant::Nothing
+            DemoInjection::Nothing
         },
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -81,43 +83,43 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     let (console, remote) = remote();
     drop(entered);
     let screen = match (args.plain, output.format()) {
-        (false, Format::Text) => Screen::take(),
+        (false, Format::Text) => Screen::enter(),
         (true, _) | (_, Format::Json) => None,
     };
-    let tell = |line| output.note(line);
-    let interval = if output.is_watched() {
-        PROGRESS_INTERVAL_WATCHED
+    let log = |line| output.note(line);
+    let interval = if output.is_interactive() {
+        PROGRESS_INTERVAL_TERMINAL
     } else {
-        PROGRESS_INTERVAL_LOGGED
+        PROGRESS_INTERVAL_LOG
     };
-    let ended = match screen {
+    let result = match screen {
         Some(screen) => thread::scope(|threads| {
-            threads.spawn(|| show(screen, remote));
+            threads.spawn(|| run_screen(screen, remote));
             runtime.block_on(run_demo(&plan, console, None))
         }),
-        None => runtime.block_on(run_demo(&plan, console, Some((&tell, interval)))),
+        None => runtime.block_on(run_demo(&plan, console, Some((&log, interval)))),
     };
-    let (verdict, text) = (ended.summary.verdict, text(&ended));
-    conclude(ended, (verdict, text), output)
+    let (verdict, text) = (result.summary.verdict, text(&result));
+    report_result(result, (verdict, text), output)
 }
 
 /// Shows a run until it ends, and has it do what keys say.
-fn show(screen: Screen, mut remote: Remote) {
+fn run_screen(screen: Screen, mut remote: Remote) {
     // Without a terminal nobody can end the run.
-    if follow(screen, &mut remote).is_err() {
+    if event_loop(screen, &mut remote).is_err() {
         remote.abort();
     }
 }
 
-fn follow(mut screen: Screen, remote: &mut Remote) -> io::Result<()> {
-    let mut choice = Choice::default();
-    while let Some(view) = remote.look() {
+fn event_loop(mut screen: Screen, remote: &mut Remote) -> io::Result<()> {
+    let mut input = InputState::default();
+    while let Some(view) = remote.view() {
         let nodes = u64::try_from(view.nodes.len()).unwrap_or(u64::MAX);
-        screen.draw(|frame, colours| draw(frame, &view, choice, colours))?;
+        screen.draw(|frame, colours| draw(frame, &view, input, colours))?;
         for key in screen.keys()? {
-            match choice.press(key, nodes) {
-                Action::Want(command) => remote.want(command),
-                Action::End => remote.end(),
+            match input.press(key, nodes) {
+                Action::Send(command) => remote.send(command),
+                Action::Quit => remote.request_finish(),
             }
         }
     }
@@ -125,18 +127,18 @@ fn follow(mut screen: Screen, remote: &mut Remote) -> io::Result<()> {
 }
 
 /// Shows what a run came to, which is also the exit code.
-pub(super) fn conclude<S: Serialize>(
-    ended: Ended<S>,
+pub(super) fn report_result<S: Serialize>(
+    result: RunResult<S>,
     (verdict, text): (RunVerdict, String),
     output: &Output,
 ) -> Result<Exit, CliError> {
-    if let Some(kept) = &ended.kept {
+    if let Some(kept) = &result.kept_directory {
         let kept = kept.display();
         output.note(format_args!("data, logs and history are left in {kept}"));
     }
-    tell_violations(ended.report.as_ref(), output);
-    output.data(text, &ended.summary)?;
-    match (verdict, ended.failure) {
+    print_violations(result.report.as_ref(), output);
+    output.data(text, &result.summary)?;
+    match (verdict, result.failure) {
         (RunVerdict::Violated, _) => Ok(Exit::VerificationFailed),
         (RunVerdict::HarnessFailure, Some(failure)) => Err(failure.into()),
         (RunVerdict::HarnessFailure, None) => Ok(Exit::Internal),
@@ -145,15 +147,15 @@ pub(super) fn conclude<S: Serialize>(
 }
 
 /// What shows a violation is for people: the summary holds counts only.
-fn tell_violations(report: Option<&Report>, output: &Output) {
+fn print_violations(report: Option<&Report>, output: &Output) {
     let Some(report) = report else { return };
     if !report.violations.is_empty() {
         output.note(verify::text(report).trim_end());
     }
 }
 
-fn text(ended: &Ended<Summary>) -> String {
-    let summary = &ended.summary;
+fn text(result: &RunResult<Summary>) -> String {
+    let summary = &result.summary;
     let verdict = summary.verdict;
     let table = Table::new()
         .row(["grants", &summary.grants.to_string()])

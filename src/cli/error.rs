@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::sequence::marks::{LineError, Place};
-use super::told::Told;
+use super::sequence::marks::{LineError, Location};
+use super::told::Diagnostic;
 use crate::agent::AgentError;
 use crate::chaos::HarnessError;
 use crate::client::{BuildError, ClientError, Setback};
@@ -75,7 +75,7 @@ pub(super) enum CliError {
         /// What is wrong with them, and the way out.
         text: String,
         /// The same in its parts.
-        told: Told,
+        diagnostic: Diagnostic,
     },
     /// The cluster said no, or did not answer.
     #[error(transparent)]
@@ -122,7 +122,7 @@ pub(super) enum CliError {
     /// It is not clear who is meant.
     #[error(
         "nodes {} are learners: name the one that is to vote",
-        listed(learners)
+        join_ids(learners)
     )]
     SeveralLearners {
         /// All that there are.
@@ -135,20 +135,20 @@ pub(super) enum CliError {
     #[error(transparent)]
     Check(#[from] CheckError),
     /// A list of marks that is none.
-    #[error("{place}{}", and_others(*others))]
+    #[error("{location}{}", other_lines_suffix(*others))]
     List {
         /// The first line that is wrong.
-        place: Place,
+        location: Location,
         /// How many others are.
         others: usize,
         /// What is wrong with the first.
         source: LineError,
     },
     /// An import that ended before its end.
-    #[error("{place}: {sequence}{}", stays(*done))]
+    #[error("{location}: {sequence}{}", partial_import_suffix(*done))]
     NotImported {
         /// The line that is wrong, or the first that was not served.
-        place: Place,
+        location: Location,
         /// Which sequence that names.
         sequence: SequenceName,
         /// How many lines before were answered.
@@ -235,12 +235,12 @@ impl CliError {
     pub(super) fn usage(text: &str) -> Self {
         Self::Usage {
             text: text.to_owned(),
-            told: Told::new(text).hint("--help tells more"),
+            diagnostic: Diagnostic::new(text).hint("--help tells more"),
         }
     }
 
     /// Names the sequence that a call was about.
-    pub(super) fn about(sequence: &SequenceName) -> impl FnOnce(ClientError) -> Self {
+    pub(super) fn for_sequence(sequence: &SequenceName) -> impl FnOnce(ClientError) -> Self {
         |source| Self::Sequence {
             sequence: sequence.clone(),
             source,
@@ -250,8 +250,8 @@ impl CliError {
     /// What the process ends with.
     pub(super) fn exit(&self) -> Exit {
         match self {
-            Self::Client(source) | Self::Sequence { source, .. } => not_done(source),
-            Self::NotImported { source, .. } => not_done(source),
+            Self::Client(source) | Self::Sequence { source, .. } => client_exit(source),
+            Self::NotImported { source, .. } => client_exit(source),
             Self::Usage { .. }
             | Self::SeveralLearners { .. }
             | Self::Nodes(_)
@@ -260,8 +260,8 @@ impl CliError {
             | Self::Read { .. }
             | Self::Open { .. }
             | Self::Config(_)
-            | Self::Agent(AgentError::NotLoopback { .. } | AgentError::NoSocket { .. })
-            | Self::Server(ServerError::Config(_) | ServerError::Protection(_))
+            | Self::Agent(AgentError::NotLoopback { .. } | AgentError::NotASocket { .. })
+            | Self::Server(ServerError::Config(_) | ServerError::Security(_))
             | Self::Undecided { .. }
             | Self::Restore(RestoreError::Raise(_))
             | Self::Inspect(InspectError::NotDataDirectory { .. }) => Exit::Usage,
@@ -287,8 +287,8 @@ impl CliError {
     /// The stable name for programs.
     pub(super) fn code(&self) -> &str {
         match self {
-            Self::Client(error) | Self::Sequence { source: error, .. } => said_by(error),
-            Self::NotImported { source, .. } => said_by(source),
+            Self::Client(error) | Self::Sequence { source: error, .. } => client_error_code(error),
+            Self::NotImported { source, .. } => client_error_code(source),
             Self::Usage { .. } => "usage",
             Self::Nodes(BuildError::Token(_)) => "invalid_token_file",
             Self::Nodes(_) => "invalid_url",
@@ -312,11 +312,13 @@ impl CliError {
                 "internal"
             }
             Self::Config(_) | Self::Server(ServerError::Config(_)) => "invalid_config",
-            Self::Server(ServerError::Protection(_)) => "not_protected",
+            Self::Server(ServerError::Security(_)) => "not_protected",
             Self::Inspect(_) => "not_inspected",
             Self::Init(_) | Self::Server(ServerError::Bootstrap(_)) => "directory_refused",
             Self::Agent(_) | Self::Server(ServerError::Bind { .. }) => "cannot_listen",
-            Self::Server(ServerError::Store(_) | ServerError::Disowned(_)) => "directory_refused",
+            Self::Server(ServerError::Store(_) | ServerError::RejectedByPeer(_)) => {
+                "directory_refused"
+            }
             Self::Server(ServerError::Formation(_) | ServerError::Join(_)) => "cluster_refused",
             Self::Server(_) => "node_ended",
         }
@@ -332,12 +334,12 @@ impl CliError {
     }
 }
 
-fn listed(ids: &[u64]) -> String {
+fn join_ids(ids: &[u64]) -> String {
     let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
     ids.join(", ")
 }
 
-pub(super) fn and_others(others: usize) -> String {
+pub(super) fn other_lines_suffix(others: usize) -> String {
     match others {
         0 => String::new(),
         1 => " (and 1 other line)".to_owned(),
@@ -345,23 +347,23 @@ pub(super) fn and_others(others: usize) -> String {
     }
 }
 
-fn stays(done: usize) -> String {
+fn partial_import_suffix(done: usize) -> String {
     match done {
         0 => String::new(),
         _ => format!(" (the {done} lines before are done and stay, run it again to finish)"),
     }
 }
 
-fn not_done(error: &ClientError) -> Exit {
+fn client_exit(error: &ClientError) -> Exit {
     match error {
-        ClientError::Refused { problem } => refused(problem),
+        ClientError::Refused { problem } => problem_exit(problem),
         ClientError::Unavailable { .. } => Exit::Unavailable,
         ClientError::Unknown { .. } => Exit::TimedOut,
         ClientError::Fenced { .. } => Exit::VerificationFailed,
     }
 }
 
-fn said_by(error: &ClientError) -> &str {
+fn client_error_code(error: &ClientError) -> &str {
     if let ClientError::Fenced { .. } = error {
         return "fenced";
     }
@@ -373,7 +375,7 @@ fn said_by(error: &ClientError) -> &str {
 }
 
 /// What a refusal by the cluster ends with.
-pub(super) fn refused(problem: &Problem) -> Exit {
+pub(super) fn problem_exit(problem: &Problem) -> Exit {
     match (problem.code.as_str(), problem.status) {
         ("exhausted", _) => Exit::Exhausted,
         (_, 401 | 403) => Exit::Denied,
@@ -390,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_have_the_exit_codes_of_the_interface() {
+    fn problems_map_to_documented_exit_codes() {
         for (code, status, exit) in [
             ("invalid_count", 400, 2),
             ("unauthenticated", 401, 6),
@@ -421,7 +423,7 @@ mod tests {
                 hint: String::new(),
             };
 
-            assert_eq!(refused(&problem).code(), exit, "{code}");
+            assert_eq!(problem_exit(&problem).code(), exit, "{code}");
         }
     }
 }

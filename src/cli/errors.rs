@@ -26,16 +26,16 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     match &args.code {
         None => {
-            let all: Vec<Meaning> = meanings().collect();
+            let all: Vec<ErrorDoc> = error_docs().collect();
             let heading = Table::new().row(["CODE", "STATUS", "OUTCOME"]);
-            let table = all.iter().fold(heading, |table, meaning| {
-                let status = or_dash(meaning.status);
-                table.row([meaning.code, &status, meaning.outcome])
+            let table = all.iter().fold(heading, |table, doc| {
+                let status = or_dash(doc.status);
+                table.row([doc.code, &status, doc.outcome])
             });
             output.data(table, &json!({"errors": all}))?;
         }
         Some(code) => {
-            let found = meanings().find(|meaning| meaning.code == code);
+            let found = error_docs().find(|doc| doc.code == code);
             let found = found.ok_or_else(|| CliError::NoCode { code: code.clone() })?;
             output.data(&found, &found)?;
         }
@@ -45,7 +45,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
 
 /// A section of the page.
 #[derive(Debug, Serialize)]
-struct Meaning {
+struct ErrorDoc {
     code: &'static str,
     /// The HTTP status; `None` where no answer came.
     status: Option<u16>,
@@ -56,13 +56,13 @@ struct Meaning {
     section: &'static str,
 }
 
-fn meanings() -> impl Iterator<Item = Meaning> {
-    PAGE.split("\n### ").skip(1).filter_map(Meaning::read)
+fn error_docs() -> impl Iterator<Item = ErrorDoc> {
+    PAGE.split("\n### ").skip(1).filter_map(ErrorDoc::parse)
 }
 
-impl Meaning {
+impl ErrorDoc {
     /// Four paragraphs: the code, its status and outcome, what it means, what to do. A test sees that each section has them.
-    fn read(section: &'static str) -> Option<Self> {
+    fn parse(section: &'static str) -> Option<Self> {
         let section = section.split("\n## ").next()?.trim_end();
         let paragraphs: Vec<&str> = section.split("\n\n").collect();
         let [code, facts, what, hint] = paragraphs.try_into().ok()?;
@@ -78,7 +78,7 @@ impl Meaning {
     }
 }
 
-impl fmt::Display for Meaning {
+impl fmt::Display for ErrorDoc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.section)
     }
@@ -90,10 +90,10 @@ mod tests {
     use crate::wire::ProblemCode;
 
     #[test]
-    fn every_code_has_a_section_that_says_its_status_and_its_outcome() {
-        let told = meanings().map(|meaning| (meaning.code, meaning.status, meaning.outcome.into()));
-        let mut told: Vec<(&str, Option<u16>, serde_json::Value)> = told.collect();
-        let mut known: Vec<_> = ProblemCode::ALL
+    fn every_code_is_documented_with_status_and_outcome() {
+        let documented = error_docs().map(|doc| (doc.code, doc.status, doc.outcome.into()));
+        let mut documented: Vec<(&str, Option<u16>, serde_json::Value)> = documented.collect();
+        let mut expected: Vec<_> = ProblemCode::ALL
             .iter()
             .map(|code| {
                 let outcome = serde_json::to_value(code.outcome()).unwrap();
@@ -101,18 +101,22 @@ mod tests {
             })
             .collect();
         // Where no node's answer came, there is no status.
-        known.push(("unknown_outcome", None, "unknown".into()));
-        known.sort_by_key(|(code, ..)| *code);
-        told.sort_by_key(|(code, ..)| *code);
+        expected.push(("unknown_outcome", None, "unknown".into()));
+        expected.sort_by_key(|(code, ..)| *code);
+        documented.sort_by_key(|(code, ..)| *code);
 
-        assert_eq!(told, known);
+        assert_eq!(documented, expected);
         let sections = PAGE.matches("\n### ").count();
-        assert_eq!(told.len(), sections, "each section has four paragraphs");
+        assert_eq!(
+            documented.len(),
+            sections,
+            "each section has four paragraphs"
+        );
     }
 
     #[test]
-    fn what_is_told_fits_a_terminal() {
-        let lines = meanings().flat_map(|meaning| meaning.section.lines());
+    fn error_docs_fit_in_80_columns() {
+        let lines = error_docs().flat_map(|doc| doc.section.lines());
 
         let wide: Vec<&str> = lines.filter(|line| 80 < line.chars().count()).collect();
 

@@ -35,7 +35,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let inspection = inspect(&args.directory)?;
-    output.data(text(&inspection), &Value::from(&inspection))?;
+    output.data(text(&inspection), &InspectionJson::from(&inspection))?;
     Ok(match inspection.verdict {
         Verdict::Starts => Exit::Ok,
         Verdict::Refused => Exit::Internal,
@@ -44,23 +44,23 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
 
 /// The inspection as JSON, with values in the form that their sequences have everywhere.
 #[derive(Serialize)]
-struct Value<'a> {
+struct InspectionJson<'a> {
     #[serde(flatten)]
     inspection: &'a Inspection,
-    sequences: Vec<MarkValue<'a>>,
+    sequences: Vec<MarkJson<'a>>,
 }
 
 #[derive(Serialize)]
-struct MarkValue<'a> {
+struct MarkJson<'a> {
     name: &'a SequenceName,
     high: Option<Number>,
     next: Option<Number>,
     retired: bool,
 }
 
-impl<'a> From<&'a Inspection> for Value<'a> {
+impl<'a> From<&'a Inspection> for InspectionJson<'a> {
     fn from(inspection: &'a Inspection) -> Self {
-        let sequences = inspection.sequences.iter().map(|mark| MarkValue {
+        let sequences = inspection.sequences.iter().map(|mark| MarkJson {
             name: &mark.name,
             high: mark.high.map(|high| Number::new(high, mark.form)),
             next: mark.next.map(|next| Number::new(next, mark.form)),
@@ -121,11 +121,11 @@ fn parts(inspection: &Inspection) -> Table {
         let (sequences, epoch) = (table.sequences, table.epoch);
         rows.push(("table", format!("{sequences} sequences, epoch {epoch}")));
     }
-    if let Some(promised) = &inspection.superblock {
-        let snapshot = promised.snapshot.as_ref();
-        rows.push(("promised vote", or_dash(promised.vote.map(vote))));
-        rows.push(("promised log", or_dash(promised.last.map(entry))));
-        rows.push(("promised purge", or_dash(promised.purged.map(entry))));
+    if let Some(superblock) = &inspection.superblock {
+        let snapshot = superblock.snapshot.as_ref();
+        rows.push(("promised vote", or_dash(superblock.vote.map(vote))));
+        rows.push(("promised log", or_dash(superblock.last.map(entry))));
+        rows.push(("promised purge", or_dash(superblock.purged.map(entry))));
         rows.push(("promised snapshot", or_dash(snapshot)));
     }
     for unreadable in &inspection.unreadable {

@@ -22,12 +22,12 @@ range and leaves a gap.";
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
     #[command(flatten)]
-    lease: Lease,
+    lease: LeaseArgs,
 }
 
 /// What is leased, by this verb and by `next`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Lease {
+pub(super) struct LeaseArgs {
     /// Of which sequence
     #[arg(value_name = "NAME")]
     sequence: SequenceName,
@@ -42,20 +42,20 @@ pub(super) struct Lease {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let grant = args.lease.granted()?;
+    let grant = args.lease.request()?;
     let text = format!("{} {}", grant.first(), grant.last());
     output.data(text, grant.body())?;
     Ok(Exit::Ok)
 }
 
-impl Lease {
-    pub(super) fn granted(&self) -> Result<Grant, CliError> {
+impl LeaseArgs {
+    pub(super) fn request(&self) -> Result<Grant, CliError> {
         let client = self.connect.client()?;
         let (sequence, count) = (&self.sequence, self.count);
         let leased = match &self.key {
             Some(key) => block_on(client.lease_keyed(sequence, count, key))?,
             None => block_on(client.lease(sequence, count))?,
         };
-        leased.map_err(CliError::about(sequence))
+        leased.map_err(CliError::for_sequence(sequence))
     }
 }

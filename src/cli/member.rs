@@ -17,7 +17,7 @@ use crate::wire::{MemberRole, MembersBody};
 /// How long one question is tried: then it is told what is waited for.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -70,16 +70,16 @@ It is one change: at no moment are there more voters, or fewer.";
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: MemberCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum MemberCommand {
     /// Show the members
     #[command(after_help = LIST_EXAMPLES)]
     List {
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectArgs,
     },
     /// Have a new node vote: the one named, or the only learner there is
     #[command(after_help = ADD_EXAMPLES)]
@@ -88,7 +88,7 @@ enum Verb {
         #[arg(value_name = "ID")]
         node: Option<u64>,
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectArgs,
     },
     /// Have a learner vote
     #[command(after_help = PROMOTE_EXAMPLES)]
@@ -97,7 +97,7 @@ enum Verb {
         #[arg(value_name = "ID")]
         node: u64,
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectArgs,
     },
     /// Make a voter a learner
     #[command(after_help = DEMOTE_EXAMPLES)]
@@ -106,7 +106,7 @@ enum Verb {
         #[arg(value_name = "ID")]
         node: u64,
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectArgs,
     },
     /// Remove a node for good: its id is never used again, and its process ends
     #[command(after_help = REMOVE_EXAMPLES)]
@@ -115,7 +115,7 @@ enum Verb {
         #[arg(value_name = "ID")]
         node: u64,
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectArgs,
     },
     /// Have a learner vote instead of a node, which is removed for good and may be dead
     #[command(after_help = REPLACE_EXAMPLES)]
@@ -127,13 +127,13 @@ enum Verb {
         #[arg(long, value_name = "ID")]
         with: Option<u64>,
         #[command(flatten)]
-        reach: Reach,
+        reach: ConnectArgs,
     },
 }
 
 /// Which nodes to ask, and for how long.
 #[derive(Debug, clap::Args)]
-struct Reach {
+struct ConnectArgs {
     #[command(flatten)]
     nodes: NodeUrls,
     /// How long to wait for what is needed
@@ -143,7 +143,7 @@ struct Reach {
 
 /// What was done.
 #[derive(Debug, Serialize)]
-struct Done {
+struct ChangeResult {
     node: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     with: Option<u64>,
@@ -152,86 +152,86 @@ struct Done {
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let reach = match &args.verb {
-        Verb::List { reach }
-        | Verb::Add { reach, .. }
-        | Verb::Promote { reach, .. }
-        | Verb::Demote { reach, .. }
-        | Verb::Remove { reach, .. }
-        | Verb::Replace { reach, .. } => reach,
+        MemberCommand::List { reach }
+        | MemberCommand::Add { reach, .. }
+        | MemberCommand::Promote { reach, .. }
+        | MemberCommand::Demote { reach, .. }
+        | MemberCommand::Remove { reach, .. }
+        | MemberCommand::Replace { reach, .. } => reach,
     };
-    let asking = Asking {
+    let member_client = MemberClient {
         client: reach.nodes.client(ATTEMPT_TIMEOUT.min(reach.timeout))?,
         output,
         until: Instant::now() + reach.timeout,
     };
-    block_on(asking.carry_out(&args.verb))??;
+    block_on(member_client.execute(&args.verb))??;
     Ok(Exit::Ok)
 }
 
-struct Asking<'a> {
+struct MemberClient<'a> {
     client: Client,
     output: &'a Output,
     until: Instant,
 }
 
-impl Asking<'_> {
-    async fn carry_out(&self, verb: &Verb) -> Result<(), CliError> {
+impl MemberClient<'_> {
+    async fn execute(&self, verb: &MemberCommand) -> Result<(), CliError> {
         let members = || self.client.members();
         match verb {
-            Verb::List { .. } => {
-                let members = self.until_done(async || members().list().await).await?;
+            MemberCommand::List { .. } => {
+                let members = self.retry(async || members().list().await).await?;
                 let table = members_table(&members);
                 self.output.data(table, &MembersBody { members })
             }
-            Verb::Add { node, .. } => {
-                let node = self.chosen(*node, None).await?;
+            MemberCommand::Add { node, .. } => {
+                let node = self.resolve_learner(*node, None).await?;
                 self.promote(node).await
             }
-            Verb::Promote { node, .. } => self.promote(*node).await,
-            Verb::Demote { node, .. } => {
-                let changed = self.until_done(async || members().demote(*node).await);
+            MemberCommand::Promote { node, .. } => self.promote(*node).await,
+            MemberCommand::Demote { node, .. } => {
+                let changed = self.retry(async || members().demote(*node).await);
                 let changed = changed.await?;
-                self.tell(
+                self.print_result(
                     "does not vote",
-                    &Done {
+                    &ChangeResult {
                         node: *node,
                         with: None,
                         changed,
                     },
                 )
             }
-            Verb::Remove { node, .. } => {
-                let changed = self.until_done(async || members().remove(*node).await);
+            MemberCommand::Remove { node, .. } => {
+                let changed = self.retry(async || members().remove(*node).await);
                 let changed = changed.await?;
-                self.tell(
+                self.print_result(
                     "is no member",
-                    &Done {
+                    &ChangeResult {
                         node: *node,
                         with: None,
                         changed,
                     },
                 )
             }
-            Verb::Replace { old, with, .. } => {
-                let new = self.chosen(*with, Some(*old)).await?;
-                let changed = self.until_done(async || members().replace(*old, new).await);
+            MemberCommand::Replace { old, with, .. } => {
+                let new = self.resolve_learner(*with, Some(*old)).await?;
+                let changed = self.retry(async || members().replace(*old, new).await);
                 let what = format!("is no member, and node {new} votes");
-                let done = Done {
+                let done = ChangeResult {
                     node: *old,
                     with: Some(new),
                     changed: changed.await?,
                 };
-                self.tell(&what, &done)
+                self.print_result(&what, &done)
             }
         }
     }
 
     async fn promote(&self, node: u64) -> Result<(), CliError> {
-        let changed = self.until_done(async || self.client.members().promote(node).await);
+        let changed = self.retry(async || self.client.members().promote(node).await);
         let changed = changed.await?;
-        self.tell(
+        self.print_result(
             "votes",
-            &Done {
+            &ChangeResult {
                 node,
                 with: None,
                 changed,
@@ -239,49 +239,53 @@ impl Asking<'_> {
         )
     }
 
-    fn tell(&self, what: &str, done: &Done) -> Result<(), CliError> {
+    fn print_result(&self, what: &str, done: &ChangeResult) -> Result<(), CliError> {
         let before = if done.changed { "" } else { ", as before" };
         let text = format_args!("node {} {what}{before}", done.node);
         self.output.data(text, done)
     }
 
     /// The learner that is named, or the only one; one is waited for.
-    async fn chosen(&self, named: Option<u64>, but: Option<u64>) -> Result<u64, CliError> {
+    async fn resolve_learner(
+        &self,
+        named: Option<u64>,
+        excluded: Option<u64>,
+    ) -> Result<u64, CliError> {
         if let Some(node) = named {
             return Ok(node);
         }
-        let mut waits = false;
+        let mut announced = false;
         loop {
-            let members = self.until_done(async || self.client.members().list().await);
+            let members = self.retry(async || self.client.members().list().await);
             let members = members.await?;
             let learners = members
                 .iter()
-                .filter(|member| member.role == MemberRole::Learner && Some(member.id) != but);
+                .filter(|member| member.role == MemberRole::Learner && Some(member.id) != excluded);
             let learners: Vec<u64> = learners.map(|member| member.id).collect();
             match learners[..] {
                 [one] => return Ok(one),
                 [] if self.until <= Instant::now() => return Err(CliError::NoLearner),
                 [] => {
-                    if !waits {
+                    if !announced {
                         self.output
                             .note("waiting for a new node: start one with highwater serve --join");
-                        waits = true;
+                        announced = true;
                     }
                 }
                 _ => return Err(CliError::SeveralLearners { learners }),
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Asks until it is done, refused, or too late, and tells what is waited for.
-    async fn until_done<T>(
+    async fn retry<T>(
         &self,
-        ask: impl AsyncFn() -> Result<T, ClientError>,
+        request: impl AsyncFn() -> Result<T, ClientError>,
     ) -> Result<T, CliError> {
-        let mut told = None;
+        let mut last_reason = None;
         loop {
-            let error = match ask().await {
+            let error = match request().await {
                 Err(error @ (ClientError::Unavailable { .. } | ClientError::Unknown { .. })) => {
                     error
                 }
@@ -291,11 +295,11 @@ impl Asking<'_> {
                 return Err(error.into());
             }
             let line = one_line(&error);
-            if told.as_ref() != Some(&line) {
+            if last_reason.as_ref() != Some(&line) {
                 self.output.note(format_args!("waiting: {line}"));
-                told = Some(line);
+                last_reason = Some(line);
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 }

@@ -37,7 +37,7 @@ use clap::{Parser, Subcommand};
 
 use crate::panic_guard;
 use error::{CliError, Exit};
-use output::{Format, Manner, Output};
+use output::{ErrorStyle, Format, Output};
 
 const ABOUT: &str = "A clustered sequencer: unique, strictly ordered ranges of integers";
 const EXAMPLES: &str = "\
@@ -58,7 +58,7 @@ struct Cli {
     #[arg(long, global = true, display_order = 1000)]
     json: bool,
     #[command(subcommand)]
-    verb: Verb,
+    verb: CliCommand,
 }
 
 impl Cli {
@@ -72,7 +72,7 @@ impl Cli {
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum CliCommand {
     /// Run a node of a cluster, or a cluster of one
     Serve(Box<serve::Args>),
     /// Prepare a data directory for the first start of a new cluster
@@ -125,9 +125,9 @@ pub fn main() -> ExitCode {
     panic_guard::install();
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return not_parsed(error).into(),
+        Err(error) => return handle_parse_error(error).into(),
     };
-    let output = Output::new(cli.format(), manner());
+    let output = Output::new(cli.format(), error_style());
     let exit = run(cli.verb, &output).unwrap_or_else(|error| {
         output.error(&error);
         error.exit()
@@ -136,7 +136,7 @@ pub fn main() -> ExitCode {
 }
 
 /// Help where it was asked for, or where nothing was said; else what is wrong, as every error of the verb.
-fn not_parsed(error: clap::Error) -> Exit {
+fn handle_parse_error(error: clap::Error) -> Exit {
     let is_help = match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Some(Exit::Ok),
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => Some(Exit::Usage),
@@ -147,19 +147,19 @@ fn not_parsed(error: clap::Error) -> Exit {
         drop(error.print());
         return exit;
     }
-    let asked_for_json = std::env::args_os().any(|argument| argument == "--json");
-    let format = if asked_for_json {
+    let json_requested = std::env::args_os().any(|argument| argument == "--json");
+    let format = if json_requested {
         Format::Json
     } else {
         Format::Text
     };
-    let error = CliError::not_parsed(error);
-    Output::new(format, manner()).error(&error);
+    let error = CliError::from_clap(error);
+    Output::new(format, error_style()).error(&error);
     error.exit()
 }
 
 /// How errors of the verb are told, also where the rest is not understood.
-fn manner() -> Manner {
+fn error_style() -> ErrorStyle {
     let mut words = std::env::args_os().skip(1);
     match words.find(|word| !word.as_encoded_bytes().starts_with(b"-")) {
         Some(verb)
@@ -167,36 +167,36 @@ fn manner() -> Manner {
                 .iter()
                 .any(|name| verb == *name) =>
         {
-            Manner::Line
+            ErrorStyle::SingleLine
         }
-        _ => Manner::Parts,
+        _ => ErrorStyle::MultiLine,
     }
 }
 
-fn run(verb: Verb, output: &Output) -> Result<Exit, CliError> {
+fn run(verb: CliCommand, output: &Output) -> Result<Exit, CliError> {
     match verb {
-        Verb::Serve(args) => serve::run(*args),
-        Verb::Init(args) => init::run(&args, output),
-        Verb::Demo(args) => demo::run(args, output),
-        Verb::Chaos(args) => chaos::run(args, output),
-        Verb::Lease(args) => lease::run(&args, output),
-        Verb::Next(args) => next::run(&args, output),
-        Verb::Agent(args) => agent::run(args, output),
-        Verb::Sequence(args) => sequence::run(args, output),
-        Verb::Cluster(args) => cluster::run(&args, output),
-        Verb::Member(args) => member::run(&args, output),
-        Verb::Token(args) => token::run(args, output),
-        Verb::Top(args) => top::run(&args, output),
-        Verb::Wait(args) => wait::run(&args, output),
-        Verb::Bench(args) => bench::run(&args, output),
-        Verb::Inspect(args) => inspect::run(&args, output),
-        Verb::Backup(args) => backup::run(&args, output),
-        Verb::Restore(args) => restore::run(args, output),
-        Verb::Verify(args) => verify::run(&args, output),
-        Verb::Cert(args) => cert::run(&args, output),
-        Verb::Errors(args) => errors::run(&args, output),
-        Verb::Openapi(_) => openapi::run(output),
-        Verb::Completions(args) => completions::run(&args, output),
+        CliCommand::Serve(args) => serve::run(*args),
+        CliCommand::Init(args) => init::run(&args, output),
+        CliCommand::Demo(args) => demo::run(args, output),
+        CliCommand::Chaos(args) => chaos::run(args, output),
+        CliCommand::Lease(args) => lease::run(&args, output),
+        CliCommand::Next(args) => next::run(&args, output),
+        CliCommand::Agent(args) => agent::run(args, output),
+        CliCommand::Sequence(args) => sequence::run(args, output),
+        CliCommand::Cluster(args) => cluster::run(&args, output),
+        CliCommand::Member(args) => member::run(&args, output),
+        CliCommand::Token(args) => token::run(args, output),
+        CliCommand::Top(args) => top::run(&args, output),
+        CliCommand::Wait(args) => wait::run(&args, output),
+        CliCommand::Bench(args) => bench::run(&args, output),
+        CliCommand::Inspect(args) => inspect::run(&args, output),
+        CliCommand::Backup(args) => backup::run(&args, output),
+        CliCommand::Restore(args) => restore::run(args, output),
+        CliCommand::Verify(args) => verify::run(&args, output),
+        CliCommand::Cert(args) => cert::run(&args, output),
+        CliCommand::Errors(args) => errors::run(&args, output),
+        CliCommand::Openapi(_) => openapi::run(output),
+        CliCommand::Completions(args) => completions::run(&args, output),
     }
 }
 
@@ -208,7 +208,7 @@ mod tests {
 
     // I10: whatever the verb, and whichever thread.
     #[test]
-    fn a_panic_ends_the_process_as_soon_as_a_command_line_runs() {
+    fn main_installs_hook_that_exits_on_panic() {
         const CHILD: &str = "HIGHWATER_TEST_MAIN";
         if std::env::var_os(CHILD).is_some() {
             // The arguments are a test's: it says that it does not understand them.
@@ -217,21 +217,21 @@ mod tests {
             return;
         }
 
-        let test = "cli::tests::a_panic_ends_the_process_as_soon_as_a_command_line_runs";
+        let test = "cli::tests::main_installs_hook_that_exits_on_panic";
         let output = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["--exact", test, "--nocapture"])
             .env(CHILD, "1")
             .output()
             .unwrap();
 
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(1), "{said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
         let line = "highwater: internal error, the process ends: the queue is gone";
-        assert!(said.contains(line), "{said}");
+        assert!(stderr.contains(line), "{stderr}");
     }
 
     #[test]
-    fn the_grammar_is_consistent() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 }

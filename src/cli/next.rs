@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::error::{CliError, Exit};
-use super::lease::Lease;
+use super::lease::LeaseArgs;
 use super::output::Output;
 use crate::sequence::SequenceName;
 use crate::wire::{GrantBody, Number};
@@ -27,7 +27,7 @@ which keeps some ready.";
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
     #[command(flatten)]
-    lease: Lease,
+    lease: LeaseArgs,
 }
 
 /// One id: alone for a shell, with its sequence for a program.
@@ -44,7 +44,7 @@ impl fmt::Display for Id<'_> {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let grant = args.lease.granted()?;
+    let grant = args.lease.request()?;
     let GrantBody {
         sequence, first, ..
     } = grant.body();

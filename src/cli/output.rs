@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::error::CliError;
-use super::told::{Told, one_line};
+use super::told::{Diagnostic, one_line};
 
 /// How data is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,30 +21,33 @@ pub(super) enum Format {
 
 /// How an error is told to a person.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Manner {
+pub(super) enum ErrorStyle {
     /// What is the matter, why, and what to do, each on its line.
-    Parts,
+    MultiLine,
     /// All on one line: of a node and its directory, whose lines go into logs and pages.
-    Line,
+    SingleLine,
 }
 
 /// Whether somebody reads what is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Readers {
-    There,
-    Gone,
+pub(super) enum PipeState {
+    Open,
+    Closed,
 }
 
 /// Where a verb puts what it has to say.
 #[derive(Debug)]
 pub(super) struct Output {
     format: Format,
-    manner: Manner,
+    error_style: ErrorStyle,
 }
 
 impl Output {
-    pub(super) fn new(format: Format, manner: Manner) -> Self {
-        Self { format, manner }
+    pub(super) fn new(format: Format, error_style: ErrorStyle) -> Self {
+        Self {
+            format,
+            error_style,
+        }
     }
 
     /// Writes the verb's data, in the form asked for.
@@ -53,12 +56,12 @@ impl Output {
             Format::Text => text.to_string(),
             Format::Json => json(value).map_err(|source| CliError::Output { source })?,
         };
-        written(|stdout| writeln!(stdout, "{}", text.trim_end())).map(drop)
+        write_stdout(|stdout| writeln!(stdout, "{}", text.trim_end())).map(drop)
     }
 
     /// Writes one of many JSON values, which come one after another.
-    pub(super) fn line(&self, value: &impl Serialize) -> Result<Readers, CliError> {
-        written(|stdout| writeln!(stdout, "{}", json(value)?))
+    pub(super) fn line(&self, value: &impl Serialize) -> Result<PipeState, CliError> {
+        write_stdout(|stdout| writeln!(stdout, "{}", json(value)?))
     }
 
     /// Writes data that is many of one kind, each on a line of its own.
@@ -66,7 +69,7 @@ impl Output {
         &self,
         lines: impl IntoIterator<Item = L>,
     ) -> Result<(), CliError> {
-        written(|stdout| {
+        write_stdout(|stdout| {
             lines.into_iter().try_for_each(|line| match self.format {
                 Format::Text => writeln!(stdout, "{line}"),
                 Format::Json => writeln!(stdout, "{}", json(&line)?),
@@ -77,12 +80,12 @@ impl Output {
 
     /// Tells people how it goes.
     pub(super) fn note(&self, text: impl Display) {
-        tell(text);
+        print_stderr(text);
     }
 
     /// Tells how far it is, over what was told before, where a person watches.
     pub(super) fn progress(&self, text: impl Display) {
-        if self.is_watched() {
+        if self.is_interactive() {
             // The rest of an earlier, longer line goes.
             drop(write!(io::stderr().lock(), "\r{text}\x1b[K"));
         }
@@ -90,9 +93,9 @@ impl Output {
 
     /// Says why the verb did not do what was asked.
     pub(super) fn error(&self, error: &CliError) {
-        let Told { what, why, hint } = error.told();
-        match (self.format, self.manner) {
-            (Format::Json, _) => tell(json!({"error": {
+        let Diagnostic { what, why, hint } = error.diagnostic();
+        match (self.format, self.error_style) {
+            (Format::Json, _) => print_stderr(json!({"error": {
                 "code": error.code(),
                 "exit": error.exit().code(),
                 "outcome": error.outcome(),
@@ -101,14 +104,18 @@ impl Output {
                 "why": why,
                 "hint": hint,
             }})),
-            (Format::Text, Manner::Line) => {
-                tell(format_args!("{} {}", mark("highwater:"), one_line(error)));
+            (Format::Text, ErrorStyle::SingleLine) => {
+                print_stderr(format_args!(
+                    "{} {}",
+                    highlight("highwater:"),
+                    one_line(error)
+                ));
             }
-            (Format::Text, Manner::Parts) => {
-                tell(format_args!("{} {what}", mark("highwater:")));
+            (Format::Text, ErrorStyle::MultiLine) => {
+                print_stderr(format_args!("{} {what}", highlight("highwater:")));
                 for (name, part) in [("why:", why), ("do:", hint)] {
                     if let Some(part) = part {
-                        tell(format_args!("  {} {part}", mark(name)));
+                        print_stderr(format_args!("  {} {part}", highlight(name)));
                     }
                 }
             }
@@ -121,7 +128,7 @@ impl Output {
     }
 
     /// Whether a person watches, on a terminal where what was told can be told over.
-    pub(super) fn is_watched(&self) -> bool {
+    pub(super) fn is_interactive(&self) -> bool {
         io::stderr().is_terminal() && !is_dumb()
     }
 }
@@ -138,7 +145,7 @@ pub(super) fn colours() -> ColorChoice {
 }
 
 /// The name of a part, so that it stands out where a terminal can show that.
-fn mark(name: &str) -> String {
+fn highlight(name: &str) -> String {
     if colours() == ColorChoice::Never || !io::stderr().is_terminal() {
         name.to_owned()
     } else {
@@ -155,23 +162,23 @@ fn json(value: &impl Serialize) -> io::Result<String> {
 }
 
 /// Writes to standard output, all of it.
-fn written(
+fn write_stdout(
     write: impl FnOnce(&mut BufWriter<StdoutLock<'_>>) -> io::Result<()>,
-) -> Result<Readers, CliError> {
+) -> Result<PipeState, CliError> {
     let mut stdout = BufWriter::new(io::stdout().lock());
     match write(&mut stdout).and_then(|()| stdout.flush()) {
         // Who stopped reading has what they wanted.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => {
             // What is left is not tried again when the buffer goes.
             drop(stdout.into_parts());
-            Ok(Readers::Gone)
+            Ok(PipeState::Closed)
         }
-        Ok(()) => Ok(Readers::There),
+        Ok(()) => Ok(PipeState::Open),
         Err(source) => Err(CliError::Output { source }),
     }
 }
 
-fn tell(text: impl Display) {
+fn print_stderr(text: impl Display) {
     // Where standard error is closed there is nobody to tell.
     drop(writeln!(io::stderr().lock(), "{text}"));
 }
@@ -222,7 +229,7 @@ pub(super) fn or_dash(value: Option<impl Display>) -> String {
 }
 
 /// About how long, in the largest unit of which there are two.
-pub(super) fn span(seconds: u64) -> String {
+pub(super) fn format_duration(seconds: u64) -> String {
     let units = [("d", 86_400), ("h", 3_600), ("m", 60)];
     let found = units
         .iter()
@@ -238,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_span_is_told_in_the_largest_unit_of_which_there_are_two() {
+    fn duration_uses_largest_unit_with_at_least_two() {
         for (seconds, text) in [
             (0, "0s"),
             (89, "89s"),
@@ -248,7 +255,7 @@ mod tests {
             (86_400, "24h"),
             (90 * 86_400 - 1, "90d"),
         ] {
-            assert_eq!(span(seconds), text);
+            assert_eq!(format_duration(seconds), text);
         }
     }
 

@@ -21,7 +21,7 @@ use super::serve::address;
 use crate::sequence::{Sequence, SequenceName};
 use crate::server::audit::{AuditFile, Event};
 use crate::server::config::{API_LISTEN_DEFAULT, ConfigError, PEER_LISTEN_DEFAULT};
-use crate::server::offline::{Backup, Raise, Restored, restore};
+use crate::server::offline::{Backup, RaisePolicy, RestoreSummary, restore};
 use crate::server::types::Address;
 use crate::wire::Number;
 
@@ -49,7 +49,7 @@ Exit codes: 0 restored, 1 the backup is damaged, cut off or of a later version,
 /// The most sequences that are shown to a person.
 const SHOWN_MAX: usize = 50;
 /// The most floors that are told to the audit log one by one.
-const FLOORS_TOLD_MAX: usize = 1_000;
+const FLOORS_LOGGED_MAX: usize = 1_000;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -108,12 +108,12 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         return Err(args.undecided(raise.as_ref()));
     };
     let addresses = (
-        reachable(&args.listen, API_LISTEN_DEFAULT)?,
-        reachable(&args.peer_listen, PEER_LISTEN_DEFAULT)?,
+        advertisable_address(&args.listen, API_LISTEN_DEFAULT)?,
+        advertisable_address(&args.peer_listen, PEER_LISTEN_DEFAULT)?,
     );
     // A log that cannot be written is told before anything is restored.
     let mut log = match &args.audit_log {
-        Some(path) => Some((path, AuditFile::open(path).map_err(unwritable(path))?)),
+        Some(path) => Some((path, AuditFile::open(path).map_err(write_error(path))?)),
         None => None,
     };
     let restored = restore(&args.data_dir, &backup, raise, addresses)?;
@@ -122,19 +122,19 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     report.warnings.print(output);
     if let Some((path, log)) = &mut log {
         let event = args.event(raise, &restored);
-        log.append(&event).map_err(unwritable(path))?;
+        log.append(&event).map_err(write_error(path))?;
     }
     Ok(Exit::Ok)
 }
 
 impl Args {
     /// What is to be raised, or `None` where nothing was said of it.
-    fn raise(&self, backup: &Backup) -> Result<Option<Raise>, CliError> {
+    fn raise(&self, backup: &Backup) -> Result<Option<RaisePolicy>, CliError> {
         if self.no_advance {
             let by = Some(0);
-            return Ok(Some(Raise {
+            return Ok(Some(RaisePolicy {
                 by,
-                ..Raise::default()
+                ..RaisePolicy::default()
             }));
         }
         let mut floors = BTreeMap::new();
@@ -150,8 +150,8 @@ impl Args {
         let estimates = self
             .advance_suggested
             .then(|| Advice::of(backup).estimates());
-        let said = by.is_some() || estimates.is_some() || !floors.is_empty();
-        Ok(said.then_some(Raise {
+        let is_specified = by.is_some() || estimates.is_some() || !floors.is_empty();
+        Ok(is_specified.then_some(RaisePolicy {
             by,
             estimates,
             floors,
@@ -160,8 +160,8 @@ impl Args {
     }
 
     /// What the audit log is told.
-    fn event(&self, raise: &Raise, restored: &Restored) -> Event {
-        let floors = raise.floors.iter().take(FLOORS_TOLD_MAX);
+    fn event(&self, raise: &RaisePolicy, restored: &RestoreSummary) -> Event {
+        let floors = raise.floors.iter().take(FLOORS_LOGGED_MAX);
         Event::Restored {
             uid: getuid().as_raw(),
             backup: self.file.display().to_string(),
@@ -174,7 +174,7 @@ impl Args {
         }
     }
 
-    fn undecided(&self, raise: Option<&Raise>) -> CliError {
+    fn undecided(&self, raise: Option<&RaisePolicy>) -> CliError {
         let how_far = "how far the sequences are to be raised above the backup (--advance-suggested, --advance-by N, --floor NAME=VALUE or \
             --floors FILE; --no-advance only where nothing was granted after it)";
         let stopped = "that no node of the old cluster runs any more (--old-cluster-is-stopped)";
@@ -187,7 +187,7 @@ impl Args {
     }
 }
 
-fn unwritable(path: &Path) -> impl Fn(io::Error) -> CliError {
+fn write_error(path: &Path) -> impl Fn(io::Error) -> CliError {
     let path = path.to_path_buf();
     move |source| CliError::Write {
         path: path.clone(),
@@ -196,7 +196,7 @@ fn unwritable(path: &Path) -> impl Fn(io::Error) -> CliError {
 }
 
 /// An address that can be told to other nodes.
-fn reachable(given: &Option<Address>, default: &str) -> Result<Address, CliError> {
+fn advertisable_address(given: &Option<Address>, default: &str) -> Result<Address, CliError> {
     let address = address(given, default)?;
     if address.port() == 0 {
         return Err(ConfigError::NoPort { address }.into());
@@ -256,7 +256,7 @@ impl Row {
 }
 
 impl Report {
-    fn new(args: &Args, backup: &Backup, restored: &Restored, raise: &Raise) -> Self {
+    fn new(args: &Args, backup: &Backup, restored: &RestoreSummary, raise: &RaisePolicy) -> Self {
         let row = |(name, sequence)| {
             let before = backup.table.get(name).and_then(|before| before.high);
             Row::of((name, &sequence), before)

@@ -19,28 +19,28 @@ use ratatui::{Frame, Terminal};
 const DRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether the terminal is ours. Looked at and changed with standard output locked.
-static IS_TAKEN: AtomicBool = AtomicBool::new(false);
+static IS_FULL_SCREEN: AtomicBool = AtomicBool::new(false);
 
 /// Whether a terminal is given colours. Nothing is said by colour alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Colours {
-    Some,
-    None,
+    Enabled,
+    Disabled,
 }
 
 impl Colours {
     /// As the environment wants it.
-    fn of_environment() -> Self {
+    fn from_environment() -> Self {
         match std::env::var_os("NO_COLOR") {
-            Some(value) if !value.is_empty() => Self::None,
-            _ => Self::Some,
+            Some(value) if !value.is_empty() => Self::Disabled,
+            _ => Self::Enabled,
         }
     }
 
     pub(super) fn style(self, colour: Color) -> Style {
         match self {
-            Self::Some => Style::new().fg(colour),
-            Self::None => Style::new(),
+            Self::Enabled => Style::new().fg(colour),
+            Self::Disabled => Style::new(),
         }
     }
 
@@ -59,29 +59,29 @@ pub(super) struct Screen {
 
 impl Screen {
     /// Takes the terminal, where there is one that a person sees and types at, and that can do more than lines.
-    pub(super) fn take() -> Option<Self> {
+    pub(super) fn enter() -> Option<Self> {
         let is_terminal = io::stdin().is_terminal()
             && io::stdout().is_terminal()
             && io::stderr().is_terminal()
             && std::env::var_os("TERM").is_some_and(|name| name != "dumb");
         // Some terminals do not know how large they are.
-        let has_room = || size().is_ok_and(|(width, height)| 0 < width && 0 < height);
-        if !is_terminal || !has_room() {
+        let has_size = || size().is_ok_and(|(width, height)| 0 < width && 0 < height);
+        if !is_terminal || !has_size() {
             return None;
         }
-        put_back_on_panic();
+        restore_terminal_on_panic();
         let screen = Self {
             terminal: Terminal::new(CrosstermBackend::new(io::stdout())).ok()?,
-            colours: Colours::of_environment(),
+            colours: Colours::from_environment(),
         };
-        take_terminal().ok()?;
+        enter_full_screen().ok()?;
         Some(screen)
     }
 
     /// Draws over all of it.
     pub(super) fn draw(&mut self, draw: impl FnOnce(&mut Frame<'_>, Colours)) -> io::Result<()> {
         let stdout = io::stdout().lock();
-        if IS_TAKEN.load(Ordering::SeqCst) {
+        if IS_FULL_SCREEN.load(Ordering::SeqCst) {
             let colours = self.colours;
             self.terminal.draw(|frame| draw(frame, colours))?;
         }
@@ -105,21 +105,21 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        put_back();
+        restore_terminal();
     }
 }
 
-fn take_terminal() -> io::Result<()> {
+fn enter_full_screen() -> io::Result<()> {
     let mut stdout = io::stdout().lock();
-    IS_TAKEN.store(true, Ordering::SeqCst);
+    IS_FULL_SCREEN.store(true, Ordering::SeqCst);
     enable_raw_mode()?;
     execute!(stdout, EnterAlternateScreen, Hide)
 }
 
 /// Puts the terminal back, once.
-fn put_back() {
+fn restore_terminal() {
     let mut stdout = io::stdout().lock();
-    if IS_TAKEN.swap(false, Ordering::SeqCst) {
+    if IS_FULL_SCREEN.swap(false, Ordering::SeqCst) {
         // Whatever of it is possible: there is nobody to tell about the rest.
         queue!(stdout, LeaveAlternateScreen, Show).ok();
         stdout.flush().ok();
@@ -128,11 +128,11 @@ fn put_back() {
 }
 
 /// The process ends in the panic hook, with a line that is to be seen.
-fn put_back_on_panic() {
-    let end = panic::take_hook();
+fn restore_terminal_on_panic() {
+    let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        put_back();
-        end(info);
+        restore_terminal();
+        previous_hook(info);
     }));
 }
 
@@ -146,16 +146,16 @@ mod tests {
 
     // Whoever is left with a raw terminal has to close it.
     #[test]
-    fn a_panic_of_any_thread_puts_the_terminal_back_before_it_says_so() {
+    fn panic_restores_terminal_before_printing() {
         const CHILD: &str = "HIGHWATER_TEST_SCREEN";
         if std::env::var_os(CHILD).is_some() {
             panic_guard::install();
-            let _screen = Screen::take().unwrap();
+            let _screen = Screen::enter().unwrap();
             drop(thread::spawn(|| panic!("the queue is gone")).join());
             return;
         }
 
-        let test = "a_panic_of_any_thread_puts_the_terminal_back_before_it_says_so";
+        let test = "panic_restores_terminal_before_printing";
         let test = format!("cli::screen::tests::{test}");
         let program = std::env::current_exe().unwrap();
         let command = format!(
@@ -170,15 +170,18 @@ mod tests {
             .output()
             .unwrap();
 
-        let said = String::from_utf8(output.stdout).unwrap();
-        let modes: Vec<&str> = said.lines().filter(|line| line.contains(":0:")).collect();
-        assert_eq!(modes.len(), 2, "{said}");
+        let transcript = String::from_utf8(output.stdout).unwrap();
+        let modes: Vec<&str> = transcript
+            .lines()
+            .filter(|line| line.contains(":0:"))
+            .collect();
+        assert_eq!(modes.len(), 2, "{transcript}");
         assert_eq!(modes[0], modes[1]);
-        let after = said.split("\x1b[?1049l").nth(1).unwrap();
-        assert!(after.contains("\x1b[?25h"), "{said:?}");
+        let after = transcript.split("\x1b[?1049l").nth(1).unwrap();
+        assert!(after.contains("\x1b[?25h"), "{transcript:?}");
         assert!(
             after.contains("the process ends: the queue is gone"),
-            "{said:?}"
+            "{transcript:?}"
         );
     }
 }

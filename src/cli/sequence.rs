@@ -16,7 +16,7 @@ use super::output::Output;
 use crate::client::{Client, ClientError, Consistency, ListQuery, Reads, Run};
 use crate::sequence::SequenceName;
 use crate::wire::{AlterBody, ColumnType, CreateBody, Number, SequenceBody, SequencesBody};
-use tables::{columns, ends, sentence, table};
+use tables::{describe_advance, exhaustion_table, list_table, table};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -76,11 +76,11 @@ const PAGE_MAX: NonZeroU32 = match NonZeroU32::new(1_000) {
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: SequenceCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum SequenceCommand {
     /// Make a sequence
     #[command(after_help = CREATE_EXAMPLES)]
     Create(Create),
@@ -219,14 +219,14 @@ struct Advance {
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     match args.verb {
-        Verb::Create(args) => create(&args, output)?,
-        Verb::Show(args) => show(&args, output)?,
-        Verb::List(args) => list(&args, output)?,
-        Verb::Alter(args) => alter(&args, output)?,
-        Verb::Advance(args) => advance(&args, output)?,
-        Verb::Retire(args) => retire(&args, output)?,
-        Verb::Import(args) => return import::run(&args, output),
-        Verb::Check(args) => return check::run(&args, output),
+        SequenceCommand::Create(args) => create(&args, output)?,
+        SequenceCommand::Show(args) => show(&args, output)?,
+        SequenceCommand::List(args) => list(&args, output)?,
+        SequenceCommand::Alter(args) => alter(&args, output)?,
+        SequenceCommand::Advance(args) => advance(&args, output)?,
+        SequenceCommand::Retire(args) => retire(&args, output)?,
+        SequenceCommand::Import(args) => return import::run(&args, output),
+        SequenceCommand::Check(args) => return check::run(&args, output),
     }
     Ok(Exit::Ok)
 }
@@ -246,19 +246,19 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     let changes = client.changes(args.change.run());
     let created = args
         .change
-        .done(block_on(changes.create_sequence(sequence, &settings))?)?;
+        .with_context(block_on(changes.create_sequence(sequence, &settings))?)?;
     let text = if created.fresh {
         format!("{sequence} created")
     } else {
         format!("{sequence} exists with these settings")
     };
-    args.change.tell(output, text, &created.sequence)
+    args.change.print_result(output, text, &created.sequence)
 }
 
 fn show(args: &Show, output: &Output) -> Result<(), CliError> {
     let client = args.read.connect.client()?;
     let read = args.read.of(&client).sequence(&args.sequence);
-    let sequence = block_on(read)?.map_err(CliError::about(&args.sequence))?;
+    let sequence = block_on(read)?.map_err(CliError::for_sequence(&args.sequence))?;
     output.data(table(&sequence), &sequence)
 }
 
@@ -267,9 +267,9 @@ fn list(args: &List, output: &Output) -> Result<(), CliError> {
     let reads = args.read.of(&client);
     let listed = block_on(args.collect(reads))??;
     let table = if args.near_end {
-        ends(&listed)
+        exhaustion_table(&listed)
     } else {
-        columns(&listed)
+        list_table(&listed)
     };
     output.data(table, &listed)?;
     if let Some(last) = &listed.next {
@@ -292,32 +292,32 @@ fn alter(args: &Alter, output: &Output) -> Result<(), CliError> {
     let changes = client.changes(args.change.run());
     let altered = args
         .change
-        .done(block_on(changes.alter_sequence(sequence, &body))?)?;
+        .with_context(block_on(changes.alter_sequence(sequence, &body))?)?;
     let (max_value, cache, max_lease) = (altered.max_value, altered.cache, altered.max_lease);
     let text =
         format!("{sequence} altered: max_value {max_value}, cache {cache}, max_lease {max_lease}");
-    args.change.tell(output, text, &altered)
+    args.change.print_result(output, text, &altered)
 }
 
 fn advance(args: &Advance, output: &Output) -> Result<(), CliError> {
     let client = args.change.connect.client()?;
     let changes = client.changes(args.change.run());
     let advance = changes.advance(&args.change.sequence, args.to);
-    let advanced = args.change.done(block_on(advance)?)?;
+    let advanced = args.change.with_context(block_on(advance)?)?;
     args.change.note_dry_run(output);
-    output.data(sentence(&advanced, args.change.run()), &advanced)
+    output.data(describe_advance(&advanced, args.change.run()), &advanced)
 }
 
 fn retire(args: &Change, output: &Output) -> Result<(), CliError> {
     let client = args.connect.client()?;
     let changes = client.changes(args.run());
-    let retired = args.done(block_on(changes.retire_sequence(&args.sequence))?)?;
+    let retired = args.with_context(block_on(changes.retire_sequence(&args.sequence))?)?;
     let name = &retired.sequence;
     let text = match retired.high {
         Some(high) => format!("{name} is retired: created again, it continues above {high}"),
         None => format!("{name} is retired: no value of it was granted"),
     };
-    args.tell(output, text, &retired)
+    args.print_result(output, text, &retired)
 }
 
 impl Change {
@@ -326,19 +326,19 @@ impl Change {
     }
 
     /// Names the sequence where it was not done.
-    fn done<T>(&self, answer: Result<T, ClientError>) -> Result<T, CliError> {
-        answer.map_err(CliError::about(&self.sequence))
+    fn with_context<T>(&self, result: Result<T, ClientError>) -> Result<T, CliError> {
+        result.map_err(CliError::for_sequence(&self.sequence))
     }
 
     /// Says what happened, or shows what the sequence would be.
-    fn tell(
+    fn print_result(
         &self,
         output: &Output,
-        happened: String,
+        message: String,
         sequence: &SequenceBody,
     ) -> Result<(), CliError> {
         match self.run() {
-            Run::Real => output.data(happened, sequence),
+            Run::Real => output.data(message, sequence),
             Run::Dry => {
                 self.note_dry_run(output);
                 output.data(table(sequence), sequence)
@@ -370,10 +370,10 @@ impl List {
             sequences: Vec::new(),
             next: self.after.clone(),
         };
-        let wanted = self.limit.map_or(u32::MAX, NonZeroU32::get);
+        let limit = self.limit.map_or(u32::MAX, NonZeroU32::get);
         loop {
             let have = u32::try_from(listed.sequences.len()).unwrap_or(u32::MAX);
-            let Some(left) = NonZeroU32::new(wanted.saturating_sub(have)) else {
+            let Some(left) = NonZeroU32::new(limit.saturating_sub(have)) else {
                 return Ok(listed);
             };
             let query = ListQuery {

@@ -19,14 +19,14 @@ use tokio::signal::{self, unix::SignalKind};
 use tokio::sync::oneshot;
 
 use self::bootstrap::BootstrapArgs;
-use self::numbers::Numbers;
-use self::protection::ProtectionFiles;
+use self::numbers::NumericOptions;
+use self::protection::SecurityFiles;
 use super::error::{CliError, Exit};
 use crate::browsers::WebOrigin;
 use crate::client::Client;
 use crate::server;
 use crate::server::config::{
-    API_LISTEN_DEFAULT, AutoCreate, ClusterFile, Config, Entry, Exposure, JoinWay,
+    API_LISTEN_DEFAULT, AutoCreate, ClusterFile, ClusterMode, Config, Exposure, JoinConfig,
     PEER_LISTEN_DEFAULT, QuotaRule, toml_reason,
 };
 use crate::server::telemetry::{self, LogFormat};
@@ -91,7 +91,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "FILE", env = "HIGHWATER_ADMIN_TOKEN_FILE")]
     pub(super) admin_token_file: Option<PathBuf>,
     #[command(flatten)]
-    protection: ProtectionFiles,
+    protection: SecurityFiles,
     /// Listen beyond this machine where nothing protects the node
     #[arg(long, value_name = "BOOL", env = "HIGHWATER_INSECURE", value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -157,7 +157,7 @@ pub(super) struct Args {
 /// The settings that a file can give. A flag or an environment variable goes before it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct FileSettings {
+struct ConfigFile {
     quota: Option<Vec<QuotaRule>>,
     allowed_origin: Option<Vec<WebOrigin>>,
     cluster: Option<PathBuf>,
@@ -202,7 +202,7 @@ pub(super) fn run(args: Args) -> Result<Exit, CliError> {
     let serving = runtime.spawn(serve(config));
     runtime
         .block_on(serving)
-        .unwrap_or_else(|ended| resume_unwind(ended.into_panic()))
+        .unwrap_or_else(|result| resume_unwind(result.into_panic()))
 }
 
 /// One thread has nobody to share its tasks with, and is a twentieth faster where it knows that.
@@ -224,13 +224,13 @@ async fn serve(config: Config) -> Result<Exit, CliError> {
         // The sender lives as long as this function.
         stopped.await.ok();
     });
-    let told_twice = async {
+    let second_signal = async {
         signals.next().await;
         stop.send(()).ok();
         signals.next().await;
     };
-    match select(pin!(node), pin!(told_twice)).await {
-        Either::Left((ended, _)) => ended.map(|()| Exit::Ok).map_err(CliError::Server),
+    match select(pin!(node), pin!(second_signal)).await {
+        Either::Left((result, _)) => result.map(|()| Exit::Ok).map_err(CliError::Server),
         Either::Right(((), _)) => Ok(Exit::Ok),
     }
 }
@@ -254,9 +254,9 @@ impl Signals {
     }
 }
 
-impl FileSettings {
-    fn protection(&mut self) -> ProtectionFiles {
-        ProtectionFiles {
+impl ConfigFile {
+    fn take_security_files(&mut self) -> SecurityFiles {
+        SecurityFiles {
             tls_cert: self.tls_cert.take(),
             tls_key: self.tls_key.take(),
             cluster_secret_file: self.cluster_secret_file.take(),
@@ -271,12 +271,12 @@ impl FileSettings {
 /// Flags and environment, then the file, then what the cluster file says, then the defaults.
 fn config(args: Args) -> Result<Config, CliError> {
     let mut file = match &args.config {
-        Some(path) => read_settings(path)?,
-        None => FileSettings::default(),
+        Some(path) => read_config_file(path)?,
+        None => ConfigFile::default(),
     };
-    let numbers = Numbers::of(&args, &file);
+    let numeric_options = NumericOptions::merge(&args, &file);
     let bootstrap = args.bootstrap.guard(&file)?;
-    let protection = args.protection.or(file.protection());
+    let protection = args.protection.or(file.take_security_files());
     let listen = args.listen.or(file.listen);
     let peer_listen = args.peer_listen.or(file.peer_listen);
     let data_dir = args.data_dir.or(file.data_dir);
@@ -302,7 +302,7 @@ fn config(args: Args) -> Result<Config, CliError> {
         ),
     };
     if !join.is_empty() {
-        if let Entry::Formation { .. } = config.entry {
+        if let ClusterMode::Formation { .. } = config.mode {
             return Err(CliError::usage(
                 "--join and --cluster exclude each other: a cluster that is there is joined, a new one formed",
             ));
@@ -314,17 +314,17 @@ fn config(args: Args) -> Result<Config, CliError> {
             Some(file) => nodes.ca_certificate(file).build()?,
             None => nodes.build()?,
         };
-        config.entry = Entry::Join(JoinWay {
+        config.mode = ClusterMode::Join(JoinConfig {
             urls: join,
-            authorities,
+            ca_file: authorities,
         });
     }
     config.bootstrap = bootstrap;
-    config.protection = protection.protection()?;
+    config.security = protection.into_config()?;
     config.api_listen = listen.unwrap_or(config.api_listen);
     config.peer_listen = peer_listen.unwrap_or(config.peer_listen);
     config.admin_listen = args.admin_listen.or(file.admin_listen);
-    config.refuse_same_address()?;
+    config.check_distinct_addresses()?;
     if args.insecure.or(file.insecure) == Some(true) {
         config.exposure = Exposure::Insecure;
     }
@@ -338,7 +338,7 @@ fn config(args: Args) -> Result<Config, CliError> {
     };
     config.audit_log = args.audit_log.or(file.audit_log);
     config.grant_log = args.grant_log.or(file.grant_log);
-    numbers.set(&mut config)?;
+    numeric_options.apply(&mut config)?;
     Ok(config)
 }
 
@@ -351,7 +351,7 @@ pub(super) fn address(given: &Option<Address>, default: &str) -> Result<Address,
     }
 }
 
-fn read_settings(path: &Path) -> Result<FileSettings, CliError> {
+fn read_config_file(path: &Path) -> Result<ConfigFile, CliError> {
     let name = path.display();
     let text = std::fs::read_to_string(path).map_err(|source| CliError::Open {
         name: name.to_string(),

@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::args::{Connect, block_on, parse_duration};
 use super::error::{CliError, Exit};
-use super::output::{Output, Table, or_dash, span};
+use super::output::{Output, Table, format_duration, or_dash};
 use crate::client::{BuildError, Client};
-use crate::secrets::{Draft, SecretError, TokenSecret};
+use crate::secrets::{SecretError, StagedSecret, TokenSecret};
 use crate::sequence::{Scope, Scopes, TokenLimits, TokenName};
 use crate::wire::{PutTokenBody, TokenBody, TokensBody};
 
@@ -72,11 +72,11 @@ Once this ends, nothing is leased or changed with it any more.";
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: TokenCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum TokenCommand {
     /// Make the token that nodes are started with, which may do everything; no node is asked
     #[command(after_help = GENERATE_EXAMPLES)]
     Generate {
@@ -181,7 +181,7 @@ struct SecretArgs {
 
 /// What a program is told of a token that has a new secret.
 #[derive(Debug, Serialize)]
-struct Made<'a> {
+struct IssuedToken<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<&'a str>,
     #[serde(flatten)]
@@ -190,40 +190,40 @@ struct Made<'a> {
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     match args.verb {
-        Verb::Generate { out } => {
-            let draft = Draft::write(&out, TokenSecret::generate().reveal());
-            let placed = draft.and_then(Draft::place);
+        TokenCommand::Generate { out } => {
+            let draft = StagedSecret::write(&out, TokenSecret::generate().reveal());
+            let placed = draft.and_then(StagedSecret::install);
             placed.map_err(BuildError::Token)?;
-            let text = format_args!("an admin's token is in {}", shown(&out));
+            let text = format_args!("an admin's token is in {}", display_path(&out));
             output.data(text, &json!({"file": out}))?;
         }
-        Verb::Create(args) => create(args, output)?,
-        Verb::List { connect } => {
+        TokenCommand::Create(args) => create(args, output)?,
+        TokenCommand::List { connect } => {
             let client = connect.client()?;
             let tokens = block_on(async { client.tokens().list().await })??;
             output.data(table(&tokens), &TokensBody { tokens })?;
         }
-        Verb::Show { name, connect } => {
+        TokenCommand::Show { name, connect } => {
             let client = connect.client()?;
             let token = block_on(async { client.tokens().get(&name).await })??;
             output.data(table(std::slice::from_ref(&token)), &token)?;
         }
-        Verb::Rotate {
+        TokenCommand::Rotate {
             name,
             overlap,
             secret,
             connect,
         } => {
-            let wish = PutTokenBody {
+            let request = PutTokenBody {
                 hash: String::new(),
                 scopes: None,
                 limits: None,
                 expires_in_seconds: None,
                 overlap_seconds: Some(overlap.as_secs()),
             };
-            put(&connect.client()?, (&name, wish), &secret, output)?;
+            issue_secret(&connect.client()?, (&name, request), &secret, output)?;
         }
-        Verb::SequenceLimit {
+        TokenCommand::SequenceLimit {
             name,
             limit,
             connect,
@@ -235,11 +235,11 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
                 &share,
             )?;
         }
-        Verb::Revoke { name, connect } => {
+        TokenCommand::Revoke { name, connect } => {
             let client = connect.client()?;
             let revoked = block_on(async { client.tokens().revoke(&name).await })??;
             output.data(format_args!("{name} is revoked"), &revoked)?;
-            warn(&revoked.unconfirmed, output);
+            warn_unconfirmed(&revoked.unconfirmed, output);
         }
     }
     Ok(Exit::Ok)
@@ -256,7 +256,7 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
         let path = path.clone();
         return Err(BuildError::Token(SecretError::Unwritable { path, source }).into());
     }
-    let wish = PutTokenBody {
+    let request = PutTokenBody {
         hash: String::new(),
         scopes: Some(scopes),
         limits: Some(TokenLimits {
@@ -268,13 +268,18 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
         expires_in_seconds: None,
         overlap_seconds: None,
     };
-    put(&args.connect.client()?, (&name, wish), &args.secret, output)
+    issue_secret(
+        &args.connect.client()?,
+        (&name, request),
+        &args.secret,
+        output,
+    )
 }
 
 /// Has a new secret accepted, and gives it to whoever asked.
-fn put(
+fn issue_secret(
     client: &Client,
-    (name, wish): (&TokenName, PutTokenBody),
+    (name, request): (&TokenName, PutTokenBody),
     args: &SecretArgs,
     output: &Output,
 ) -> Result<(), CliError> {
@@ -283,39 +288,39 @@ fn put(
     let draft = args
         .out
         .as_deref()
-        .map(|path| Draft::write(path, secret.reveal()));
+        .map(|path| StagedSecret::write(path, secret.reveal()));
     let draft = draft.transpose().map_err(BuildError::Token)?;
-    let wish = PutTokenBody {
+    let request = PutTokenBody {
         hash: blake3::Hash::from_bytes(secret.hash()).to_string(),
         expires_in_seconds: args.expires_in.map(|time| time.as_secs()),
-        ..wish
+        ..request
     };
-    let body = block_on(async { client.tokens().put(name, &wish).await })??;
+    let body = block_on(async { client.tokens().put(name, &request).await })??;
     let (scopes, unconfirmed) = (body.scopes.clone(), body.unconfirmed.clone());
     match (draft, &args.out) {
         (Some(draft), Some(path)) => {
             draft.replace().map_err(BuildError::Token)?;
-            let text = format_args!("{name} ({scopes}) is in {}", shown(path));
-            output.data(text, &Made { token: None, body })?;
+            let text = format_args!("{name} ({scopes}) is in {}", display_path(path));
+            output.data(text, &IssuedToken { token: None, body })?;
         }
         _ => {
             let token = Some(secret.reveal());
-            output.data(secret.reveal(), &Made { token, body })?;
+            output.data(secret.reveal(), &IssuedToken { token, body })?;
             output.note(format_args!(
                 "{name} ({scopes}): this secret is not shown again, so keep it where nobody else can read it"
             ));
         }
     }
-    warn(&unconfirmed, output);
+    warn_unconfirmed(&unconfirmed, output);
     Ok(())
 }
 
-fn shown(path: &Path) -> String {
+fn display_path(path: &Path) -> String {
     path.display().to_string()
 }
 
 /// Tells who may not know of a change yet.
-fn warn(unconfirmed: &[u64], output: &Output) {
+fn warn_unconfirmed(unconfirmed: &[u64], output: &Output) {
     for node in unconfirmed {
         output.note(format_args!(
             "node {node} does not answer: until it is back in touch it may show its own state to who could read it before"
@@ -330,12 +335,12 @@ fn table(tokens: &[TokenBody]) -> Table {
     let head = Table::new().row(["NAME", "SCOPES", "EXPIRES", "LAST USED"]);
     tokens.iter().fold(head, |table, token| {
         let expires = token.expires_at.map(|at| match at.checked_sub(now) {
-            Some(left) if 0 < left => format!("in {}", span(left)),
+            Some(left) if 0 < left => format!("in {}", format_duration(left)),
             _ => "expired".to_owned(),
         });
         let used = token
             .last_used_at
-            .map(|at| format!("{} ago", span(now.saturating_sub(at))));
+            .map(|at| format!("{} ago", format_duration(now.saturating_sub(at))));
         table.row([
             token.name.to_string(),
             token.scopes.to_string(),

@@ -5,21 +5,21 @@ use std::fmt::Display;
 
 use clap::error::{ContextKind, ContextValue};
 
-use super::error::{CliError, and_others};
-use super::sequence::marks::Place;
+use super::error::{CliError, other_lines_suffix};
+use super::sequence::marks::Location;
 use crate::client::ClientError;
 use crate::history::CheckError;
 use crate::sequence::SequenceName;
 
 /// The parts. Where an error has only the first, it says all in one sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct Diagnostic {
     pub(super) what: String,
     pub(super) why: Option<String>,
     pub(super) hint: Option<String>,
 }
 
-impl Told {
+impl Diagnostic {
     pub(super) fn new(what: impl Display) -> Self {
         Self {
             what: what.to_string(),
@@ -39,40 +39,41 @@ impl Told {
     }
 
     /// Of a call to the cluster.
-    fn by_client(error: &ClientError) -> Self {
-        let told = Self::new(error.what()).because(error.why());
+    fn from_client_error(error: &ClientError) -> Self {
+        let diagnostic = Self::new(error.what()).because(error.why());
         match (code(error), error.way_out()) {
             ("unknown_member" | "other_incarnation", _) => {
-                told.hint("see who is: highwater member list")
+                diagnostic.hint("see who is: highwater member list")
             }
-            ("unauthenticated", _) => {
-                told.hint("name the file of one that is: --token-file or HIGHWATER_TOKEN_FILE")
+            ("unauthenticated", _) => diagnostic
+                .hint("name the file of one that is: --token-file or HIGHWATER_TOKEN_FILE"),
+            ("unknown_token" | "token_exists", _) => {
+                diagnostic.hint("see all: highwater token list")
             }
-            ("unknown_token" | "token_exists", _) => told.hint("see all: highwater token list"),
             // A refusal by something that stands between has none.
-            (_, "") => told,
-            (_, way_out) => told.hint(way_out),
+            (_, "") => diagnostic,
+            (_, fix) => diagnostic.hint(fix),
         }
     }
 
     /// The same about one sequence.
-    fn about(sequence: &SequenceName, error: &ClientError) -> Self {
-        let told = Self::by_client(error);
-        let told = Self {
-            what: format!("{sequence}: {}", told.what),
-            ..told
+    fn for_sequence(sequence: &SequenceName, error: &ClientError) -> Self {
+        let diagnostic = Self::from_client_error(error);
+        let diagnostic = Self {
+            what: format!("{sequence}: {}", diagnostic.what),
+            ..diagnostic
         };
         match code(error) {
-            "unknown_sequence" => told.hint(format_args!(
+            "unknown_sequence" => diagnostic.hint(format_args!(
                 "check the name, or create it: highwater sequence create {sequence}"
             )),
-            "retired" => told.hint(format_args!(
+            "retired" => diagnostic.hint(format_args!(
                 "use another sequence, or create this one again: highwater sequence create {sequence}"
             )),
-            "sequence_exists" | "below_granted" => told.hint(format_args!(
+            "sequence_exists" | "below_granted" => diagnostic.hint(format_args!(
                 "see how it is: highwater sequence show {sequence}"
             )),
-            _ => told,
+            _ => diagnostic,
         }
     }
 }
@@ -87,8 +88,8 @@ fn code(error: &ClientError) -> &str {
 
 impl CliError {
     /// What the parser of arguments says, without its layout.
-    pub(super) fn not_parsed(mut error: clap::Error) -> Self {
-        let text = words(&error);
+    pub(super) fn from_clap(mut error: clap::Error) -> Self {
+        let text = clap_message(&error);
         let suggested = [
             ContextKind::SuggestedSubcommand,
             ContextKind::SuggestedArg,
@@ -104,67 +105,77 @@ impl CliError {
             }
             (Some(similar), _) => format!("write {similar}; "),
             (None, Some(usage)) => {
-                let usage = one_text(&usage.to_string());
+                let usage = collapse_whitespace(&usage.to_string());
                 format!("write {}; ", usage.trim_start_matches("Usage: "))
             }
             (None, None) => String::new(),
         };
         Self::Usage {
             text,
-            told: Told::new(words(&error)).hint(format_args!("{instead}--help tells more")),
+            diagnostic: Diagnostic::new(clap_message(&error))
+                .hint(format_args!("{instead}--help tells more")),
         }
     }
 
     /// The error as a person reads it.
-    pub(super) fn told(&self) -> Told {
+    pub(super) fn diagnostic(&self) -> Diagnostic {
         match self {
-            Self::Usage { told, .. } => told.clone(),
-            Self::Client(error) => Told::by_client(error),
-            Self::Sequence { sequence, source } => Told::about(sequence, source),
+            Self::Usage { diagnostic, .. } => diagnostic.clone(),
+            Self::Client(error) => Diagnostic::from_client_error(error),
+            Self::Sequence { sequence, source } => Diagnostic::for_sequence(sequence, source),
             Self::NotImported {
-                place,
+                location,
                 sequence,
                 done,
                 source,
-            } => not_imported(place, *done, Told::about(sequence, source), source),
+            } => import_diagnostic(
+                location,
+                *done,
+                Diagnostic::for_sequence(sequence, source),
+                source,
+            ),
             Self::NotReady { within, missing } => {
-                Told::new(format_args!("the cluster is not ready after {within:?}"))
+                Diagnostic::new(format_args!("the cluster is not ready after {within:?}"))
                     .because(missing)
                     .hint("start what is missing, or give it longer: --timeout")
             }
             Self::NoAnswer { within, last } => {
-                Told::new(format_args!("no node answered within {within:?}"))
+                Diagnostic::new(format_args!("no node answered within {within:?}"))
                     .because(last)
                     .hint("start the nodes, or correct their addresses: --url or HIGHWATER_URL")
             }
             Self::NoMember { node } => {
-                Told::new(format_args!("node {node} is no member of this cluster"))
+                Diagnostic::new(format_args!("node {node} is no member of this cluster"))
                     .hint("highwater cluster status shows who is")
             }
-            Self::NoCode { code } => Told::new(format_args!("no error has the code {code:?}"))
-                .hint("see all: highwater errors"),
-            Self::NoLearner => Told::new("no new node has joined")
+            Self::NoCode { code } => {
+                Diagnostic::new(format_args!("no error has the code {code:?}"))
+                    .hint("see all: highwater errors")
+            }
+            Self::NoLearner => Diagnostic::new("no new node has joined")
                 .hint("start one with highwater serve --join, then repeat this"),
             Self::List {
-                place,
+                location,
                 others,
                 source,
-            } => Told::new(format_args!(
-                "{place} is not understood{}",
-                and_others(*others)
+            } => Diagnostic::new(format_args!(
+                "{location} is not understood{}",
+                other_lines_suffix(*others)
             ))
             .because(one_line(source))
             .hint("nothing was sent: correct the list, then repeat this"),
-            Self::Exists { path } => Told::new(format_args!("{} is there already", path.display()))
-                .hint("choose another name, or replace it with --force"),
+            Self::Exists { path } => {
+                Diagnostic::new(format_args!("{} is there already", path.display()))
+                    .hint("choose another name, or replace it with --force")
+            }
             Self::Read { .. }
             | Self::Open { .. }
             | Self::Write { .. }
             | Self::Output { .. }
             | Self::Runtime { .. }
-            | Self::Check(CheckError::Open { .. } | CheckError::Aside { .. }) => caused(self),
+            | Self::Check(CheckError::Open { .. } | CheckError::Aside { .. }) => with_source(self),
             Self::Check(CheckError::Read { name, source }) => {
-                Told::new(format_args!("{name} is no history")).because(one_line(source))
+                Diagnostic::new(format_args!("{name} is no history")).because(one_line(source))
             }
             Self::SeveralLearners { .. }
             | Self::Undecided { .. }
@@ -176,45 +187,50 @@ impl CliError {
             | Self::Config(_)
             | Self::Init(_)
             | Self::Inspect(_)
-            | Self::Server(_) => Told::new(one_line(self)),
+            | Self::Server(_) => Diagnostic::new(one_line(self)),
         }
     }
 }
 
 /// An import that ended at this place of its list, where so many lines before it are done.
-fn not_imported(place: &Place, done: usize, told: Told, error: &ClientError) -> Told {
-    let what = format!("{place}: {}", told.what);
-    let told = Told { what, ..told };
+fn import_diagnostic(
+    location: &Location,
+    done: usize,
+    diagnostic: Diagnostic,
+    error: &ClientError,
+) -> Diagnostic {
+    let what = format!("{location}: {}", diagnostic.what);
+    let diagnostic = Diagnostic { what, ..diagnostic };
     let finish = match (done, error) {
-        (0, _) => return told,
+        (0, _) => return diagnostic,
         (_, ClientError::Refused { .. }) => "correct it, and run it again to finish",
         _ => "run it again to finish",
     };
-    told.hint(format_args!(
+    diagnostic.hint(format_args!(
         "{finish}: the {done} lines before are done and stay"
     ))
 }
 
 /// What cannot be done, because of what the system says.
-fn caused(error: &CliError) -> Told {
-    let told = Told::new(error);
+fn with_source(error: &CliError) -> Diagnostic {
+    let diagnostic = Diagnostic::new(error);
     match error.source() {
-        Some(source) => told.because(one_line(source)),
-        None => told,
+        Some(source) => diagnostic.because(one_line(source)),
+        None => diagnostic,
     }
 }
 
 /// What the parser says, without its layout and its reference to the help.
-fn words(error: &clap::Error) -> String {
-    let said = error.to_string();
-    let lines = said
+fn clap_message(error: &clap::Error) -> String {
+    let rendered = error.to_string();
+    let lines = rendered
         .trim_start_matches("error: ")
         .lines()
         .take_while(|line| !line.starts_with("For more information"));
-    one_text(&lines.collect::<Vec<_>>().join(" "))
+    collapse_whitespace(&lines.collect::<Vec<_>>().join(" "))
 }
 
-fn one_text(text: &str) -> String {
+fn collapse_whitespace(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 

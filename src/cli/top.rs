@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::args::{Connect, parse_duration};
 use super::error::{CliError, Exit};
-use super::output::{Format, Output, Readers};
+use super::output::{Format, Output, PipeState};
 use super::screen::Screen;
 use crate::chaos::interrupted;
 use crate::client::{Client, ClientError, Consistency, ListQuery};
@@ -68,21 +68,21 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 
 /// What the cluster says of itself at one moment.
 #[derive(Debug, Clone, Serialize)]
-struct Look {
+struct Sample {
     cluster: ClusterBody,
     /// Those that end first, first.
     sequences: Vec<SequenceBody>,
 }
 
 /// Looks at a cluster again and again.
-struct Watch {
+struct Poller {
     client: Client,
     prefix: Option<SequenceName>,
     /// Those near their end, where there are more sequences than a page has, and since when that is known.
     near_end: (Vec<SequenceBody>, Option<Instant>),
 }
 
-impl Watch {
+impl Poller {
     fn new(client: Client, prefix: Option<SequenceName>) -> Self {
         Self {
             client,
@@ -91,7 +91,7 @@ impl Watch {
         }
     }
 
-    async fn look(&mut self) -> Result<Look, ClientError> {
+    async fn sample(&mut self) -> Result<Sample, ClientError> {
         // Without a leader there is something to be seen, too.
         let reads = self.client.reads(Consistency::Local);
         let page = ListQuery {
@@ -111,42 +111,42 @@ impl Watch {
             *since = Some(Instant::now());
         }
         let known = near_end.iter().cloned().chain(listed.sequences);
-        Ok(Look {
+        Ok(Sample {
             cluster,
-            sequences: ending(known),
+            sequences: sort_by_exhaustion(known),
         })
     }
 }
 
 /// Those that end first, then the fullest. Of what is told twice the last counts.
-fn ending(known: impl Iterator<Item = SequenceBody>) -> Vec<SequenceBody> {
+fn sort_by_exhaustion(known: impl Iterator<Item = SequenceBody>) -> Vec<SequenceBody> {
     let known = known.map(|sequence| (sequence.sequence.clone(), sequence));
     let known: BTreeMap<SequenceName, SequenceBody> = known.collect();
     let mut sequences: Vec<SequenceBody> = known.into_values().collect();
     sequences.retain(|sequence| !sequence.retired);
-    let end = |sequence: &SequenceBody| match sequence.next {
+    let seconds_left = |sequence: &SequenceBody| match sequence.next {
         None => 0,
         Some(_) => sequence.exhausted_in_seconds.unwrap_or(u64::MAX),
     };
     sequences.sort_by(|one, other| {
         let fullest = other.used_ratio.total_cmp(&one.used_ratio);
-        end(one).cmp(&end(other)).then(fullest)
+        seconds_left(one).cmp(&seconds_left(other)).then(fullest)
     });
     sequences.truncate(SHOWN_MAX);
     sequences
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let watch = Watch::new(args.connect.client()?, args.prefix.clone());
+    let poller = Poller::new(args.connect.client()?, args.prefix.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .map_err(|source| CliError::Runtime { source })?;
     if output.format() == Format::Json {
-        runtime.block_on(args.print(watch, output))?;
+        runtime.block_on(args.print(poller, output))?;
     } else {
-        args.show(watch, &runtime)?;
+        args.show(poller, &runtime)?;
         // A look that is under way is of no use.
         runtime.shutdown_background();
     }
@@ -155,11 +155,11 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
 
 impl Args {
     /// Writes looks as long as somebody reads them.
-    async fn print(&self, mut watch: Watch, output: &Output) -> Result<(), CliError> {
+    async fn print(&self, mut poller: Poller, output: &Output) -> Result<(), CliError> {
         loop {
             let next = Instant::now() + self.interval;
-            let look = watch.look().await?;
-            if output.line(&look)? == Readers::Gone {
+            let sample = poller.sample().await?;
+            if output.line(&sample)? == PipeState::Closed {
                 return Ok(());
             }
             sleep_until(next).await;
@@ -167,33 +167,33 @@ impl Args {
     }
 
     /// Shows looks on a terminal until a person or a signal ends it.
-    fn show(&self, watch: Watch, runtime: &Runtime) -> Result<(), CliError> {
+    fn show(&self, poller: Poller, runtime: &Runtime) -> Result<(), CliError> {
         let entered = runtime.enter();
         // Before the terminal is taken, so that no signal leaves it so.
         let interrupted = interrupted();
         drop(entered);
-        let screen = Screen::take().ok_or_else(|| {
+        let screen = Screen::enter().ok_or_else(|| {
             CliError::usage("there is no terminal to show it on: --json prints an object a look")
         })?;
-        let (looks, seen) = channel(Seen::default());
-        let (client, interval) = (watch.client.clone(), self.interval);
+        let (updates, dashboard) = channel(Dashboard::default());
+        let (client, interval) = (poller.client.clone(), self.interval);
         runtime.spawn(async move {
             tokio::select! {
                 () = interrupted => {}
-                () = look_on(watch, interval, &looks) => {}
-                () = events::follow(&client, interval, &looks) => {}
+                () = poll_loop(poller, interval, &updates) => {}
+                () = events::follow(&client, interval, &updates) => {}
             }
         });
-        follow(screen, &seen).map_err(|source| CliError::Output { source })
+        event_loop(screen, &dashboard).map_err(|source| CliError::Output { source })
     }
 }
 
 /// What is known by now.
 #[derive(Debug, Clone, Default)]
-struct Seen {
-    look: Option<Look>,
+struct Dashboard {
+    sample: Option<Sample>,
     /// Why there is none since.
-    trouble: Option<String>,
+    last_error: Option<String>,
     /// Of the last looks, the newest first.
     loads: VecDeque<Load>,
     /// The newest first.
@@ -208,9 +208,9 @@ struct Load {
     p99: Duration,
 }
 
-impl Seen {
-    fn add(&mut self, look: Look) {
-        let members = || look.cluster.members.iter();
+impl Dashboard {
+    fn add(&mut self, sample: Sample) {
+        let members = || sample.cluster.members.iter();
         let rates = members().filter_map(|member| member.grants_per_second);
         let p99 =
             members().filter_map(|member| Duration::try_from_secs_f64(member.p99_ms? / 1e3).ok());
@@ -219,29 +219,29 @@ impl Seen {
             p99: p99.max().unwrap_or_default(),
         });
         self.loads.truncate(LOADS_MAX);
-        self.look = Some(look);
-        self.trouble = None;
+        self.sample = Some(sample);
+        self.last_error = None;
     }
 }
 
-async fn look_on(mut watch: Watch, interval: Duration, looks: &Sender<Seen>) {
+async fn poll_loop(mut poller: Poller, interval: Duration, updates: &Sender<Dashboard>) {
     loop {
         let next = Instant::now() + interval;
-        let look = watch.look().await;
-        looks.send_modify(|seen| match look {
-            Ok(look) => seen.add(look),
-            Err(error) => seen.trouble = Some(error.to_string()),
+        let sample = poller.sample().await;
+        updates.send_modify(|dashboard| match sample {
+            Ok(sample) => dashboard.add(sample),
+            Err(error) => dashboard.last_error = Some(error.to_string()),
         });
         sleep_until(next).await;
     }
 }
 
-fn follow(mut screen: Screen, seen: &Receiver<Seen>) -> io::Result<()> {
+fn event_loop(mut screen: Screen, dashboard: &Receiver<Dashboard>) -> io::Result<()> {
     // An error: a signal has ended whoever looks.
-    while seen.has_changed().is_ok() {
-        let now = seen.borrow().clone();
+    while dashboard.has_changed().is_ok() {
+        let now = dashboard.borrow().clone();
         screen.draw(|frame, colours| draw::draw(frame, &now, colours))?;
-        if screen.keys()?.into_iter().any(ends) {
+        if screen.keys()?.into_iter().any(is_quit_key) {
             break;
         }
     }
@@ -249,7 +249,7 @@ fn follow(mut screen: Screen, seen: &Receiver<Seen>) -> io::Result<()> {
 }
 
 /// Raw mode makes a key of what is a signal otherwise.
-fn ends(key: KeyEvent) -> bool {
+fn is_quit_key(key: KeyEvent) -> bool {
     match key.code {
         KeyCode::Char('c' | 'd') => key.modifiers.contains(KeyModifiers::CONTROL),
         KeyCode::Char('q') | KeyCode::Esc => true,

@@ -25,7 +25,7 @@ Exit codes: 0 it is so, 7 it was not so in time, 8 no node answered at all";
 /// How long one question may take.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// From one question to the next.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -53,7 +53,7 @@ struct Condition {
 
 /// How a cluster is, as far as it is waited for.
 #[derive(Debug, Serialize)]
-struct Seen {
+struct Readiness {
     leader: Option<u64>,
     voters: usize,
     reachable: usize,
@@ -63,25 +63,25 @@ struct Seen {
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let client = args.nodes.client(ATTEMPT_TIMEOUT.min(args.timeout))?;
-    let seen = block_on(args.wait(&client, output))?;
+    let readiness = block_on(args.wait(&client, output))?;
     output.progress("");
-    let seen = seen?;
-    output.data(seen.text(), &seen)?;
+    let readiness = readiness?;
+    output.data(readiness.text(), &readiness)?;
     Ok(Exit::Ok)
 }
 
 impl Args {
     /// Asks until it is so, or too late.
-    async fn wait(&self, client: &Client, output: &Output) -> Result<Seen, CliError> {
+    async fn wait(&self, client: &Client, output: &Output) -> Result<Readiness, CliError> {
         let within = self.timeout;
         let until = Instant::now() + within;
         loop {
-            let next = Instant::now() + PAUSE;
-            let late = match client.cluster().await {
+            let next = Instant::now() + POLL_INTERVAL;
+            let timeout_error = match client.cluster().await {
                 Ok(cluster) => {
-                    let seen = Seen::of(&cluster);
-                    let Some(missing) = self.condition.missing(&seen) else {
-                        return Ok(seen);
+                    let readiness = Readiness::of(&cluster);
+                    let Some(missing) = self.condition.missing(&readiness) else {
+                        return Ok(readiness);
                     };
                     CliError::NotReady { within, missing }
                 }
@@ -97,9 +97,12 @@ impl Args {
                 Err(refused) => return Err(refused.into()),
             };
             if until <= next {
-                return Err(late);
+                return Err(timeout_error);
             }
-            output.progress(format_args!("waiting: {}", or_dash(late.told().why)));
+            output.progress(format_args!(
+                "waiting: {}",
+                or_dash(timeout_error.diagnostic().why)
+            ));
             sleep_until(next).await;
         }
     }
@@ -107,13 +110,13 @@ impl Args {
 
 impl Condition {
     /// What is not so yet.
-    fn missing(&self, seen: &Seen) -> Option<String> {
-        let Seen {
+    fn missing(&self, readiness: &Readiness) -> Option<String> {
+        let Readiness {
             leader,
             voters,
             reachable,
             silent,
-        } = seen;
+        } = readiness;
         let majority = if self.ready { voters / 2 + 1 } else { 0 };
         let needed = self.members.unwrap_or(0).max(majority);
         if leader.is_none() {
@@ -123,27 +126,27 @@ impl Condition {
             return None;
         }
         let silent: Vec<String> = silent.iter().map(u64::to_string).collect();
-        let who = match &silent[..] {
+        let suffix = match &silent[..] {
             [] => String::new(),
             [one] => format!("; node {one} does not"),
             several => format!("; nodes {} do not", several.join(", ")),
         };
         Some(format!(
-            "of {voters} voters {reachable} answer, and {needed} must{who}"
+            "of {voters} voters {reachable} answer, and {needed} must{suffix}"
         ))
     }
 }
 
-impl Seen {
+impl Readiness {
     fn of(cluster: &ClusterBody) -> Self {
         let voters =
             || (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner);
-        let answers = |member: &&MemberBody| member.reachable == Some(true);
-        let silent = voters().filter(|member| !answers(member));
+        let is_reachable = |member: &&MemberBody| member.reachable == Some(true);
+        let silent = voters().filter(|member| !is_reachable(member));
         Self {
             leader: cluster.leader,
             voters: voters().count(),
-            reachable: voters().filter(answers).count(),
+            reachable: voters().filter(is_reachable).count(),
             silent: silent.map(|member| member.id).collect(),
         }
     }
@@ -169,9 +172,9 @@ mod tests {
         members: None,
     };
 
-    fn seen(leader: Option<u64>, voters: u64, silent: &[u64]) -> Seen {
+    fn readiness(leader: Option<u64>, voters: u64, silent: &[u64]) -> Readiness {
         let voters = usize::try_from(voters).unwrap();
-        Seen {
+        Readiness {
             leader,
             voters,
             reachable: voters - silent.len(),
@@ -180,33 +183,33 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_and_a_majority_are_ready() {
-        assert_eq!(READY.missing(&seen(Some(1), 1, &[])), None);
-        assert_eq!(READY.missing(&seen(Some(1), 3, &[2])), None);
+    fn ready_requires_leader_and_quorum() {
+        assert_eq!(READY.missing(&readiness(Some(1), 1, &[])), None);
+        assert_eq!(READY.missing(&readiness(Some(1), 3, &[2])), None);
         assert_eq!(
-            READY.missing(&seen(Some(1), 3, &[2, 3])).unwrap(),
+            READY.missing(&readiness(Some(1), 3, &[2, 3])).unwrap(),
             "of 3 voters 1 answer, and 2 must; nodes 2, 3 do not"
         );
         assert_eq!(
-            READY.missing(&seen(None, 3, &[])).unwrap(),
+            READY.missing(&readiness(None, 3, &[])).unwrap(),
             "there is no leader, so nobody knows which voters answer"
         );
     }
 
     #[test]
-    fn so_many_voters_as_are_named_must_answer() {
+    fn members_option_requires_that_many_reachable_voters() {
         let condition = Condition {
             ready: true,
             members: Some(3),
         };
 
-        assert_eq!(condition.missing(&seen(Some(1), 3, &[])), None);
+        assert_eq!(condition.missing(&readiness(Some(1), 3, &[])), None);
         assert_eq!(
-            condition.missing(&seen(Some(1), 3, &[2])).unwrap(),
+            condition.missing(&readiness(Some(1), 3, &[2])).unwrap(),
             "of 3 voters 2 answer, and 3 must; node 2 does not"
         );
         assert_eq!(
-            condition.missing(&seen(Some(1), 1, &[])).unwrap(),
+            condition.missing(&readiness(Some(1), 1, &[])).unwrap(),
             "of 1 voters 1 answer, and 3 must"
         );
     }

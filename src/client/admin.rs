@@ -13,14 +13,14 @@ impl Client {
     /// Like [`Client::cluster`], with the state of a pending restore.
     pub(crate) async fn cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
-        self.call(request).await?.understood(Some)
+        self.call(request).await?.parse_body(Some)
     }
 
     /// Declares that every sequence of the old cluster is accounted for.
     pub(crate) async fn finish_restore(&self) -> Result<FinishedRestoreBody, ClientError> {
         let path = "/v1/cluster/finish-restore".to_owned();
         let request = Request::new(Method::POST, path, Effect::Idempotent);
-        self.call(request).await?.understood(Some)
+        self.call(request).await?.parse_body(Some)
     }
 
     /// Returns a token's sequence limit, after setting it if `limit` is given.
@@ -35,6 +35,6 @@ impl Client {
             Some(limit) => Request::new(Method::PUT, path, Effect::Idempotent)
                 .with_body(&SetSequenceLimitBody { limit }),
         };
-        self.call(request).await?.understood(Some)
+        self.call(request).await?.parse_body(Some)
     }
 }

@@ -7,7 +7,7 @@ use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 use serde::de::DeserializeOwned;
 
-use super::call::{Effect, Length};
+use super::call::{Effect, ResponseMode};
 use super::error::{ClientError, Setback, SetbackReason};
 use super::nodes::NodeUrl;
 use super::transport::SendError;
@@ -15,17 +15,17 @@ use crate::trust;
 use crate::wire::{Problem, ProblemOutcome, REPLAYED_HEADER};
 
 /// The longest answer that is read. The largest is a cluster's list of members.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// The longest time a node may ask to be left alone.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 const NODE_HEADER: &str = "highwater-node";
 
 /// What one exchange means.
-pub(super) enum Exchange {
+pub(super) enum AttemptOutcome {
     /// The node did what was asked.
-    Done(Answer),
+    Success(SuccessResponse),
     /// The cluster says no.
-    Refused(Box<Problem>),
+    Rejected(Box<Problem>),
     /// It certainly did not happen: it may be sent again.
     NotApplied {
         reason: SetbackReason,
@@ -39,23 +39,23 @@ pub(super) enum Exchange {
 }
 
 /// A success, not yet understood.
-pub(super) struct Answer {
+pub(super) struct SuccessResponse {
     node: NodeUrl,
     effect: Effect,
     node_id: Option<u64>,
-    given_before: bool,
+    replayed: bool,
     status: StatusCode,
-    content: Content,
+    content: ResponseBody,
 }
 
 /// What there is of an answer's body.
-enum Content {
-    Whole(Vec<u8>),
+enum ResponseBody {
+    Buffered(Vec<u8>),
     /// It is read by whoever asked.
-    Coming(Response),
+    Streaming(Response),
 }
 
-impl Answer {
+impl SuccessResponse {
     pub(super) fn status(&self) -> StatusCode {
         self.status
     }
@@ -66,31 +66,31 @@ impl Answer {
     }
 
     /// Whether the request was carried out when it was sent before, under the same key.
-    pub(super) fn was_given_before(&self) -> bool {
-        self.given_before
+    pub(super) fn is_replay(&self) -> bool {
+        self.replayed
     }
 
     /// The body, parsed. A success that is not understood may have changed anything.
-    pub(super) fn understood<B: DeserializeOwned, T>(
+    pub(super) fn parse_body<B: DeserializeOwned, T>(
         self,
         parse: impl FnOnce(B) -> Option<T>,
     ) -> Result<T, ClientError> {
         let parsed = match &self.content {
-            Content::Whole(body) => serde_json::from_slice(body).ok().and_then(parse),
-            Content::Coming(_) => None,
+            ResponseBody::Buffered(body) => serde_json::from_slice(body).ok().and_then(parse),
+            ResponseBody::Streaming(_) => None,
         };
-        parsed.ok_or_else(|| self.not_understood())
+        parsed.ok_or_else(|| self.malformed_error())
     }
 
     /// The answer itself, whose body is still to be read, and the node that gives it.
-    pub(super) fn begun(self) -> Result<(NodeUrl, Response), ClientError> {
+    pub(super) fn into_stream(self) -> Result<(NodeUrl, Response), ClientError> {
         match self.content {
-            Content::Coming(response) => Ok((self.node, response)),
-            Content::Whole(_) => Err(self.not_understood()),
+            ResponseBody::Streaming(response) => Ok((self.node, response)),
+            ResponseBody::Buffered(_) => Err(self.malformed_error()),
         }
     }
 
-    fn not_understood(&self) -> ClientError {
+    fn malformed_error(&self) -> ClientError {
         ClientError::Unknown {
             last: Box::new(Setback {
                 node: self.node.clone(),
@@ -98,64 +98,64 @@ impl Answer {
                     status: self.status.as_u16(),
                 },
             }),
-            way_out: self.effect.way_out(),
+            way_out: self.effect.advice(),
         }
     }
 }
 
 /// What an answer means.
-pub(super) async fn receive(
+pub(super) async fn classify_response(
     response: Result<Response, SendError>,
     node: &NodeUrl,
-    (effect, length): (Effect, Length),
-) -> Exchange {
+    (effect, response_mode): (Effect, ResponseMode),
+) -> AttemptOutcome {
     let mut response = match response {
         Ok(response) => response,
-        Err(error) => return sending_failed(error),
+        Err(error) => return classify_send_error(error),
     };
     let status = response.status();
     let headers = response.headers().clone();
-    let done = |content| {
-        Exchange::Done(Answer {
+    let success = |content| {
+        AttemptOutcome::Success(SuccessResponse {
             node: node.clone(),
             effect,
             node_id: node_id(&headers),
-            given_before: headers.contains_key(REPLAYED_HEADER),
+            replayed: headers.contains_key(REPLAYED_HEADER),
             status,
             content,
         })
     };
-    if length == Length::Long && status.is_success() {
-        return done(Content::Coming(response));
+    if response_mode == ResponseMode::Streaming && status.is_success() {
+        return success(ResponseBody::Streaming(response));
     }
     let body = match read_body(&mut response).await {
         Ok(body) => body,
         // A refusal cut short may be an `unknown` cut short.
         Err(reason) => {
-            return Exchange::Unknown {
+            return AttemptOutcome::Unknown {
                 reason,
                 retry_after: None,
             };
         }
     };
     if status.is_success() {
-        return done(Content::Whole(body));
+        return success(ResponseBody::Buffered(body));
     }
     let retry_after = retry_after(&headers);
     match serde_json::from_slice::<Problem>(&body) {
-        Ok(problem) => judge(status, Box::new(problem), retry_after),
+        Ok(problem) => classify_problem(status, Box::new(problem), retry_after),
         Err(_) => {
             let reason = SetbackReason::Foreign {
                 status: status.as_u16(),
             };
             // Whatever stands between may have passed the request on, unless it says that it is the caller's fault.
             if status.is_server_error() {
-                Exchange::Unknown {
+                AttemptOutcome::Unknown {
                     reason,
                     retry_after,
                 }
             } else {
-                Exchange::NotApplied {
+                AttemptOutcome::NotApplied {
                     reason,
                     retry_after,
                 }
@@ -164,31 +164,35 @@ pub(super) async fn receive(
     }
 }
 
-fn judge(status: StatusCode, problem: Box<Problem>, retry_after: Option<Duration>) -> Exchange {
+fn classify_problem(
+    status: StatusCode,
+    problem: Box<Problem>,
+    retry_after: Option<Duration>,
+) -> AttemptOutcome {
     match problem.outcome {
-        ProblemOutcome::NotApplied if problem.retryable => Exchange::NotApplied {
+        ProblemOutcome::NotApplied if problem.retryable => AttemptOutcome::NotApplied {
             reason: SetbackReason::Problem(problem),
             retry_after,
         },
-        ProblemOutcome::NotApplied if status.is_server_error() => Exchange::NotApplied {
+        ProblemOutcome::NotApplied if status.is_server_error() => AttemptOutcome::NotApplied {
             reason: SetbackReason::Problem(problem),
             retry_after,
         },
-        ProblemOutcome::NotApplied => Exchange::Refused(problem),
-        ProblemOutcome::Unknown => Exchange::Unknown {
+        ProblemOutcome::NotApplied => AttemptOutcome::Rejected(problem),
+        ProblemOutcome::Unknown => AttemptOutcome::Unknown {
             reason: SetbackReason::Problem(problem),
             retry_after,
         },
     }
 }
 
-fn sending_failed(error: SendError) -> Exchange {
+fn classify_send_error(error: SendError) -> AttemptOutcome {
     match error {
-        SendError::NotConnected { cause } => Exchange::NotApplied {
+        SendError::NotConnected { cause } => AttemptOutcome::NotApplied {
             reason: SetbackReason::NotConnected { cause },
             retry_after: None,
         },
-        SendError::Lost { cause } => Exchange::Unknown {
+        SendError::Lost { cause } => AttemptOutcome::Unknown {
             reason: SetbackReason::Lost { cause },
             retry_after: None,
         },
@@ -200,7 +204,7 @@ async fn read_body(response: &mut Response) -> Result<Vec<u8>, SetbackReason> {
     loop {
         match response.chunk().await {
             Ok(None) => return Ok(body),
-            Ok(Some(chunk)) if body.len() + chunk.len() <= ANSWER_BYTES_MAX => {
+            Ok(Some(chunk)) if body.len() + chunk.len() <= RESPONSE_BYTES_MAX => {
                 body.extend_from_slice(&chunk);
             }
             Ok(Some(_)) => {
@@ -228,8 +232,8 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 
 /// What TLS says, or the innermost cause: the outer ones repeat the address.
 pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
-    if let Some(objection) = trust::objection(error) {
-        return objection;
+    if let Some(tls_error) = trust::describe_tls_failure(error) {
+        return tls_error;
     }
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -243,14 +247,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_may_ask_to_be_left_alone_for_a_minute_at_most() {
-        let asked = |text: &'static str| {
+    fn retry_after_is_capped_at_one_minute() {
+        let parse_delay = |text: &'static str| {
             let value = reqwest::header::HeaderValue::from_static(text);
             retry_after(&HeaderMap::from_iter([(RETRY_AFTER, value)]))
         };
 
-        assert_eq!(asked("5"), Some(Duration::from_secs(5)));
-        assert_eq!(asked("100000"), Some(RETRY_AFTER_MAX));
-        assert_eq!(asked("Mon, 30 Nov 2026 00:00:00 GMT"), None);
+        assert_eq!(parse_delay("5"), Some(Duration::from_secs(5)));
+        assert_eq!(parse_delay("100000"), Some(RETRY_AFTER_MAX));
+        assert_eq!(parse_delay("Mon, 30 Nov 2026 00:00:00 GMT"), None);
     }
 }

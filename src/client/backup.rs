@@ -11,7 +11,7 @@ use super::call::{Effect, Request};
 use super::{Client, ClientError, NodeUrl, Setback, SetbackReason};
 
 /// How long a node may take to the next piece, while others may wait for its table too.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A backup that is being received. Its end has a checksum, so one that ends too early is found out by whoever reads it.
 #[derive(Debug)]
@@ -37,7 +37,10 @@ impl Client {
 
     async fn download(&self, path: &str) -> Result<Download, ClientError> {
         let request = Request::new(Method::GET, path.to_owned(), Effect::None);
-        let (node, response) = self.call(request.with_long_answer()).await?.begun()?;
+        let (node, response) = self
+            .call(request.with_streaming_response())
+            .await?
+            .into_stream()?;
         Ok(Download { node, response })
     }
 }
@@ -54,7 +57,7 @@ impl Download {
     /// # Errors
     /// [`ClientError::Unavailable`] where they do not come.
     pub async fn piece(&mut self) -> Result<Option<Bytes>, ClientError> {
-        let reason = match timeout(PIECE_TIMEOUT, self.response.chunk()).await {
+        let reason = match timeout(CHUNK_TIMEOUT, self.response.chunk()).await {
             Ok(Ok(piece)) => return Ok(piece),
             Ok(Err(error)) => SetbackReason::Lost {
                 cause: root_cause(&error),
@@ -62,7 +65,7 @@ impl Download {
             Err(_elapsed) => SetbackReason::Elapsed,
         };
         Err(ClientError::Unavailable {
-            deadline: PIECE_TIMEOUT,
+            deadline: CHUNK_TIMEOUT,
             attempts: 1,
             last: Box::new(Setback {
                 node: self.node.clone(),

@@ -10,7 +10,7 @@ use super::credentials::Credentials;
 use super::fence::Fence;
 use super::nodes::{NodeUrl, NodeUrlError, Nodes};
 use super::per_process::PerProcess;
-use super::retries::Retries;
+use super::retries::RetryLimiter;
 use super::sequence::Registry;
 use super::state::{Shared, State};
 use super::{Client, FakeCluster};
@@ -136,7 +136,7 @@ impl ClientBuilder {
             .collect::<Result<Vec<NodeUrl>, _>>()?;
         let security = match &self.ca_certificate {
             None if !urls.iter().any(NodeUrl::is_secure) => Security::Plain,
-            authorities => Security::tls(authorities.as_deref())?,
+            ca_file => Security::tls(ca_file.as_deref())?,
         };
         let check = if self.fake.is_none() && (1 < count || self.cluster_id.is_some()) {
             ClusterCheck::enabled()
@@ -146,8 +146,8 @@ impl ClientBuilder {
         let nodes = Nodes::new(urls, self.spread).ok_or(BuildError::NoNodes)?;
         let credentials = match &self.token {
             None => Credentials::default(),
-            Some(Token::Text(token)) => Credentials::of(token),
-            Some(Token::File(file)) => Credentials::read(file)?,
+            Some(Token::Text(token)) => Credentials::from_token(token),
+            Some(Token::File(file)) => Credentials::from_file(file)?,
         };
         let shared = Shared {
             security,
@@ -156,7 +156,7 @@ impl ClientBuilder {
             credentials,
             fence: Fence::new(self.cluster_id),
             check,
-            retries: Retries::default(),
+            retries: RetryLimiter::default(),
             handles: Registry::default(),
         };
         Ok(Client {

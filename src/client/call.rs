@@ -7,9 +7,9 @@ use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::answer::{Answer, Exchange, receive};
+use super::answer::{AttemptOutcome, SuccessResponse, classify_response};
 use super::error::{ClientError, Setback, SetbackReason};
-use super::nodes::{NodeUrl, Others, Stop};
+use super::nodes::{Candidate, Fallback, NodeUrl};
 use super::{Client, IdempotencyKey, quota, to_json, transport};
 use crate::sequence::RangeCount;
 use crate::wire::{KEY_HEADER, Problem};
@@ -23,7 +23,7 @@ const MARGIN_MAX: Duration = Duration::from_millis(250);
 
 /// What the first node of several is given: an election takes half of it, so one that has not answered by then may be cut
 /// off. The next is given twice as much, because all may be busy, and each at most half of what is left.
-pub(super) const FIRST_SHARE: Duration = Duration::from_secs(1);
+pub(super) const FIRST_ATTEMPT_BUDGET: Duration = Duration::from_secs(1);
 
 /// What sending a request twice would do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(super) enum Effect {
 }
 
 impl Effect {
-    pub(super) fn way_out(self) -> &'static str {
+    pub(super) fn advice(self) -> &'static str {
         match self {
             Self::Keyed | Self::Cached => {
                 "lease again, which gives other values and leaves at the worst a gap"
@@ -51,11 +51,11 @@ impl Effect {
 
 /// How much an answer has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Length {
+pub(super) enum ResponseMode {
     /// So much that it is collected.
-    Short,
+    Buffered,
     /// So much that it is read piece by piece.
-    Long,
+    Streaming,
 }
 
 /// What is asked, of whichever node.
@@ -63,11 +63,11 @@ pub(super) enum Length {
 pub(super) struct Request {
     method: Method,
     path: String,
-    options: Vec<(&'static str, String)>,
+    query: Vec<(&'static str, String)>,
     body: Option<Vec<u8>>,
     key: Option<IdempotencyKey>,
     effect: Effect,
-    length: Length,
+    response_mode: ResponseMode,
     /// The deadline that the node receives, if it is shorter than the time for the attempt.
     node_timeout: Option<Duration>,
     /// The count of a lease that the caller can retry with fewer ids.
@@ -79,19 +79,19 @@ impl Request {
         Self {
             method,
             path,
-            options: Vec::new(),
+            query: Vec::new(),
             body: None,
             key: None,
             effect,
-            length: Length::Short,
+            response_mode: ResponseMode::Buffered,
             node_timeout: None,
             shrinkable: None,
         }
     }
 
     /// One more field of the query.
-    pub(super) fn with_option(mut self, name: &'static str, value: impl Into<String>) -> Self {
-        self.options.push((name, value.into()));
+    pub(super) fn with_query(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.query.push((name, value.into()));
         self
     }
 
@@ -102,8 +102,8 @@ impl Request {
     }
 
     /// Its answer is not collected.
-    pub(super) fn with_long_answer(mut self) -> Self {
-        self.length = Length::Long;
+    pub(super) fn with_streaming_response(mut self) -> Self {
+        self.response_mode = ResponseMode::Streaming;
         self
     }
 
@@ -126,17 +126,17 @@ impl Request {
 
     /// Whether a smaller lease is better than waiting for a rate quota: this lease needs more than one second's quota, or other
     /// workers used up the quota while it waited.
-    fn should_shrink(&self, problem: &Problem, stop: Stop<'_>) -> bool {
+    fn should_shrink(&self, problem: &Problem, candidate: Candidate<'_>) -> bool {
         let limits = self.shrinkable.zip(quota::ids_per_second(problem));
         limits.is_some_and(|(count, rate)| {
-            RangeCount::ONE < count && (rate < count.get() || stop.is_retry())
+            RangeCount::ONE < count && (rate < count.get() || candidate.is_retry())
         })
     }
 }
 
 /// What a call has been through so far.
 #[derive(Debug, Default)]
-struct Trail {
+struct AttemptHistory {
     attempts: u32,
     last: Option<Box<Setback>>,
     /// The last setback after which the request may have happened.
@@ -144,72 +144,77 @@ struct Trail {
 }
 
 impl Client {
-    pub(super) async fn call(&self, request: Request) -> Result<Answer, ClientError> {
+    pub(super) async fn call(&self, request: Request) -> Result<SuccessResponse, ClientError> {
         let deadline = Instant::now() + self.deadline;
         let shared = self.shared();
         if shared.check.is_due() {
             Box::pin(self.check_cluster(deadline)).await?;
         }
         let known = shared.nodes.usable();
-        let mut tour = shared.nodes.tour(&known);
-        let mut trail = Trail::default();
+        let mut rotation = shared.nodes.rotation(&known);
+        let mut history = AttemptHistory::default();
         loop {
-            let stop = tour.next();
+            let candidate = rotation.next();
             let latest = deadline - NODE_TIMEOUT_MIN * 2;
-            if latest <= stop.not_before.max(Instant::now()) {
+            if latest <= candidate.not_before.max(Instant::now()) {
                 shared.check.repeat_if_provisional();
-                return Err(self.give_up(trail, stop, request.effect));
+                return Err(self.final_error(history, candidate, request.effect));
             }
-            sleep_until(stop.not_before).await;
-            trail.attempts += 1;
-            let share = share(tour.others(), trail.attempts, deadline);
-            let shown = shared.credentials.shown();
-            let exchange = self.attempt((&request, &shown), share, stop.url, deadline);
+            sleep_until(candidate.not_before).await;
+            history.attempts += 1;
+            let attempt_budget = attempt_budget(rotation.others(), history.attempts, deadline);
+            let authorization = shared.credentials.authorization();
+            let exchange = self.attempt(
+                (&request, &authorization),
+                attempt_budget,
+                candidate.url,
+                deadline,
+            );
             let exchange = exchange.await;
             let retry_after = match exchange {
-                Exchange::Done(answer) => {
-                    tour.arrived(stop);
-                    return Ok(answer);
+                AttemptOutcome::Success(response) => {
+                    rotation.record_response(candidate);
+                    return Ok(response);
                 }
-                Exchange::Refused(problem)
+                AttemptOutcome::Rejected(problem)
                     if problem.status == UNAUTHENTICATED
-                        && shared.credentials.renew(shown.as_ref()) =>
+                        && shared.credentials.reload(authorization.as_ref()) =>
                 {
                     continue;
                 }
-                Exchange::Refused(problem) => {
-                    tour.arrived(stop);
-                    let may_be_done = request.key.is_some() || request.effect == Effect::Cached;
-                    if trail.unknown.is_some() && may_be_done {
+                AttemptOutcome::Rejected(problem) => {
+                    rotation.record_response(candidate);
+                    let may_be_applied = request.key.is_some() || request.effect == Effect::Cached;
+                    if history.unknown.is_some() && may_be_applied {
                         // What was sent before may still be on its way, and find another state.
-                        trail.unknown = Some(stop.setback(SetbackReason::Problem(problem)));
-                        return Err(self.give_up(trail, stop, request.effect));
+                        history.unknown = Some(candidate.setback(SetbackReason::Problem(problem)));
+                        return Err(self.final_error(history, candidate, request.effect));
                     }
                     return Err(ClientError::Refused { problem });
                 }
-                Exchange::NotApplied {
+                AttemptOutcome::NotApplied {
                     reason: SetbackReason::Problem(problem),
                     ..
-                } if trail.unknown.is_none() && request.should_shrink(&problem, stop) => {
+                } if history.unknown.is_none() && request.should_shrink(&problem, candidate) => {
                     return Err(ClientError::Refused { problem });
                 }
-                Exchange::NotApplied {
+                AttemptOutcome::NotApplied {
                     reason,
                     retry_after,
                 } => {
-                    trail.last = Some(stop.setback(reason));
+                    history.last = Some(candidate.setback(reason));
                     retry_after
                 }
-                Exchange::Unknown {
+                AttemptOutcome::Unknown {
                     reason,
                     retry_after,
                 } => {
-                    trail.last = Some(stop.setback(reason));
-                    trail.unknown.clone_from(&trail.last);
+                    history.last = Some(candidate.setback(reason));
+                    history.unknown.clone_from(&history.last);
                     retry_after
                 }
             };
-            tour.leave(stop, retry_after);
+            rotation.record_failure(candidate, retry_after);
             sleep_until(shared.retries.reserve(Instant::now()).min(latest)).await;
         }
     }
@@ -217,32 +222,32 @@ impl Client {
     /// Asks one node. Its deadline lies inside ours, so that its own answer comes first.
     pub(super) async fn attempt(
         &self,
-        (request, shown): (&Request, &Option<HeaderValue>),
-        share: Duration,
+        (request, authorization): (&Request, &Option<HeaderValue>),
+        attempt_budget: Duration,
         node: &NodeUrl,
         deadline: Instant,
-    ) -> Exchange {
+    ) -> AttemptOutcome {
         let connections = match &self.state().connections {
             Ok(connections) => connections,
             Err(error) => {
                 let cause = error.to_string();
-                return Exchange::NotApplied {
+                return AttemptOutcome::NotApplied {
                     reason: SetbackReason::NotConnected { cause },
                     retry_after: None,
                 };
             }
         };
-        let margin = MARGIN_MAX.min(share / 5);
-        let node_timeout = share.saturating_sub(margin).max(NODE_TIMEOUT_MIN);
+        let margin = MARGIN_MAX.min(attempt_budget / 5);
+        let node_timeout = attempt_budget.saturating_sub(margin).max(NODE_TIMEOUT_MIN);
         let until = deadline.min(Instant::now() + node_timeout + margin);
         let node_timeout = request.node_timeout.unwrap_or(node_timeout);
         let mut url = node.join(&request.path);
         url.query_pairs_mut()
-            .extend_pairs(&request.options)
+            .extend_pairs(&request.query)
             .append_pair("timeout", &format!("{}ms", node_timeout.as_millis()));
         let mut builder = connections.request(request.method.clone(), url);
-        if let Some(shown) = shown {
-            builder = builder.header(AUTHORIZATION, shown);
+        if let Some(authorization) = authorization {
+            builder = builder.header(AUTHORIZATION, authorization);
         }
         if let Some(key) = &request.key {
             builder = builder.header(KEY_HEADER, key.as_str());
@@ -253,48 +258,53 @@ impl Client {
                 .body(body.clone());
         }
         let exchange = async {
-            receive(
+            classify_response(
                 transport::send(builder, connections, self.fake.as_ref()).await,
                 node,
-                (request.effect, request.length),
+                (request.effect, request.response_mode),
             )
             .await
         };
         timeout_at(until, exchange)
             .await
-            .unwrap_or(Exchange::Unknown {
+            .unwrap_or(AttemptOutcome::Unknown {
                 reason: SetbackReason::Elapsed,
                 retry_after: None,
             })
     }
 
-    fn give_up(&self, trail: Trail, stop: Stop<'_>, effect: Effect) -> ClientError {
-        match (trail.unknown, effect) {
+    fn final_error(
+        &self,
+        history: AttemptHistory,
+        candidate: Candidate<'_>,
+        effect: Effect,
+    ) -> ClientError {
+        match (history.unknown, effect) {
             (Some(last), Effect::Keyed | Effect::Cached | Effect::Idempotent) => {
                 ClientError::Unknown {
                     last,
-                    way_out: effect.way_out(),
+                    way_out: effect.advice(),
                 }
             }
             (_, Effect::None) | (None, _) => ClientError::Unavailable {
                 deadline: self.deadline,
-                attempts: trail.attempts,
-                last: trail
+                attempts: history.attempts,
+                last: history
                     .last
-                    .unwrap_or_else(|| stop.setback(SetbackReason::Elapsed)),
+                    .unwrap_or_else(|| candidate.setback(SetbackReason::Elapsed)),
             },
         }
     }
 }
 
 /// How much of the time this attempt may take.
-fn share(others: Others, attempt: u32, deadline: Instant) -> Duration {
+fn attempt_budget(fallback: Fallback, attempt: u32, deadline: Instant) -> Duration {
     let left = deadline.saturating_duration_since(Instant::now());
-    match others {
-        Others::None => left,
-        Others::Waiting => {
+    match fallback {
+        Fallback::None => left,
+        Fallback::Available => {
             let doubled = 2_u32.saturating_pow(attempt.saturating_sub(1));
-            FIRST_SHARE.saturating_mul(doubled).min(left / 2)
+            FIRST_ATTEMPT_BUDGET.saturating_mul(doubled).min(left / 2)
         }
     }
 }

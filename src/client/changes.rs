@@ -2,7 +2,7 @@
 
 use reqwest::{Method, StatusCode};
 
-use super::answer::Answer;
+use super::answer::SuccessResponse;
 use super::call::{Effect, Request};
 use super::{Client, ClientError, Created};
 use crate::sequence::SequenceName;
@@ -46,13 +46,13 @@ impl<'a> Changes<'a> {
     ) -> Result<Created, ClientError> {
         let request = self.request(Method::PUT, format!("/v1/sequences/{sequence}"));
         // If this call creates the sequence, any buffered ids are from before the name was retired.
-        let mut invalidation = self.invalidation(Stale::Ids, [sequence.clone()]);
-        let answer = invalidation.call(request.with_body(settings)).await?;
-        let fresh = answer.status() == StatusCode::CREATED;
+        let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
+        let response = invalidation.call(request.with_body(settings)).await?;
+        let fresh = response.status() == StatusCode::CREATED;
         if !fresh {
             invalidation.sequences.clear();
         }
-        answer.understood(|sequence| Some(Created { fresh, sequence }))
+        response.parse_body(|sequence| Some(Created { fresh, sequence }))
     }
 
     /// Changes settings; what the body leaves out stays.
@@ -65,9 +65,9 @@ impl<'a> Changes<'a> {
         changes: &AlterBody,
     ) -> Result<SequenceBody, ClientError> {
         let request = self.request(Method::PATCH, format!("/v1/sequences/{sequence}"));
-        let mut invalidation = self.invalidation(Stale::Settings, [sequence.clone()]);
-        let answer = invalidation.call(request.with_body(changes)).await?;
-        answer.understood(Some)
+        let mut invalidation = self.invalidation(InvalidationScope::Settings, [sequence.clone()]);
+        let response = invalidation.call(request.with_body(changes)).await?;
+        response.parse_body(Some)
     }
 
     /// Ends a sequence. Its name keeps its mark for ever: created again, it continues above.
@@ -79,8 +79,8 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
     ) -> Result<SequenceBody, ClientError> {
         let request = self.request(Method::DELETE, format!("/v1/sequences/{sequence}"));
-        let mut invalidation = self.invalidation(Stale::Ids, [sequence.clone()]);
-        invalidation.call(request).await?.understood(Some)
+        let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
+        invalidation.call(request).await?.parse_body(Some)
     }
 
     /// Raises a sequence's mark to at least `to`; it never falls.
@@ -96,9 +96,9 @@ impl<'a> Changes<'a> {
             to: Number::from(to),
         };
         let request = self.request(Method::POST, format!("/v1/sequences/{sequence}/advance"));
-        let mut invalidation = self.invalidation(Stale::Ids, [sequence.clone()]);
-        let answer = invalidation.call(request.with_body(&body)).await?;
-        answer.understood(Some)
+        let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
+        let response = invalidation.call(request.with_body(&body)).await?;
+        response.parse_body(Some)
     }
 
     /// Makes sequences that are not there, and raises the marks of all, each by itself: 1 to [`crate::IMPORT_PARTS_MAX`] in one
@@ -113,9 +113,9 @@ impl<'a> Changes<'a> {
         let names = sequences
             .iter()
             .filter_map(|part| part.sequence.parse().ok());
-        let mut invalidation = self.invalidation(Stale::Ids, names);
-        let answer = invalidation.call(request.with_body(&sequences)).await?;
-        let imported = answer.understood(|body: ImportsBody| {
+        let mut invalidation = self.invalidation(InvalidationScope::Ids, names);
+        let response = invalidation.call(request.with_body(&sequences)).await?;
+        let imported = response.parse_body(|body: ImportsBody| {
             (body.sequences.len() == sequences.len()).then_some(body.sequences)
         })?;
         invalidation.sequences.retain(|name| {
@@ -129,7 +129,7 @@ impl<'a> Changes<'a> {
 
     fn invalidation(
         self,
-        stale: Stale,
+        scope: InvalidationScope,
         sequences: impl IntoIterator<Item = SequenceName>,
     ) -> Invalidation<'a> {
         let sequences = match self.run {
@@ -138,7 +138,7 @@ impl<'a> Changes<'a> {
         };
         Invalidation {
             client: self.client,
-            stale,
+            scope,
             sequences,
         }
     }
@@ -146,14 +146,14 @@ impl<'a> Changes<'a> {
     fn request(self, method: Method, path: String) -> Request {
         match self.run {
             Run::Real => Request::new(method, path, Effect::Idempotent),
-            Run::Dry => Request::new(method, path, Effect::None).with_option("dry_run", "true"),
+            Run::Dry => Request::new(method, path, Effect::None).with_query("dry_run", "true"),
         }
     }
 }
 
 /// What a change makes obsolete in the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stale {
+enum InvalidationScope {
     /// The cached flag, size limits and errors.
     Settings,
     /// These, and the buffered ids.
@@ -164,13 +164,13 @@ enum Stale {
 #[derive(Debug)]
 struct Invalidation<'a> {
     client: &'a Client,
-    stale: Stale,
+    scope: InvalidationScope,
     sequences: Vec<SequenceName>,
 }
 
 impl Invalidation<'_> {
     /// Sends the change. If it was certainly not applied, nothing is invalidated.
-    async fn call(&mut self, request: Request) -> Result<Answer, ClientError> {
+    async fn call(&mut self, request: Request) -> Result<SuccessResponse, ClientError> {
         self.client.call(request).await.inspect_err(|error| {
             if error.outcome() == ProblemOutcome::NotApplied {
                 self.sequences.clear();
@@ -184,7 +184,7 @@ impl Drop for Invalidation<'_> {
         let shared = self.client.shared();
         for sequence in &self.sequences {
             shared.fence.forget_settings(sequence);
-            if self.stale == Stale::Ids {
+            if self.scope == InvalidationScope::Ids {
                 shared.handles.discard(sequence);
             }
             shared.handles.note_change(sequence);

@@ -94,7 +94,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if the nodes disagree or reject the token. [`ClientError::Unavailable`] if none responds.
     pub(super) async fn check_cluster(&self, deadline: Instant) -> Result<(), ClientError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let state = self.state();
         let Ok(mut failure) = timeout_at(deadline, state.check_lock.lock()).await else {
             return Err(self.unavailable(0, None));
@@ -105,7 +105,7 @@ impl Client {
         // The call itself needs time for one attempt.
         let latest = deadline - NODE_TIMEOUT_MIN * 2;
         if let Some((failed, error)) = &*failure
-            && begun < *failed
+            && started < *failed
             && (matches!(error, ClientError::Refused { .. }) || latest <= Instant::now())
         {
             return Err(error.clone());
@@ -126,7 +126,8 @@ impl Client {
         // Another cluster may reuse a learned address. The user cannot remove that address, so it is skipped without an error.
         let mut candidates = members.clone();
         candidates.retain(|(node, found)| {
-            shared.nodes.is_given(node) || !shared.fence.is_foreign(found.epoch, &found.cluster)
+            shared.nodes.is_configured(node)
+                || !shared.fence.is_foreign(found.epoch, &found.cluster)
         });
         let Some((node, selected)) = select(&candidates, &shared.fence)? else {
             for (_, report) in reports {

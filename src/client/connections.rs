@@ -18,7 +18,7 @@ use rustls::client::Resumption;
 
 use super::BuildError;
 use super::transport::SendError;
-use crate::trust::{self, AuthoritiesFile};
+use crate::trust::{self, CaFileVerifier};
 
 /// A node that does not take a connection within this time is passed over, though others may have longer.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ pub(super) const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Shorter than any node keeps an idle connection: a request on one that is just being closed has no known outcome.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
 
-const NAME: &str = concat!("highwater/", env!("CARGO_PKG_VERSION"));
+const CLIENT_USER_AGENT: &str = concat!("highwater/", env!("CARGO_PKG_VERSION"));
 
 /// Whether nodes are called over TLS.
 #[derive(Debug, Clone, Default)]
@@ -41,16 +41,16 @@ pub(crate) enum Security {
 
 impl Security {
     /// TLS to nodes whose certificates are from an authority in this file, or from one that the system believes.
-    pub(crate) fn tls(authorities: Option<&Path>) -> Result<Self, BuildError> {
+    pub(crate) fn tls(ca_file: Option<&Path>) -> Result<Self, BuildError> {
         let config = ClientConfig::builder_with_provider(trust::provider());
         let config = config
             .with_safe_default_protocol_versions()
             .map_err(|source| BuildError::Tls { source })?;
-        let config = match authorities {
+        let config = match ca_file {
             Some(file) => config
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(AuthoritiesFile::open(file)?)),
-            None => config.with_root_certificates(trust::system_authorities()),
+                .with_custom_certificate_verifier(Arc::new(CaFileVerifier::open(file)?)),
+            None => config.with_root_certificates(trust::system_root_store()),
         };
         let mut config = config.with_no_client_auth();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -58,12 +58,12 @@ impl Security {
     }
 
     /// Returns the same settings for a forked child, without the parent's TLS sessions and their lock.
-    pub(super) fn after_fork(&self, authorities: Option<&Path>) -> Self {
+    pub(super) fn after_fork(&self, ca_file: Option<&Path>) -> Self {
         let Self::Tls(inherited) = self else {
             return Self::Plain;
         };
         // The verifier of a CA file has a lock too. A child that dropped its privileges may be unable to reopen the file.
-        let reopened = authorities.and_then(|file| Self::tls(Some(file)).ok());
+        let reopened = ca_file.and_then(|file| Self::tls(Some(file)).ok());
         reopened.unwrap_or_else(|| {
             let mut config = ClientConfig::clone(inherited);
             config.resumption = Resumption::default();
@@ -87,7 +87,10 @@ impl Connections {
 
     /// One for each request, since a kept one may lead to a process that is gone.
     #[cfg(feature = "testing")]
-    pub(crate) fn never_kept(deadline: Duration, security: &Security) -> Result<Self, BuildError> {
+    pub(crate) fn without_keep_alive(
+        deadline: Duration,
+        security: &Security,
+    ) -> Result<Self, BuildError> {
         Self::with_idle(0, deadline, security)
     }
 
@@ -107,7 +110,7 @@ impl Connections {
             .connect_timeout(connect_timeout)
             .pool_max_idle_per_host(idle)
             .pool_idle_timeout(IDLE_TIME_MAX)
-            .user_agent(NAME)
+            .user_agent(CLIENT_USER_AGENT)
             .build()
             .map_err(|source| BuildError::Http { source })?;
         Ok(Self { http, https })
@@ -123,10 +126,10 @@ impl Connections {
         match &self.https {
             Some(https) if request.url().scheme() == "https" => {
                 let mut request = http::Request::try_from(request)?;
-                let name = HeaderValue::from_static(NAME);
+                let name = HeaderValue::from_static(CLIENT_USER_AGENT);
                 request.headers_mut().insert(USER_AGENT, name);
-                let answer = https.request(request).await?;
-                Ok(answer.map(Body::wrap).into())
+                let response = https.request(request).await?;
+                Ok(response.map(Body::wrap).into())
             }
             _ => Ok(self.http.execute(request).await?),
         }

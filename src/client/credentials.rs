@@ -14,16 +14,16 @@ pub(super) struct Credentials {
     file: Option<PathBuf>,
     /// The token that the client started with.
     initial: Option<HeaderValue>,
-    shown: RwLock<Option<HeaderValue>>,
+    authorization: RwLock<Option<HeaderValue>>,
 }
 
 impl Credentials {
     /// Shows this token for ever.
-    pub(super) fn of(token: &TokenSecret) -> Self {
+    pub(super) fn from_token(token: &TokenSecret) -> Self {
         Self {
             file: None,
             initial: header(token),
-            shown: RwLock::new(header(token)),
+            authorization: RwLock::new(header(token)),
         }
     }
 
@@ -31,42 +31,48 @@ impl Credentials {
     ///
     /// # Errors
     /// [`SecretError`] where that is no token, or not only this user's.
-    pub(super) fn read(file: &Path) -> Result<Self, SecretError> {
+    pub(super) fn from_file(file: &Path) -> Result<Self, SecretError> {
         let token = secrets::read_token(file)?;
         Ok(Self {
             file: Some(file.to_path_buf()),
-            ..Self::of(&token)
+            ..Self::from_token(&token)
         })
     }
 
     /// Returns a copy for a forked child, which may no longer be able to read the file. Never blocks.
     pub(super) fn after_fork(&self) -> Self {
-        let shown = self.shown.try_read();
-        let shown = shown.map_or_else(|_locked| self.initial.clone(), |shown| shown.clone());
+        let authorization = self.authorization.try_read();
+        let authorization = authorization.map_or_else(
+            |_locked| self.initial.clone(),
+            |authorization| authorization.clone(),
+        );
         Self {
             file: self.file.clone(),
             initial: self.initial.clone(),
-            shown: RwLock::new(shown),
+            authorization: RwLock::new(authorization),
         }
     }
 
     /// The value of the header `Authorization`.
-    pub(super) fn shown(&self) -> Option<HeaderValue> {
-        self.shown
+    pub(super) fn authorization(&self) -> Option<HeaderValue> {
+        self.authorization
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
 
     /// A node did not take what was shown. True where there is something else to show by now.
-    pub(super) fn renew(&self, refused: Option<&HeaderValue>) -> bool {
+    pub(super) fn reload(&self, rejected: Option<&HeaderValue>) -> bool {
         // Some bytes of a local file, and only after a refusal.
         let token = self.file.as_deref().map(secrets::read_token);
         let Some(Ok(token)) = token else { return false };
-        let renewed = header(&token);
-        let is_other = renewed.as_ref() != refused;
-        *self.shown.write().unwrap_or_else(PoisonError::into_inner) = renewed;
-        is_other
+        let reloaded = header(&token);
+        let has_changed = reloaded.as_ref() != rejected;
+        *self
+            .authorization
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = reloaded;
+        has_changed
     }
 }
 

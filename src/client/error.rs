@@ -105,7 +105,7 @@ impl ClientError {
                 "check that a majority of the nodes runs and that the addresses are right"
             }
             Self::Unknown { way_out, .. } => way_out,
-            Self::Fenced { reason, .. } => reason.way_out(),
+            Self::Fenced { reason, .. } => reason.advice(),
         }
     }
 

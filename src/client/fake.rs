@@ -57,7 +57,7 @@ pub struct FakeCluster {
 
 #[derive(Debug, Default)]
 struct State {
-    sequences: BTreeMap<SequenceName, Line>,
+    sequences: BTreeMap<SequenceName, FakeSequence>,
     /// What was granted under each key.
     keys: BTreeMap<String, Vec<GrantBody>>,
     fault: FakeFault,
@@ -67,7 +67,7 @@ struct State {
 }
 
 #[derive(Debug)]
-struct Line {
+struct FakeSequence {
     settings: Settings,
     high: Option<u64>,
 }
@@ -96,26 +96,26 @@ impl FakeCluster {
         self.state().leases
     }
 
-    pub(super) async fn answer(&self, request: &Request) -> Result<Response, SendError> {
+    pub(super) async fn handle(&self, request: &Request) -> Result<Response, SendError> {
         let fault = self.state().fault;
-        let told = |what: &str| format!("the cluster in memory is told to {what}");
+        let fault_message = |what: &str| format!("the cluster in memory is told to {what}");
         match fault {
-            FakeFault::None => Ok(self.carry_out(request)),
+            FakeFault::None => Ok(self.execute(request)),
             FakeFault::Unreachable => Err(SendError::NotConnected {
-                cause: told("be unreachable"),
+                cause: fault_message("be unreachable"),
             }),
             FakeFault::AnswersLost => {
-                drop(self.carry_out(request));
+                drop(self.execute(request));
                 Err(SendError::Lost {
-                    cause: told("lose its answers"),
+                    cause: fault_message("lose its answers"),
                 })
             }
             FakeFault::NotAnswered => pending().await,
         }
     }
 
-    fn carry_out(&self, request: &Request) -> Response {
-        self.state().answer(request).unwrap_or_else(refusal)
+    fn execute(&self, request: &Request) -> Response {
+        self.state().route(request).unwrap_or_else(error_response)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -124,34 +124,34 @@ impl FakeCluster {
 }
 
 /// Why it says no: status, code and what is wrong.
-type Refused = (u16, &'static str, String);
+type Rejection = (u16, &'static str, String);
 
 impl State {
-    fn answer(&mut self, request: &Request) -> Result<Response, Refused> {
+    fn route(&mut self, request: &Request) -> Result<Response, Rejection> {
         let path: Vec<&str> = request.url().path().split('/').skip(1).collect();
         match (request.method(), path.as_slice()) {
-            (&Method::PUT, ["v1", "sequences", name]) => self.create(parsed(name)?, request),
+            (&Method::PUT, ["v1", "sequences", name]) => self.create(parse_name(name)?, request),
             (&Method::GET, ["v1", "sequences", name]) => {
-                let name = parsed(name)?;
-                Ok(ok(200, &shown(&name, self.line(&name)?)))
+                let name = parse_name(name)?;
+                Ok(ok(200, &describe(&name, self.entry(&name)?)))
             }
             (&Method::POST, ["v1", "sequences", name, "leases"]) => {
                 let count = body::<LeaseBody>(request)?.count;
-                let grants = self.lease(&[(parsed(name)?, counted(count)?)], request)?;
+                let grants = self.lease(&[(parse_name(name)?, parse_count(count)?)], request)?;
                 Ok(respond(grants.map(|body| to_json(&body.grants.first()))))
             }
             (&Method::POST, ["v1", "leases"]) => {
                 let parts = body::<Vec<LeasePartBody>>(request)?;
                 let parts = parts
                     .iter()
-                    .map(|part| Ok((parsed(&part.sequence)?, counted(part.count)?)));
-                let parts: Vec<_> = parts.collect::<Result<_, Refused>>()?;
+                    .map(|part| Ok((parse_name(&part.sequence)?, parse_count(part.count)?)));
+                let parts: Vec<_> = parts.collect::<Result<_, Rejection>>()?;
                 Ok(respond(
                     self.lease(&parts, request)?.map(|body| to_json(&body)),
                 ))
             }
             (&Method::POST, ["v1", "sequences", name, "advance"]) => {
-                self.advance(&parsed(name)?, request)
+                self.advance(&parse_name(name)?, request)
             }
             _ => {
                 let detail = "the cluster in memory does not do this".to_owned();
@@ -160,7 +160,7 @@ impl State {
         }
     }
 
-    fn line(&mut self, name: &SequenceName) -> Result<&mut Line, Refused> {
+    fn entry(&mut self, name: &SequenceName) -> Result<&mut FakeSequence, Rejection> {
         let unknown = || {
             (
                 404,
@@ -171,21 +171,22 @@ impl State {
         self.sequences.get_mut(name).ok_or_else(unknown)
     }
 
-    fn create(&mut self, name: SequenceName, request: &Request) -> Result<Response, Refused> {
+    fn create(&mut self, name: SequenceName, request: &Request) -> Result<Response, Rejection> {
         let settings = settings(&body(request)?)?;
         let status = match self.sequences.get(&name) {
-            Some(line) if line.settings == settings => 200,
+            Some(entry) if entry.settings == settings => 200,
             Some(_) => {
                 let detail = format!("sequence {name} exists with other settings");
                 return Err((409, "sequence_exists", detail));
             }
             None => {
                 let high = None;
-                self.sequences.insert(name.clone(), Line { settings, high });
+                self.sequences
+                    .insert(name.clone(), FakeSequence { settings, high });
                 201
             }
         };
-        Ok(ok(status, &shown(&name, self.line(&name)?)))
+        Ok(ok(status, &describe(&name, self.entry(&name)?)))
     }
 
     /// All or none, once under one key.
@@ -193,22 +194,22 @@ impl State {
         &mut self,
         parts: &[(SequenceName, RangeCount)],
         request: &Request,
-    ) -> Result<http::Response<GrantsBody>, Refused> {
+    ) -> Result<http::Response<GrantsBody>, Rejection> {
         let key = request.headers().get(KEY_HEADER);
         let key = key.and_then(|key| key.to_str().ok()).map(ToOwned::to_owned);
         if let Some(grants) = key.as_ref().and_then(|key| self.keys.get(key)) {
             let grants = grants.clone();
-            let mut answer = answer(201, GrantsBody { grants });
+            let mut response = response(201, GrantsBody { grants });
             let yes = http::HeaderValue::from_static("true");
-            answer.headers_mut().insert(REPLAYED_HEADER, yes);
-            return Ok(answer);
+            response.headers_mut().insert(REPLAYED_HEADER, yes);
+            return Ok(response);
         }
         let marks: Vec<(SequenceName, Option<u64>)> = self
             .sequences
             .iter()
-            .map(|(name, line)| (name.clone(), line.high))
+            .map(|(name, entry)| (name.clone(), entry.high))
             .collect();
-        let grants: Result<Vec<GrantBody>, Refused> = parts
+        let grants: Result<Vec<GrantBody>, Rejection> = parts
             .iter()
             .map(|(name, count)| self.grant(name, *count))
             .collect();
@@ -219,32 +220,32 @@ impl State {
             }
             Err(_) => {
                 for (name, high) in marks {
-                    self.line(&name)?.high = high;
+                    self.entry(&name)?.high = high;
                 }
             }
         }
-        Ok(answer(201, GrantsBody { grants: grants? }))
+        Ok(response(201, GrantsBody { grants: grants? }))
     }
 
-    fn grant(&mut self, name: &SequenceName, count: RangeCount) -> Result<GrantBody, Refused> {
+    fn grant(&mut self, name: &SequenceName, count: RangeCount) -> Result<GrantBody, Rejection> {
         self.changes += 1;
         let index = self.changes;
-        let line = self.line(name)?;
-        let settings = line.settings;
+        let entry = self.entry(name)?;
+        let settings = entry.settings;
         let most = settings.max_lease();
         if most < count {
             let detail = format!("{name} gives at most {most} values at once, not {count}");
             return Err((400, "invalid_count", detail));
         }
-        let next = settings.next_above(line.high);
+        let next = settings.next_above(entry.high);
         let range = next.and_then(|next| Range::starting_at(next, count, settings.increment()));
         let range = range.filter(|range| range.last() <= settings.max_value());
         let Some(range) = range else {
-            let left = settings.remaining_above(line.high);
+            let left = settings.remaining_above(entry.high);
             let detail = format!("{name} has {left} values left, not {count}");
             return Err((409, "exhausted", detail));
         };
-        line.high = Some(range.last());
+        entry.high = Some(range.last());
         Ok(GrantBody {
             sequence: name.clone(),
             first: Number::new(range.first(), settings.id_form()),
@@ -259,29 +260,29 @@ impl State {
         })
     }
 
-    fn advance(&mut self, name: &SequenceName, request: &Request) -> Result<Response, Refused> {
+    fn advance(&mut self, name: &SequenceName, request: &Request) -> Result<Response, Rejection> {
         let to = body::<AdvanceBody>(request)?.to.get();
-        let line = self.line(name)?;
-        let (previous, form) = (line.high, line.settings.id_form());
-        line.high = previous.max(to);
-        let written = |mark: u64| Number::new(mark, form);
+        let entry = self.entry(name)?;
+        let (previous, form) = (entry.high, entry.settings.id_form());
+        entry.high = previous.max(to);
+        let to_number = |mark: u64| Number::new(mark, form);
         let advanced = AdvancedBody {
             sequence: name.clone(),
-            previous: previous.map(written),
-            high: line.high.map(written),
-            changed: line.high != previous,
+            previous: previous.map(to_number),
+            high: entry.high.map(to_number),
+            changed: entry.high != previous,
         };
         Ok(ok(200, &advanced))
     }
 }
 
-fn settings(body: &CreateBody) -> Result<Settings, Refused> {
-    let wrong = |detail: String| (400, "unsupported_setting", detail);
+fn settings(body: &CreateBody) -> Result<Settings, Rejection> {
+    let unsupported = |detail: String| (400, "unsupported_setting", detail);
     let default = Settings::default();
     let number = |number: Option<Number>, default: u64| match number {
         Some(number) => number
             .get()
-            .ok_or_else(|| wrong(format!("{number} is too large"))),
+            .ok_or_else(|| unsupported(format!("{number} is too large"))),
         None => Ok(default),
     };
     let max_lease = number(body.max_lease, default.max_lease().get().into())?;
@@ -289,15 +290,15 @@ fn settings(body: &CreateBody) -> Result<Settings, Refused> {
         number(body.start, default.start())?,
         number(body.increment, default.increment().get())?,
         number(body.max_value, default.max_value())?,
-        RangeCount::try_from(max_lease).map_err(|error| wrong(error.to_string()))?,
+        RangeCount::try_from(max_lease).map_err(|error| unsupported(error.to_string()))?,
     );
-    let settings = settings.map_err(|error| wrong(error.to_string()))?;
+    let settings = settings.map_err(|error| unsupported(error.to_string()))?;
     Ok(settings.with_cache(number(body.cache, default.cache())?))
 }
 
-fn shown(name: &SequenceName, line: &Line) -> SequenceBody {
-    let Line { settings, high } = line;
-    let written = |value: u64| Number::new(value, settings.id_form());
+fn describe(name: &SequenceName, entry: &FakeSequence) -> SequenceBody {
+    let FakeSequence { settings, high } = entry;
+    let to_number = |value: u64| Number::new(value, settings.id_form());
     let (all, left) = (
         settings.remaining_above(None),
         settings.remaining_above(*high),
@@ -305,13 +306,13 @@ fn shown(name: &SequenceName, line: &Line) -> SequenceBody {
     let used = u32::try_from((all - left) * 1_000_000 / all.max(1)).unwrap_or(u32::MAX);
     SequenceBody {
         sequence: name.clone(),
-        start: written(settings.start()),
+        start: to_number(settings.start()),
         increment: settings.increment().get().into(),
-        max_value: written(settings.max_value()),
+        max_value: to_number(settings.max_value()),
         cache: settings.cache(),
         max_lease: settings.max_lease().get(),
-        high: high.map(written),
-        next: settings.next_above(*high).map(written),
+        high: high.map(to_number),
+        next: settings.next_above(*high).map(to_number),
         remaining: Number::new(left, IdForm::Number),
         used_ratio: f64::from(used) / 1e6,
         ids_per_second: None,
@@ -321,23 +322,23 @@ fn shown(name: &SequenceName, line: &Line) -> SequenceBody {
     }
 }
 
-fn parsed(name: &str) -> Result<SequenceName, Refused> {
+fn parse_name(name: &str) -> Result<SequenceName, Rejection> {
     name.parse()
         .map_err(|error: crate::sequence::NameError| (400, "invalid_name", error.to_string()))
 }
 
-fn counted(count: Option<Number>) -> Result<RangeCount, Refused> {
+fn parse_count(count: Option<Number>) -> Result<RangeCount, Rejection> {
     let count = count.map_or(Some(1), Number::get).unwrap_or_default();
     RangeCount::try_from(count).map_err(|error| (400, "invalid_count", error.to_string()))
 }
 
-fn body<B: DeserializeOwned>(request: &Request) -> Result<B, Refused> {
+fn body<B: DeserializeOwned>(request: &Request) -> Result<B, Rejection> {
     let bytes = request.body().and_then(|body| body.as_bytes());
     serde_json::from_slice(bytes.unwrap_or(b"{}"))
         .map_err(|error| (400, "invalid_body", error.to_string()))
 }
 
-fn refusal((status, code, detail): Refused) -> Response {
+fn error_response((status, code, detail): Rejection) -> Response {
     let problem = Problem {
         kind: format!("urn:highwater:problem:{code}"),
         title: code.replace('_', " "),
@@ -354,15 +355,15 @@ fn refusal((status, code, detail): Refused) -> Response {
 }
 
 fn ok(status: u16, body: &impl Serialize) -> Response {
-    respond(answer(status, to_json(body)))
+    respond(response(status, to_json(body)))
 }
 
-fn respond(answer: http::Response<Vec<u8>>) -> Response {
-    answer.into()
+fn respond(response: http::Response<Vec<u8>>) -> Response {
+    response.into()
 }
 
-fn answer<B>(status: u16, body: B) -> http::Response<B> {
-    let mut answer = http::Response::new(body);
-    *answer.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::IM_A_TEAPOT);
-    answer
+fn response<B>(status: u16, body: B) -> http::Response<B> {
+    let mut response = http::Response::new(body);
+    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::IM_A_TEAPOT);
+    response
 }

@@ -43,7 +43,7 @@ pub enum FenceReason {
 
 impl FenceReason {
     /// What can be done about it.
-    pub(super) fn way_out(&self) -> &'static str {
+    pub(super) fn advice(&self) -> &'static str {
         match self {
             Self::NotAbove { .. } => {
                 "raise the sequence above all that was ever granted (highwater sequence advance)"
@@ -66,24 +66,24 @@ pub(super) enum ReportedBy {
 pub(super) struct Fence {
     /// The only cluster whose grants are accepted, if the user named one.
     pinned: Option<String>,
-    seen: Mutex<Seen>,
+    seen: Mutex<FenceState>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Seen {
+struct FenceState {
     /// The latest epoch, and the cluster that it was seen of.
-    history: Option<(u64, String)>,
+    current_cluster: Option<(u64, String)>,
     /// Whether a majority of the nodes has ever reported one cluster.
     confirmed: bool,
     /// The most recently leased sequences.
-    recent: BTreeMap<SequenceName, Known>,
+    recent: BTreeMap<SequenceName, SequenceState>,
     /// The previous contents of `recent`.
-    older: BTreeMap<SequenceName, Known>,
+    older: BTreeMap<SequenceName, SequenceState>,
 }
 
 /// What a client knows of a sequence by what it was granted.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Known {
+pub(super) struct SequenceState {
     /// The highest value so far: what is asked for from now on has to be above it.
     pub(super) highest: Option<u64>,
     /// Whether it had a cache.
@@ -112,14 +112,14 @@ impl Fence {
     /// Whether this is the client's current cluster, and the client has accepted grants.
     pub(super) fn has_grants_from(&self, cluster: &str) -> bool {
         let seen = self.lock();
-        let current = seen.history.as_ref();
+        let current = seen.current_cluster.as_ref();
         !seen.recent.is_empty() && current.is_some_and(|(_, current)| current == cluster)
     }
 
     /// Whether this cluster differs from the client's current one and has no higher epoch.
     pub(super) fn is_foreign(&self, epoch: u64, cluster: &str) -> bool {
         let seen = self.lock();
-        let current = seen.history.as_ref();
+        let current = seen.current_cluster.as_ref();
         current.is_some_and(|(highest, current)| epoch <= *highest && current != cluster)
     }
 
@@ -129,14 +129,14 @@ impl Fence {
         let has_majority = by == ReportedBy::Majority;
         let mut seen = self.lock();
         if seen.recent.is_empty() && (has_majority || !seen.confirmed) {
-            seen.history = None;
+            seen.current_cluster = None;
         }
         seen.confirmed |= has_majority;
         seen.remember_cluster(epoch, cluster);
     }
 
     /// What the grants so far say of a sequence.
-    pub(super) fn known(&self, sequence: &SequenceName) -> Known {
+    pub(super) fn sequence_state(&self, sequence: &SequenceName) -> SequenceState {
         let seen = self.lock();
         let known = seen.recent.get(sequence);
         let known = known.or_else(|| seen.older.get(sequence));
@@ -145,7 +145,7 @@ impl Fence {
 
     /// Forgets that a sequence is cached, because its settings have changed.
     pub(super) fn forget_settings(&self, sequence: &SequenceName) {
-        let Seen { recent, older, .. } = &mut *self.lock();
+        let FenceState { recent, older, .. } = &mut *self.lock();
         if let Some(known) = recent.get_mut(sequence).or_else(|| older.get_mut(sequence)) {
             known.cached = false;
         }
@@ -155,13 +155,17 @@ impl Fence {
     ///
     /// # Errors
     /// [`ClientError::Fenced`] where it is not, or is of a past epoch or another cluster.
-    pub(super) fn pass(&self, grant: Grant, before: Option<u64>) -> Result<Grant, ClientError> {
+    pub(super) fn admit(
+        &self,
+        grant: Grant,
+        previous_highest: Option<u64>,
+    ) -> Result<Grant, ClientError> {
         let mut seen = self.lock();
         let pinned = self.pinned().filter(|pinned| *pinned != grant.cluster());
         let other = pinned.map(|pinned| FenceReason::OtherCluster {
             seen: pinned.to_owned(),
         });
-        if let Some(reason) = other.or_else(|| seen.refusal(&grant, before)) {
+        if let Some(reason) = other.or_else(|| seen.violation(&grant, previous_highest)) {
             let grant = Box::new(grant);
             return Err(ClientError::Fenced { grant, reason });
         }
@@ -169,15 +173,15 @@ impl Fence {
         Ok(grant)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+    fn lock(&self) -> MutexGuard<'_, FenceState> {
         // Nothing panics while it is changed.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Seen {
-    fn refusal(&self, grant: &Grant, before: Option<u64>) -> Option<FenceReason> {
-        match &self.history {
+impl FenceState {
+    fn violation(&self, grant: &Grant, previous_highest: Option<u64>) -> Option<FenceReason> {
+        match &self.current_cluster {
             // Epochs never fall, however long an answer was under way.
             Some((epoch, _)) if grant.epoch() < *epoch => {
                 return Some(FenceReason::OldEpoch { seen: *epoch });
@@ -188,14 +192,14 @@ impl Seen {
             }
             _ => {}
         }
-        before
+        previous_highest
             .filter(|highest| grant.first() <= *highest)
             .map(|highest| FenceReason::NotAbove { highest })
     }
 
     fn remember_cluster(&mut self, epoch: u64, cluster: &str) {
-        if self.history.as_ref().map(|(epoch, _)| *epoch) < Some(epoch) {
-            self.history = Some((epoch, cluster.to_owned()));
+        if self.current_cluster.as_ref().map(|(epoch, _)| *epoch) < Some(epoch) {
+            self.current_cluster = Some((epoch, cluster.to_owned()));
         }
     }
 
@@ -247,7 +251,7 @@ mod tests {
             index: 1,
             cached: false,
         };
-        Grant::from_answer(body, None, name, RangeCount::constant(10)).unwrap()
+        Grant::from_response(body, None, name, RangeCount::constant(10)).unwrap()
     }
 
     fn reason(passed: Result<Grant, ClientError>) -> FenceReason {
@@ -258,66 +262,71 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_after_an_answer_has_to_be_above_it() {
+    fn grant_must_be_above_earlier_grants() {
         let fence = Fence::default();
-        let before = fence.known(&name()).highest;
-        fence.pass(grant(11, 1, "a"), before).unwrap();
+        let previous_highest = fence.sequence_state(&name()).highest;
+        fence.admit(grant(11, 1, "a"), previous_highest).unwrap();
 
-        let before = fence.known(&name()).highest;
+        let previous_highest = fence.sequence_state(&name()).highest;
 
-        assert_eq!(before, Some(20));
-        let repeated = fence.pass(grant(11, 1, "a"), before);
+        assert_eq!(previous_highest, Some(20));
+        let repeated = fence.admit(grant(11, 1, "a"), previous_highest);
         assert_eq!(reason(repeated), FenceReason::NotAbove { highest: 20 });
-        let overlapping = fence.pass(grant(20, 2, "b"), before).unwrap_err();
+        let overlapping = fence
+            .admit(grant(20, 2, "b"), previous_highest)
+            .unwrap_err();
         assert_eq!(
             overlapping.to_string(),
             "the cluster granted 20 to 29 of photos in epoch 2, which must not be used: it is not above 20, which this \
              client was granted before: the cluster was restored with too small an advance; raise the sequence above all \
              that was ever granted (highwater sequence advance)"
         );
-        fence.pass(grant(21, 1, "a"), before).unwrap();
+        fence.admit(grant(21, 1, "a"), previous_highest).unwrap();
     }
 
     #[test]
-    fn answers_of_leases_that_were_under_way_together_come_in_any_order() {
+    fn concurrent_grants_may_arrive_in_any_order() {
         let fence = Fence::default();
-        let before = [fence.known(&name()).highest, fence.known(&name()).highest];
+        let previous_highest = [
+            fence.sequence_state(&name()).highest,
+            fence.sequence_state(&name()).highest,
+        ];
 
-        fence.pass(grant(11, 1, "a"), before[0]).unwrap();
-        fence.pass(grant(1, 1, "a"), before[1]).unwrap();
+        fence.admit(grant(11, 1, "a"), previous_highest[0]).unwrap();
+        fence.admit(grant(1, 1, "a"), previous_highest[1]).unwrap();
 
-        assert_eq!(fence.known(&name()).highest, Some(20));
+        assert_eq!(fence.sequence_state(&name()).highest, Some(20));
     }
 
     #[test]
-    fn a_past_epoch_is_refused_whatever_its_values_are_and_however_long_it_was_under_way() {
+    fn grant_from_older_epoch_is_rejected() {
         let fence = Fence::default();
-        let before = fence.known(&name()).highest;
-        fence.pass(grant(1, 7, "b"), before).unwrap();
+        let previous_highest = fence.sequence_state(&name()).highest;
+        fence.admit(grant(1, 7, "b"), previous_highest).unwrap();
 
-        let late = fence.pass(grant(100, 6, "a"), before);
+        let late = fence.admit(grant(100, 6, "a"), previous_highest);
 
         assert_eq!(reason(late), FenceReason::OldEpoch { seen: 7 });
         // And a later one is what a restore makes.
-        fence.pass(grant(11, 8, "c"), Some(10)).unwrap();
+        fence.admit(grant(11, 8, "c"), Some(10)).unwrap();
     }
 
     #[test]
     fn full_fence_forgets_idle_sequences_and_keeps_active_ones() {
         let fence = Fence::default();
         let idle = |number: usize| format!("s{number}").parse::<SequenceName>().unwrap();
-        fence.pass(grant(101, 1, "a"), None).unwrap();
+        fence.admit(grant(101, 1, "a"), None).unwrap();
 
         for number in 0..=REMEMBERED_MAX {
             let granted = grant_of(&idle(number), 1, 1, "a");
-            fence.pass(granted, None).unwrap();
+            fence.admit(granted, None).unwrap();
             if number % 10_000 == 0 {
-                fence.pass(grant(1, 1, "a"), None).unwrap();
+                fence.admit(grant(1, 1, "a"), None).unwrap();
             }
         }
 
-        assert_eq!(fence.known(&idle(0)).highest, None);
-        assert_eq!(fence.known(&name()).highest, Some(110));
+        assert_eq!(fence.sequence_state(&idle(0)).highest, None);
+        assert_eq!(fence.sequence_state(&name()).highest, Some(110));
         let seen = fence.lock();
         assert!(seen.recent.len() + seen.older.len() <= REMEMBERED_MAX);
     }
@@ -326,35 +335,35 @@ mod tests {
     fn pinned_fence_rejects_another_cluster_of_any_epoch() {
         let fence = Fence::new(Some("a".to_owned()));
 
-        let restored = fence.pass(grant(1, 7, "b"), None);
+        let restored = fence.admit(grant(1, 7, "b"), None);
 
         let seen = "a".to_owned();
         assert_eq!(reason(restored), FenceReason::OtherCluster { seen });
-        fence.pass(grant(1, 1, "a"), None).unwrap();
+        fence.admit(grant(1, 1, "a"), None).unwrap();
     }
 
     #[test]
     fn child_inherits_the_fence_and_does_not_block_on_its_lock() {
         let fence = Fence::default();
-        fence.pass(grant(1, 1, "a"), None).unwrap();
-        assert_eq!(fence.after_fork().known(&name()).highest, Some(10));
+        fence.admit(grant(1, 1, "a"), None).unwrap();
+        assert_eq!(fence.after_fork().sequence_state(&name()).highest, Some(10));
 
         let _held = fence.lock();
 
-        assert_eq!(fence.after_fork().known(&name()).highest, None);
+        assert_eq!(fence.after_fork().sequence_state(&name()).highest, None);
     }
 
     #[test]
-    fn another_cluster_of_the_same_epoch_is_refused() {
+    fn grant_from_other_cluster_in_same_epoch_is_rejected() {
         let fence = Fence::default();
-        fence.pass(grant(1, 1, "a"), None).unwrap();
+        fence.admit(grant(1, 1, "a"), None).unwrap();
 
-        let other = fence.pass(grant(100, 1, "b"), None);
+        let other = fence.admit(grant(100, 1, "b"), None);
 
         let seen = "a".to_owned();
         assert_eq!(reason(other), FenceReason::OtherCluster { seen });
         assert_eq!(
-            fence.known(&name()).highest,
+            fence.sequence_state(&name()).highest,
             Some(10),
             "what is refused counts for nothing"
         );

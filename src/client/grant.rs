@@ -22,7 +22,7 @@ pub struct Created {
 
 impl Grant {
     /// The grant in a node's answer, or `None` where the answer is not one to this request.
-    pub(super) fn from_answer(
+    pub(super) fn from_response(
         body: GrantBody,
         node: Option<u64>,
         sequence: &SequenceName,
@@ -30,10 +30,10 @@ impl Grant {
     ) -> Option<Self> {
         let increment = body.increment.get()?.try_into().ok()?;
         let range = Range::starting_at(body.first.get()?, count, increment)?;
-        let asked_for = body.last.get() == Some(range.last())
+        let matches_request = body.last.get() == Some(range.last())
             && body.count == count.get()
             && body.sequence == *sequence;
-        asked_for.then_some(Self { body, range, node })
+        matches_request.then_some(Self { body, range, node })
     }
 
     /// The values.

@@ -69,7 +69,7 @@ impl Client {
             count: Some(u64::from(count.get()).into()),
         };
         let path = format!("/v1/sequences/{sequence}/leases");
-        let known = self.shared().fence.known(sequence);
+        let known = self.shared().fence.sequence_state(sequence);
         let post = |effect| Request::new(Method::POST, path, effect).with_body(&body);
         let request = match purpose {
             Purpose::Keyed(key) => post(Effect::Idempotent).with_key(key.clone()),
@@ -77,24 +77,25 @@ impl Client {
             _ if known.cached => post(Effect::Cached),
             _ => post(Effect::Keyed).with_key(IdempotencyKey::random()),
         };
-        let (request, before) = match purpose {
+        let (request, previous_highest) = match purpose {
             // The fence may have forgotten the sequence of an idle handle.
             Purpose::Refill(highest) => (request.shrinkable(count), known.highest.max(highest)),
             Purpose::Range | Purpose::Keyed(_) => (request, known.highest),
         };
-        let answer = self.call(request).await.inspect_err(|error| {
+        let response = self.call(request).await.inspect_err(|error| {
             // A cluster never forgets a name, so this response comes from another cluster.
             let code = error.problem().map(|problem| problem.code.as_str());
-            if before.is_some() && code == Some(ProblemCode::UnknownSequence.name()) {
+            if previous_highest.is_some() && code == Some(ProblemCode::UnknownSequence.name()) {
                 self.shared().check.repeat();
             }
         })?;
-        let node = answer.node_id();
+        let node = response.node_id();
         // Under a key of the caller's the same range is given again, however long ago it was granted first.
-        let again = matches!(purpose, Purpose::Keyed(_)) && answer.was_given_before();
-        let before = before.filter(|_| !again);
-        let grant = answer.understood(|body| Grant::from_answer(body, node, sequence, count))?;
-        self.accept(grant, before)
+        let is_replay = matches!(purpose, Purpose::Keyed(_)) && response.is_replay();
+        let previous_highest = previous_highest.filter(|_| !is_replay);
+        let grant =
+            response.parse_body(|body| Grant::from_response(body, node, sequence, count))?;
+        self.accept(grant, previous_highest)
     }
 
     /// Leases from several sequences in one commit: all of it or nothing. A sequence may be named more than once.
@@ -114,31 +115,33 @@ impl Client {
         let request = Request::new(Method::POST, path, Effect::Keyed)
             .with_key(IdempotencyKey::random())
             .with_body(&body);
-        let before = leases
+        let previous_highest = leases
             .iter()
-            .map(|(sequence, _)| self.shared().fence.known(sequence).highest);
-        let before: Vec<Option<u64>> = before.collect();
-        let answer = self.call(request).await?;
-        let node = answer.node_id();
-        let grants: Vec<Grant> = answer.understood(|body: GrantsBody| {
+            .map(|(sequence, _)| self.shared().fence.sequence_state(sequence).highest);
+        let previous_highest: Vec<Option<u64>> = previous_highest.collect();
+        let response = self.call(request).await?;
+        let node = response.node_id();
+        let grants: Vec<Grant> = response.parse_body(|body: GrantsBody| {
             if body.grants.len() != leases.len() {
                 return None;
             }
             let pairs = body.grants.into_iter().zip(leases);
             pairs
-                .map(|(grant, (sequence, count))| Grant::from_answer(grant, node, sequence, *count))
+                .map(|(grant, (sequence, count))| {
+                    Grant::from_response(grant, node, sequence, *count)
+                })
                 .collect()
         })?;
-        let grants = grants.into_iter().zip(before);
+        let grants = grants.into_iter().zip(previous_highest);
         grants
-            .map(|(grant, before)| self.accept(grant, before))
+            .map(|(grant, previous_highest)| self.accept(grant, previous_highest))
             .collect()
     }
 
     /// Passes a grant through the fence. A grant from another cluster triggers a new check of the node list.
-    fn accept(&self, grant: Grant, before: Option<u64>) -> Result<Grant, ClientError> {
+    fn accept(&self, grant: Grant, previous_highest: Option<u64>) -> Result<Grant, ClientError> {
         let shared = self.shared();
-        let passed = shared.fence.pass(grant, before);
+        let passed = shared.fence.admit(grant, previous_highest);
         if let Err(ClientError::Fenced { reason, .. }) = &passed
             && !matches!(reason, FenceReason::NotAbove { .. })
         {

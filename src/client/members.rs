@@ -25,8 +25,8 @@ impl<'a> Members<'a> {
     /// [`ClientError::Unavailable`] where no node answers.
     pub async fn list(self) -> Result<Vec<MemberBody>, ClientError> {
         let request = Request::new(Method::GET, PATH.to_owned(), Effect::None);
-        let answer = self.client.call(request).await?;
-        answer.understood(|body: MembersBody| Some(body.members))
+        let response = self.client.call(request).await?;
+        response.parse_body(|body: MembersBody| Some(body.members))
     }
 
     /// Asks for an id for a data directory, which gets the same one however often it asks.
@@ -35,8 +35,8 @@ impl<'a> Members<'a> {
     /// [`ClientError`]. Refused where the cluster has as many nodes as it may.
     pub async fn admit(self, node: &AdmitBody) -> Result<AdmittedBody, ClientError> {
         let request = Request::new(Method::POST, PATH.to_owned(), Effect::Idempotent);
-        let answer = self.client.call(request.with_body(node)).await?;
-        answer.understood(Some)
+        let response = self.client.call(request.with_body(node)).await?;
+        response.parse_body(Some)
     }
 
     /// Has a learner vote. True where it did not.
@@ -81,8 +81,8 @@ impl<'a> Members<'a> {
     }
 
     async fn send(self, request: Request) -> Result<bool, ClientError> {
-        let answer = self.client.call(request).await?;
-        answer.understood(|body: MemberChangedBody| Some(body.changed))
+        let response = self.client.call(request).await?;
+        response.parse_body(|body: MemberChangedBody| Some(body.changed))
     }
 }
 

@@ -144,9 +144,11 @@ impl Client {
     pub async fn learn_members(&self) -> Result<(), ClientError> {
         let members = self.cluster().await?.members;
         let first = self.first_node();
-        self.shared()
-            .nodes
-            .learn(members.iter().filter_map(|member| first.at(&member.api)));
+        self.shared().nodes.learn(
+            members
+                .iter()
+                .filter_map(|member| first.with_address(&member.api)),
+        );
         Ok(())
     }
 
@@ -260,7 +262,7 @@ impl Client {
         let path = "/v1/cluster/transfer-leader".to_owned();
         let request = Request::new(Method::POST, path, Effect::Idempotent);
         let answer = self.call(request.with_body(&TransferBody { to })).await?;
-        answer.understood(Some)
+        answer.parse_body(Some)
     }
 
     /// The cluster's members, and changes of them.
@@ -276,7 +278,7 @@ impl Client {
     pub async fn cluster(&self) -> Result<ClusterBody, ClientError> {
         let path = "/v1/cluster".to_owned();
         let request = Request::new(Method::GET, path, Effect::None);
-        self.call(request).await?.understood(Some)
+        self.call(request).await?.parse_body(Some)
     }
 }
 

@@ -29,7 +29,7 @@ impl NodeUrl {
     }
 
     /// A node of the same cluster, which is called in the same way.
-    pub(super) fn at(&self, address: &str) -> Option<Self> {
+    pub(super) fn with_address(&self, address: &str) -> Option<Self> {
         format!("{}://{address}", self.0.scheme()).parse().ok()
     }
 
@@ -42,23 +42,23 @@ impl NodeUrl {
 
 /// Where an address leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum AddressScope {
     /// To whichever machine asks.
     Loopback,
     /// Anywhere.
     Network,
     /// A node that listens on all its machine's addresses says none of them.
-    Nowhere,
+    Unspecified,
 }
 
 impl NodeUrl {
-    fn place(&self) -> Place {
+    fn scope(&self) -> AddressScope {
         let host = self.0.host_str().unwrap_or_default();
         match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-            Ok(address) if address.is_unspecified() => Place::Nowhere,
-            Ok(address) if address.is_loopback() => Place::Loopback,
-            Err(_) if host == "localhost" => Place::Loopback,
-            Ok(_) | Err(_) => Place::Network,
+            Ok(address) if address.is_unspecified() => AddressScope::Unspecified,
+            Ok(address) if address.is_loopback() => AddressScope::Loopback,
+            Err(_) if host == "localhost" => AddressScope::Loopback,
+            Ok(_) | Err(_) => AddressScope::Network,
         }
     }
 }
@@ -67,7 +67,7 @@ impl FromStr for NodeUrl {
     type Err = NodeUrlError;
 
     fn from_str(text: &str) -> Result<Self, NodeUrlError> {
-        let refuse = |reason| NodeUrlError {
+        let invalid = |reason| NodeUrlError {
             text: text.to_owned(),
             reason,
         };
@@ -76,9 +76,9 @@ impl FromStr for NodeUrl {
         } else {
             format!("http://{text}")
         };
-        let url = Url::parse(&full).map_err(|_reason| refuse(NodeUrlFault::Syntax))?;
+        let url = Url::parse(&full).map_err(|_reason| invalid(NodeUrlFault::Syntax))?;
         if !["http", "https"].contains(&url.scheme()) {
-            return Err(refuse(NodeUrlFault::Scheme));
+            return Err(invalid(NodeUrlFault::Scheme));
         }
         let bare = url.path() == "/"
             && url.query().is_none()
@@ -86,7 +86,7 @@ impl FromStr for NodeUrl {
             && url.username().is_empty()
             && url.password().is_none();
         if !bare || !url.has_host() {
-            return Err(refuse(NodeUrlFault::Parts));
+            return Err(invalid(NodeUrlFault::Parts));
         }
         Ok(Self(url))
     }
@@ -119,8 +119,8 @@ enum NodeUrlFault {
 /// All nodes, and where the next call begins.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    given: Known,
-    known: RwLock<Arc<Known>>,
+    configured: NodeList,
+    known: RwLock<Arc<NodeList>>,
     /// Known nodes that belong to another cluster.
     excluded: RwLock<Vec<NodeUrl>>,
     spread: Spread,
@@ -129,12 +129,12 @@ pub(super) struct Nodes {
 
 /// The nodes of one moment, at least one.
 #[derive(Debug, Clone)]
-pub(super) struct Known {
+pub(super) struct NodeList {
     first: NodeUrl,
     rest: Vec<NodeUrl>,
 }
 
-impl Known {
+impl NodeList {
     pub(super) fn first(&self) -> &NodeUrl {
         &self.first
     }
@@ -148,14 +148,14 @@ impl Nodes {
     /// `None` without an address.
     pub(super) fn new(urls: Vec<NodeUrl>, spread: Spread) -> Option<Self> {
         let mut urls = urls.into_iter();
-        let given = Known {
+        let configured = NodeList {
             first: urls.next()?,
             rest: urls.collect(),
         };
         Some(Self {
-            known: RwLock::new(Arc::new(given.clone())),
+            known: RwLock::new(Arc::new(configured.clone())),
             excluded: RwLock::default(),
-            given,
+            configured,
             spread,
             begin: AtomicUsize::new(0),
         })
@@ -165,10 +165,10 @@ impl Nodes {
     pub(super) fn after_fork(&self) -> Self {
         let known = match self.known.try_read() {
             Ok(known) => Arc::clone(&known),
-            Err(_locked) => Arc::new(self.given.clone()),
+            Err(_locked) => Arc::new(self.configured.clone()),
         };
         Self {
-            given: self.given.clone(),
+            configured: self.configured.clone(),
             known: RwLock::new(known),
             excluded: RwLock::default(),
             spread: self.spread,
@@ -177,7 +177,7 @@ impl Nodes {
     }
 
     /// Returns the nodes that a call may use: the known nodes, except those of another cluster.
-    pub(super) fn usable(&self) -> Arc<Known> {
+    pub(super) fn usable(&self) -> Arc<NodeList> {
         let known = self.known();
         let excluded = self.excluded.read().unwrap_or_else(PoisonError::into_inner);
         if excluded.is_empty() {
@@ -188,12 +188,12 @@ impl Nodes {
             return Arc::clone(&known);
         };
         let rest = usable.collect();
-        Arc::new(Known { first, rest })
+        Arc::new(NodeList { first, rest })
     }
 
     /// Whether the user listed this node.
-    pub(super) fn is_given(&self, node: &NodeUrl) -> bool {
-        self.given.iter().any(|given| given == node)
+    pub(super) fn is_configured(&self, node: &NodeUrl) -> bool {
+        self.configured.iter().any(|configured| configured == node)
     }
 
     /// Replaces the set of nodes that belong to another cluster.
@@ -204,33 +204,33 @@ impl Nodes {
 
     /// Makes sticky calls begin at this node.
     pub(super) fn prefer(&self, node: &NodeUrl) {
-        if let Some(place) = self.usable().iter().position(|url| url == node) {
-            self.begin_at(place);
+        if let Some(index) = self.usable().iter().position(|url| url == node) {
+            self.begin_at(index);
         }
     }
 
     /// Returns the given nodes, followed by the learned ones.
-    pub(super) fn known(&self) -> Arc<Known> {
+    pub(super) fn known(&self) -> Arc<NodeList> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(&known)
     }
 
     /// The addresses of the cluster's members, which are asked beside those that were given; those of former members are not.
     pub(super) fn learn(&self, members: impl IntoIterator<Item = NodeUrl>) {
-        let mut known = self.given.clone();
+        let mut known = self.configured.clone();
         let is_local = self
-            .given
+            .configured
             .iter()
-            .any(|given| given.place() == Place::Loopback);
+            .any(|configured| configured.scope() == AddressScope::Loopback);
         for member in members {
-            let can_be_called = match member.place() {
-                Place::Network => true,
+            let is_reachable = match member.scope() {
+                AddressScope::Network => true,
                 // On another machine that is somebody else.
-                Place::Loopback => is_local,
-                Place::Nowhere => false,
+                AddressScope::Loopback => is_local,
+                AddressScope::Unspecified => false,
             };
             let is_new = !known.iter().any(|known| *known == member);
-            if can_be_called && is_new && known.rest.len() + 1 < NODES_MAX {
+            if is_reachable && is_new && known.rest.len() + 1 < NODES_MAX {
                 known.rest.push(member);
             }
         }
@@ -238,67 +238,67 @@ impl Nodes {
     }
 
     /// The order of one call.
-    pub(super) fn tour<'a>(&'a self, known: &'a Known) -> Tour<'a> {
+    pub(super) fn rotation<'a>(&'a self, known: &'a NodeList) -> Rotation<'a> {
         let begin = match self.spread {
             Spread::Sticky => self.begin.load(Ordering::Relaxed),
             Spread::RoundRobin => self.begin.fetch_add(1, Ordering::Relaxed),
         };
         let count = known.rest.len() + 1;
         let now = Instant::now();
-        let stop = |(place, url)| Stop {
-            place,
-            rank: (place + count - begin % count) % count,
+        let candidate = |(index, url)| Candidate {
+            index,
+            rank: (index + count - begin % count) % count,
             url,
             not_before: now,
-            setbacks: 0,
+            failures: 0,
         };
-        Tour {
+        Rotation {
             nodes: self,
-            head: stop((0, &known.first)),
-            others: (1..).zip(&known.rest).map(stop).collect(),
+            head: candidate((0, &known.first)),
+            others: (1..).zip(&known.rest).map(candidate).collect(),
         }
     }
 
-    fn begin_at(&self, place: usize) {
+    fn begin_at(&self, index: usize) {
         if self.spread == Spread::Sticky {
-            self.begin.store(place, Ordering::Relaxed);
+            self.begin.store(index, Ordering::Relaxed);
         }
     }
 }
 
 /// One call's way over the nodes.
 #[derive(Debug)]
-pub(super) struct Tour<'a> {
+pub(super) struct Rotation<'a> {
     nodes: &'a Nodes,
-    head: Stop<'a>,
-    others: Vec<Stop<'a>>,
+    head: Candidate<'a>,
+    others: Vec<Candidate<'a>>,
 }
 
 /// Whether a call has another node to ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Others {
+pub(super) enum Fallback {
     /// It has not.
     None,
     /// It has: a part of its time is theirs.
-    Waiting,
+    Available,
 }
 
 /// A node as one call sees it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stop<'a> {
-    place: usize,
+pub(super) struct Candidate<'a> {
+    index: usize,
     /// Where it stands in this call's order.
     rank: usize,
     pub(super) url: &'a NodeUrl,
     /// It asked to be left alone until then, or had a setback.
     pub(super) not_before: Instant,
-    setbacks: u32,
+    failures: u32,
 }
 
-impl Stop<'_> {
+impl Candidate<'_> {
     /// Whether this call has already tried the node.
     pub(super) fn is_retry(&self) -> bool {
-        0 < self.setbacks
+        0 < self.failures
     }
 
     pub(super) fn setback(&self, reason: SetbackReason) -> Box<Setback> {
@@ -309,10 +309,10 @@ impl Stop<'_> {
     }
 }
 
-impl<'a> Tour<'a> {
+impl<'a> Rotation<'a> {
     /// The node to ask next, and from when on: another one at once, as long as there is one without a setback.
-    pub(super) fn next(&self) -> Stop<'a> {
-        let first = |one: Stop<'a>, other: &Stop<'a>| {
+    pub(super) fn next(&self) -> Candidate<'a> {
+        let first = |one: Candidate<'a>, other: &Candidate<'a>| {
             if (other.not_before, other.rank) < (one.not_before, one.rank) {
                 *other
             } else {
@@ -323,40 +323,44 @@ impl<'a> Tour<'a> {
     }
 
     /// Whether there is another node to ask.
-    pub(super) fn others(&self) -> Others {
+    pub(super) fn others(&self) -> Fallback {
         if self.others.is_empty() {
-            Others::None
+            Fallback::None
         } else {
-            Others::Waiting
+            Fallback::Available
         }
     }
 
     /// The node answered: later calls begin here.
-    pub(super) fn arrived(&self, stop: Stop<'a>) {
-        self.nodes.begin_at(stop.place);
+    pub(super) fn record_response(&self, candidate: Candidate<'a>) {
+        self.nodes.begin_at(candidate.index);
     }
 
     /// The node did not serve this call: it is asked again last, and not before the time it named.
-    pub(super) fn leave(&mut self, stop: Stop<'a>, retry_after: Option<Duration>) {
-        let wait = retry_after.unwrap_or_else(|| backoff(stop.setbacks));
+    pub(super) fn record_failure(
+        &mut self,
+        candidate: Candidate<'a>,
+        retry_after: Option<Duration>,
+    ) {
+        let wait = retry_after.unwrap_or_else(|| backoff(candidate.failures));
         // Workers that failed together shall not come back together.
         let wait = wait.mul_f64(rand::rng().random_range(1.0..1.25));
-        let left = Stop {
+        let left = Candidate {
             not_before: Instant::now() + wait,
-            setbacks: stop.setbacks + 1,
-            ..stop
+            failures: candidate.failures + 1,
+            ..candidate
         };
         let known = std::iter::once(&mut self.head).chain(&mut self.others);
-        for known in known.filter(|known| known.place == stop.place) {
+        for known in known.filter(|known| known.index == candidate.index) {
             *known = left;
         }
-        self.nodes.begin_at(self.next().place);
+        self.nodes.begin_at(self.next().index);
     }
 }
 
 /// How long a node is left alone after so many setbacks.
-pub(super) fn backoff(setbacks: u32) -> Duration {
-    let doubled = BACKOFF_FIRST.saturating_mul(1 << setbacks.min(10));
+pub(super) fn backoff(failures: u32) -> Duration {
+    let doubled = BACKOFF_FIRST.saturating_mul(1 << failures.min(10));
     doubled.min(BACKOFF_MAX)
 }
 
@@ -365,7 +369,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_left_alone_for_longer_each_time_up_to_a_bound() {
+    fn backoff_grows_up_to_its_limit() {
         let waits: Vec<_> = (0..20).map(backoff).collect();
 
         assert_eq!(waits[0], BACKOFF_FIRST);
@@ -378,8 +382,8 @@ mod tests {
     }
 
     /// Who is called where these were given, and then these were learned.
-    fn known(given: &[&str], learned: &[&[&str]]) -> Vec<String> {
-        let nodes = Nodes::new(urls(given), Spread::Sticky).unwrap();
+    fn known(configured: &[&str], learned: &[&[&str]]) -> Vec<String> {
+        let nodes = Nodes::new(urls(configured), Spread::Sticky).unwrap();
         for members in learned {
             nodes.learn(urls(members));
         }
@@ -387,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_called_beside_the_addresses_that_were_given() {
+    fn learned_members_extend_configured_addresses() {
         let all = known(&["a:1", "b:1"], &[&["b:1", "c:1", "d:1"]]);
         assert_eq!(
             all,
@@ -400,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_is_another_machine_to_this_one_is_not_learned() {
+    fn wildcard_and_remote_loopback_addresses_are_not_learned() {
         let members: &[&str] = &["127.0.0.1:2", "[::1]:2", "localhost:2", "0.0.0.0:2", "c:2"];
 
         assert_eq!(known(&["a:1"], &[members]), ["http://a:1", "http://c:2"]);
@@ -408,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_members_are_learned_than_a_client_may_have() {
+    fn learned_members_are_capped_at_nodes_max() {
         let members: Vec<String> = (1..=100).map(|port| format!("a:{port}")).collect();
         let members: Vec<&str> = members.iter().map(String::as_str).collect();
 
@@ -416,8 +420,8 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_a_host_and_a_port_with_or_without_a_scheme() {
-        for (text, shown) in [
+    fn address_parses_with_or_without_scheme() {
+        for (text, expected) in [
             ("http://127.0.0.1:7101", "http://127.0.0.1:7101"),
             ("http://127.0.0.1:7101/", "http://127.0.0.1:7101"),
             ("127.0.0.1:7101", "http://127.0.0.1:7101"),
@@ -425,12 +429,12 @@ mod tests {
             ("http://[::1]:7101", "http://[::1]:7101"),
             ("https://a.example:7101/", "https://a.example:7101"),
         ] {
-            assert_eq!(text.parse::<NodeUrl>().unwrap().to_string(), shown);
+            assert_eq!(text.parse::<NodeUrl>().unwrap().to_string(), expected);
         }
     }
 
     #[test]
-    fn what_is_no_address_is_refused_with_the_way_out() {
+    fn invalid_address_is_rejected_with_a_hint() {
         for (text, reason) in [
             (
                 "",

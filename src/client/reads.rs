@@ -53,7 +53,7 @@ impl<'a> Reads<'a> {
     /// [`ClientError::Refused`] where there is none of this name.
     pub async fn sequence(self, sequence: &SequenceName) -> Result<SequenceBody, ClientError> {
         let request = self.request(format!("/v1/sequences/{sequence}"));
-        self.client.call(request).await?.understood(Some)
+        self.client.call(request).await?.parse_body(Some)
     }
 
     /// One page of sequences, retired ones too. Its `next` is the `after` of the following page.
@@ -69,25 +69,25 @@ impl<'a> Reads<'a> {
             near_end,
         } = query;
         if let Some(prefix) = prefix {
-            request = request.with_option("prefix", prefix.as_str());
+            request = request.with_query("prefix", prefix.as_str());
         }
         if let Some(after) = after {
-            request = request.with_option("after", after.as_str());
+            request = request.with_query("after", after.as_str());
         }
         if let Some(limit) = limit {
-            request = request.with_option("limit", limit.to_string());
+            request = request.with_query("limit", limit.to_string());
         }
         if *near_end {
-            request = request.with_option("near_end", "true");
+            request = request.with_query("near_end", "true");
         }
-        self.client.call(request).await?.understood(Some)
+        self.client.call(request).await?.parse_body(Some)
     }
 
     fn request(self, path: String) -> Request {
         let request = Request::new(Method::GET, path, Effect::None);
         match self.consistency {
             Consistency::Linearizable => request,
-            Consistency::Local => request.with_option("consistency", "local"),
+            Consistency::Local => request.with_query("consistency", "local"),
         }
     }
 }

@@ -15,19 +15,19 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The retries of a client, over all its calls.
 #[derive(Debug, Default)]
-pub(super) struct Retries {
+pub(super) struct RetryLimiter {
     /// When all of them will be there again.
-    whole_at: Mutex<Option<Instant>>,
+    full_at: Mutex<Option<Instant>>,
 }
 
-impl Retries {
+impl RetryLimiter {
     /// From when on this retry may be made.
     pub(super) fn reserve(&self, now: Instant) -> Instant {
-        let mut whole_at = self.whole_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = whole_at.map_or(now, |whole_at| whole_at.max(now)) + RETRY_INTERVAL;
-        *whole_at = Some(next);
-        let at_once = RETRY_INTERVAL * RETRIES_MAX;
-        next.checked_sub(at_once).map_or(now, |from| from.max(now))
+        let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = full_at.map_or(now, |full_at| full_at.max(now)) + RETRY_INTERVAL;
+        *full_at = Some(next);
+        let burst = RETRY_INTERVAL * RETRIES_MAX;
+        next.checked_sub(burst).map_or(now, |from| from.max(now))
     }
 }
 
@@ -36,8 +36,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thousand_retries_are_made_at_once_and_then_one_a_millisecond() {
-        let retries = Retries::default();
+    fn retries_are_paced_after_the_burst() {
+        let retries = RetryLimiter::default();
         let now = Instant::now();
 
         let from: Vec<Duration> = (0..1_003).map(|_| retries.reserve(now) - now).collect();

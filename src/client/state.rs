@@ -11,7 +11,7 @@ use super::credentials::Credentials;
 use super::fence::Fence;
 use super::nodes::Nodes;
 use super::per_process::PerProcess;
-use super::retries::Retries;
+use super::retries::RetryLimiter;
 use super::sequence::{Background, Registry};
 use super::{BuildError, Client, OpenError};
 
@@ -24,7 +24,7 @@ pub(super) struct Shared {
     pub(super) credentials: Credentials,
     pub(super) fence: Fence,
     pub(super) check: ClusterCheck,
-    pub(super) retries: Retries,
+    pub(super) retries: RetryLimiter,
     pub(super) handles: Registry,
 }
 
@@ -67,7 +67,7 @@ impl State {
             credentials: parent.credentials.after_fork(),
             fence: parent.fence.after_fork(),
             check: parent.check.after_fork(),
-            retries: Retries::default(),
+            retries: RetryLimiter::default(),
             handles: Registry::default(),
         };
         let connections = Connections::new(deadline, &shared.security);

@@ -26,7 +26,7 @@ enum Reply {
     /// Reads the request and closes the connection.
     Close,
     /// Begins an answer with this status, and closes the connection.
-    Cut(u16),
+    Truncated(u16),
     /// Reads the request and never answers.
     Hang,
     /// Begins an answer, with this of its body, and never ends it.
@@ -35,7 +35,7 @@ enum Reply {
 
 /// What a stub was asked.
 #[derive(Clone)]
-struct Asked {
+struct RecordedRequest {
     /// The request line.
     line: String,
     key: Option<String>,
@@ -44,7 +44,7 @@ struct Asked {
 /// A node that answers from a list, the last entry for ever.
 struct Stub {
     address: SocketAddr,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
     probes: Arc<Mutex<Probes>>,
     _task: JoinSet<()>,
 }
@@ -56,7 +56,7 @@ struct Probes {
 }
 
 fn member_of(cluster: &str, epoch: u64) -> Reply {
-    answers(
+    http_reply(
         200,
         &format!("{{\"cluster\":\"{cluster}\",\"epoch\":{epoch}}}"),
     )
@@ -75,10 +75,10 @@ impl Stub {
     async fn start(replies: impl IntoIterator<Item = Reply>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let asked = Arc::new(Mutex::new(Vec::new()));
+        let requests = Arc::new(Mutex::new(Vec::new()));
         let replies = Arc::new(Mutex::new(replies.into_iter().collect::<VecDeque<_>>()));
         let mut task = JoinSet::new();
-        let seen = Arc::clone(&asked);
+        let seen = Arc::clone(&requests);
         let probes = Arc::new(Mutex::new(Probes {
             replies: [member_of("c", 1)].into(),
             count: 0,
@@ -94,7 +94,7 @@ impl Stub {
         });
         Self {
             address,
-            asked,
+            requests,
             probes,
             _task: task,
         }
@@ -108,22 +108,28 @@ impl Stub {
         self.probes.lock().unwrap().count
     }
 
-    fn asked(&self) -> Vec<String> {
-        let asked = self.asked.lock().unwrap();
-        asked.iter().map(|asked| asked.line.clone()).collect()
+    fn requests(&self) -> Vec<String> {
+        let requests = self.requests.lock().unwrap();
+        requests
+            .iter()
+            .map(|requests| requests.line.clone())
+            .collect()
     }
 
     /// The request keys of those requests that had one.
     fn keys(&self) -> Vec<String> {
-        let asked = self.asked.lock().unwrap();
-        asked.iter().filter_map(|asked| asked.key.clone()).collect()
+        let requests = self.requests.lock().unwrap();
+        requests
+            .iter()
+            .filter_map(|requests| requests.key.clone())
+            .collect()
     }
 }
 
 async fn serve(
     mut stream: TcpStream,
     replies: Arc<Mutex<VecDeque<Reply>>>,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
     probes: Arc<Mutex<Probes>>,
 ) {
     while let Some(request) = read_request(&mut stream).await {
@@ -132,7 +138,7 @@ async fn serve(
             probes.count += 1;
             next_reply(&mut probes.replies)
         } else {
-            asked.lock().unwrap().push(request);
+            requests.lock().unwrap().push(request);
             next_reply(&mut replies.lock().unwrap())
         };
         match reply {
@@ -150,7 +156,7 @@ async fn serve(
                 }
             }
             Reply::Close => return,
-            Reply::Cut(status) => {
+            Reply::Truncated(status) => {
                 let text = format!("HTTP/1.1 {status} X\r\ncontent-length: 100\r\n\r\n{{");
                 drop(stream.write_all(text.as_bytes()).await);
                 return;
@@ -166,7 +172,7 @@ async fn serve(
 }
 
 /// What is asked, with the whole request read.
-async fn read_request(stream: &mut TcpStream) -> Option<Asked> {
+async fn read_request(stream: &mut TcpStream) -> Option<RecordedRequest> {
     let mut bytes = Vec::new();
     loop {
         let text = String::from_utf8_lossy(&bytes).into_owned();
@@ -178,7 +184,7 @@ async fn read_request(stream: &mut TcpStream) -> Option<Asked> {
             };
             let length = header("content-length").map_or(0, |value| value.parse().unwrap());
             if length <= body.len() {
-                return Some(Asked {
+                return Some(RecordedRequest {
                     line: head.lines().next().unwrap().to_owned(),
                     key: header("idempotency-key"),
                 });
@@ -225,11 +231,11 @@ fn problem(status: u16, code: &str, outcome: ProblemOutcome) -> Problem {
     }
 }
 
-fn refused(status: u16, code: &str) -> Reply {
-    says(problem(status, code, ProblemOutcome::NotApplied), "")
+fn rejected(status: u16, code: &str) -> Reply {
+    problem_reply(problem(status, code, ProblemOutcome::NotApplied), "")
 }
 
-fn says(problem: Problem, headers: &str) -> Reply {
+fn problem_reply(problem: Problem, headers: &str) -> Reply {
     Reply::Http {
         status: problem.status,
         headers: headers.to_owned(),
@@ -238,11 +244,11 @@ fn says(problem: Problem, headers: &str) -> Reply {
 }
 
 fn unknown(status: u16) -> Reply {
-    says(problem(status, "timed_out", ProblemOutcome::Unknown), "")
+    problem_reply(problem(status, "timed_out", ProblemOutcome::Unknown), "")
 }
 
 /// An address where nothing listens: it was free a moment ago.
-async fn nobody() -> String {
+async fn unused_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap().to_string()
 }
@@ -251,7 +257,7 @@ fn client(nodes: impl IntoIterator<Item = String>) -> Client {
     Client::builder().nodes(nodes).build().unwrap()
 }
 
-fn of(stubs: &[&Stub]) -> Client {
+fn client_for(stubs: &[&Stub]) -> Client {
     client(stubs.iter().map(|stub| stub.address.to_string()))
 }
 
@@ -262,10 +268,10 @@ async fn lease(client: &Client) -> Result<Grant, ClientError> {
 }
 
 #[tokio::test]
-async fn a_grant_carries_what_the_node_says() {
+async fn grant_exposes_response_fields() {
     let stub = Stub::start([granted()]).await;
 
-    let grant = lease(&of(&[&stub])).await.unwrap();
+    let grant = lease(&client_for(&[&stub])).await.unwrap();
 
     assert_eq!((grant.first(), grant.last(), grant.increment()), (1, 3, 1));
     assert_eq!((grant.epoch(), grant.cluster()), (1, "c"));
@@ -274,7 +280,7 @@ async fn a_grant_carries_what_the_node_says() {
 }
 
 #[tokio::test]
-async fn the_node_is_given_a_deadline_inside_the_clients() {
+async fn node_timeout_is_shorter_than_client_deadline() {
     let stub = Stub::start([granted()]).await;
     let client = Client::builder()
         .nodes([stub.address.to_string()])
@@ -284,13 +290,13 @@ async fn the_node_is_given_a_deadline_inside_the_clients() {
 
     lease(&client).await.unwrap();
 
-    let millis = timeout_ms(&stub.asked()[0]);
+    let millis = timeout_ms(&stub.requests()[0]);
     assert!((500..2_000).contains(&millis), "{millis}");
 }
 
 /// The deadline that the node was given, in milliseconds.
-fn timeout_ms(asked: &str) -> u64 {
-    let millis = asked
+fn timeout_ms(requests: &str) -> u64 {
+    let millis = requests
         .strip_prefix("POST /v1/sequences/photos/leases?timeout=")
         .and_then(|rest| rest.strip_suffix("ms HTTP/1.1"));
     millis.unwrap().parse().unwrap()
@@ -298,10 +304,10 @@ fn timeout_ms(asked: &str) -> u64 {
 
 // etcd-io/etcd#8980: however long the deadline is, a node that says nothing is left soon.
 #[tokio::test]
-async fn of_several_nodes_each_is_given_twice_the_time_of_the_one_before() {
+async fn attempt_budget_doubles_with_each_node() {
     let busy = [
-        Stub::start([refused(503, "overloaded")]).await,
-        Stub::start([refused(503, "overloaded")]).await,
+        Stub::start([rejected(503, "overloaded")]).await,
+        Stub::start([rejected(503, "overloaded")]).await,
     ];
     let good = Stub::start([granted()]).await;
     let nodes = [&busy[0], &busy[1], &good];
@@ -313,7 +319,7 @@ async fn of_several_nodes_each_is_given_twice_the_time_of_the_one_before() {
 
     lease(&client).await.unwrap();
 
-    let given = nodes.map(|stub| timeout_ms(&stub.asked()[0]));
+    let given = nodes.map(|stub| timeout_ms(&stub.requests()[0]));
     assert_eq!(
         given,
         [800, 1_750, 3_750],
@@ -322,30 +328,30 @@ async fn of_several_nodes_each_is_given_twice_the_time_of_the_one_before() {
 }
 
 #[tokio::test]
-async fn another_node_is_asked_at_once_where_one_cannot_be_reached() {
+async fn unreachable_node_fails_over() {
     let stub = Stub::start([granted(), granted_from(4, "")]).await;
-    let client = client([nobody().await, stub.address.to_string()]);
+    let client = client([unused_address().await, stub.address.to_string()]);
 
     lease(&client).await.unwrap();
     lease(&client).await.unwrap();
 
-    assert_eq!(stub.asked().len(), 2);
+    assert_eq!(stub.requests().len(), 2);
 }
 
 #[tokio::test]
-async fn calls_stay_with_the_node_that_answered() {
-    let busy = Stub::start([refused(503, "overloaded")]).await;
+async fn calls_stick_to_the_responding_node() {
+    let busy = Stub::start([rejected(503, "overloaded")]).await;
     let good = Stub::start([granted(), granted_from(4, "")]).await;
-    let client = of(&[&busy, &good]);
+    let client = client_for(&[&busy, &good]);
 
     lease(&client).await.unwrap();
     lease(&client).await.unwrap();
 
-    assert_eq!((busy.asked().len(), good.asked().len()), (1, 2));
+    assert_eq!((busy.requests().len(), good.requests().len()), (1, 2));
 }
 
 #[tokio::test]
-async fn round_robin_begins_each_call_at_the_next_node() {
+async fn round_robin_starts_each_call_at_the_next_node() {
     let stubs = [
         Stub::start([granted(), granted_from(7, "")]).await,
         Stub::start([granted_from(4, ""), granted_from(10, "")]).await,
@@ -360,31 +366,31 @@ async fn round_robin_begins_each_call_at_the_next_node() {
         lease(&client).await.unwrap();
     }
 
-    assert_eq!(stubs[0].asked().len(), 2);
-    assert_eq!(stubs[1].asked().len(), 2);
+    assert_eq!(stubs[0].requests().len(), 2);
+    assert_eq!(stubs[1].requests().len(), 2);
 }
 
 #[tokio::test]
-async fn what_was_not_applied_is_asked_again_of_the_same_node_if_there_is_no_other() {
+async fn single_node_is_retried_after_not_applied() {
     let stub = Stub::start([
-        refused(503, "no_leader"),
-        refused(503, "no_leader"),
+        rejected(503, "no_leader"),
+        rejected(503, "no_leader"),
         granted(),
     ])
     .await;
 
-    lease(&of(&[&stub])).await.unwrap();
+    lease(&client_for(&[&stub])).await.unwrap();
 
-    assert_eq!(stub.asked().len(), 3);
+    assert_eq!(stub.requests().len(), 3);
 }
 
 /// What says nothing of whether the request happened.
-fn lost() -> [Reply; 6] {
+fn ambiguous_replies() -> [Reply; 6] {
     [
         Reply::Close,
         // Whether it happened would have stood in what did not come.
-        Reply::Cut(503),
-        Reply::Cut(201),
+        Reply::Truncated(503),
+        Reply::Truncated(201),
         unknown(504),
         unknown(500),
         Reply::Http {
@@ -396,17 +402,17 @@ fn lost() -> [Reply; 6] {
 }
 
 #[tokio::test]
-async fn a_lease_whose_answer_is_lost_is_sent_again_under_its_key_to_another_node() {
-    for reply in lost() {
+async fn lost_lease_is_retried_on_another_node_with_same_key() {
+    for reply in ambiguous_replies() {
         let stub = Stub::start([reply]).await;
         let other = Stub::start([granted(), granted_from(4, "")]).await;
-        let client = of(&[&stub, &other]);
+        let client = client_for(&[&stub, &other]);
 
         let first = lease(&client).await.unwrap();
         let second = lease(&client).await.unwrap();
 
         assert_eq!((first.first(), second.first()), (1, 4));
-        assert_eq!((stub.asked().len(), other.asked().len()), (1, 2));
+        assert_eq!((stub.requests().len(), other.requests().len()), (1, 2));
         let keys = [&stub, &other].map(|stub| stub.keys());
         assert_eq!(keys[0][0], keys[1][0], "one request, one key");
         assert_ne!(keys[1][0], keys[1][1], "another request, another key");
@@ -415,11 +421,11 @@ async fn a_lease_whose_answer_is_lost_is_sent_again_under_its_key_to_another_nod
 }
 
 #[tokio::test]
-async fn a_lease_has_the_key_that_its_caller_gives() {
+async fn keyed_lease_sends_the_callers_key() {
     let stub = Stub::start([Reply::Close, granted()]).await;
     let key = "order 17".parse().unwrap();
 
-    let leased = of(&[&stub])
+    let leased = client_for(&[&stub])
         .lease_keyed(&"photos".parse().unwrap(), RangeCount::constant(3), &key)
         .await;
 
@@ -429,96 +435,96 @@ async fn a_lease_has_the_key_that_its_caller_gives() {
 
 // yugabyte/yugabyte-db#16137: what was leased before a restore outlives it in those who leased it.
 #[tokio::test]
-async fn a_range_that_was_granted_before_is_refused_and_not_asked_for_again() {
+async fn duplicate_range_is_fenced_without_retry() {
     let stub = Stub::start([granted_from(4, ""), granted_from(4, "")]).await;
-    let client = of(&[&stub]);
+    let client = client_for(&[&stub]);
 
     lease(&client).await.unwrap();
-    let refused = lease(&client).await.unwrap_err();
+    let rejected = lease(&client).await.unwrap_err();
 
-    let ClientError::Fenced { grant, reason } = refused else {
-        panic!("{refused}")
+    let ClientError::Fenced { grant, reason } = rejected else {
+        panic!("{rejected}")
     };
     assert_eq!((grant.first(), grant.last()), (4, 6));
     assert_eq!(reason, FenceReason::NotAbove { highest: 6 });
-    assert_eq!(stub.asked().len(), 2);
+    assert_eq!(stub.requests().len(), 2);
 }
 
 #[tokio::test]
-async fn the_same_range_under_the_same_key_is_refused_only_where_it_is_said_to_be_new() {
+async fn repeated_range_is_fenced_unless_marked_as_replay() {
     let photos = "photos".parse().unwrap();
     let key = "order 17".parse().unwrap();
     let three = RangeCount::constant(3);
     let replayed = granted_from(4, "idempotency-replayed: true\r\n");
     let stub = Stub::start([granted_from(4, ""), replayed, granted_from(4, "")]).await;
-    let client = of(&[&stub]);
+    let client = client_for(&[&stub]);
 
     for _ in 0..2 {
         let leased = client.lease_keyed(&photos, three, &key).await;
         assert_eq!(leased.unwrap().first(), 4);
     }
-    let refused = client.lease_keyed(&photos, three, &key).await;
+    let rejected = client.lease_keyed(&photos, three, &key).await;
 
     assert!(
-        matches!(refused, Err(ClientError::Fenced { .. })),
-        "{refused:?}"
+        matches!(rejected, Err(ClientError::Fenced { .. })),
+        "{rejected:?}"
     );
 }
 
 #[tokio::test]
-async fn each_of_several_grants_has_to_be_above_what_was_granted_before() {
+async fn lease_all_fences_each_grant() {
     let both = |a, b| {
         let grants = [grant_of("a", a, 3), grant_of("b", b, 1)];
-        answers(201, &format!("{{\"grants\":[{}]}}", grants.join(",")))
+        http_reply(201, &format!("{{\"grants\":[{}]}}", grants.join(",")))
     };
     let stub = Stub::start([both(1, 1), both(4, 2), both(7, 2)]).await;
-    let client = of(&[&stub]);
+    let client = client_for(&[&stub]);
 
     for _ in 0..2 {
         client.lease_all(&two_leases()).await.unwrap();
     }
-    let refused = client.lease_all(&two_leases()).await.unwrap_err();
+    let rejected = client.lease_all(&two_leases()).await.unwrap_err();
 
-    let ClientError::Fenced { grant, .. } = refused else {
-        panic!("{refused}")
+    let ClientError::Fenced { grant, .. } = rejected else {
+        panic!("{rejected}")
     };
     assert_eq!(grant.body().sequence.as_str(), "b");
 }
 
 #[tokio::test]
-async fn a_success_that_is_no_grant_is_unknown_at_once() {
+async fn malformed_success_is_unknown_without_retry() {
     for body in [
         "{}",
         // Another range than was asked for.
         "{\"sequence\":\"photos\",\"first\":1,\"last\":4,\"count\":4,\"increment\":1,\"epoch\":1,\
           \"cluster\":\"c\",\"term\":2,\"index\":17}",
     ] {
-        let stub = Stub::start([answers(201, body), granted()]).await;
+        let stub = Stub::start([http_reply(201, body), granted()]).await;
         let other = Stub::start([granted()]).await;
 
-        let leased = lease(&of(&[&stub, &other])).await;
+        let leased = lease(&client_for(&[&stub, &other])).await;
 
         let error = leased.expect_err("another answer would be no better");
         assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
         assert_eq!(error.outcome(), ProblemOutcome::Unknown);
-        assert_eq!((stub.asked().len(), other.asked().len()), (1, 0));
+        assert_eq!((stub.requests().len(), other.requests().len()), (1, 0));
     }
 }
 
 // I5: what was sent before may still be on its way, and find the sequence there.
 #[tokio::test]
-async fn a_refusal_after_a_lost_answer_is_no_proof_that_nothing_happened() {
+async fn rejection_after_lost_response_is_unknown() {
     let stub = Stub::start([Reply::Close]).await;
-    let other = Stub::start([refused(404, "unknown_sequence")]).await;
+    let other = Stub::start([rejected(404, "unknown_sequence")]).await;
 
-    let error = lease(&of(&[&stub, &other])).await.unwrap_err();
+    let error = lease(&client_for(&[&stub, &other])).await.unwrap_err();
 
     assert_eq!(error.outcome(), ProblemOutcome::Unknown);
     assert_eq!(error.problem().unwrap().code, "unknown_sequence");
 
     // Whoever chose the key.
     let (name, key) = ("photos".parse().unwrap(), "order 17".parse().unwrap());
-    let client = of(&[&stub, &other]);
+    let client = client_for(&[&stub, &other]);
     let keyed = client.lease_keyed(&name, RangeCount::constant(3), &key);
     let error = keyed.await.unwrap_err();
 
@@ -531,7 +537,7 @@ async fn a_refusal_after_a_lost_answer_is_no_proof_that_nothing_happened() {
 }
 
 #[tokio::test]
-async fn a_lease_that_nobody_answers_is_unknown_at_the_deadline() {
+async fn unanswered_lease_is_unknown_at_the_deadline() {
     let stubs = [
         Stub::start([Reply::Hang]).await,
         Stub::start([Reply::Hang]).await,
@@ -556,14 +562,14 @@ async fn a_lease_that_nobody_answers_is_unknown_at_the_deadline() {
         ),
         "{text}"
     );
-    assert!(stubs.iter().all(|stub| !stub.asked().is_empty()));
+    assert!(stubs.iter().all(|stub| !stub.requests().is_empty()));
 }
 
 #[tokio::test]
-async fn a_refusal_is_returned_at_once_with_the_clusters_reason() {
-    let stub = Stub::start([refused(404, "unknown_sequence"), granted()]).await;
+async fn rejection_is_returned_with_its_problem_without_retry() {
+    let stub = Stub::start([rejected(404, "unknown_sequence"), granted()]).await;
 
-    let error = lease(&of(&[&stub])).await.unwrap_err();
+    let error = lease(&client_for(&[&stub])).await.unwrap_err();
 
     assert_eq!(error.to_string(), "the detail of unknown_sequence");
     assert_eq!(
@@ -574,12 +580,12 @@ async fn a_refusal_is_returned_at_once_with_the_clusters_reason() {
     assert_eq!(error.way_out(), error.problem().unwrap().hint);
     assert_eq!(error.problem().unwrap().code, "unknown_sequence");
     assert_eq!(error.outcome(), ProblemOutcome::NotApplied);
-    assert_eq!(stub.asked().len(), 1);
+    assert_eq!(stub.requests().len(), 1);
 }
 
 #[tokio::test]
-async fn nobody_there_is_unavailable_and_says_so() {
-    let address = nobody().await;
+async fn refused_connection_is_reported_as_unavailable() {
+    let address = unused_address().await;
     let client = Client::builder()
         .nodes([address.clone()])
         .deadline(Duration::from_secs(1))
@@ -603,13 +609,13 @@ async fn nobody_there_is_unavailable_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_node_is_left_alone_for_as_long_as_it_asks() {
-    let wait = says(
+async fn retry_after_is_honored() {
+    let wait = problem_reply(
         problem(503, "overloaded", ProblemOutcome::NotApplied),
         "Retry-After: 1\r\n",
     );
     let stub = Stub::start([wait, granted()]).await;
-    let patient = of(&[&stub]);
+    let patient = client_for(&[&stub]);
     let hurried = Client::builder()
         .nodes([stub.address.to_string()])
         .deadline(Duration::from_millis(500))
@@ -624,12 +630,12 @@ async fn a_node_is_left_alone_for_as_long_as_it_asks() {
         ClientError::Unavailable { attempts: 1, .. }
     ));
     assert_eq!(error.problem().unwrap().code, "overloaded");
-    assert_eq!(stub.asked().len(), 1);
+    assert_eq!(stub.requests().len(), 1);
     lease(&patient).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_redirect_is_not_followed() {
+async fn redirect_is_not_followed() {
     let stub = Stub::start([granted()]).await;
     let elsewhere = Stub::start([Reply::Http {
         status: 307,
@@ -638,15 +644,15 @@ async fn a_redirect_is_not_followed() {
     }])
     .await;
 
-    lease(&of(&[&elsewhere, &stub])).await.unwrap();
+    lease(&client_for(&[&elsewhere, &stub])).await.unwrap();
 
-    let asked = stub.asked();
-    assert_eq!((elsewhere.asked().len(), asked.len()), (1, 1));
-    assert!(asked[0].starts_with("POST /v1/sequences/photos/leases?"));
+    let requests = stub.requests();
+    assert_eq!((elsewhere.requests().len(), requests.len()), (1, 1));
+    assert!(requests[0].starts_with("POST /v1/sequences/photos/leases?"));
 }
 
 #[tokio::test]
-async fn what_is_safe_to_repeat_is_repeated_at_another_node() {
+async fn idempotent_request_is_retried_on_another_node() {
     let cut = Stub::start([Reply::Close]).await;
     let good = Stub::start([Reply::Http {
         status: 200,
@@ -655,17 +661,17 @@ async fn what_is_safe_to_repeat_is_repeated_at_another_node() {
     }])
     .await;
 
-    let advanced = of(&[&cut, &good])
+    let advanced = client_for(&[&cut, &good])
         .advance(&"photos".parse().unwrap(), 9)
         .await
         .unwrap();
 
     assert_eq!(advanced.high.and_then(Number::get), Some(9));
-    assert_eq!((cut.asked().len(), good.asked().len()), (1, 1));
+    assert_eq!((cut.requests().len(), good.requests().len()), (1, 1));
 }
 
 #[tokio::test]
-async fn a_change_that_was_lost_and_not_repeated_in_time_is_unknown_and_a_read_is_not() {
+async fn lost_write_is_unknown_and_lost_read_is_not_applied() {
     let stub = Stub::start([Reply::Close]).await;
     let client = Client::builder()
         .nodes([stub.address.to_string()])
@@ -682,7 +688,7 @@ async fn a_change_that_was_lost_and_not_repeated_in_time_is_unknown_and_a_read_i
 }
 
 #[tokio::test]
-async fn an_answer_without_end_is_not_collected() {
+async fn oversized_response_is_rejected() {
     let stub = Stub::start([Reply::Http {
         status: 200,
         headers: String::new(),
@@ -704,7 +710,7 @@ async fn an_answer_without_end_is_not_collected() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_learned_is_asked_where_the_one_that_was_given_is_gone() {
+async fn client_fails_over_to_a_learned_node() {
     let other = Stub::start([granted()]).await;
     let mut member = MemberBody::unknown(2, MemberRole::Follower);
     member.api = other.address.to_string();
@@ -719,18 +725,18 @@ async fn a_node_that_was_learned_is_asked_where_the_one_that_was_given_is_gone()
         feature_level: 1,
     };
     let body = serde_json::to_string(&body).unwrap();
-    let given = Stub::start([answers(200, &body), Reply::Close]).await;
+    let given = Stub::start([http_reply(200, &body), Reply::Close]).await;
     let client = client([given.address.to_string()]);
 
     client.learn_members().await.unwrap();
 
     lease(&client).await.unwrap();
-    assert_eq!((given.asked().len(), other.asked().len()), (2, 1));
+    assert_eq!((given.requests().len(), other.requests().len()), (2, 1));
     assert_eq!(client.nodes().len(), 2);
 }
 
 #[test]
-fn a_client_is_refused_without_nodes_or_with_a_deadline_out_of_bounds() {
+fn builder_rejects_invalid_node_count_and_deadline() {
     let none = Client::builder().build().unwrap_err();
     let many = Client::builder()
         .nodes((1..=65).map(|port| format!("127.0.0.1:{port}")))
@@ -754,7 +760,7 @@ fn a_client_is_refused_without_nodes_or_with_a_deadline_out_of_bounds() {
 }
 
 /// An answer with this body.
-fn answers(status: u16, body: &str) -> Reply {
+fn http_reply(status: u16, body: &str) -> Reply {
     Reply::Http {
         status,
         headers: String::new(),
@@ -775,75 +781,81 @@ fn two_leases() -> [(SequenceName, RangeCount); 2] {
 }
 
 #[tokio::test]
-async fn several_leases_are_one_request_and_come_back_in_their_order() {
+async fn lease_all_sends_one_request_and_keeps_order() {
     let grants = [grant_of("a", 1, 3), grant_of("b", 7, 1)].join(",");
-    let stub = Stub::start([answers(201, &format!("{{\"grants\":[{grants}]}}"))]).await;
+    let stub = Stub::start([http_reply(201, &format!("{{\"grants\":[{grants}]}}"))]).await;
 
-    let granted = of(&[&stub]).lease_all(&two_leases()).await.unwrap();
+    let granted = client_for(&[&stub]).lease_all(&two_leases()).await.unwrap();
 
     let ranges: Vec<_> = granted
         .iter()
         .map(|grant| (grant.first(), grant.last()))
         .collect();
     assert_eq!(ranges, [(1, 3), (7, 7)]);
-    let asked = stub.asked();
-    assert_eq!(asked.len(), 1);
+    let requests = stub.requests();
+    assert_eq!(requests.len(), 1);
     assert!(
-        asked[0].starts_with("POST /v1/leases?timeout="),
+        requests[0].starts_with("POST /v1/leases?timeout="),
         "{}",
-        asked[0]
+        requests[0]
     );
 }
 
 #[tokio::test]
-async fn several_leases_whose_answer_is_lost_are_sent_again_under_their_key() {
+async fn lease_all_is_retried_with_same_key() {
     let grants = [grant_of("a", 1, 3), grant_of("b", 7, 1)].join(",");
     let stub = Stub::start([Reply::Close]).await;
-    let other = Stub::start([answers(201, &format!("{{\"grants\":[{grants}]}}"))]).await;
+    let other = Stub::start([http_reply(201, &format!("{{\"grants\":[{grants}]}}"))]).await;
 
-    let leased = of(&[&stub, &other]).lease_all(&two_leases()).await.unwrap();
+    let leased = client_for(&[&stub, &other])
+        .lease_all(&two_leases())
+        .await
+        .unwrap();
 
     assert_eq!(leased.len(), 2);
     assert_eq!(stub.keys(), other.keys());
 }
 
 #[tokio::test]
-async fn several_grants_that_are_not_those_asked_for_are_unknown_at_once() {
+async fn lease_all_with_mismatched_grants_is_unknown_without_retry() {
     let one = grant_of("a", 1, 3);
     let swapped = [grant_of("b", 7, 1), grant_of("a", 1, 3)].join(",");
     for reply in [
-        answers(201, &format!("{{\"grants\":[{one}]}}")),
-        answers(201, &format!("{{\"grants\":[{swapped}]}}")),
+        http_reply(201, &format!("{{\"grants\":[{one}]}}")),
+        http_reply(201, &format!("{{\"grants\":[{swapped}]}}")),
     ] {
         let stub = Stub::start([reply, granted()]).await;
         let other = Stub::start([granted()]).await;
 
-        let error = of(&[&stub, &other])
+        let error = client_for(&[&stub, &other])
             .lease_all(&two_leases())
             .await
             .unwrap_err();
 
         assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
-        assert_eq!((stub.asked().len(), other.asked().len()), (1, 0));
+        assert_eq!((stub.requests().len(), other.requests().len()), (1, 0));
     }
 }
 
 #[tokio::test]
-async fn a_refusal_of_several_leases_tells_which_one() {
+async fn lease_all_rejection_reports_position() {
     let mut refusal = problem(404, "unknown_sequence", ProblemOutcome::NotApplied);
     refusal.position = Some(1);
-    let stub = Stub::start([says(refusal, "")]).await;
+    let stub = Stub::start([problem_reply(refusal, "")]).await;
 
-    let error = of(&[&stub]).lease_all(&two_leases()).await.unwrap_err();
+    let error = client_for(&[&stub])
+        .lease_all(&two_leases())
+        .await
+        .unwrap_err();
 
     assert!(matches!(error, ClientError::Refused { .. }), "{error:?}");
     assert_eq!(error.position(), Some(1));
 }
 
 #[tokio::test]
-async fn a_list_is_asked_for_by_prefix_and_page() {
-    let stub = Stub::start([answers(200, "{\"sequences\":[],\"next\":\"p:2\"}")]).await;
-    let client = of(&[&stub]);
+async fn list_sends_prefix_page_and_consistency() {
+    let stub = Stub::start([http_reply(200, "{\"sequences\":[],\"next\":\"p:2\"}")]).await;
+    let client = client_for(&[&stub]);
     let query = ListQuery {
         prefix: Some("p:".parse().unwrap()),
         after: Some("p:1".parse().unwrap()),
@@ -856,15 +868,15 @@ async fn a_list_is_asked_for_by_prefix_and_page() {
     local.list_sequences(&ListQuery::default()).await.unwrap();
 
     assert_eq!(page.next, Some("p:2".parse().unwrap()));
-    let asked = stub.asked();
+    let requests = stub.requests();
     let first = "GET /v1/sequences?prefix=p%3A&after=p%3A1&limit=2&timeout=";
-    assert!(asked[0].starts_with(first), "{}", asked[0]);
+    assert!(requests[0].starts_with(first), "{}", requests[0]);
     let second = "GET /v1/sequences?consistency=local&timeout=";
-    assert!(asked[1].starts_with(second), "{}", asked[1]);
+    assert!(requests[1].starts_with(second), "{}", requests[1]);
 }
 
 #[tokio::test]
-async fn a_dry_run_says_so_and_is_a_read_to_the_client() {
+async fn dry_run_sets_its_flag_and_is_treated_as_a_read() {
     let stub = Stub::start([Reply::Close]).await;
     let client = Client::builder()
         .nodes([stub.address.to_string()])
@@ -880,16 +892,16 @@ async fn a_dry_run_says_so_and_is_a_read_to_the_client() {
         .unwrap_err();
 
     assert_eq!(error.outcome(), ProblemOutcome::NotApplied);
-    let asked = stub.asked();
+    let requests = stub.requests();
     let begin = "DELETE /v1/sequences/photos?dry_run=true&timeout=";
-    assert!(asked[0].starts_with(begin), "{}", asked[0]);
+    assert!(requests[0].starts_with(begin), "{}", requests[0]);
 }
 
 #[tokio::test]
-async fn a_backup_is_given_up_where_its_next_piece_does_not_come() {
-    let busy = Stub::start([refused(503, "overloaded")]).await;
+async fn stalled_backup_times_out() {
+    let busy = Stub::start([rejected(503, "overloaded")]).await;
     let stalls = Stub::start([Reply::Stall("HWbkup")]).await;
-    let mut backup = of(&[&busy, &stalls]).backup().await.unwrap();
+    let mut backup = client_for(&[&busy, &stalls]).backup().await.unwrap();
     assert_eq!(backup.piece().await.unwrap().unwrap(), "HWbkup");
     assert!(
         backup
@@ -908,9 +920,9 @@ async fn a_backup_is_given_up_where_its_next_piece_does_not_come() {
 }
 
 #[tokio::test]
-async fn a_backup_that_is_cut_off_says_so() {
-    let stub = Stub::start([Reply::Cut(200)]).await;
-    let mut backup = of(&[&stub]).backup().await.unwrap();
+async fn truncated_backup_reports_lost_connection() {
+    let stub = Stub::start([Reply::Truncated(200)]).await;
+    let mut backup = client_for(&[&stub]).backup().await.unwrap();
 
     let mut pieces = Vec::new();
     let error = loop {
@@ -926,13 +938,13 @@ async fn a_backup_that_is_cut_off_says_so() {
 
 /// A node that answers every request when all of a crowd have come, and counts the connections that stay open.
 #[tokio::test]
-async fn of_a_crowd_of_calls_a_few_connections_are_kept() {
-    const CROWD: usize = 20;
+async fn idle_connections_are_limited_after_a_burst() {
+    const BURST: usize = 20;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = Arc::new(client([listener.local_addr().unwrap().to_string()]));
     let node = async {
         let mut streams = Vec::new();
-        for _ in 0..CROWD {
+        for _ in 0..BURST {
             let (mut stream, _) = listener.accept().await.unwrap();
             read_request(&mut stream).await.unwrap();
             streams.push(stream);
@@ -949,23 +961,23 @@ async fn of_a_crowd_of_calls_a_few_connections_are_kept() {
         }
         streams
     };
-    let crowd = async {
+    let burst = async {
         let mut calls = JoinSet::new();
-        for _ in 0..CROWD {
+        for _ in 0..BURST {
             let client = Arc::clone(&client);
             calls.spawn(async move { lease(&client).await.unwrap() });
         }
         calls.join_all().await;
     };
 
-    let (mut streams, ()) = tokio::join!(node, crowd);
+    let (mut streams, ()) = tokio::join!(node, burst);
 
     let closed = async {
         let mut closed = JoinSet::new();
         for mut stream in streams.drain(..) {
             closed.spawn(async move { stream.read(&mut [0]).await });
         }
-        for _ in 0..CROWD - connections::IDLE_CONNECTIONS_MAX {
+        for _ in 0..BURST - connections::IDLE_CONNECTIONS_MAX {
             closed.join_next().await;
         }
     };

@@ -30,8 +30,8 @@ impl Tokens<'_> {
     /// [`ClientError`].
     pub async fn list(self) -> Result<Vec<TokenBody>, ClientError> {
         let request = Request::new(Method::GET, PATH.to_owned(), Effect::None);
-        let answer = self.client.call(request).await?;
-        answer.understood(|body: TokensBody| Some(body.tokens))
+        let response = self.client.call(request).await?;
+        response.parse_body(|body: TokensBody| Some(body.tokens))
     }
 
     /// The token of this name.
@@ -40,7 +40,7 @@ impl Tokens<'_> {
     /// [`ClientError`].
     pub async fn get(self, name: &TokenName) -> Result<TokenBody, ClientError> {
         let request = Request::new(Method::GET, format!("{PATH}/{name}"), Effect::None);
-        self.client.call(request).await?.understood(Some)
+        self.client.call(request).await?.parse_body(Some)
     }
 
     /// Makes a token, or gives one that is there another secret.
@@ -53,8 +53,8 @@ impl Tokens<'_> {
         body: &PutTokenBody,
     ) -> Result<TokenBody, ClientError> {
         let request = Request::new(Method::PUT, format!("{PATH}/{name}"), Effect::Idempotent);
-        let answer = self.client.call(request.with_body(body)).await?;
-        answer.understood(Some)
+        let response = self.client.call(request.with_body(body)).await?;
+        response.parse_body(Some)
     }
 
     /// Ends a token. Once this is answered, no node that is in touch with the cluster takes it any more.
@@ -63,6 +63,6 @@ impl Tokens<'_> {
     /// [`ClientError`].
     pub async fn revoke(self, name: &TokenName) -> Result<RevokedTokenBody, ClientError> {
         let request = Request::new(Method::DELETE, format!("{PATH}/{name}"), Effect::Idempotent);
-        self.client.call(request).await?.understood(Some)
+        self.client.call(request).await?.parse_body(Some)
     }
 }

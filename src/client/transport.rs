@@ -46,7 +46,7 @@ pub(super) async fn send(
     fake: Option<&FakeCluster>,
 ) -> Result<Response, SendError> {
     if let Some(fake) = fake {
-        return fake.answer(&request.build()?).await;
+        return fake.handle(&request.build()?).await;
     }
     #[cfg(test)]
     if turmoil::in_simulation() {
@@ -68,7 +68,7 @@ pub(crate) mod simulated {
 
     use super::SendError;
 
-    const CONNECTS_WITHIN: Duration = Duration::from_secs(1);
+    const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
     /// Each request has a connection of its own, so what a network loses of one is lost to no other.
     pub(crate) async fn send(request: Request) -> Result<Response, SendError> {
@@ -78,7 +78,7 @@ pub(crate) mod simulated {
         let lost = |error: hyper::Error| SendError::Lost {
             cause: error.to_string(),
         };
-        let connecting = timeout(CONNECTS_WITHIN, TcpStream::connect(host(&request)));
+        let connecting = timeout(CONNECT_LIMIT, TcpStream::connect(host(&request)));
         let stream = match connecting.await {
             Ok(connected) => connected.map_err(|error| not_connected(&error))?,
             Err(elapsed) => return Err(not_connected(&elapsed)),
@@ -87,16 +87,16 @@ pub(crate) mod simulated {
             .await
             .map_err(lost)?;
         let exchange = async move {
-            let answer = sender.send_request(hyper_request(request)).await?;
-            let (head, body) = answer.into_parts();
+            let response = sender.send_request(hyper_request(request)).await?;
+            let (head, body) = response.into_parts();
             Ok(http::Response::from_parts(
                 head,
                 body.collect().await?.to_bytes(),
             ))
         };
         // The connection ends with its exchange, which drops the sender.
-        let (answer, _) = tokio::join!(exchange, connection);
-        Ok(answer.map_err(lost)?.into())
+        let (response, _) = tokio::join!(exchange, connection);
+        Ok(response.map_err(lost)?.into())
     }
 
     fn hyper_request(request: Request) -> http::Request<Full<Bytes>> {

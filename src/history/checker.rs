@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::judge::{Found, GapRule, Judge};
-use super::read::{ReadError, Texts};
+use super::judge::{Evaluator, GapRule, RawViolation};
+use super::read::{LineReader, ReadError};
 use super::report::{Report, Violation, Witness};
 use super::source::Source;
 
 /// What lines may take of memory before they go to temporary files.
 const MEMORY_BYTES: usize = 256 * 1024 * 1024;
 /// After how many lines it is told how many were read.
-const TOLD_LINES: u64 = 10_000;
+const PROGRESS_INTERVAL_LINES: u64 = 10_000;
 /// What the lines of a witness may take.
 const WITNESS_BYTES: usize = 4 * 1024;
 
@@ -61,34 +61,34 @@ impl Checker {
     /// # Errors
     /// As for [`Checker::check`].
     pub fn check_telling(mut self, tell: &dyn Fn(u64)) -> Result<Report, CheckError> {
-        let mut judge = Judge::new(self.gap_rule, self.memory_bytes);
+        let mut evaluator = Evaluator::new(self.gap_rule, self.memory_bytes);
         let mut entry = 0;
         // Up to where the entries of each source go.
         let mut ends = Vec::with_capacity(self.sources.len());
         for source in &mut self.sources {
             let name = source.name().to_owned();
-            let mut texts = open(source)?;
-            while let Some((_, line)) = texts.next_line().map_err(|source| CheckError::Read {
+            let mut reader = open(source)?;
+            while let Some((_, line)) = reader.next_line().map_err(|source| CheckError::Read {
                 name: name.clone(),
                 source,
             })? {
-                judge.add(entry, &line).map_err(aside)?;
+                evaluator.add(entry, &line).map_err(spill_error)?;
                 entry += 1;
-                if entry.is_multiple_of(TOLD_LINES) {
+                if entry.is_multiple_of(PROGRESS_INTERVAL_LINES) {
                     tell(entry);
                 }
             }
             ends.push(entry);
         }
-        let (mut report, found) = judge.judge().map_err(aside)?;
+        let (mut report, found) = evaluator.evaluate().map_err(spill_error)?;
         let lines = self.lines(&found, &ends)?;
         for found in found {
-            let shown = found.entries.iter().filter_map(|entry| lines.get(entry));
-            let shown = shown.cloned().collect();
+            let witnesses = found.entries.iter().filter_map(|entry| lines.get(entry));
+            let witnesses = witnesses.cloned().collect();
             let (text, count) = (&found.text, found.count);
             report.violations.push(Violation {
                 text: format!("{text} ({count} such in all)"),
-                witnesses: smallest(self.gap_rule, &found, shown),
+                witnesses: minimize_witness(self.gap_rule, &found, witnesses),
                 kind: found.kind,
                 sequence: found.sequence,
             });
@@ -99,7 +99,7 @@ impl Checker {
     /// The lines that were found to show something.
     fn lines(
         &mut self,
-        found: &[Found],
+        found: &[RawViolation],
         ends: &[u64],
     ) -> Result<BTreeMap<u64, Witness>, CheckError> {
         let mut wanted: Vec<u64> = found
@@ -115,10 +115,10 @@ impl Checker {
         for (source, end) in self.sources.iter_mut().zip(ends) {
             if wanted.peek().is_some_and(|entry| entry < end) {
                 let name = source.name().to_owned();
-                let mut texts = open(source)?;
+                let mut reader = open(source)?;
                 while let Some(entry) = wanted.next_if(|entry| entry < end) {
                     let number = entry - begin + 1;
-                    let line = texts.line(number).map_err(|source| CheckError::Read {
+                    let line = reader.line(number).map_err(|source| CheckError::Read {
                         name: name.clone(),
                         source,
                     })?;
@@ -136,15 +136,15 @@ impl Checker {
     }
 }
 
-fn open(source: &mut Source) -> Result<Texts<Box<dyn io::BufRead + '_>>, CheckError> {
+fn open(source: &mut Source) -> Result<LineReader<Box<dyn io::BufRead + '_>>, CheckError> {
     let name = source.name().to_owned();
     match source.open() {
-        Ok(opened) => Ok(Texts::new(opened)),
+        Ok(opened) => Ok(LineReader::new(opened)),
         Err(source) => Err(CheckError::Open { name, source }),
     }
 }
 
-fn aside(source: io::Error) -> CheckError {
+fn spill_error(source: io::Error) -> CheckError {
     CheckError::Aside {
         directory: std::env::temp_dir(),
         source,
@@ -152,12 +152,16 @@ fn aside(source: io::Error) -> CheckError {
 }
 
 /// Leaves out what is not needed to show this.
-fn smallest(gap_rule: GapRule, found: &Found, mut lines: Vec<Witness>) -> Vec<Witness> {
+fn minimize_witness(
+    gap_rule: GapRule,
+    found: &RawViolation,
+    mut lines: Vec<Witness>,
+) -> Vec<Witness> {
     let mut index = 0;
     while index < lines.len() {
         let mut fewer = lines.clone();
         fewer.remove(index);
-        if shows(gap_rule, found, &fewer) {
+        if reproduces(gap_rule, found, &fewer) {
             lines = fewer;
             // One that was needed beside it may go as well.
             index = 0;
@@ -168,16 +172,16 @@ fn smallest(gap_rule: GapRule, found: &Found, mut lines: Vec<Witness>) -> Vec<Wi
     lines
 }
 
-fn shows(gap_rule: GapRule, found: &Found, lines: &[Witness]) -> bool {
-    let mut judge = Judge::new(gap_rule, WITNESS_BYTES);
+fn reproduces(gap_rule: GapRule, found: &RawViolation, lines: &[Witness]) -> bool {
+    let mut evaluator = Evaluator::new(gap_rule, WITNESS_BYTES);
     for (entry, witness) in (0..).zip(lines) {
-        if judge.add(entry, &witness.line).is_err() {
+        if evaluator.add(entry, &witness.line).is_err() {
             return false;
         }
     }
-    let is_same = |other: &Found| (other.kind, &other.text) == (found.kind, &found.text);
-    let judged = judge.judge();
-    judged.is_ok_and(|(_, others)| others.iter().any(is_same))
+    let is_same = |other: &RawViolation| (other.kind, &other.text) == (found.kind, &found.text);
+    let evaluated = evaluator.evaluate();
+    evaluated.is_ok_and(|(_, others)| others.iter().any(is_same))
 }
 
 /// Why a history cannot be judged.

@@ -9,74 +9,74 @@ use std::collections::BTreeMap;
 /// Steps for one question. A history in which a kill leaves a dozen requests open needs some hundred.
 const STEPS_PER_SEARCH: u64 = 200_000;
 /// Steps for all gaps of one sequence together: some seconds at the worst.
-const STEPS_IN_ALL: u64 = 20_000_000;
+const STEPS_PER_SEQUENCE: u64 = 20_000_000;
 
 /// One gap, in rising order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Need {
+pub(super) struct GapDemand {
     /// How many values are missing.
     pub(super) values: u64,
     /// The counts of the requests that may lie here and in no lower gap.
-    pub(super) arrivals: Vec<u32>,
+    pub(super) candidates: Vec<u32>,
 }
 
 /// Whether a gap is explained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum Explanation {
     /// Together with the gaps below it that are.
-    Yes,
+    Found,
     /// In no way.
-    No,
+    Impossible,
     /// Not found out within the bound on the search.
     Undecided,
 }
 
 /// For each gap, whether it is explained together with the explained gaps below it.
-pub(super) fn explain(needs: &[Need]) -> Vec<Answer> {
-    let mut effort = STEPS_IN_ALL;
+pub(super) fn explain(demands: &[GapDemand]) -> Vec<Explanation> {
+    let mut budget = STEPS_PER_SEQUENCE;
     let mut left = Pool::default();
     let mut all = Pool::default();
     let mut explained: Vec<usize> = Vec::new();
-    let mut answers = Vec::with_capacity(needs.len());
-    for (place, need) in needs.iter().enumerate() {
-        left.add(&need.arrivals);
-        all.add(&need.arrivals);
-        let alone = [Need {
-            values: need.values,
-            arrivals: Vec::new(),
+    let mut explanations = Vec::with_capacity(demands.len());
+    for (position, demand) in demands.iter().enumerate() {
+        left.add(&demand.candidates);
+        all.add(&demand.candidates);
+        let alone = [GapDemand {
+            values: demand.values,
+            candidates: Vec::new(),
         }];
         // Most gaps are explained by what is left over, whatever the gaps below have taken. Where not, the gaps
         // below may have taken the wrong ones; but first it must be possible at all.
-        let mut answer = search(&alone, &mut left, &mut effort);
-        if answer != Answer::Yes {
-            answer = search(&alone, &mut all.clone(), &mut effort);
-            if answer == Answer::Yes {
-                let together = together(needs, &explained, place);
+        let mut explanation = search(&alone, &mut left, &mut budget);
+        if explanation != Explanation::Found {
+            explanation = search(&alone, &mut all.clone(), &mut budget);
+            if explanation == Explanation::Found {
+                let with_explained = with_explained(demands, &explained, position);
                 let mut pool = Pool::default();
-                answer = search(&together, &mut pool, &mut effort);
-                if answer == Answer::Yes {
+                explanation = search(&with_explained, &mut pool, &mut budget);
+                if explanation == Explanation::Found {
                     left = pool;
                 }
             }
         }
-        if answer == Answer::Yes {
-            explained.push(place);
+        if explanation == Explanation::Found {
+            explained.push(position);
         }
-        answers.push(answer);
+        explanations.push(explanation);
     }
-    answers
+    explanations
 }
 
 /// The explained gaps and one more. What arrives at a gap that is passed over arrives at the next.
-fn together(needs: &[Need], explained: &[usize], place: usize) -> Vec<Need> {
+fn with_explained(demands: &[GapDemand], explained: &[usize], position: usize) -> Vec<GapDemand> {
     let mut chosen = Vec::with_capacity(explained.len() + 1);
-    let mut arrivals = Vec::new();
-    for (index, need) in needs.iter().enumerate().take(place + 1) {
-        arrivals.extend_from_slice(&need.arrivals);
-        if index == place || explained.binary_search(&index).is_ok() {
-            chosen.push(Need {
-                values: need.values,
-                arrivals: std::mem::take(&mut arrivals),
+    let mut candidates = Vec::new();
+    for (index, demand) in demands.iter().enumerate().take(position + 1) {
+        candidates.extend_from_slice(&demand.candidates);
+        if index == position || explained.binary_search(&index).is_ok() {
+            chosen.push(GapDemand {
+                values: demand.values,
+                candidates: std::mem::take(&mut candidates),
             });
         }
     }
@@ -118,61 +118,61 @@ impl Pool {
 /// A decision that can be taken back.
 enum Step {
     /// A request of this count was put into the gap at hand.
-    Took(u32),
+    Assign(u32),
     /// The gap at hand was full, and the next one was begun.
     Next,
 }
 
 /// Fills the gaps in order, the largest requests first. On success the pool holds what is left over, else what it
 /// held before.
-fn search(needs: &[Need], pool: &mut Pool, effort: &mut u64) -> Answer {
-    let mut bound = STEPS_PER_SEARCH.min(*effort);
+fn search(demands: &[GapDemand], pool: &mut Pool, budget: &mut u64) -> Explanation {
+    let mut bound = STEPS_PER_SEARCH.min(*budget);
     let mut steps: Vec<Step> = Vec::new();
-    let Some(first) = needs.first() else {
-        return Answer::Yes;
+    let Some(first) = demands.first() else {
+        return Explanation::Found;
     };
-    pool.add(&first.arrivals);
-    let mut place = 0;
+    pool.add(&first.candidates);
+    let mut position = 0;
     let mut missing = first.values;
     // Within one gap the counts fall, so that no set is tried in two orders.
     let mut limit = u64::MAX;
     loop {
         if bound == 0 {
-            undo(needs, pool, steps, place);
-            return Answer::Undecided;
+            undo(demands, pool, steps, position);
+            return Explanation::Undecided;
         }
         bound -= 1;
-        *effort -= 1;
+        *budget -= 1;
         if missing == 0 {
-            let Some(next) = needs.get(place + 1) else {
-                return Answer::Yes;
+            let Some(next) = demands.get(position + 1) else {
+                return Explanation::Found;
             };
-            pool.add(&next.arrivals);
+            pool.add(&next.candidates);
             steps.push(Step::Next);
-            (place, missing, limit) = (place + 1, next.values, u64::MAX);
+            (position, missing, limit) = (position + 1, next.values, u64::MAX);
         } else if let Some(count) = pool.largest_up_to(missing.min(limit)) {
             pool.take(count);
-            steps.push(Step::Took(count));
+            steps.push(Step::Assign(count));
             missing -= u64::from(count);
             limit = u64::from(count);
         } else {
             loop {
                 match steps.pop() {
                     None => {
-                        pool.remove(&first.arrivals);
-                        return Answer::No;
+                        pool.remove(&first.candidates);
+                        return Explanation::Impossible;
                     }
-                    Some(Step::Took(count)) => {
+                    Some(Step::Assign(count)) => {
                         pool.add(&[count]);
                         missing += u64::from(count);
                         limit = u64::from(count - 1);
                         break;
                     }
                     Some(Step::Next) => {
-                        if let Some(need) = needs.get(place) {
-                            pool.remove(&need.arrivals);
+                        if let Some(demand) = demands.get(position) {
+                            pool.remove(&demand.candidates);
                         }
-                        (place, missing) = (place - 1, 0);
+                        (position, missing) = (position - 1, 0);
                     }
                 }
             }
@@ -180,14 +180,14 @@ fn search(needs: &[Need], pool: &mut Pool, effort: &mut u64) -> Answer {
     }
 }
 
-fn undo(needs: &[Need], pool: &mut Pool, steps: Vec<Step>, place: usize) {
+fn undo(demands: &[GapDemand], pool: &mut Pool, steps: Vec<Step>, position: usize) {
     for step in steps {
-        if let Step::Took(count) = step {
+        if let Step::Assign(count) = step {
             pool.add(&[count]);
         }
     }
-    for need in needs.iter().take(place + 1) {
-        pool.remove(&need.arrivals);
+    for demand in demands.iter().take(position + 1) {
+        pool.remove(&demand.candidates);
     }
 }
 
@@ -195,58 +195,65 @@ fn undo(needs: &[Need], pool: &mut Pool, steps: Vec<Step>, place: usize) {
 mod tests {
     use super::*;
 
-    fn needs(gaps: &[(u64, &[u32])]) -> Vec<Need> {
+    fn demands(gaps: &[(u64, &[u32])]) -> Vec<GapDemand> {
         gaps.iter()
-            .map(|(values, arrivals)| Need {
+            .map(|(values, candidates)| GapDemand {
                 values: *values,
-                arrivals: arrivals.to_vec(),
+                candidates: candidates.to_vec(),
             })
             .collect()
     }
 
     #[test]
-    fn a_gap_is_explained_by_the_exact_sum_only() {
-        assert_eq!(explain(&needs(&[(13, &[5, 8])])), [Answer::Yes]);
-        assert_eq!(explain(&needs(&[(13, &[5, 9])])), [Answer::No]);
-        assert_eq!(explain(&needs(&[(13, &[])])), [Answer::No]);
+    fn only_an_exact_sum_explains_a_gap() {
+        assert_eq!(explain(&demands(&[(13, &[5, 8])])), [Explanation::Found]);
+        assert_eq!(
+            explain(&demands(&[(13, &[5, 9])])),
+            [Explanation::Impossible]
+        );
+        assert_eq!(explain(&demands(&[(13, &[])])), [Explanation::Impossible]);
     }
 
     #[test]
-    fn a_request_explains_one_gap_at_most() {
+    fn request_explains_at_most_one_gap() {
         assert_eq!(
-            explain(&needs(&[(3, &[3]), (3, &[])])),
-            [Answer::Yes, Answer::No]
+            explain(&demands(&[(3, &[3]), (3, &[])])),
+            [Explanation::Found, Explanation::Impossible]
         );
     }
 
     #[test]
-    fn a_lower_gap_gives_back_what_a_higher_one_needs() {
+    fn search_reassigns_requests_from_lower_gaps() {
         // Largest first takes the 4 for the gap of 4; only 1 + 3 leaves it to the second.
         assert_eq!(
-            explain(&needs(&[(4, &[4, 3, 1]), (4, &[])])),
-            [Answer::Yes, Answer::Yes]
+            explain(&demands(&[(4, &[4, 3, 1]), (4, &[])])),
+            [Explanation::Found, Explanation::Found]
         );
         assert_eq!(
-            explain(&needs(&[(4, &[4, 3, 1]), (5, &[1])])),
-            [Answer::Yes, Answer::Yes]
+            explain(&demands(&[(4, &[4, 3, 1]), (5, &[1])])),
+            [Explanation::Found, Explanation::Found]
         );
     }
 
     #[test]
-    fn an_unexplained_gap_does_not_spoil_the_others() {
+    fn unexplained_gap_does_not_affect_other_gaps() {
         assert_eq!(
-            explain(&needs(&[(2, &[2]), (7, &[]), (5, &[5])])),
-            [Answer::Yes, Answer::No, Answer::Yes]
+            explain(&demands(&[(2, &[2]), (7, &[]), (5, &[5])])),
+            [
+                Explanation::Found,
+                Explanation::Impossible,
+                Explanation::Found
+            ]
         );
     }
 
     #[test]
-    fn what_cannot_be_found_out_in_bounded_effort_is_undecided() {
+    fn gap_is_undecided_at_the_step_limit() {
         // Even counts, an odd gap: every subset would have to be tried.
         let even: Vec<u32> = (1..200).map(|half| half * 2).collect();
 
-        let answers = explain(&needs(&[(9_999, &even), (2, &[])]));
+        let explanations = explain(&demands(&[(9_999, &even), (2, &[])]));
 
-        assert_eq!(answers, [Answer::Undecided, Answer::Yes]);
+        assert_eq!(explanations, [Explanation::Undecided, Explanation::Found]);
     }
 }

@@ -8,12 +8,12 @@ pub(super) struct Findings {
     /// How often it is broken.
     pub(super) count: u64,
     /// The case that shows it first.
-    pub(super) shown: Option<Shown>,
+    pub(super) example: Option<Example>,
 }
 
 /// A case that shows a broken rule.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct Example {
     /// What is wrong, in words.
     pub(super) text: String,
     /// The lines that show it, perhaps more than are needed.
@@ -27,12 +27,12 @@ impl Findings {
     pub(super) fn add(&mut self, lines: &[&Op], text: impl FnOnce() -> String) {
         self.count = self.count.saturating_add(1);
         let visible_ns = lines.iter().map(|op| op.received_ns).max().unwrap_or(0);
-        if let Some(shown) = &self.shown
-            && shown.visible_ns < visible_ns
+        if let Some(example) = &self.example
+            && example.visible_ns < visible_ns
         {
             return;
         }
-        self.show(Shown {
+        self.keep_earliest(Example {
             text: text(),
             entries: lines.iter().map(|op| op.entry).collect(),
             visible_ns,
@@ -42,20 +42,20 @@ impl Findings {
     /// Adds what was found of the same rule in another way.
     pub(super) fn merge(&mut self, other: Self) {
         self.count = self.count.saturating_add(other.count);
-        if let Some(case) = other.shown {
-            self.show(case);
+        if let Some(case) = other.example {
+            self.keep_earliest(case);
         }
     }
 
-    fn show(&mut self, case: Shown) {
-        let shown = self.shown.as_ref();
-        if shown.is_none_or(|shown| case.rank() < shown.rank()) {
-            self.shown = Some(case);
+    fn keep_earliest(&mut self, case: Example) {
+        let example = self.example.as_ref();
+        if example.is_none_or(|example| case.rank() < example.rank()) {
+            self.example = Some(case);
         }
     }
 }
 
-impl Shown {
+impl Example {
     /// Of cases that were visible at once that of the earlier lines comes first, in whatever order they are found.
     fn rank(&self) -> (u64, &[u64]) {
         (self.visible_ns, &self.entries)

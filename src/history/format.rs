@@ -16,26 +16,30 @@ impl Line {
     /// [`LineError`] where the text is not a line of version 1 or 2.
     pub fn parse(text: &str) -> Result<Self, LineError> {
         // Nearly every line is a lease.
-        match serde_json::from_str::<WrittenLease>(text) {
+        match serde_json::from_str::<LeaseRecord>(text) {
             Ok(lease) if lease.v == LEASE_VERSION => lease.try_into(),
             Ok(lease) => Err(LineError::other_version(lease.v)),
             Err(source) => Self::parse_versioned(text, source),
         }
     }
 
-    fn parse_versioned(text: &str, no_lease: serde_json::Error) -> Result<Self, LineError> {
+    fn parse_versioned(text: &str, lease_error: serde_json::Error) -> Result<Self, LineError> {
         let Ok(Head { v, op }) = serde_json::from_str(text) else {
-            return Err(LineError::Syntax { source: no_lease });
+            return Err(LineError::Syntax {
+                source: lease_error,
+            });
         };
         if v == LEASE_VERSION {
-            return Err(LineError::Syntax { source: no_lease });
+            return Err(LineError::Syntax {
+                source: lease_error,
+            });
         }
         if v != VERSION {
             return Err(LineError::other_version(v));
         }
         match op.as_ref().and_then(serde_json::Value::as_str) {
-            Some("read" | "final_read") => written::<WrittenRead>(text)?.try_into(),
-            Some("advance") => written::<WrittenAdvance>(text)?.try_into(),
+            Some("read" | "final_read") => record::<ReadRecord>(text)?.try_into(),
+            Some("advance") => record::<AdvanceRecord>(text)?.try_into(),
             _ => Err(LineError::Operation {
                 found: op.unwrap_or_default().to_string(),
             }),
@@ -50,7 +54,7 @@ impl Line {
     }
 }
 
-fn written<T: DeserializeOwned>(text: &str) -> Result<T, LineError> {
+fn record<T: DeserializeOwned>(text: &str) -> Result<T, LineError> {
     serde_json::from_str(text).map_err(|source| LineError::Syntax { source })
 }
 
@@ -61,15 +65,15 @@ impl Serialize for Line {
                 count,
                 key,
                 outcome,
-            } => WrittenLease::of(self, *count, key.as_ref(), *outcome).serialize(serializer),
+            } => LeaseRecord::from_line(self, *count, key.as_ref(), *outcome).serialize(serializer),
             Operation::Read(mark) => {
-                WrittenRead::of(self, ReadName::Read, *mark).serialize(serializer)
+                ReadRecord::from_line(self, ReadName::Read, *mark).serialize(serializer)
             }
             Operation::FinalRead(mark) => {
-                WrittenRead::of(self, ReadName::FinalRead, *mark).serialize(serializer)
+                ReadRecord::from_line(self, ReadName::FinalRead, *mark).serialize(serializer)
             }
             Operation::Advance { to, outcome } => {
-                WrittenAdvance::of(self, *to, *outcome).serialize(serializer)
+                AdvanceRecord::from_line(self, *to, *outcome).serialize(serializer)
             }
         }
     }
@@ -85,7 +89,7 @@ struct Head {
 /// The line as it is written: flat, so that any tool can read it.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenLease {
+struct LeaseRecord {
     v: u64,
     worker: String,
     node: Option<u64>,
@@ -111,8 +115,13 @@ enum LeaseOutcomeName {
     Unknown,
 }
 
-impl WrittenLease {
-    fn of(line: &Line, count: RangeCount, key: Option<&String>, outcome: LeaseOutcome) -> Self {
+impl LeaseRecord {
+    fn from_line(
+        line: &Line,
+        count: RangeCount,
+        key: Option<&String>,
+        outcome: LeaseOutcome,
+    ) -> Self {
         let (outcome, range) = match outcome {
             LeaseOutcome::Granted {
                 first,
@@ -139,13 +148,13 @@ impl WrittenLease {
     }
 }
 
-impl TryFrom<WrittenLease> for Line {
+impl TryFrom<LeaseRecord> for Line {
     type Error = LineError;
 
-    fn try_from(written: WrittenLease) -> Result<Self, LineError> {
-        check_clock(written.sent_ns, written.received_ns)?;
-        let range = (written.first, written.last, written.increment);
-        let outcome = match (written.outcome, range) {
+    fn try_from(record: LeaseRecord) -> Result<Self, LineError> {
+        check_clock(record.sent_ns, record.received_ns)?;
+        let range = (record.first, record.last, record.increment);
+        let outcome = match (record.outcome, range) {
             (LeaseOutcomeName::Granted, (Some(first), Some(last), Some(increment))) => {
                 LeaseOutcome::Granted {
                     first,
@@ -161,14 +170,14 @@ impl TryFrom<WrittenLease> for Line {
             }
         };
         Ok(Self {
-            worker: written.worker,
-            node: written.node,
-            sequence: written.sequence,
-            sent_ns: written.sent_ns,
-            received_ns: written.received_ns,
+            worker: record.worker,
+            node: record.node,
+            sequence: record.sequence,
+            sent_ns: record.sent_ns,
+            received_ns: record.received_ns,
             operation: Operation::Lease {
-                count: written.count,
-                key: written.key,
+                count: record.count,
+                key: record.key,
                 outcome,
             },
         })
@@ -177,7 +186,7 @@ impl TryFrom<WrittenLease> for Line {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenRead {
+struct ReadRecord {
     v: u64,
     op: ReadName,
     worker: String,
@@ -209,8 +218,8 @@ enum ReadName {
     FinalRead,
 }
 
-impl WrittenRead {
-    fn of(line: &Line, op: ReadName, mark: Mark) -> Self {
+impl ReadRecord {
+    fn from_line(line: &Line, op: ReadName, mark: Mark) -> Self {
         Self {
             v: VERSION,
             op,
@@ -226,26 +235,26 @@ impl WrittenRead {
     }
 }
 
-impl TryFrom<WrittenRead> for Line {
+impl TryFrom<ReadRecord> for Line {
     type Error = LineError;
 
-    fn try_from(written: WrittenRead) -> Result<Self, LineError> {
-        check_clock(written.sent_ns, written.received_ns)?;
+    fn try_from(record: ReadRecord) -> Result<Self, LineError> {
+        check_clock(record.sent_ns, record.received_ns)?;
         let mark = Mark {
-            high: written.high,
-            start: written.start,
-            cached: written.cached,
+            high: record.high,
+            start: record.start,
+            cached: record.cached,
         };
         if mark.high.or(mark.start).is_none() {
             return Err(LineError::StartMissing);
         }
         Ok(Self {
-            worker: written.worker,
-            node: written.node,
-            sequence: written.sequence,
-            sent_ns: written.sent_ns,
-            received_ns: written.received_ns,
-            operation: match written.op {
+            worker: record.worker,
+            node: record.node,
+            sequence: record.sequence,
+            sent_ns: record.sent_ns,
+            received_ns: record.received_ns,
+            operation: match record.op {
                 ReadName::Read => Operation::Read(mark),
                 ReadName::FinalRead => Operation::FinalRead(mark),
             },
@@ -255,7 +264,7 @@ impl TryFrom<WrittenRead> for Line {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenAdvance {
+struct AdvanceRecord {
     v: u64,
     op: AdvanceName,
     worker: String,
@@ -289,8 +298,8 @@ enum AdvanceOutcomeName {
     Unknown,
 }
 
-impl WrittenAdvance {
-    fn of(line: &Line, to: u64, outcome: AdvanceOutcome) -> Self {
+impl AdvanceRecord {
+    fn from_line(line: &Line, to: u64, outcome: AdvanceOutcome) -> Self {
         let (outcome, marks) = match outcome {
             AdvanceOutcome::Advanced { previous, high } => {
                 (AdvanceOutcomeName::Advanced, Some((previous, high)))
@@ -314,12 +323,12 @@ impl WrittenAdvance {
     }
 }
 
-impl TryFrom<WrittenAdvance> for Line {
+impl TryFrom<AdvanceRecord> for Line {
     type Error = LineError;
 
-    fn try_from(written: WrittenAdvance) -> Result<Self, LineError> {
-        check_clock(written.sent_ns, written.received_ns)?;
-        let outcome = match (written.outcome, written.previous, written.high) {
+    fn try_from(record: AdvanceRecord) -> Result<Self, LineError> {
+        check_clock(record.sent_ns, record.received_ns)?;
+        let outcome = match (record.outcome, record.previous, record.high) {
             (AdvanceOutcomeName::Advanced, Some(previous), Some(high)) => {
                 AdvanceOutcome::Advanced { previous, high }
             }
@@ -331,13 +340,13 @@ impl TryFrom<WrittenAdvance> for Line {
             }
         };
         Ok(Self {
-            worker: written.worker,
-            node: written.node,
-            sequence: written.sequence,
-            sent_ns: written.sent_ns,
-            received_ns: written.received_ns,
+            worker: record.worker,
+            node: record.node,
+            sequence: record.sequence,
+            sent_ns: record.sent_ns,
+            received_ns: record.received_ns,
             operation: Operation::Advance {
-                to: written.to,
+                to: record.to,
                 outcome,
             },
         })
@@ -376,7 +385,7 @@ mod tests {
     const ADVANCED: &str = "{\"v\":2,\"op\":\"advance\",\"worker\":\"w1\",\"node\":2,\"sequence\":\"photos\",\"to\":9,\"sent_ns\":10,\"received_ns\":20,\"outcome\":\"advanced\",\"previous\":null,\"high\":9}";
 
     #[test]
-    fn a_line_is_written_as_it_is_read_with_exact_numbers() {
+    fn lease_round_trips_with_exact_numbers() {
         let line = Line::parse(GRANTED).unwrap();
 
         assert_eq!(line.to_json(), GRANTED);
@@ -391,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_without_a_range_has_none_in_its_line() {
+    fn failed_lease_omits_range_fields() {
         let text = "{\"v\":1,\"worker\":\"w1\",\"node\":null,\"sequence\":\"photos\",\"count\":3,\"key\":\"k\",\"sent_ns\":10,\"received_ns\":20,\"outcome\":\"not_applied\"}";
 
         let line = Line::parse(text).unwrap();
@@ -401,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_is_refused_whatever_else_it_holds() {
+    fn unknown_version_is_rejected() {
         for (version, text) in [
             ("3", "{\"v\":3,\"actor\":7}".to_owned()),
             ("3", GRANTED.replace("\"v\":1", "\"v\":3")),
@@ -426,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_line_is_refused_with_its_reason() {
+    fn invalid_lease_line_is_rejected_with_reason() {
         for (from, to, reason) in [
             (
                 "\"first\":18446744073709551613,",
@@ -463,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_and_advances_are_written_as_they_are_read() {
+    fn reads_and_advances_round_trip() {
         let unknown = ADVANCED
             .replace("advanced", "unknown")
             .replace(",\"previous\":null,\"high\":9", "");
@@ -481,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_or_an_advance_that_says_too_little_or_too_much_is_refused_with_its_reason() {
+    fn read_or_advance_with_missing_or_extra_fields_is_rejected() {
         for (text, from, to, reason) in [
             (
                 EMPTY,

@@ -6,11 +6,11 @@ use std::io;
 use std::mem;
 
 use super::findings::Findings;
-use super::keys::{Key, Told};
+use super::keys::{KeyGroup, Occurrence};
 use super::lattice::{Lattice, range_increment};
 use super::line::{AdvanceOutcome, LeaseOutcome, Line, Mark, Operation};
 use super::op::{Op, OpKind};
-use super::sorter::{Sorted, Sorter};
+use super::sorter::{SortedStream, Sorter};
 use crate::sequence::SequenceName;
 
 /// How many sorters share the memory.
@@ -18,9 +18,9 @@ const SORTERS: usize = 4;
 
 /// Takes lines in any order.
 #[derive(Debug)]
-pub(super) struct Intake {
+pub(super) struct Ingester {
     numbers: BTreeMap<SequenceName, u32>,
-    sequences: Vec<Sequence>,
+    sequences: Vec<SequenceSummary>,
     by_value: Sorter,
     by_sent: Sorter,
     by_received: Sorter,
@@ -31,10 +31,10 @@ pub(super) struct Intake {
 
 /// What is known of one sequence when all lines were taken.
 #[derive(Debug)]
-pub(super) struct Sequence {
+pub(super) struct SequenceSummary {
     pub(super) name: SequenceName,
     pub(super) lattice: Lattice,
-    pub(super) lines: Lines,
+    pub(super) lines: LineCounts,
     /// Whether a read showed a cache.
     pub(super) cached: bool,
     /// Grants and advances that are not what was asked for.
@@ -44,7 +44,7 @@ pub(super) struct Sequence {
 
 /// How many lines say what.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Lines {
+pub(super) struct LineCounts {
     pub(super) grants: u64,
     pub(super) replays: u64,
     pub(super) not_applied: u64,
@@ -55,16 +55,16 @@ pub(super) struct Lines {
 
 /// All operations, in the orders that the rules need.
 #[derive(Debug)]
-pub(super) struct Sorts {
+pub(super) struct SortedStreams {
     /// What took values or showed marks.
-    pub(super) by_value: Sorted,
+    pub(super) by_value: SortedStream,
     /// All.
-    pub(super) by_sent: Sorted,
+    pub(super) by_sent: SortedStream,
     /// What was answered.
-    pub(super) by_received: Sorted,
+    pub(super) by_received: SortedStream,
 }
 
-impl Intake {
+impl Ingester {
     /// With so much memory for operations; what does not fit goes to temporary files.
     pub(super) fn new(memory_bytes: usize) -> Self {
         let sorter = |rank| Sorter::new(rank, memory_bytes / SORTERS);
@@ -88,14 +88,14 @@ impl Intake {
         else {
             return Ok(());
         };
-        let about = Op {
+        let base = Op {
             sequence: number,
             sent_ns: line.sent_ns,
             received_ns: line.received_ns,
             entry,
             ..Op::default()
         };
-        let Some(mut op) = sequence.understand(about, &line.operation) else {
+        let Some(mut op) = sequence.ingest_operation(base, &line.operation) else {
             return Ok(());
         };
         if let Operation::Lease { key: Some(key), .. } = &line.operation {
@@ -115,10 +115,10 @@ impl Intake {
         }
         let number = u32::try_from(self.sequences.len()).unwrap_or(u32::MAX);
         self.numbers.insert(name.clone(), number);
-        self.sequences.push(Sequence {
+        self.sequences.push(SequenceSummary {
             name: name.clone(),
             lattice: Lattice::default(),
-            lines: Lines::default(),
+            lines: LineCounts::default(),
             cached: false,
             malformed: Findings::default(),
             key_conflicts: Findings::default(),
@@ -136,16 +136,16 @@ impl Intake {
     }
 
     /// All that was taken, each request once.
-    pub(super) fn sorted(mut self) -> io::Result<(Vec<Sequence>, Sorts)> {
+    pub(super) fn sorted(mut self) -> io::Result<(Vec<SequenceSummary>, SortedStreams)> {
         let by_key = mem::replace(&mut self.by_key, Sorter::new(Op::by_key, 0));
         let mut by_key = by_key.sorted()?;
         let mut sequences = mem::take(&mut self.sequences);
         for (number, sequence) in (0..).zip(&mut sequences) {
             while let Some(first) = by_key.next_of(number)? {
-                let mut key = Key::default();
+                let mut key = KeyGroup::default();
                 let mut next = Some(first);
                 while let Some(op) = next {
-                    if sequence.has(&op) && key.add(op) == Told::Again {
+                    if sequence.check_lattice(&op) && key.add(op) == Occurrence::Replay {
                         sequence.lines.grants -= 1;
                         sequence.lines.replays += 1;
                     }
@@ -156,23 +156,23 @@ impl Intake {
                     };
                 }
                 let name = sequence.name.as_str();
-                for op in key.settle(name, &mut sequence.key_conflicts) {
+                for op in key.into_requests(name, &mut sequence.key_conflicts) {
                     self.sort(Op { key: 0, ..op })?;
                 }
             }
         }
-        let sorts = Sorts {
+        let streams = SortedStreams {
             by_value: self.by_value.sorted()?,
             by_sent: self.by_sent.sorted()?,
             by_received: self.by_received.sorted()?,
         };
-        Ok((sequences, sorts))
+        Ok((sequences, streams))
     }
 }
 
-impl Sequence {
+impl SequenceSummary {
     /// Counts the line. None where it bears on nothing else.
-    fn understand(&mut self, about: Op, operation: &Operation) -> Option<Op> {
+    fn ingest_operation(&mut self, base: Op, operation: &Operation) -> Option<Op> {
         match operation {
             Operation::Lease { count, outcome, .. } => match *outcome {
                 LeaseOutcome::Granted {
@@ -187,10 +187,10 @@ impl Sequence {
                         increment,
                         low: first.checked_sub(1),
                         high: Some(last),
-                        ..about
+                        ..base
                     };
                     let Some(increment) = range_increment(*count, (first, last, increment)) else {
-                        self.blame(&grant, &grant);
+                        self.record_malformed(&grant, &grant);
                         return None;
                     };
                     self.lattice.add_grant(&grant, increment);
@@ -205,24 +205,24 @@ impl Sequence {
                     Some(Op {
                         kind: OpKind::OpenLease,
                         count: count.get(),
-                        ..about
+                        ..base
                     })
                 }
             },
-            Operation::Read(mark) => Some(self.read(OpKind::Read, about, *mark)),
-            Operation::FinalRead(mark) => Some(self.read(OpKind::FinalRead, about, *mark)),
-            Operation::Advance { to, outcome } => self.advance(about, *to, *outcome),
+            Operation::Read(mark) => Some(self.read(OpKind::Read, base, *mark)),
+            Operation::FinalRead(mark) => Some(self.read(OpKind::FinalRead, base, *mark)),
+            Operation::Advance { to, outcome } => self.advance(base, *to, *outcome),
         }
     }
 
-    fn read(&mut self, kind: OpKind, about: Op, mark: Mark) -> Op {
+    fn read(&mut self, kind: OpKind, base: Op, mark: Mark) -> Op {
         self.lines.reads += 1;
         self.cached |= mark.cached;
         let read = Op {
             kind,
             low: mark.high,
             high: mark.high,
-            ..about
+            ..base
         };
         if let (None, Some(start)) = (mark.high, mark.start) {
             self.lattice.add_start(&read, start);
@@ -230,7 +230,7 @@ impl Sequence {
         read
     }
 
-    fn advance(&mut self, about: Op, to: u64, outcome: AdvanceOutcome) -> Option<Op> {
+    fn advance(&mut self, base: Op, to: u64, outcome: AdvanceOutcome) -> Option<Op> {
         match outcome {
             AdvanceOutcome::Advanced { previous, high } => {
                 self.lines.advances += 1;
@@ -244,10 +244,10 @@ impl Sequence {
                     kind,
                     low: previous,
                     high: Some(high),
-                    ..about
+                    ..base
                 };
                 if previous.max(Some(to)) != Some(high) {
-                    self.blame(&advance, &advance);
+                    self.record_malformed(&advance, &advance);
                     return None;
                 }
                 Some(advance)
@@ -261,32 +261,32 @@ impl Sequence {
                 Some(Op {
                     kind: OpKind::OpenAdvance,
                     high: Some(to),
-                    ..about
+                    ..base
                 })
             }
         }
     }
 
     /// Whether it can be of this sequence, when all lines were taken. Else it is counted.
-    fn has(&mut self, op: &Op) -> bool {
-        let blamed = self.refuses(op).copied();
-        if let Some(blamed) = blamed {
-            self.blame(&blamed, op);
+    fn check_lattice(&mut self, op: &Op) -> bool {
+        let conflict = self.lattice_conflict(op).copied();
+        if let Some(conflict) = conflict {
+            self.record_malformed(&conflict, op);
         }
-        blamed.is_none()
+        conflict.is_none()
     }
 
     /// The line that shows why this grant is none of the sequence's.
-    pub(super) fn refuses(&self, op: &Op) -> Option<&Op> {
+    pub(super) fn lattice_conflict(&self, op: &Op) -> Option<&Op> {
         if op.kind == OpKind::Grant {
-            self.lattice.refuses(op)
+            self.lattice.conflict(op)
         } else {
             None
         }
     }
 
     /// Counts what is not what was asked for.
-    pub(super) fn blame(&mut self, reference: &Op, op: &Op) {
+    pub(super) fn record_malformed(&mut self, reference: &Op, op: &Op) {
         let name = &self.name;
         self.malformed.add(&[reference, op], || {
             let what = match op.kind {

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use super::findings::{Findings, Shown};
-use super::intake::Intake;
+use super::findings::{Example, Findings};
+use super::intake::Ingester;
 use super::line::Line;
 use super::report::{Report, ViolationKind};
 use super::{order, values};
@@ -25,14 +25,14 @@ pub enum GapRule {
 
 /// Takes all lines, then judges.
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct Evaluator {
     rule: GapRule,
-    intake: Intake,
+    ingester: Ingester,
 }
 
 /// A broken rule, and the lines that show it, perhaps more than are needed.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct RawViolation {
     pub(super) kind: ViolationKind,
     pub(super) sequence: SequenceName,
     /// How often in this sequence.
@@ -41,22 +41,22 @@ pub(super) struct Found {
     pub(super) entries: Vec<u64>,
 }
 
-impl Judge {
+impl Evaluator {
     pub(super) fn new(rule: GapRule, memory_bytes: usize) -> Self {
         Self {
             rule,
-            intake: Intake::new(memory_bytes),
+            ingester: Ingester::new(memory_bytes),
         }
     }
 
     /// Takes the line that has this number over all sources.
     pub(super) fn add(&mut self, entry: u64, line: &Line) -> io::Result<()> {
-        self.intake.add(entry, line)
+        self.ingester.add(entry, line)
     }
 
     /// Counts all violations, and gives those that are shown.
-    pub(super) fn judge(self) -> io::Result<(Report, Vec<Found>)> {
-        let (mut sequences, mut sorts) = self.intake.sorted()?;
+    pub(super) fn evaluate(self) -> io::Result<(Report, Vec<RawViolation>)> {
+        let (mut sequences, mut streams) = self.ingester.sorted()?;
         let mut report = Report::default();
         let mut found = Vec::new();
         for (number, sequence) in (0..).zip(&mut sequences) {
@@ -65,9 +65,9 @@ impl Judge {
             } else {
                 self.rule
             };
-            let by_time = order::find(rule, (number, sequence), &mut sorts)?;
+            let by_time = order::sweep_by_time(rule, (number, sequence), &mut streams)?;
             let open = &by_time.open;
-            let by_value = values::find(rule, (number, sequence), open, &mut sorts)?;
+            let by_value = values::sweep_by_value(rule, (number, sequence), open, &mut streams)?;
             report.add(sequence, &by_time, &by_value);
             let mut reads = by_time.reads;
             reads.merge(by_value.marks);
@@ -86,15 +86,15 @@ impl Judge {
                 ),
                 (ViolationKind::Gap, by_value.unexplained),
             ] {
-                let Findings { count, shown } = findings;
-                if let Some(Shown {
+                let Findings { count, example } = findings;
+                if let Some(Example {
                     text, mut entries, ..
-                }) = shown
+                }) = example
                     && found.len() < VIOLATIONS_SHOWN_MAX
                 {
                     entries.sort_unstable();
                     entries.dedup();
-                    found.push(Found {
+                    found.push(RawViolation {
                         kind,
                         sequence: sequence.name.clone(),
                         count,

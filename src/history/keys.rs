@@ -10,7 +10,7 @@ const KEY_WINDOW: Duration = Duration::from_mins(10);
 
 /// The lines of one request key.
 #[derive(Debug, Default)]
-pub(super) struct Key {
+pub(super) struct KeyGroup {
     /// Its ranges: one where all is well.
     grants: Vec<Op>,
     open: Vec<Op>,
@@ -18,19 +18,19 @@ pub(super) struct Key {
 
 /// What a line says that those before did not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Told {
+pub(super) enum Occurrence {
     /// What became of the request, or another range than before.
     First,
     /// The same range as before.
-    Again,
+    Replay,
 }
 
-impl Key {
+impl KeyGroup {
     /// Takes the next line.
-    pub(super) fn add(&mut self, line: Op) -> Told {
+    pub(super) fn add(&mut self, line: Op) -> Occurrence {
         if line.kind == OpKind::OpenLease {
             self.open.push(line);
-            return Told::First;
+            return Occurrence::First;
         }
         let known = self
             .grants
@@ -38,7 +38,7 @@ impl Key {
             .find(|known| (known.low, known.high) == (line.low, line.high));
         let Some(same) = known else {
             self.grants.push(line);
-            return Told::First;
+            return Occurrence::First;
         };
         // A replay: the range was given no later than its first answer says, and asked for with its first question.
         if line.received_ns < same.received_ns {
@@ -47,16 +47,16 @@ impl Key {
                 ..line
             };
         }
-        Told::Again
+        Occurrence::Replay
     }
 
     /// The requests that they are, each once.
-    pub(super) fn settle(mut self, name: &str, conflicts: &mut Findings) -> Vec<Op> {
+    pub(super) fn into_requests(mut self, name: &str, conflicts: &mut Findings) -> Vec<Op> {
         let mut requests: Vec<Op> = Vec::new();
         for open in self.open {
-            let mut answered = false;
+            let mut resolved = false;
             for grant in &mut self.grants {
-                answered |= within_window(grant, &open);
+                resolved |= within_window(grant, &open);
                 // It may be the one that was granted, however long ago, because keys may be kept for longer. One of another
                 // count is not: the grant would have been refused.
                 if open.count == grant.count {
@@ -66,7 +66,7 @@ impl Key {
             let repeated = requests
                 .iter()
                 .any(|other| other.count == open.count && within_window(other, &open));
-            if !answered && !repeated {
+            if !resolved && !repeated {
                 requests.push(open);
             }
         }

@@ -16,7 +16,7 @@ pub(super) struct Lattice {
 
 /// Values between two marks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Missing {
+pub(super) struct MissingIds {
     /// The lowest.
     pub(super) first: u64,
     /// The highest.
@@ -45,37 +45,37 @@ impl Lattice {
     }
 
     /// The line to blame where this grant is none of the sequence's.
-    pub(super) fn refuses(&self, grant: &Op) -> Option<&Op> {
+    pub(super) fn conflict(&self, grant: &Op) -> Option<&Op> {
         let (reference, increment) = self.reference.as_ref()?;
         if grant.increment != increment.get() {
             return Some(reference);
         }
-        let (origin, named_by) = match &self.start {
+        let (origin, origin_op) = match &self.start {
             Some((read, start)) => (*start, read),
             None => (reference.first(), reference),
         };
         let below_start = self.start.is_some() && grant.first() < origin;
         let is_off = origin % *increment != grant.first() % *increment;
-        (below_start || is_off).then_some(named_by)
+        (below_start || is_off).then_some(origin_op)
     }
 
     /// The values above one mark, up to another. None also where no grant tells how far apart values are.
-    pub(super) fn between(&self, from: Option<u64>, to: Option<u64>) -> Option<Missing> {
+    pub(super) fn between(&self, from: Option<u64>, to: Option<u64>) -> Option<MissingIds> {
         let (reference, increment) = self.reference.as_ref()?;
         let start = self.start.map(|(_, start)| start);
         let origin = start.unwrap_or(reference.first());
         let lowest = from.map_or(Some(0), |from| from.checked_add(1))?;
         let lowest = lowest.max(start.unwrap_or(0));
         // Both remainders are below the increment, so that neither step wraps around.
-        let (wanted, is) = (origin % *increment, lowest % *increment);
-        let up = if is <= wanted {
-            wanted - is
+        let (wanted, actual) = (origin % *increment, lowest % *increment);
+        let up = if actual <= wanted {
+            wanted - actual
         } else {
-            increment.get() - (is - wanted)
+            increment.get() - (actual - wanted)
         };
         let first = lowest.checked_add(up)?;
         let steps = to?.checked_sub(first)? / *increment;
-        Some(Missing {
+        Some(MissingIds {
             first,
             last: first + steps * increment.get(),
             values: steps.saturating_add(1),
@@ -88,7 +88,7 @@ impl Lattice {
     }
 
     /// The lines that tell which values there are.
-    pub(super) fn told_by(&self) -> impl Iterator<Item = &Op> {
+    pub(super) fn evidence(&self) -> impl Iterator<Item = &Op> {
         let reference = self.reference.iter().map(|(reference, _)| reference);
         reference.chain(self.start.iter().map(|(read, _)| read))
     }
@@ -119,12 +119,12 @@ mod tests {
         lattice
     }
 
-    fn ends(missing: Option<Missing>) -> Option<(u64, u64, u64)> {
+    fn ends(missing: Option<MissingIds>) -> Option<(u64, u64, u64)> {
         missing.map(|missing| (missing.first, missing.last, missing.values))
     }
 
     #[test]
-    fn the_values_between_two_marks_are_those_of_the_lattice() {
+    fn between_returns_only_lattice_ids() {
         let tens = lattice(5, 10);
 
         assert_eq!(ends(tens.between(Some(5), Some(34))), Some((15, 25, 2)));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_the_number_space_are_exact() {
+    fn between_is_exact_at_u64_limits() {
         let ones = lattice(0, 1);
 
         assert_eq!(

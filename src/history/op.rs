@@ -47,7 +47,7 @@ pub(super) enum OpKind {
 }
 
 /// Where an operation stands in an order; the smallest comes first.
-pub(super) type Rank = (u32, u128, u128, u64);
+pub(super) type SortKey = (u32, u128, u128, u64);
 
 impl Op {
     /// The lowest value of a grant.
@@ -61,20 +61,25 @@ impl Op {
     }
 
     /// Along the values: what took lower ones comes first, and a read after what it shows.
-    pub(super) fn by_value(&self) -> Rank {
-        (self.sequence, above(self.low), above(self.high), self.entry)
+    pub(super) fn by_value(&self) -> SortKey {
+        (
+            self.sequence,
+            encode_mark(self.low),
+            encode_mark(self.high),
+            self.entry,
+        )
     }
 
-    pub(super) fn by_sent(&self) -> Rank {
+    pub(super) fn by_sent(&self) -> SortKey {
         (self.sequence, self.sent_ns.into(), 0, self.entry)
     }
 
-    pub(super) fn by_received(&self) -> Rank {
+    pub(super) fn by_received(&self) -> SortKey {
         (self.sequence, self.received_ns.into(), 0, self.entry)
     }
 
     /// All lines of one request key together, in the order of sending.
-    pub(super) fn by_key(&self) -> Rank {
+    pub(super) fn by_key(&self) -> SortKey {
         (self.sequence, self.key, self.sent_ns.into(), self.entry)
     }
 
@@ -93,21 +98,21 @@ impl Op {
             difference(self.sequence.into(), before.sequence.into()),
             difference(self.count.into(), before.count.into()),
             difference(self.increment.into(), before.increment.into()),
-            difference(above(self.low), above(before.high)),
-            difference(above(self.high), above(self.low)),
+            difference(encode_mark(self.low), encode_mark(before.high)),
+            difference(encode_mark(self.high), encode_mark(self.low)),
             difference(self.sent_ns.into(), before.sent_ns.into()),
             difference(self.received_ns.into(), self.sent_ns.into()),
             difference(self.entry.into(), before.entry.into()),
             self.key,
         ] {
-            write_number(number, to)?;
+            write_varint(number, to)?;
         }
         Ok(())
     }
 
     /// Reads what [`Op::write`] wrote.
     pub(super) fn read(before: &Self, from: &mut impl Read) -> io::Result<Self> {
-        let kind = match read_number(from)? {
+        let kind = match read_varint(from)? {
             0 => OpKind::Grant,
             1 => OpKind::Advance,
             2 => OpKind::Read,
@@ -116,23 +121,23 @@ impl Op {
             5 => OpKind::OpenAdvance,
             _ => return Err(io::ErrorKind::InvalidData.into()),
         };
-        let sequence = narrow(read_number(from)?, before.sequence.into())?;
-        let count = narrow(read_number(from)?, before.count.into())?;
-        let increment = narrow(read_number(from)?, before.increment.into())?;
-        let low = apply(read_number(from)?, above(before.high));
-        let high = apply(read_number(from)?, low);
-        let sent_ns = narrow(read_number(from)?, before.sent_ns.into())?;
+        let sequence = narrow(read_varint(from)?, before.sequence.into())?;
+        let count = narrow(read_varint(from)?, before.count.into())?;
+        let increment = narrow(read_varint(from)?, before.increment.into())?;
+        let low = apply(read_varint(from)?, encode_mark(before.high));
+        let high = apply(read_varint(from)?, low);
+        let sent_ns = narrow(read_varint(from)?, before.sent_ns.into())?;
         Ok(Self {
             sequence,
             kind,
             count,
             increment,
-            low: at(low)?,
-            high: at(high)?,
+            low: decode_mark(low)?,
+            high: decode_mark(high)?,
             sent_ns,
-            received_ns: narrow(read_number(from)?, sent_ns.into())?,
-            entry: narrow(read_number(from)?, before.entry.into())?,
-            key: read_number(from)?,
+            received_ns: narrow(read_varint(from)?, sent_ns.into())?,
+            entry: narrow(read_varint(from)?, before.entry.into())?,
+            key: read_varint(from)?,
         })
     }
 }
@@ -155,11 +160,11 @@ impl Default for Op {
 }
 
 /// A mark as a number: none is below all others.
-fn above(mark: Option<u64>) -> u128 {
+fn encode_mark(mark: Option<u64>) -> u128 {
     mark.map_or(0, |mark| u128::from(mark) + 1)
 }
 
-fn at(number: u128) -> io::Result<Option<u64>> {
+fn decode_mark(number: u128) -> io::Result<Option<u64>> {
     let mark = number.checked_sub(1).map(u64::try_from);
     mark.transpose()
         .map_err(|_too_large| io::ErrorKind::InvalidData.into())
@@ -188,7 +193,7 @@ fn narrow<T: TryFrom<u128>>(difference: u128, before: u128) -> io::Result<T> {
 }
 
 /// Seven bits a byte, the lowest first; the highest bit says that more follow.
-fn write_number(mut number: u128, to: &mut impl Write) -> io::Result<()> {
+fn write_varint(mut number: u128, to: &mut impl Write) -> io::Result<()> {
     loop {
         let [low, ..] = number.to_le_bytes();
         number >>= 7;
@@ -199,7 +204,7 @@ fn write_number(mut number: u128, to: &mut impl Write) -> io::Result<()> {
     }
 }
 
-fn read_number(from: &mut impl Read) -> io::Result<u128> {
+fn read_varint(from: &mut impl Read) -> io::Result<u128> {
     let mut number = 0;
     let mut shift = 0;
     loop {
@@ -246,7 +251,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_whatever_stands_before_it(ops in prop::collection::vec(op(), 1..9)) {
+        fn delta_encoding_round_trips(ops in prop::collection::vec(op(), 1..9)) {
             let mut bytes = Vec::new();
             let mut before = Op::default();
             for op in &ops {
@@ -265,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_after_its_neighbour_takes_few_bytes() {
+    fn adjacent_grant_encodes_compactly() {
         let before = Op {
             count: 3,
             increment: 1,

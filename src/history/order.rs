@@ -4,7 +4,7 @@ use std::io;
 
 use super::GapRule;
 use super::findings::Findings;
-use super::intake::{Sequence, Sorts};
+use super::intake::{SequenceSummary, SortedStreams};
 use super::op::{Op, OpKind};
 
 /// What the times of a sequence's requests come to.
@@ -17,16 +17,16 @@ pub(super) struct OrderFindings {
     /// Reads below what was acknowledged or shown before, and what is not above an earlier read.
     pub(super) reads: Findings,
     /// The requests without an answer, in the order of sending.
-    pub(super) open: Vec<Open>,
+    pub(super) open: Vec<OpenRequest>,
 }
 
 /// A request that may have happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Open {
+pub(super) struct OpenRequest {
     /// It happened above this mark, which was known before it was sent.
     pub(super) floor: Option<u64>,
     /// What it would have done.
-    pub(super) what: OpenKind,
+    pub(super) kind: OpenKind,
 }
 
 /// What a request without an answer would have done.
@@ -38,10 +38,10 @@ pub(super) enum OpenKind {
     Advance(u64),
 }
 
-impl Open {
+impl OpenRequest {
     /// What was known when an advance was sent, and to where.
     pub(super) fn advance(&self) -> Option<(Option<u64>, Option<u64>)> {
-        match self.what {
+        match self.kind {
             OpenKind::Advance(to) => Some((self.floor, Some(to))),
             OpenKind::Lease(_) => None,
         }
@@ -49,31 +49,37 @@ impl Open {
 }
 
 /// Goes through one sequence's requests by time.
-pub(super) fn find(
+pub(super) fn sweep_by_time(
     rule: GapRule,
-    (number, sequence): (u32, &Sequence),
-    sorts: &mut Sorts,
+    (number, sequence): (u32, &SequenceSummary),
+    streams: &mut SortedStreams,
 ) -> io::Result<OrderFindings> {
     let name = &sequence.name;
     let mut findings = OrderFindings::default();
-    let mut known = Known::default();
-    while let Some(later) = sorts.by_sent.next_of(number)? {
-        known.until(later.sent_ns, (number, sequence), sorts)?;
-        if sequence.refuses(&later).is_some() {
+    let mut frontier = Frontier::default();
+    while let Some(later) = streams.by_sent.next_of(number)? {
+        frontier.advance_to(later.sent_ns, (number, sequence), streams)?;
+        if sequence.lattice_conflict(&later).is_some() {
             continue;
         }
-        let taken = known.taken.as_ref().filter(|op| later.low < op.high);
-        let shown = known.shown.as_ref().filter(|op| later.low < op.high);
+        let highest_write = frontier
+            .highest_write
+            .as_ref()
+            .filter(|op| later.low < op.high);
+        let highest_read = frontier
+            .highest_read
+            .as_ref()
+            .filter(|op| later.low < op.high);
         // With a cache a mark is ahead of grants, and gaps need no explanation.
         let is_dense = rule == GapRule::MustBeExplained;
-        match (later.kind, taken, shown) {
-            (OpKind::OpenLease, ..) if is_dense => findings.open.push(Open {
-                floor: known.mark(),
-                what: OpenKind::Lease(later.count),
+        match (later.kind, highest_write, highest_read) {
+            (OpKind::OpenLease, ..) if is_dense => findings.open.push(OpenRequest {
+                floor: frontier.mark(),
+                kind: OpenKind::Lease(later.count),
             }),
-            (OpKind::OpenAdvance, ..) if is_dense => findings.open.push(Open {
-                floor: known.mark(),
-                what: OpenKind::Advance(later.last()),
+            (OpKind::OpenAdvance, ..) if is_dense => findings.open.push(OpenRequest {
+                floor: frontier.mark(),
+                kind: OpenKind::Advance(later.last()),
             }),
             (OpKind::OpenLease | OpKind::OpenAdvance, ..) => {}
             (OpKind::Grant, Some(earlier), _) => findings.order.add(&[earlier, &later], || {
@@ -108,38 +114,38 @@ pub(super) fn find(
         }
     }
     // What was received after the last was sent came before nothing.
-    while sorts.by_received.next_of(number)?.is_some() {}
+    while streams.by_received.next_of(number)?.is_some() {}
     Ok(findings)
 }
 
 /// The highest marks answered before an instant that only rises.
 #[derive(Debug, Default)]
-struct Known {
+struct Frontier {
     /// By a grant or an advance.
-    taken: Option<Op>,
+    highest_write: Option<Op>,
     /// By a read.
-    shown: Option<Op>,
+    highest_read: Option<Op>,
 }
 
-impl Known {
+impl Frontier {
     /// Of equal instants the clock does not tell which came first: only earlier ones count.
-    fn until(
+    fn advance_to(
         &mut self,
         sent_ns: u64,
-        (number, sequence): (u32, &Sequence),
-        sorts: &mut Sorts,
+        (number, sequence): (u32, &SequenceSummary),
+        streams: &mut SortedStreams,
     ) -> io::Result<()> {
         let is_before = |op: &&Op| op.sequence == number && op.received_ns < sent_ns;
-        while sorts.by_received.peek().filter(is_before).is_some() {
-            let Some(op) = sorts.by_received.next()? else {
+        while streams.by_received.peek().filter(is_before).is_some() {
+            let Some(op) = streams.by_received.next()? else {
                 break;
             };
-            if sequence.refuses(&op).is_some() {
+            if sequence.lattice_conflict(&op).is_some() {
                 continue;
             }
             let highest = match op.kind {
-                OpKind::Grant | OpKind::Advance => &mut self.taken,
-                _ => &mut self.shown,
+                OpKind::Grant | OpKind::Advance => &mut self.highest_write,
+                _ => &mut self.highest_read,
             };
             if highest.is_none_or(|highest| highest.high < op.high) {
                 *highest = Some(op);
@@ -150,6 +156,6 @@ impl Known {
 
     fn mark(&self) -> Option<u64> {
         let high = |op: Option<Op>| op.and_then(|op| op.high);
-        high(self.taken).max(high(self.shown))
+        high(self.highest_write).max(high(self.highest_read))
     }
 }

@@ -11,26 +11,26 @@ pub const LINE_BYTES_MAX: u64 = 64 * 1024;
 ///
 /// The first error is the last item: a history is judged whole or not at all.
 pub fn read_history(source: impl BufRead) -> impl Iterator<Item = Result<(u64, Line), ReadError>> {
-    let mut texts = Texts::new(source);
+    let mut reader = LineReader::new(source);
     let mut ended = false;
     std::iter::from_fn(move || {
         if ended {
             return None;
         }
-        let line = texts.next_line();
+        let line = reader.next_line();
         ended = line.is_err();
         line.transpose()
     })
 }
 
 /// The lines of a history as they stand there.
-pub(super) struct Texts<R> {
+pub(super) struct LineReader<R> {
     source: R,
     text: String,
     number: u64,
 }
 
-impl<R: BufRead> Texts<R> {
+impl<R: BufRead> LineReader<R> {
     pub(super) fn new(source: R) -> Self {
         Self {
             source,
@@ -126,14 +126,14 @@ mod tests {
     }
 
     #[test]
-    fn every_line_is_read_with_or_without_a_last_line_break() {
+    fn final_line_break_is_optional() {
         assert_eq!(read("").unwrap(), [0; 0]);
         assert_eq!(read(&format!("{LINE}\n{LINE}")).unwrap(), [1, 2]);
         assert_eq!(read(&format!("{LINE}\r\n{LINE}\n")).unwrap(), [1, 2]);
     }
 
     #[test]
-    fn a_damaged_line_is_named_by_its_number() {
+    fn invalid_line_is_reported_with_its_number() {
         let cut = LINE.get(..20).unwrap();
 
         let error = read(&format!("{LINE}\n{cut}")).unwrap_err();
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_line_is_not_collected() {
+    fn overlong_line_is_rejected() {
         let error = read_history(BufReaderOfSpaces).next().unwrap().unwrap_err();
 
         assert!(matches!(error, ReadError::TooLong { number: 1 }));

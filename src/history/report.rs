@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::Line;
-use super::intake::Sequence;
+use super::intake::SequenceSummary;
 use super::order::OrderFindings;
 use super::values::ValueFindings;
 use crate::sequence::SequenceName;
@@ -125,7 +125,7 @@ impl Report {
 
     pub(super) fn add(
         &mut self,
-        sequence: &Sequence,
+        sequence: &SequenceSummary,
         by_time: &OrderFindings,
         by_value: &ValueFindings,
     ) {

@@ -8,7 +8,7 @@ use std::io::{self, BufReader, BufWriter, Read, Seek as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::sync::Arc;
 
-use super::op::{Op, Rank};
+use super::op::{Op, SortKey};
 
 /// What is read of a run at once.
 const READ_BYTES: usize = 32 * 1024;
@@ -17,10 +17,10 @@ const WRITE_BYTES: usize = 256 * 1024;
 /// Takes operations in any order.
 #[derive(Debug)]
 pub(super) struct Sorter {
-    rank: fn(&Op) -> Rank,
+    sort_key: fn(&Op) -> SortKey,
     /// So many are held in memory.
-    held_max: usize,
-    held: Vec<Op>,
+    buffered_max: usize,
+    buffered: Vec<Op>,
     spilled: Option<Spilled>,
 }
 
@@ -33,26 +33,26 @@ struct Spilled {
 
 impl Sorter {
     /// By this rank, with so many bytes of memory.
-    pub(super) fn new(rank: fn(&Op) -> Rank, memory_bytes: usize) -> Self {
+    pub(super) fn new(sort_key: fn(&Op) -> SortKey, memory_bytes: usize) -> Self {
         Self {
-            rank,
-            held_max: (memory_bytes / size_of::<Op>()).max(1),
-            held: Vec::new(),
+            sort_key,
+            buffered_max: (memory_bytes / size_of::<Op>()).max(1),
+            buffered: Vec::new(),
             spilled: None,
         }
     }
 
     /// Takes one.
     pub(super) fn add(&mut self, op: Op) -> io::Result<()> {
-        if self.held.len() == self.held_max {
+        if self.buffered.len() == self.buffered_max {
             self.spill()?;
         }
-        self.held.push(op);
+        self.buffered.push(op);
         Ok(())
     }
 
     fn spill(&mut self) -> io::Result<()> {
-        self.held.sort_unstable_by_key(self.rank);
+        self.buffered.sort_unstable_by_key(self.sort_key);
         let spilled = match &mut self.spilled {
             Some(spilled) => spilled,
             none => none.insert(Spilled {
@@ -61,7 +61,7 @@ impl Sorter {
             }),
         };
         let mut before = Op::default();
-        for op in self.held.drain(..) {
+        for op in self.buffered.drain(..) {
             op.write(&before, &mut spilled.file)?;
             before = op;
         }
@@ -71,21 +71,21 @@ impl Sorter {
     }
 
     /// All that it took, in order.
-    pub(super) fn sorted(mut self) -> io::Result<Sorted> {
-        self.held.sort_unstable_by_key(self.rank);
-        let mut runs = vec![Run::Held(self.held.into_iter())];
+    pub(super) fn sorted(mut self) -> io::Result<SortedStream> {
+        self.buffered.sort_unstable_by_key(self.sort_key);
+        let mut runs = vec![Run::InMemory(self.buffered.into_iter())];
         if let Some(spilled) = self.spilled {
             let file = spilled.file.into_inner();
             let file = Arc::new(file.map_err(io::IntoInnerError::into_error)?);
             let mut start = 0;
             for end in spilled.ends {
-                let piece = Piece {
+                let slice = FileSlice {
                     file: Arc::clone(&file),
                     start,
                     end,
                 };
                 runs.push(Run::Spilled {
-                    from: BufReader::with_capacity(READ_BYTES, piece),
+                    from: BufReader::with_capacity(READ_BYTES, slice),
                     before: Op::default(),
                 });
                 start = end;
@@ -94,11 +94,11 @@ impl Sorter {
         let mut heads = BinaryHeap::with_capacity(runs.len());
         for (index, run) in runs.iter_mut().enumerate() {
             if let Some(op) = run.next()? {
-                heads.push(Reverse(Head::new(self.rank, index, op)));
+                heads.push(Reverse(Head::new(self.sort_key, index, op)));
             }
         }
-        Ok(Sorted {
-            rank: self.rank,
+        Ok(SortedStream {
+            sort_key: self.sort_key,
             runs,
             heads,
         })
@@ -121,13 +121,13 @@ pub(super) fn scratch_file() -> io::Result<File> {
 
 /// Gives operations in order.
 #[derive(Debug)]
-pub(super) struct Sorted {
-    rank: fn(&Op) -> Rank,
+pub(super) struct SortedStream {
+    sort_key: fn(&Op) -> SortKey,
     runs: Vec<Run>,
     heads: BinaryHeap<Reverse<Head>>,
 }
 
-impl Sorted {
+impl SortedStream {
     /// The next one, which stays the next.
     pub(super) fn peek(&self) -> Option<&Op> {
         self.heads.peek().map(|Reverse(head)| &head.op)
@@ -144,7 +144,7 @@ impl Sorted {
             None => None,
         };
         match following {
-            Some(following) => *head = Reverse(Head::new(self.rank, run, following)),
+            Some(following) => *head = Reverse(Head::new(self.sort_key, run, following)),
             None => drop(PeekMut::pop(head)),
         }
         Ok(Some(op))
@@ -162,15 +162,15 @@ impl Sorted {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Head {
-    rank: Rank,
+    sort_key: SortKey,
     run: usize,
     op: Op,
 }
 
 impl Head {
-    fn new(rank: fn(&Op) -> Rank, run: usize, op: Op) -> Self {
+    fn new(sort_key: fn(&Op) -> SortKey, run: usize, op: Op) -> Self {
         Self {
-            rank: rank(&op),
+            sort_key: sort_key(&op),
             run,
             op,
         }
@@ -179,7 +179,7 @@ impl Head {
 
 impl Ord for Head {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.rank, self.run).cmp(&(other.rank, other.run))
+        (self.sort_key, self.run).cmp(&(other.sort_key, other.run))
     }
 }
 
@@ -191,14 +191,17 @@ impl PartialOrd for Head {
 
 #[derive(Debug)]
 enum Run {
-    Held(std::vec::IntoIter<Op>),
-    Spilled { from: BufReader<Piece>, before: Op },
+    InMemory(std::vec::IntoIter<Op>),
+    Spilled {
+        from: BufReader<FileSlice>,
+        before: Op,
+    },
 }
 
 impl Run {
     fn next(&mut self) -> io::Result<Option<Op>> {
         match self {
-            Self::Held(ops) => Ok(ops.next()),
+            Self::InMemory(ops) => Ok(ops.next()),
             Self::Spilled { from, before } => {
                 if from.buffer().is_empty() && from.get_ref().is_read() {
                     return Ok(None);
@@ -212,19 +215,19 @@ impl Run {
 
 /// A part of a file that several read at once.
 #[derive(Debug)]
-struct Piece {
+struct FileSlice {
     file: Arc<File>,
     start: u64,
     end: u64,
 }
 
-impl Piece {
+impl FileSlice {
     fn is_read(&self) -> bool {
         self.start == self.end
     }
 }
 
-impl Read for Piece {
+impl Read for FileSlice {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let left = usize::try_from(self.end - self.start).unwrap_or(usize::MAX);
         let length = into.len().min(left);
@@ -243,15 +246,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_does_not_fit_into_memory_comes_out_in_the_same_order(
+        fn spilled_sort_matches_in_memory_sort(
             times in prop::collection::vec((0..3_u32, any::<u64>()), 0..40),
-            held in 1..9_usize,
+            buffered in 1..9_usize,
         ) {
             let ops: Vec<Op> = (0..)
                 .zip(&times)
                 .map(|(entry, (sequence, sent_ns))| Op { sequence: *sequence, sent_ns: *sent_ns, entry, ..Op::default() })
                 .collect();
-            let mut sorter = Sorter::new(Op::by_sent, held * size_of::<Op>());
+            let mut sorter = Sorter::new(Op::by_sent, buffered * size_of::<Op>());
             for op in &ops {
                 sorter.add(*op).unwrap();
             }

@@ -69,7 +69,7 @@ impl Source {
             let copied = Text::Copied(copy.try_clone()?);
             if let Text::Stream(stream) = std::mem::replace(&mut self.text, copied) {
                 let copy = BufWriter::with_capacity(BUFFER_BYTES, copy);
-                return Ok(Box::new(BufReader::new(Copying { stream, copy })));
+                return Ok(Box::new(BufReader::new(TeeReader { stream, copy })));
             }
         }
         match &mut self.text {
@@ -92,12 +92,12 @@ impl fmt::Debug for Source {
 }
 
 /// Copies what is read of it.
-struct Copying {
+struct TeeReader {
     stream: Box<dyn Read>,
     copy: BufWriter<File>,
 }
 
-impl Read for Copying {
+impl Read for TeeReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.stream.read(into)?;
         let copied = into.get(..read).unwrap_or_default();

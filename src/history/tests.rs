@@ -64,7 +64,7 @@ fn read(times: (u64, u64), high: u64) -> Line {
     operation(times, Operation::Read(mark))
 }
 
-fn read_finally(times: (u64, u64), high: u64) -> Line {
+fn final_read(times: (u64, u64), high: u64) -> Line {
     let high = Some(high);
     let mark = Mark {
         high,
@@ -74,7 +74,7 @@ fn read_finally(times: (u64, u64), high: u64) -> Line {
 }
 
 /// A read before the first grant.
-fn nothing(times: (u64, u64), start: u64) -> Line {
+fn empty_read(times: (u64, u64), start: u64) -> Line {
     let start = Some(start);
     let mark = Mark {
         start,
@@ -107,7 +107,7 @@ fn check(lines: &[Line]) -> Report {
 }
 
 /// The kinds found, with the numbers of the lines that show them.
-fn shown(report: &Report) -> Vec<(ViolationKind, Vec<u64>)> {
+fn reported(report: &Report) -> Vec<(ViolationKind, Vec<u64>)> {
     report
         .violations
         .iter()
@@ -119,7 +119,7 @@ fn shown(report: &Report) -> Vec<(ViolationKind, Vec<u64>)> {
 }
 
 #[test]
-fn concurrent_grants_side_by_side_hold_in_any_order() {
+fn concurrent_adjacent_grants_are_valid_in_any_order() {
     let report = check(&[
         grant((1, 9), 4, 6),
         grant((2, 8), 1, 3),
@@ -131,7 +131,7 @@ fn concurrent_grants_side_by_side_hold_in_any_order() {
 }
 
 #[test]
-fn an_overlap_is_found_and_shown_by_two_lines() {
+fn overlap_is_reported_with_two_lines() {
     let report = check(&[
         grant((1, 9), 1, 10),
         grant((1, 9), 11, 12),
@@ -141,7 +141,7 @@ fn an_overlap_is_found_and_shown_by_two_lines() {
 
     assert_eq!(report.verdict(), Verdict::Violated);
     assert_eq!(report.overlaps, 1);
-    assert_eq!(shown(&report), [(ViolationKind::Overlap, vec![1, 3])]);
+    assert_eq!(reported(&report), [(ViolationKind::Overlap, vec![1, 3])]);
     assert_eq!(
         report.violations[0].to_string(),
         "I1: two grants of s share values (1 such in all)\n  \
@@ -153,7 +153,7 @@ fn an_overlap_is_found_and_shown_by_two_lines() {
 }
 
 #[test]
-fn a_range_hidden_inside_a_wide_one_overlaps_it() {
+fn nested_ranges_overlap() {
     let report = check(&[
         grant((1, 9), 1, 100),
         grant((1, 9), 2, 3),
@@ -164,7 +164,7 @@ fn a_range_hidden_inside_a_wide_one_overlaps_it() {
 }
 
 #[test]
-fn one_range_acknowledged_twice_is_an_overlap() {
+fn duplicate_range_is_an_overlap() {
     let report = check(&[grant((1, 2), 1, 3), grant((1, 2), 1, 3)]);
 
     assert_eq!(report.overlaps, 1);
@@ -172,7 +172,7 @@ fn one_range_acknowledged_twice_is_an_overlap() {
 }
 
 #[test]
-fn of_many_violations_all_are_counted_and_a_hundred_are_shown() {
+fn report_counts_all_violations_and_lists_100() {
     let overlaps = (0..150).flat_map(|number| {
         let sequence: SequenceName = format!("s{number}").parse().unwrap();
         let twice = Line {
@@ -189,7 +189,7 @@ fn of_many_violations_all_are_counted_and_a_hundred_are_shown() {
 }
 
 #[test]
-fn the_witness_is_the_pair_that_showed_first() {
+fn witness_is_the_earliest_violation() {
     let report = check(&[
         grant((1, 90), 1, 2),
         grant((1, 91), 2, 3),
@@ -203,7 +203,7 @@ fn the_witness_is_the_pair_that_showed_first() {
 }
 
 #[test]
-fn grants_of_other_sequences_do_not_meet() {
+fn sequences_are_checked_independently() {
     let other = Line {
         sequence: "t".parse().unwrap(),
         ..grant((3, 4), 1, 3)
@@ -216,12 +216,12 @@ fn grants_of_other_sequences_do_not_meet() {
 }
 
 #[test]
-fn a_later_request_with_a_lower_range_is_an_inversion() {
+fn later_request_with_lower_range_violates_order() {
     let report = check(&[grant((1, 2), 4, 6), grant((3, 4), 1, 3)]);
 
     assert_eq!(report.verdict(), Verdict::Violated);
     assert_eq!((report.overlaps, report.order_violations), (0, 1));
-    assert_eq!(shown(&report), [(ViolationKind::Order, vec![1, 2])]);
+    assert_eq!(reported(&report), [(ViolationKind::Order, vec![1, 2])]);
     assert!(
         report.violations[0]
             .text
@@ -230,19 +230,19 @@ fn a_later_request_with_a_lower_range_is_an_inversion() {
 }
 
 #[test]
-fn a_request_sent_at_the_instant_of_a_receipt_is_concurrent_with_it() {
+fn equal_timestamps_are_concurrent() {
     let report = check(&[grant((1, 3), 4, 6), grant((3, 4), 1, 3)]);
 
     assert_eq!(report.verdict(), Verdict::Holds);
 }
 
 #[test]
-fn a_gap_without_an_unanswered_request_is_a_lost_grant() {
+fn gap_without_unknown_request_is_a_lost_grant() {
     let report = check(&[grant((1, 2), 1, 3), grant((3, 4), 7, 8)]);
 
     assert_eq!(report.verdict(), Verdict::Violated);
     assert_eq!((report.gaps, report.gaps_unexplained), (1, 1));
-    assert_eq!(shown(&report), [(ViolationKind::Gap, vec![1, 2])]);
+    assert_eq!(reported(&report), [(ViolationKind::Gap, vec![1, 2])]);
     assert!(
         report.violations[0]
             .text
@@ -251,7 +251,7 @@ fn a_gap_without_an_unanswered_request_is_a_lost_grant() {
 }
 
 #[test]
-fn a_refusal_explains_no_gap() {
+fn rejected_request_explains_no_gap() {
     let refused = line(1, 2, 3, LeaseOutcome::NotApplied);
 
     let report = check(&[grant((1, 2), 1, 3), refused, grant((3, 4), 7, 8)]);
@@ -260,7 +260,7 @@ fn a_refusal_explains_no_gap() {
 }
 
 #[test]
-fn unanswered_requests_of_the_right_counts_explain_a_gap() {
+fn unknown_requests_with_matching_counts_explain_a_gap() {
     let history = |counts: [u64; 2]| {
         check(&[
             grant((1, 2), 1, 3),
@@ -276,7 +276,7 @@ fn unanswered_requests_of_the_right_counts_explain_a_gap() {
 }
 
 #[test]
-fn a_request_sent_after_a_higher_grant_was_answered_explains_no_lower_gap() {
+fn request_sent_after_higher_grant_explains_no_lower_gap() {
     let before = check(&[grant((1, 2), 1, 3), unknown((4, 9), 3), grant((3, 4), 7, 8)]);
     let after = check(&[grant((1, 2), 1, 3), unknown((5, 9), 3), grant((3, 4), 7, 8)]);
 
@@ -285,7 +285,7 @@ fn a_request_sent_after_a_higher_grant_was_answered_explains_no_lower_gap() {
 }
 
 #[test]
-fn gaps_are_only_counted_where_they_are_allowed() {
+fn allowed_gaps_are_counted_but_valid() {
     let lines = [grant((1, 2), 1, 3), grant((3, 4), 7, 8)];
 
     let report = check_by(GapRule::Allowed, &lines);
@@ -296,31 +296,35 @@ fn gaps_are_only_counted_where_they_are_allowed() {
 }
 
 #[test]
-fn a_read_before_the_first_grant_and_one_at_the_end_make_gaps_at_both_ends_visible() {
-    let first = nothing((0, 0), 1);
+fn initial_and_final_reads_reveal_gaps_at_both_ends() {
+    let first = empty_read((0, 0), 1);
     let only = grant((1, 2), 3, 4);
     assert_eq!(check(std::slice::from_ref(&only)).verdict(), Verdict::Holds);
 
-    let report = check(&[first, only, read_finally((3, 4), 6)]);
+    let report = check(&[first, only, final_read((3, 4), 6)]);
 
     assert_eq!((report.gaps, report.gaps_unexplained), (2, 2));
-    assert_eq!(shown(&report), [(ViolationKind::Gap, vec![1, 2])]);
+    assert_eq!(reported(&report), [(ViolationKind::Gap, vec![1, 2])]);
 }
 
 #[test]
-fn a_grant_below_the_start_is_malformed() {
-    let report = check(&[nothing((0, 0), 5), grant((1, 2), 3, 4), grant((3, 4), 5, 6)]);
+fn grant_below_start_is_malformed() {
+    let report = check(&[
+        empty_read((0, 0), 5),
+        grant((1, 2), 3, 4),
+        grant((3, 4), 5, 6),
+    ]);
 
     assert_eq!(report.malformed, 1);
-    assert_eq!(shown(&report), [(ViolationKind::Malformed, vec![1, 2])]);
+    assert_eq!(reported(&report), [(ViolationKind::Malformed, vec![1, 2])]);
 }
 
 #[test]
-fn a_final_mark_at_the_highest_grant_holds() {
+fn final_mark_at_highest_grant_is_valid() {
     let report = check(&[
         grant((1, 2), 1, 3),
         grant((3, 4), 4, 6),
-        read_finally((5, 6), 6),
+        final_read((5, 6), 6),
     ]);
 
     assert_eq!(report.verdict(), Verdict::Holds);
@@ -328,25 +332,25 @@ fn a_final_mark_at_the_highest_grant_holds() {
 }
 
 #[test]
-fn an_acknowledged_grant_above_the_final_mark_was_lost() {
+fn acknowledged_grant_above_final_mark_is_lost() {
     let report = check(&[
         grant((1, 2), 1, 3),
         grant((3, 4), 4, 6),
-        read_finally((5, 6), 3),
+        final_read((5, 6), 3),
     ]);
 
     assert_eq!(report.lost, 1);
-    assert_eq!(shown(&report), [(ViolationKind::Lost, vec![2, 3])]);
+    assert_eq!(reported(&report), [(ViolationKind::Lost, vec![2, 3])]);
 }
 
 #[test]
-fn a_read_below_what_was_acknowledged_before_it_was_sent_is_stale() {
+fn read_below_acknowledged_grant_is_stale() {
     let history = |sent| check(&[grant((1, 2), 1, 3), grant((3, 4), 4, 6), read((sent, 9), 3)]);
 
     assert_eq!(history(4).verdict(), Verdict::Holds);
     let stale = history(5);
     assert_eq!(stale.read_violations, 1);
-    assert_eq!(shown(&stale), [(ViolationKind::Read, vec![2, 3])]);
+    assert_eq!(reported(&stale), [(ViolationKind::Read, vec![2, 3])]);
     assert!(
         stale.violations[0]
             .text
@@ -355,7 +359,7 @@ fn a_read_below_what_was_acknowledged_before_it_was_sent_is_stale() {
 }
 
 #[test]
-fn reads_one_after_the_other_never_fall() {
+fn sequential_reads_must_be_monotonic() {
     let report = check(&[
         grant((1, 9), 1, 3),
         grant((1, 9), 4, 6),
@@ -364,11 +368,11 @@ fn reads_one_after_the_other_never_fall() {
     ]);
 
     assert_eq!(report.read_violations, 1);
-    assert_eq!(shown(&report), [(ViolationKind::Read, vec![3, 4])]);
+    assert_eq!(reported(&report), [(ViolationKind::Read, vec![3, 4])]);
 }
 
 #[test]
-fn a_grant_that_was_asked_for_after_a_read_lies_above_it() {
+fn grant_must_be_above_an_earlier_read() {
     let history = |received| {
         check(&[
             grant((1, 9), 1, 3),
@@ -390,16 +394,16 @@ fn a_grant_that_was_asked_for_after_a_read_lies_above_it() {
 
     assert_eq!(shown_before(3).verdict(), Verdict::Holds);
     let late = shown_before(6);
-    assert_eq!(shown(&late), [(ViolationKind::Read, vec![2, 3])]);
+    assert_eq!(reported(&late), [(ViolationKind::Read, vec![2, 3])]);
 }
 
 #[test]
-fn a_read_shows_the_end_of_a_range() {
+fn read_inside_a_range_is_a_violation() {
     let history = |high| check(&[grant((1, 9), 1, 3), read((1, 9), high), grant((1, 9), 4, 6)]);
 
     assert_eq!(history(3).verdict(), Verdict::Holds);
     let torn = history(5);
-    assert_eq!(shown(&torn), [(ViolationKind::Read, vec![2, 3])]);
+    assert_eq!(reported(&torn), [(ViolationKind::Read, vec![2, 3])]);
     assert!(
         torn.violations[0]
             .text
@@ -408,7 +412,7 @@ fn a_read_shows_the_end_of_a_range() {
 }
 
 #[test]
-fn a_read_in_a_gap_says_where_one_request_ended_and_the_next_began() {
+fn read_splits_a_gap() {
     let history = |high| {
         check(&[
             grant((1, 2), 1, 3),
@@ -425,7 +429,7 @@ fn a_read_in_a_gap_says_where_one_request_ended_and_the_next_began() {
 }
 
 #[test]
-fn a_request_that_was_sent_after_a_read_took_nothing_below_it() {
+fn request_sent_after_read_explains_no_lower_gap() {
     let history = |sent| {
         check(&[
             grant((1, 2), 1, 3),
@@ -440,7 +444,7 @@ fn a_request_that_was_sent_after_a_read_took_nothing_below_it() {
 }
 
 #[test]
-fn a_mark_off_the_lattice_is_nobodys_but_an_advances() {
+fn only_an_advance_explains_an_off_lattice_mark() {
     let history = |more: Line| {
         check(&[
             stepped((1, 2), (5, 15), 10),
@@ -459,11 +463,11 @@ fn a_mark_off_the_lattice_is_nobodys_but_an_advances() {
         Verdict::Holds
     );
     let by_nobody = history(unknown((3, 9), 1));
-    assert_eq!(shown(&by_nobody), [(ViolationKind::Read, vec![1, 3])]);
+    assert_eq!(reported(&by_nobody), [(ViolationKind::Read, vec![1, 3])]);
 }
 
 #[test]
-fn what_an_advance_passes_over_is_no_gap_and_is_granted_to_nobody() {
+fn ids_skipped_by_advance_are_neither_gap_nor_grantable() {
     let history = |first| {
         check(&[
             grant((1, 2), 1, 3),
@@ -481,7 +485,7 @@ fn what_an_advance_passes_over_is_no_gap_and_is_granted_to_nobody() {
 }
 
 #[test]
-fn an_advance_finds_the_mark_that_was_acknowledged_before() {
+fn advance_must_observe_the_acknowledged_mark() {
     let report = check(&[grant((1, 2), 1, 3), advance((3, 4), 100, None, 100)]);
 
     assert_eq!(report.overlaps, 1);
@@ -489,22 +493,22 @@ fn an_advance_finds_the_mark_that_was_acknowledged_before() {
 }
 
 #[test]
-fn an_advance_that_is_above_already_only_shows_the_mark() {
+fn no_op_advance_is_checked_as_a_read() {
     let history = |high| check(&[grant((1, 2), 1, 3), advance((3, 4), 2, Some(high), high)]);
 
     assert_eq!(history(3).verdict(), Verdict::Holds);
-    assert_eq!(shown(&history(2)), [(ViolationKind::Read, vec![1, 2])]);
+    assert_eq!(reported(&history(2)), [(ViolationKind::Read, vec![1, 2])]);
 }
 
 #[test]
-fn an_advance_to_elsewhere_is_malformed() {
+fn advance_to_wrong_mark_is_malformed() {
     let report = check(&[advance((1, 2), 100, Some(3), 99)]);
 
-    assert_eq!(shown(&report), [(ViolationKind::Malformed, vec![1])]);
+    assert_eq!(reported(&report), [(ViolationKind::Malformed, vec![1])]);
 }
 
 #[test]
-fn an_advance_without_an_answer_may_explain_the_gap_that_it_ends_in() {
+fn unknown_advance_into_a_gap_leaves_it_undecided() {
     let history = |to| {
         check(&[
             grant((1, 2), 1, 3),
@@ -521,7 +525,7 @@ fn an_advance_without_an_answer_may_explain_the_gap_that_it_ends_in() {
 }
 
 #[test]
-fn what_a_read_shows_to_have_a_cache_may_have_gaps_beside_what_has_none() {
+fn gaps_are_allowed_only_in_the_cached_sequence() {
     let of = |sequence: &str, line: Line| Line {
         sequence: sequence.parse().unwrap(),
         ..line
@@ -531,28 +535,28 @@ fn what_a_read_shows_to_have_a_cache_may_have_gaps_beside_what_has_none() {
         start: None,
         cached: true,
     };
-    let shown = operation((3, 4), Operation::Read(mark));
+    let reported = operation((3, 4), Operation::Read(mark));
     let lines = [
         of("p", grant((1, 2), 1, 3)),
         of("p", grant((5, 6), 7, 8)),
         of("q", grant((1, 2), 1, 3)),
         of("q", grant((5, 6), 7, 8)),
-        of("q", shown),
+        of("q", reported),
     ];
 
     let report = check(&lines);
 
-    assert_eq!(shown_names(&report), ["p"]);
+    assert_eq!(violated_sequences(&report), ["p"]);
     assert_eq!((report.gaps, report.gaps_unexplained), (2, 1));
 }
 
-fn shown_names(report: &Report) -> Vec<&str> {
+fn violated_sequences(report: &Report) -> Vec<&str> {
     let violations = report.violations.iter();
     violations.map(|found| found.sequence.as_str()).collect()
 }
 
 #[test]
-fn with_a_cache_a_mark_may_be_ahead_of_grants_and_never_behind() {
+fn cached_mark_may_lead_but_not_trail_grants() {
     let history = |high| {
         check_by(
             GapRule::Allowed,
@@ -565,7 +569,7 @@ fn with_a_cache_a_mark_may_be_ahead_of_grants_and_never_behind() {
 }
 
 #[test]
-fn a_grant_of_another_count_is_malformed() {
+fn grant_with_wrong_count_is_malformed() {
     let mut wrong = grant((3, 4), 4, 6);
     if let Operation::Lease { count, .. } = &mut wrong.operation {
         *count = RangeCount::constant(2);
@@ -575,7 +579,7 @@ fn a_grant_of_another_count_is_malformed() {
 
     assert_eq!(report.verdict(), Verdict::Violated);
     assert_eq!(report.malformed, 1);
-    assert_eq!(shown(&report), [(ViolationKind::Malformed, vec![2])]);
+    assert_eq!(reported(&report), [(ViolationKind::Malformed, vec![2])]);
 }
 
 #[test]
@@ -617,7 +621,7 @@ fn grants_off_the_lattice_are_malformed() {
 
 // Keys are told apart by hashes that are others in each run.
 #[test]
-fn of_cases_that_came_to_light_at_once_the_same_is_shown_each_time() {
+fn witness_of_simultaneous_violations_is_deterministic() {
     let lines = [
         stepped((1, 2), (5, 25), 10),
         keyed(grant((3, 9), 36, 36), "a"),
@@ -625,14 +629,14 @@ fn of_cases_that_came_to_light_at_once_the_same_is_shown_each_time() {
     ];
 
     for _ in 0..32 {
-        let shown = shown(&check(&lines));
+        let reported = reported(&check(&lines));
 
-        assert_eq!(shown, [(ViolationKind::Malformed, vec![1, 2])]);
+        assert_eq!(reported, [(ViolationKind::Malformed, vec![1, 2])]);
     }
 }
 
 #[test]
-fn gaps_of_a_wide_lattice_are_counted_in_its_values() {
+fn gap_size_accounts_for_increment() {
     let report = check(&[
         stepped((1, 2), (5, 25), 10),
         unknown((1, 9), 2),
@@ -644,7 +648,7 @@ fn gaps_of_a_wide_lattice_are_counted_in_its_values() {
 }
 
 #[test]
-fn a_replay_under_its_key_is_one_grant() {
+fn keyed_replay_is_one_grant() {
     let report = check(&[
         keyed(unknown((1, 2), 3), "k"),
         keyed(grant((3, 4), 1, 3), "k"),
@@ -656,7 +660,7 @@ fn a_replay_under_its_key_is_one_grant() {
 }
 
 #[test]
-fn a_grant_under_a_key_may_have_been_made_for_any_of_its_tries() {
+fn keyed_grant_may_belong_to_any_attempt() {
     let report = check(&[
         keyed(unknown((1, 10), 1), "k"),
         grant((3, 4), 2, 2),
@@ -667,7 +671,7 @@ fn a_grant_under_a_key_may_have_been_made_for_any_of_its_tries() {
 }
 
 #[test]
-fn a_request_answered_under_its_key_explains_no_gap() {
+fn attempt_resolved_by_keyed_retry_explains_no_gap() {
     let report = check(&[
         keyed(unknown((1, 2), 3), "k"),
         keyed(grant((3, 4), 1, 3), "k"),
@@ -678,7 +682,7 @@ fn a_request_answered_under_its_key_explains_no_gap() {
 }
 
 #[test]
-fn a_retry_under_its_key_may_answer_what_the_first_send_was_given() {
+fn keyed_retry_may_return_range_of_first_attempt() {
     // The first was granted 1..=3 and its answer lost; another lease was answered before the retry was sent.
     let report = check(&[
         keyed(unknown((1, 2), 3), "k"),
@@ -691,7 +695,7 @@ fn a_retry_under_its_key_may_answer_what_the_first_send_was_given() {
 }
 
 #[test]
-fn another_count_under_a_key_was_refused_or_is_none_of_that_request() {
+fn same_key_with_different_count_is_a_separate_request() {
     let report = check(&[
         keyed(unknown((1, 2), 2), "k"),
         grant((2, 3), 4, 6),
@@ -703,7 +707,7 @@ fn another_count_under_a_key_was_refused_or_is_none_of_that_request() {
 }
 
 #[test]
-fn one_key_with_two_ranges_is_a_conflict_inside_its_window() {
+fn two_ranges_for_one_key_conflict_within_the_window() {
     const MINUTE: u64 = 60_000_000_000;
     let history = |sent, received, count: u64| {
         check(&[
@@ -715,7 +719,7 @@ fn one_key_with_two_ranges_is_a_conflict_inside_its_window() {
     for count in [1, 3_u64] {
         let inside: Report = history(10 * MINUTE - 1, 10 * MINUTE + 1, count);
         assert_eq!(inside.key_conflicts, 1);
-        assert_eq!(shown(&inside), [(ViolationKind::Key, vec![1, 2])]);
+        assert_eq!(reported(&inside), [(ViolationKind::Key, vec![1, 2])]);
         // It may have been carried out when the key was forgotten.
         let outside = history(10 * MINUTE, 10 * MINUTE + 2, count);
         assert_eq!(outside.verdict(), Verdict::Holds);
@@ -723,7 +727,7 @@ fn one_key_with_two_ranges_is_a_conflict_inside_its_window() {
 }
 
 #[test]
-fn a_key_is_its_sequences_whoever_asks() {
+fn keys_are_scoped_by_sequence_not_by_worker() {
     let elsewhere = Line {
         sequence: "t".parse().unwrap(),
         ..keyed(grant((3, 4), 4, 6), "k")
@@ -740,7 +744,7 @@ fn a_key_is_its_sequences_whoever_asks() {
 }
 
 #[test]
-fn the_ends_of_the_number_space_are_exact() {
+fn gap_is_detected_between_u64_limits() {
     let report = check(&[
         grant((1, 2), 0, 0),
         unknown((1, 9), 5),

@@ -7,12 +7,12 @@
 use std::io;
 
 use super::GapRule;
-use super::cover::{self, Answer, Need};
+use super::cover::{self, Explanation, GapDemand};
 use super::findings::Findings;
-use super::intake::{Sequence, Sorts};
-use super::lattice::Missing;
+use super::intake::{SequenceSummary, SortedStreams};
+use super::lattice::MissingIds;
 use super::op::{Op, OpKind};
-use super::order::{Open, OpenKind};
+use super::order::{OpenKind, OpenRequest};
 
 /// What the values of a sequence come to.
 #[derive(Debug, Default)]
@@ -32,40 +32,40 @@ pub(super) struct ValueFindings {
 /// Values that no grant or advance covers.
 #[derive(Debug)]
 struct Gap {
-    missing: Missing,
+    missing: MissingIds,
     /// The marks between which it lies.
     marks: (Option<u64>, Option<u64>),
     /// What shows them.
-    neighbours: (Op, Op),
+    neighbors: (Op, Op),
 }
 
 /// Goes through one sequence's values from below.
-pub(super) fn find(
+pub(super) fn sweep_by_value(
     rule: GapRule,
-    (number, sequence): (u32, &mut Sequence),
-    open: &[Open],
-    sorts: &mut Sorts,
+    (number, sequence): (u32, &mut SequenceSummary),
+    open: &[OpenRequest],
+    streams: &mut SortedStreams,
 ) -> io::Result<ValueFindings> {
     let mut sweep = Sweep {
         rule,
         sequence,
         open,
-        advances: open.iter().filter_map(Open::advance).collect(),
+        advances: open.iter().filter_map(OpenRequest::advance).collect(),
         findings: ValueFindings::default(),
         covered: None,
         mark: None,
         gaps: Vec::new(),
     };
-    while let Some(op) = sorts.by_value.next_of(number)? {
+    while let Some(op) = streams.by_value.next_of(number)? {
         sweep.add(op);
     }
-    Ok(sweep.end())
+    Ok(sweep.finish())
 }
 
 struct Sweep<'a> {
     rule: GapRule,
-    sequence: &'a mut Sequence,
-    open: &'a [Open],
+    sequence: &'a mut SequenceSummary,
+    open: &'a [OpenRequest],
     /// Advances without an answer: what was known when they were sent, and to where.
     advances: Vec<(Option<u64>, Option<u64>)>,
     findings: ValueFindings,
@@ -78,8 +78,8 @@ struct Sweep<'a> {
 
 impl Sweep<'_> {
     fn add(&mut self, op: Op) {
-        if let Some(reference) = self.sequence.refuses(&op).copied() {
-            self.sequence.blame(&reference, &op);
+        if let Some(reference) = self.sequence.lattice_conflict(&op).copied() {
+            self.sequence.record_malformed(&reference, &op);
             return;
         }
         match op.kind {
@@ -87,7 +87,7 @@ impl Sweep<'_> {
             OpKind::Read | OpKind::FinalRead
                 if self.rule == GapRule::MustBeExplained || op.high.is_none() =>
             {
-                self.show(op.high, op);
+                self.observe_mark(op.high, op);
             }
             OpKind::Grant | OpKind::Advance => self.cover(op),
             _ => {}
@@ -106,9 +106,9 @@ impl Sweep<'_> {
                 }
             });
         } else if op.kind == OpKind::Advance && self.rule == GapRule::MustBeExplained {
-            self.show(op.low, op);
+            self.observe_mark(op.low, op);
         } else {
-            self.skip(op.low, op);
+            self.record_gap(op.low, op);
         }
         if self.covered.is_none_or(|covered| covered.high < op.high) {
             self.covered = Some(op);
@@ -119,27 +119,27 @@ impl Sweep<'_> {
     }
 
     /// The mark was exactly this.
-    fn show(&mut self, shown: Option<u64>, op: Op) {
+    fn observe_mark(&mut self, observed: Option<u64>, op: Op) {
         let Some((mark, by)) = self.mark else {
-            self.mark = Some((shown, op));
+            self.mark = Some((observed, op));
             return;
         };
-        if mark == shown {
+        if mark == observed {
             return;
         }
         let lattice = &self.sequence.lattice;
-        let between = lattice.between(mark, shown);
-        let leads_there = between.map(|missing| missing.last) == shown
+        let between = lattice.between(mark, observed);
+        let is_reachable = between.map(|missing| missing.last) == observed
             || !lattice.is_known()
             || self
                 .advances
                 .iter()
-                .any(|(floor, to)| *floor <= mark && *to == shown);
-        if shown < mark || !leads_there {
+                .any(|(floor, to)| *floor <= mark && *to == observed);
+        if observed < mark || !is_reachable {
             let name = &self.sequence.name;
-            let lines: Vec<&Op> = [&by, &op].into_iter().chain(lattice.told_by()).collect();
+            let lines: Vec<&Op> = [&by, &op].into_iter().chain(lattice.evidence()).collect();
             self.findings.marks.add(&lines, || {
-                if shown < mark {
+                if observed < mark {
                     format!("I6: a read of {name} shows a mark inside a range")
                 } else {
                     format!("I6: a read of {name} shows a mark that no request leads to")
@@ -147,12 +147,12 @@ impl Sweep<'_> {
             });
             return;
         }
-        self.skip(shown, op);
-        self.mark = Some((shown, op));
+        self.record_gap(observed, op);
+        self.mark = Some((observed, op));
     }
 
     /// Nothing covers what lies between the mark so far and this one.
-    fn skip(&mut self, to: Option<u64>, op: Op) {
+    fn record_gap(&mut self, to: Option<u64>, op: Op) {
         let Some((from, by)) = self.mark else {
             return;
         };
@@ -162,28 +162,28 @@ impl Sweep<'_> {
                 self.gaps.push(Gap {
                     missing,
                     marks: (from, to),
-                    neighbours: (by, op),
+                    neighbors: (by, op),
                 });
             }
         }
     }
 
-    fn end(mut self) -> ValueFindings {
+    fn finish(mut self) -> ValueFindings {
         // Who passed over a gap is not known, so nobody's request is needed for it.
-        let (passed_over, gaps): (Vec<Gap>, Vec<Gap>) = std::mem::take(&mut self.gaps)
+        let (skipped, gaps): (Vec<Gap>, Vec<Gap>) = std::mem::take(&mut self.gaps)
             .into_iter()
-            .partition(|gap| self.may_be_passed_over(gap));
-        self.findings.undecided += u64::try_from(passed_over.len()).unwrap_or(u64::MAX);
-        for (gap, answer) in gaps.iter().zip(cover::explain(&self.needs(&gaps))) {
-            match answer {
-                Answer::Yes => {}
-                Answer::Undecided => self.findings.undecided += 1,
-                Answer::No => {
+            .partition(|gap| self.may_be_skipped_by_advance(gap));
+        self.findings.undecided += u64::try_from(skipped.len()).unwrap_or(u64::MAX);
+        for (gap, explanation) in gaps.iter().zip(cover::explain(&self.demands(&gaps))) {
+            match explanation {
+                Explanation::Found => {}
+                Explanation::Undecided => self.findings.undecided += 1,
+                Explanation::Impossible => {
                     let name = &self.sequence.name;
-                    let Missing { first, last, .. } = gap.missing;
-                    let (below, above) = &gap.neighbours;
-                    let told_by = self.sequence.lattice.told_by();
-                    let lines: Vec<&Op> = [below, above].into_iter().chain(told_by).collect();
+                    let MissingIds { first, last, .. } = gap.missing;
+                    let (below, above) = &gap.neighbors;
+                    let evidence = self.sequence.lattice.evidence();
+                    let lines: Vec<&Op> = [below, above].into_iter().chain(evidence).collect();
                     self.findings.unexplained.add(&lines, || {
                         format!(
                             "lost grant: the values {first}..={last} of {name} were given to nobody, and no request \
@@ -198,26 +198,26 @@ impl Sweep<'_> {
 
     /// What each gap needs, and which unanswered requests may have taken it but none of the gaps below: a request lies above
     /// all that was answered before it was sent (I2), so what may lie in a gap may lie in every higher one.
-    fn needs(&self, gaps: &[Gap]) -> Vec<Need> {
+    fn demands(&self, gaps: &[Gap]) -> Vec<GapDemand> {
         // The floor rises with the time of sending, as the gaps rise.
-        let mut arrivals = self.open.iter().peekable();
-        let need = |gap: &Gap| {
+        let mut candidates = self.open.iter().peekable();
+        let demand = |gap: &Gap| {
             let mut counts = Vec::new();
-            while let Some(next) = arrivals.next_if(|next| next.floor < Some(gap.missing.first)) {
-                if let OpenKind::Lease(count) = next.what {
+            while let Some(next) = candidates.next_if(|next| next.floor < Some(gap.missing.first)) {
+                if let OpenKind::Lease(count) = next.kind {
                     counts.push(count);
                 }
             }
-            Need {
+            GapDemand {
                 values: gap.missing.values,
-                arrivals: counts,
+                candidates: counts,
             }
         };
-        gaps.iter().map(need).collect()
+        gaps.iter().map(demand).collect()
     }
 
     /// Whether an advance without an answer may have ended there.
-    fn may_be_passed_over(&self, gap: &Gap) -> bool {
+    fn may_be_skipped_by_advance(&self, gap: &Gap) -> bool {
         let (from, to) = gap.marks;
         let ends_here = |(floor, high): &(Option<u64>, Option<u64>)| {
             *floor <= from && from < *high && *high <= to

@@ -28,7 +28,7 @@ pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
     };
     let file = File::open(path).map_err(unreadable)?;
     // Of the open file, which nobody can put another one in place of.
-    if let Some(mode) = open_to_others(&file.metadata().map_err(unreadable)?) {
+    if let Some(mode) = insecure_mode(&file.metadata().map_err(unreadable)?) {
         let path = path.to_path_buf();
         return Err(SecretError::Open { path, mode });
     }
@@ -55,17 +55,17 @@ pub(crate) fn read_token(path: &Path) -> Result<TokenSecret, SecretError> {
 /// # Errors
 /// [`SecretError`] where it can be neither read nor made.
 #[cfg(feature = "server")]
-pub(crate) fn read_or_make_token(path: &Path) -> Result<TokenSecret, SecretError> {
+pub(crate) fn read_or_create_token(path: &Path) -> Result<TokenSecret, SecretError> {
     match read_token(path) {
         Err(SecretError::Unreadable { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
         }
         read => return read,
     }
-    match Draft::write(path, TokenSecret::generate().reveal())?.place() {
+    match StagedSecret::write(path, TokenSecret::generate().reveal())?.install() {
         // Another node was quicker.
         Err(SecretError::Unwritable { source, .. })
             if source.kind() == io::ErrorKind::AlreadyExists => {}
-        placed => placed?,
+        installed => installed?,
     }
     read_token(path)
 }
@@ -73,13 +73,13 @@ pub(crate) fn read_or_make_token(path: &Path) -> Result<TokenSecret, SecretError
 /// A secret that is written beside its place, whole, for its owner alone. It goes again unless it is put there.
 #[cfg(feature = "server")]
 #[derive(Debug)]
-pub(crate) struct Draft {
-    draft: PathBuf,
+pub(crate) struct StagedSecret {
+    temp_path: PathBuf,
     path: PathBuf,
 }
 
 #[cfg(feature = "server")]
-impl Draft {
+impl StagedSecret {
     /// Writes it.
     ///
     /// # Errors
@@ -87,25 +87,25 @@ impl Draft {
     pub(crate) fn write(path: &Path, secret: &str) -> Result<Self, SecretError> {
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{:016x}", rand::random::<u64>()));
-        let draft = Self {
-            draft: path.with_file_name(name),
+        let staged = Self {
+            temp_path: path.with_file_name(name),
             path: path.to_path_buf(),
         };
-        let written = create_private(&draft.draft).and_then(|mut file| {
+        let written = create_private(&staged.temp_path).and_then(|mut file| {
             file.write_all(format!("{secret}\n").as_bytes())?;
             file.sync_all()
         });
-        written.map_err(|source| draft.unwritable(source))?;
-        Ok(draft)
+        written.map_err(|source| staged.unwritable(source))?;
+        Ok(staged)
     }
 
     /// Puts it in its place, where nothing is yet.
     ///
     /// # Errors
     /// [`SecretError::Unwritable`], also where something is: that stays.
-    pub(crate) fn place(self) -> Result<(), SecretError> {
+    pub(crate) fn install(self) -> Result<(), SecretError> {
         // A link, unlike a renamed file, replaces nothing.
-        fs::hard_link(&self.draft, &self.path).map_err(|source| self.unwritable(source))
+        fs::hard_link(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
     }
 
     /// Puts it in its place, also where there is something: whoever reads it finds one or the other.
@@ -114,7 +114,7 @@ impl Draft {
     /// [`SecretError::Unwritable`].
     #[cfg(feature = "cli")]
     pub(crate) fn replace(self) -> Result<(), SecretError> {
-        fs::rename(&self.draft, &self.path).map_err(|source| self.unwritable(source))
+        fs::rename(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
     }
 
     fn unwritable(&self, source: io::Error) -> SecretError {
@@ -126,10 +126,10 @@ impl Draft {
 }
 
 #[cfg(feature = "server")]
-impl Drop for Draft {
+impl Drop for StagedSecret {
     fn drop(&mut self) {
         // Where it was renamed there is none. Where it stays, it is as private.
-        drop(fs::remove_file(&self.draft));
+        drop(fs::remove_file(&self.temp_path));
     }
 }
 
@@ -146,7 +146,7 @@ fn create_private(path: &Path) -> io::Result<File> {
 /// The mode of a secret's file that others can do something with; `None` where nobody but its owner can. A file of root's may be
 /// read by its group: so a service is given what it cannot change.
 #[cfg(unix)]
-pub(crate) fn open_to_others(metadata: &fs::Metadata) -> Option<u32> {
+pub(crate) fn insecure_mode(metadata: &fs::Metadata) -> Option<u32> {
     use std::os::unix::fs::MetadataExt as _;
 
     let others = if metadata.uid() == 0 { 0o037 } else { 0o077 };
@@ -154,7 +154,7 @@ pub(crate) fn open_to_others(metadata: &fs::Metadata) -> Option<u32> {
 }
 
 #[cfg(not(unix))]
-pub(crate) fn open_to_others(_metadata: &fs::Metadata) -> Option<u32> {
+pub(crate) fn insecure_mode(_metadata: &fs::Metadata) -> Option<u32> {
     None
 }
 
@@ -205,20 +205,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_made_once_for_its_owner_alone() {
+    fn token_file_is_created_once_with_owner_only_mode() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("admin.token");
 
-        let made = read_or_make_token(&path).unwrap();
-        let another = Draft::write(&path, "another").unwrap().place();
-        let again = read_or_make_token(&path).unwrap();
+        let created = read_or_create_token(&path).unwrap();
+        let another = StagedSecret::write(&path, "another").unwrap().install();
+        let again = read_or_create_token(&path).unwrap();
 
         assert!(another.is_err(), "nothing is written over");
-        assert_eq!(made.reveal(), again.reveal());
+        assert_eq!(created.reveal(), again.reveal());
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
         let nowhere = directory.path().join("none/admin.token");
-        let error = read_or_make_token(&nowhere).unwrap_err();
+        let error = read_or_create_token(&nowhere).unwrap_err();
         assert_eq!(
             error.to_string(),
             format!("{} cannot be written", nowhere.display())
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_others_can_read_is_refused() {
+    fn secret_accessible_to_others_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("secret");
         fs::write(&path, " text\n").unwrap();

@@ -23,7 +23,7 @@ impl TokenSecret {
     #[must_use]
     pub fn generate() -> Self {
         // A forked child would repeat the output of its parent's thread-local generator.
-        let random = in_base_62(OsRng.unwrap_err().random::<[u8; 32]>(), RANDOM_DIGITS);
+        let random = encode_base62(OsRng.unwrap_err().random::<[u8; 32]>(), RANDOM_DIGITS);
         let check = check_digits(&random);
         Self(format!("{PREFIX}{random}{check}").into())
     }
@@ -59,9 +59,9 @@ impl FromStr for TokenSecret {
     fn from_str(text: &str) -> Result<Self, TokenSecretError> {
         let rest = text.strip_prefix(PREFIX).ok_or(TokenSecretError::Prefix)?;
         let parts = rest.split_at_checked(RANDOM_DIGITS);
-        let is_whole = rest.len() == RANDOM_DIGITS + CHECK_DIGITS;
+        let has_valid_length = rest.len() == RANDOM_DIGITS + CHECK_DIGITS;
         match parts {
-            Some((random, check)) if is_whole && check_digits(random) == check => {
+            Some((random, check)) if has_valid_length && check_digits(random) == check => {
                 Ok(Self(text.into()))
             }
             _ => Err(TokenSecretError::Check),
@@ -81,11 +81,11 @@ pub enum TokenSecretError {
 }
 
 fn check_digits(random: &str) -> String {
-    in_base_62(crc_32(random.as_bytes()).to_be_bytes(), CHECK_DIGITS)
+    encode_base62(crc_32(random.as_bytes()).to_be_bytes(), CHECK_DIGITS)
 }
 
 /// A number, its highest byte first, in so many digits.
-fn in_base_62<const BYTES: usize>(mut number: [u8; BYTES], digits: usize) -> String {
+fn encode_base62<const BYTES: usize>(mut number: [u8; BYTES], digits: usize) -> String {
     let mut text = vec!['0'; digits];
     for place in text.iter_mut().rev() {
         let mut rest = 0;
@@ -113,14 +113,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_has_a_prefix_256_random_bits_and_a_checksum() {
+    fn token_has_prefix_random_bits_and_checksum() {
         // The check value of the catalogue of checksums.
         assert_eq!(crc_32(b"123456789"), 0xcbf4_3926);
-        assert_eq!(in_base_62([0; 32], RANDOM_DIGITS), "0".repeat(43));
-        assert_eq!(in_base_62(61_u32.to_be_bytes(), 6), "00000z");
-        assert_eq!(in_base_62(u32::MAX.to_be_bytes(), 6), "4gfFC3");
+        assert_eq!(encode_base62([0; 32], RANDOM_DIGITS), "0".repeat(43));
+        assert_eq!(encode_base62(61_u32.to_be_bytes(), 6), "00000z");
+        assert_eq!(encode_base62(u32::MAX.to_be_bytes(), 6), "4gfFC3");
         // The largest number needs all its digits.
-        assert_ne!(&in_base_62([u8::MAX; 32], RANDOM_DIGITS)[..1], "0");
+        assert_ne!(&encode_base62([u8::MAX; 32], RANDOM_DIGITS)[..1], "0");
 
         let (one, other) = (TokenSecret::generate(), TokenSecret::generate());
 
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_is_no_whole_token_is_refused_without_repeating_it() {
+    fn malformed_token_is_rejected_without_echo() {
         let token = TokenSecret::generate();
         let text = token.reveal();
         let flipped = if text.ends_with('0') { "1" } else { "0" };

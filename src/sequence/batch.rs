@@ -69,14 +69,14 @@ pub(crate) struct Batch {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BatchOutcome {
     /// It is applied, by this entry or by an earlier one.
-    Applied(Answered),
+    Applied(BatchResult),
     /// This entry changed nothing: the batch's session is over, or its origin waits for it no more.
     Stale,
 }
 
 /// The outcomes of an applied batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Answered {
+pub(crate) struct BatchResult {
     /// The entry that applied it.
     pub(crate) entry: EntryId,
     /// One for each of its commands, in order.
@@ -85,7 +85,7 @@ pub(crate) struct Answered {
 
 /// The outcomes of one entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Applied {
+pub(crate) struct EntryOutcome {
     /// Parallel to the entry's batches.
     pub(crate) batches: Vec<BatchOutcome>,
 }

@@ -5,9 +5,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    EntryId, FeatureLevel, GrantParts, IdForm, ImportParts, Imported, NameShare, NodeCard, Origin,
-    Range, RangeCount, Refusal, Reserved, Sequence, SequenceName, SessionId, Settings, TokenChange,
-    TokenId, TokenName, WindowParts,
+    EntryId, FeatureLevel, GrantParts, IdForm, ImportOutcome, ImportParts, NameShare, NodeInfo,
+    Origin, Range, RangeCount, Refusal, Reservation, Sequence, SequenceName, SessionId, Settings,
+    TokenChange, TokenId, TokenName, WindowParts,
 };
 
 /// One change of the table.
@@ -79,7 +79,7 @@ pub(crate) enum Command {
     /// Give a node its id, before it becomes a member. One that has an id keeps it, so it can ask again.
     Admit {
         /// Who it is.
-        node: NodeCard,
+        node: NodeInfo,
     },
     /// Make sequences that are not there, and raise the marks of all; each by itself. It is one command, because a value
     /// granted between a creation and its advance would be one that was granted before the import.
@@ -102,7 +102,7 @@ pub(crate) enum Command {
     },
     /// Give several ranges at once, all of them or none, of which some were taken out of windows: those are given only where
     /// the window's reservation is the latest command on its sequence.
-    GrantTaken {
+    GrantFromWindows {
         /// What makes a repetition the same request, where it has a key.
         key: Option<RequestKey>,
         /// Which, in order.
@@ -113,7 +113,7 @@ pub(crate) enum Command {
     /// Change who may ask for what.
     Token(TokenChange),
     /// [`Command::Grant`] to whoever showed a token: refused where that is revoked by now, at whichever node it was shown.
-    GrantEntitled {
+    GrantWithToken {
         /// What was shown.
         token: TokenId,
         /// Of which sequence.
@@ -122,7 +122,7 @@ pub(crate) enum Command {
         count: RangeCount,
     },
     /// [`Command::GrantTaken`] in the same way.
-    GrantAllEntitled {
+    GrantAllWithToken {
         /// What was shown.
         token: TokenId,
         /// What makes a repetition the same request, where it has a key.
@@ -145,24 +145,24 @@ pub(crate) enum Command {
 
 impl Command {
     /// The lease, to be granted only as long as this token is there. What is no lease stays as it is.
-    pub(crate) fn entitled(self, token: Option<TokenId>) -> Self {
+    pub(crate) fn with_token(self, token: Option<TokenId>) -> Self {
         let Some(token) = token else { return self };
         let (key, parts, create) = match self {
             Self::Grant { sequence, count } => {
-                return Self::GrantEntitled {
+                return Self::GrantWithToken {
                     token,
                     sequence,
                     count,
                 };
             }
-            Self::GrantAll { parts, create } => (None, parts.with_none_taken(), create),
+            Self::GrantAll { parts, create } => (None, parts.into_window_parts(), create),
             Self::GrantAllKeyed { key, parts, create } => {
-                (Some(key), parts.with_none_taken(), create)
+                (Some(key), parts.into_window_parts(), create)
             }
-            Self::GrantTaken { key, parts, create } => (key, parts, create),
+            Self::GrantFromWindows { key, parts, create } => (key, parts, create),
             other => return other,
         };
-        Self::GrantAllEntitled {
+        Self::GrantAllWithToken {
             token,
             key,
             parts,
@@ -254,7 +254,7 @@ pub(crate) enum Outcome {
         /// The entry that applied it.
         entry: EntryId,
         /// What it was answered.
-        answer: KeyedAnswer,
+        reply: KeyedReply,
     },
     /// The origin's session is open.
     Opened {
@@ -269,7 +269,7 @@ pub(crate) enum Outcome {
     /// What became of each sequence of an import.
     Imported {
         /// One for each part, in order.
-        parts: Vec<Imported>,
+        parts: Vec<ImportOutcome>,
     },
     /// The log may hold the commands of this feature level.
     LevelRaised {
@@ -277,7 +277,7 @@ pub(crate) enum Outcome {
         level: FeatureLevel,
     },
     /// A window is reserved.
-    Reserved(Reserved),
+    Reserved(Reservation),
     /// The tokens are as they were to be.
     TokensChanged,
     /// No restore is pending.
@@ -291,7 +291,7 @@ pub(crate) enum Outcome {
 
 /// What a request under a key was answered; refusals are not kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum KeyedAnswer {
+pub(crate) enum KeyedReply {
     /// The ranges given, in the order of the leases.
     Granted(Vec<Grant>),
     /// Where the mark was, and where it is.

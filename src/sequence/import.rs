@@ -21,13 +21,13 @@ pub(crate) struct ImportPart {
 
 impl ImportPart {
     /// Whether a sequence with these settings is the one that is meant.
-    pub(super) fn means(&self, settings: &Settings) -> bool {
+    pub(super) fn matches_settings(&self, settings: &Settings) -> bool {
         let NamedSettings(named) = self.named;
         let pairs = self.settings.numbers().into_iter().zip(settings.numbers());
         named
             .into_iter()
             .zip(pairs)
-            .all(|(named, (asked, found))| !named || asked == found)
+            .all(|(named, (requested, found))| !named || requested == found)
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) struct ImportPartsError {
 
 /// What became of one sequence of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Imported {
+pub(crate) enum ImportOutcome {
     /// Its mark is at least where it was asked to be.
     Done {
         /// False where it was there before.
@@ -97,8 +97,8 @@ mod tests {
     use crate::sequence::testing::{at, batch, outcomes};
     use crate::sequence::{Command, Outcome, RangeCount, Table};
 
-    const NOTHING: NamedSettings = NamedSettings([false; 5]);
-    const EVERYTHING: NamedSettings = NamedSettings([true; 5]);
+    const NONE_NAMED: NamedSettings = NamedSettings([false; 5]);
+    const ALL_NAMED: NamedSettings = NamedSettings([true; 5]);
 
     fn settings(start: u64, increment: u64, max_value: u64) -> Settings {
         Settings::new(start, increment, max_value, RangeCount::constant(50)).unwrap()
@@ -114,7 +114,7 @@ mod tests {
     }
 
     fn mark(sequence: &str, at_least: u64) -> ImportPart {
-        part(sequence, Settings::default(), NOTHING, at_least)
+        part(sequence, Settings::default(), NONE_NAMED, at_least)
     }
 
     fn import(parts: impl Into<Vec<ImportPart>>) -> Command {
@@ -129,15 +129,15 @@ mod tests {
             .remove(0)
     }
 
-    fn imported(table: &mut Table, parts: impl Into<Vec<ImportPart>>) -> Vec<Imported> {
+    fn imported(table: &mut Table, parts: impl Into<Vec<ImportPart>>) -> Vec<ImportOutcome> {
         match run(table, import(parts)) {
             Outcome::Imported { parts } => parts,
             other => panic!("{other:?}"),
         }
     }
 
-    fn created(high: u64) -> Imported {
-        Imported::Done {
+    fn created(high: u64) -> ImportOutcome {
+        ImportOutcome::Done {
             fresh: true,
             previous: None,
             high: Some(high),
@@ -145,8 +145,8 @@ mod tests {
         }
     }
 
-    fn found(previous: u64, high: u64) -> Imported {
-        Imported::Done {
+    fn found(previous: u64, high: u64) -> ImportOutcome {
+        ImportOutcome::Done {
             fresh: false,
             previous: Some(previous),
             high: Some(high),
@@ -166,20 +166,20 @@ mod tests {
     }
 
     #[test]
-    fn a_sequence_that_is_not_there_is_created_and_grants_nothing_up_to_its_mark() {
+    fn import_creates_missing_sequence_and_grants_above_its_mark() {
         let mut table = Table::default();
-        let odd = part("odd", settings(1, 2, 1_000), EVERYTHING, 500);
+        let odd = part("odd", settings(1, 2, 1_000), ALL_NAMED, 500);
 
-        let answer = imported(&mut table, [mark("p", 41), odd, mark("empty", 0)]);
+        let results = imported(&mut table, [mark("p", 41), odd, mark("empty", 0)]);
 
-        assert_eq!(answer, [created(41), created(500), created(0)]);
+        assert_eq!(results, [created(41), created(500), created(0)]);
         assert_eq!(grant(&mut table, "p"), 42);
         assert_eq!(grant(&mut table, "odd"), 501);
         assert_eq!(grant(&mut table, "empty"), 1);
     }
 
     #[test]
-    fn a_mark_is_raised_and_never_falls_and_the_same_import_again_changes_nothing() {
+    fn import_only_raises_mark_and_is_idempotent() {
         let mut table = Table::default();
         imported(&mut table, [mark("p", 41)]);
 
@@ -194,21 +194,21 @@ mod tests {
 
     // I5: each is answered by itself, and what is refused is as it was.
     #[test]
-    fn what_is_refused_changes_nothing_and_the_others_are_imported() {
+    fn rejected_parts_change_nothing_and_others_are_imported() {
         let mut table = Table::default();
-        imported(&mut table, [part("p", settings(1, 2, 100), EVERYTHING, 5)]);
+        imported(&mut table, [part("p", settings(1, 2, 100), ALL_NAMED, 5)]);
         imported(&mut table, [mark("gone", 5)]);
         let gone = "gone".parse().unwrap();
         run(&mut table, Command::Retire { sequence: gone });
         let before = table.clone();
 
-        let answer = imported(
+        let results = imported(
             &mut table,
             [
-                part("p", settings(2, 2, 100), EVERYTHING, 9),
+                part("p", settings(2, 2, 100), ALL_NAMED, 9),
                 mark("p", 101),
                 mark("gone", 9),
-                part("new", settings(1, 1, 100), NOTHING, 101),
+                part("new", settings(1, 1, 100), NONE_NAMED, 101),
                 mark("other", 7),
             ],
         );
@@ -223,8 +223,8 @@ mod tests {
             Refusal::Retired,
             above,
         ];
-        assert_eq!(answer[..4], refusals.map(Imported::Refused));
-        assert_eq!(answer[4], created(7));
+        assert_eq!(results[..4], refusals.map(ImportOutcome::Refused));
+        assert_eq!(results[4], created(7));
         for name in ["p", "gone", "new"] {
             let name = name.parse().unwrap();
             assert_eq!(table.get(&name), before.get(&name), "{name}");
@@ -232,12 +232,12 @@ mod tests {
     }
 
     #[test]
-    fn only_settings_that_are_named_must_be_the_sequences() {
+    fn only_specified_settings_must_match() {
         let mut table = Table::default();
-        imported(&mut table, [part("p", settings(1, 2, 100), EVERYTHING, 5)]);
+        imported(&mut table, [part("p", settings(1, 2, 100), ALL_NAMED, 5)]);
         let start = NamedSettings([true, false, false, false, false]);
 
-        let answer = imported(
+        let results = imported(
             &mut table,
             [
                 mark("p", 6),
@@ -246,19 +246,23 @@ mod tests {
             ],
         );
 
-        assert_eq!(answer[..2], [found(5, 6), found(6, 7)]);
-        assert_eq!(answer[2], Imported::Refused(Refusal::SequenceExists));
+        assert_eq!(results[..2], [found(5, 6), found(6, 7)]);
+        assert_eq!(results[2], ImportOutcome::Refused(Refusal::SequenceExists));
         for (at, differs) in [true, true, true, false, true].into_iter().enumerate() {
             let mut named = [false; 5];
             named[at] = true;
-            let asked = Settings::new(2, 3, 200, RangeCount::ONE).unwrap();
-            let other = part("p", asked, NamedSettings(named), 0);
-            assert_eq!(other.means(&settings(1, 2, 100)), !differs, "{at}");
+            let requested = Settings::new(2, 3, 200, RangeCount::ONE).unwrap();
+            let other = part("p", requested, NamedSettings(named), 0);
+            assert_eq!(
+                other.matches_settings(&settings(1, 2, 100)),
+                !differs,
+                "{at}"
+            );
         }
     }
 
     #[test]
-    fn an_import_has_one_to_128_sequences() {
+    fn import_holds_1_to_128_sequences() {
         for (length, fits) in [(0, false), (1, true), (128, true), (129, false)] {
             let parts = ImportParts::try_from(vec![mark("p", 1); length]);
 
@@ -269,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dry_run_of_an_import_sees_its_earlier_parts_and_changes_nothing() {
+    fn import_dry_run_sees_earlier_parts_and_changes_nothing() {
         let mut table = Table::default();
         let command = import([mark("p", 5), mark("p", 9)]);
 

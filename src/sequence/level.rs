@@ -36,7 +36,7 @@ impl FeatureLevel {
 
     /// The same, if this program knows it.
     #[cfg(feature = "cli")]
-    pub(crate) fn known(number: u32) -> Option<Self> {
+    pub(crate) fn supported(number: u32) -> Option<Self> {
         Self::from_number(number).filter(|level| *level <= Self::LATEST)
     }
 
@@ -49,20 +49,20 @@ impl FeatureLevel {
     ///
     /// # Errors
     /// [`LaterLevel`] where it cannot.
-    pub(crate) fn check(self, found: Self) -> Result<(), LaterLevel> {
+    pub(crate) fn check(self, found: Self) -> Result<(), UnsupportedLevel> {
         if found <= self {
             return Ok(());
         }
-        Err(LaterLevel { found, known: self })
+        Err(UnsupportedLevel { found, known: self })
     }
 }
 
 impl Command {
     /// The feature level from which on the log may hold it. Whoever adds a command adds a level, unless the latest one was in
     /// no release yet.
-    pub(crate) fn needs(&self) -> FeatureLevel {
+    pub(crate) fn required_level(&self) -> FeatureLevel {
         match self {
-            Self::Reserve { .. } | Self::GrantTaken { .. } => FeatureLevel::CACHES,
+            Self::Reserve { .. } | Self::GrantFromWindows { .. } => FeatureLevel::CACHES,
             Self::Create { settings, .. } if 0 < settings.cache() => FeatureLevel::CACHES,
             Self::Alter { changes, .. } if Some(0) < changes.cache => FeatureLevel::CACHES,
             Self::Import { parts } if parts.iter().any(|part| 0 < part.settings.cache()) => {
@@ -80,7 +80,7 @@ impl Command {
             | Self::Admit { .. }
             | Self::RaiseLevel { .. } => FeatureLevel::FIRST,
             Self::Import { .. } => FeatureLevel::IMPORTS,
-            Self::Token(_) | Self::GrantEntitled { .. } | Self::GrantAllEntitled { .. } => {
+            Self::Token(_) | Self::GrantWithToken { .. } | Self::GrantAllWithToken { .. } => {
                 FeatureLevel::TOKENS
             }
             Self::FinishRestore | Self::LimitNames { .. } => FeatureLevel::NEW_NAMES,
@@ -100,7 +100,7 @@ impl fmt::Display for FeatureLevel {
     "the cluster is at feature level {found}, and this node knows levels up to {known}: start the version that the other nodes \
      run, without --feature-level-max"
 )]
-pub(crate) struct LaterLevel {
+pub(crate) struct UnsupportedLevel {
     /// The cluster's.
     pub(crate) found: FeatureLevel,
     /// The latest that the node knows, or is told to know.

@@ -29,21 +29,23 @@ mod window;
 
 #[cfg(feature = "server")]
 pub(crate) use batch::{
-    Answered, Applied, Batch, BatchHash, BatchOutcome, EntryId, Origin, SessionId,
+    Batch, BatchHash, BatchOutcome, BatchResult, EntryId, EntryOutcome, Origin, SessionId,
 };
 #[cfg(feature = "server")]
-pub(crate) use command::{Changes, Command, Grant, KeyedAnswer, Outcome, RequestKey};
+pub(crate) use command::{Changes, Command, Grant, KeyedReply, Outcome, RequestKey};
 #[cfg(feature = "server")]
-pub(crate) use import::{ImportPart, ImportParts, ImportPartsError, Imported, NamedSettings};
+pub(crate) use import::{ImportOutcome, ImportPart, ImportParts, ImportPartsError, NamedSettings};
 #[cfg(feature = "server")]
-pub(crate) use level::{FeatureLevel, LaterLevel};
+pub(crate) use level::{FeatureLevel, UnsupportedLevel};
 #[cfg(all(test, feature = "server"))]
 pub(crate) use name::comparisons;
 pub use name::{NAME_LENGTH_MAX, NameError, SequenceName};
 #[cfg(all(test, feature = "server"))]
 pub(crate) use parts::GRANT_PARTS_MAX;
 #[cfg(feature = "server")]
-pub(crate) use parts::{GrantPart, GrantParts, GrantPartsError, Taken, WindowPart, WindowParts};
+pub(crate) use parts::{
+    GrantPart, GrantParts, GrantPartsError, WindowPart, WindowParts, WindowRange,
+};
 pub use range::{Range, RangeCount, RangeError};
 #[cfg(feature = "server")]
 pub(crate) use refusal::{FixedSetting, Refusal, UNAUTHENTICATED};
@@ -52,14 +54,15 @@ pub use settings::{IdForm, NUMBER_SAFE_MAX, Settings, SettingsError};
 pub(crate) use state_hash::StateHash;
 #[cfg(feature = "server")]
 pub(crate) use table::{
-    Answer, Credential, Kept, KnownNode, NameShare, NodeCard, Position, RestoreStep, RestoreSteps,
-    Sequence, Session, Skip, Table, TableHeader, Token, TokenChange, TokenHash, TokenId, Tokens,
+    Credential, KnownNode, NameShare, NodeInfo, Position, RestoreStep, RestoreSteps, Sequence,
+    Session, Skip, StoredReply, StoredResult, Table, TableHeader, Token, TokenChange, TokenHash,
+    TokenId, Tokens,
 };
 #[cfg(feature = "server")]
-pub(crate) use table::{KEY_GRANTS_MAX, KEY_KEPT_MIN_MS, Reservable};
+pub(crate) use table::{KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, Reservable};
 pub use token::{Scope, ScopeError, Scopes, ScopesError, TokenLimits, TokenName, TokenNameError};
 #[cfg(feature = "server")]
-pub(crate) use window::{Reserved, Window};
+pub(crate) use window::{Reservation, Window};
 
 /// The most sequences of one import: with the longest names they are half a batch, and less than a request's body.
 pub const IMPORT_PARTS_MAX: usize = 128;
@@ -68,7 +71,8 @@ pub const IMPORT_PARTS_MAX: usize = 128;
 #[cfg(all(test, feature = "server"))]
 pub(crate) mod testing {
     use super::{
-        Applied, Batch, BatchHash, BatchOutcome, Command, EntryId, Outcome, Position, SessionId,
+        Batch, BatchHash, BatchOutcome, Command, EntryId, EntryOutcome, Outcome, Position,
+        SessionId,
     };
 
     /// The place of the entry at this index.
@@ -80,9 +84,9 @@ pub(crate) mod testing {
     }
 
     /// What the commands of each batch were answered: nothing where it is stale.
-    pub(crate) fn outcomes(applied: Applied) -> Vec<Vec<Outcome>> {
+    pub(crate) fn outcomes(applied: EntryOutcome) -> Vec<Vec<Outcome>> {
         let outcomes = |batch| match batch {
-            BatchOutcome::Applied(answered) => answered.outcomes,
+            BatchOutcome::Applied(result) => result.outcomes,
             BatchOutcome::Stale => Vec::new(),
         };
         applied.batches.into_iter().map(outcomes).collect()

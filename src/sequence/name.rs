@@ -151,7 +151,7 @@ pub(crate) mod comparisons {
     }
 
     /// Those of this thread that the work makes.
-    pub(crate) fn of(work: impl FnOnce()) -> u64 {
+    pub(crate) fn measure(work: impl FnOnce()) -> u64 {
         let before = COUNTED.get();
         work();
         COUNTED.get() - before
@@ -165,12 +165,12 @@ fn check(text: &str) -> Result<(), NameError> {
     if NAME_LENGTH_MAX < text.len() {
         return Err(NameError::TooLong { length: text.len() });
     }
-    let misfit = text.char_indices().find(|&(at, found)| {
-        let fits =
+    let invalid = text.char_indices().find(|&(at, found)| {
+        let is_valid =
             found.is_ascii_alphanumeric() || (0 < at && matches!(found, '.' | '_' | ':' | '-'));
-        !fits
+        !is_valid
     });
-    match misfit {
+    match invalid {
         Some((at, found)) => Err(NameError::Character { found, at }),
         None => Ok(()),
     }
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_allowed_character_makes_a_name() {
+    fn valid_names_are_accepted() {
         for text in [
             "a",
             "Z",
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_name_is_refused_with_the_reason() {
+    fn invalid_names_are_rejected_with_reason() {
         let cases = [
             ("", NameError::Empty),
             (&*"x".repeat(129), NameError::TooLong { length: 129 }),
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn serde_goes_through_the_same_parser() {
+    fn deserialization_validates_name() {
         assert!(serde_json::from_str::<SequenceName>("\"photos\"").is_ok());
         assert!(serde_json::from_str::<SequenceName>("\"../photos\"").is_err());
     }

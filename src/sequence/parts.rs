@@ -20,7 +20,7 @@ pub(crate) struct GrantPart {
 
 /// A range that a leader took out of a window, for one lease and no other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Taken {
+pub(crate) struct WindowRange {
     /// The log index of the window's reservation.
     pub(crate) index: u64,
     /// The values.
@@ -33,7 +33,7 @@ pub(crate) struct WindowPart {
     /// What is asked for.
     pub(crate) part: GrantPart,
     /// What it is given; `None`: what comes next above the mark.
-    pub(crate) taken: Option<Taken>,
+    pub(crate) taken: Option<WindowRange>,
 }
 
 /// Leases that are one command: 1 to [`GRANT_PARTS_MAX`].
@@ -60,7 +60,7 @@ impl<P: Clone> Parts<P> {
 
 impl GrantParts {
     /// The same, each of which takes what comes next.
-    pub(super) fn with_none_taken(self) -> WindowParts {
+    pub(super) fn into_window_parts(self) -> WindowParts {
         let parts = self.0.into_iter();
         Parts(parts.map(|part| WindowPart { part, taken: None }).collect())
     }

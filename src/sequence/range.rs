@@ -78,10 +78,10 @@ impl Range {
     /// # Errors
     /// [`RangeError::Bounds`] where `last` is below `first` or not on the lattice of `first`.
     pub fn from_bounds(first: u64, last: u64, increment: NonZeroU64) -> Result<Self, RangeError> {
-        let on_lattice = last
+        let is_aligned = last
             .checked_sub(first)
             .is_some_and(|span| span % increment == 0);
-        if on_lattice {
+        if is_aligned {
             Ok(Self {
                 first,
                 last,
@@ -168,14 +168,14 @@ mod tests {
     }
 
     #[test]
-    fn a_range_ends_where_its_count_says() {
+    fn last_value_follows_from_count_and_increment() {
         let range = Range::starting_at(5, RangeCount::constant(4), step(10)).unwrap();
 
         assert_eq!((range.first(), range.last()), (5, 35));
     }
 
     #[test]
-    fn a_range_may_end_at_the_last_number_and_not_beyond() {
+    fn range_may_end_at_u64_max_but_not_overflow() {
         let two = RangeCount::constant(2);
 
         assert_eq!(
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_outside_the_bounds_are_refused() {
+    fn out_of_range_counts_are_rejected() {
         for count in [0, u64::from(u32::MAX) + 1, u64::MAX] {
             assert_eq!(
                 RangeCount::try_from(count),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_off_the_lattice_are_refused() {
+    fn misaligned_or_reversed_bounds_are_rejected() {
         assert!(Range::from_bounds(1, 11, step(5)).is_ok());
         assert!(Range::from_bounds(1, 12, step(5)).is_err());
         assert!(Range::from_bounds(2, 1, step(1)).is_err());

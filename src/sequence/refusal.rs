@@ -18,18 +18,18 @@ pub(crate) enum Refusal {
     #[error("the sequence exists with other settings")]
     SequenceExists,
     /// The count is above the sequence's `max_lease`.
-    #[error("a lease of {asked} values is too large: lease at most {limit} at once")]
+    #[error("a lease of {requested} values is too large: lease at most {limit} at once")]
     LeaseTooLarge {
         /// The count asked for.
-        asked: RangeCount,
+        requested: RangeCount,
         /// The sequence's `max_lease`.
         limit: RangeCount,
     },
     /// The whole range does not fit below `max_value`.
-    #[error("{asked} values do not fit: {left} are left up to max_value")]
+    #[error("{requested} values do not fit: {left} are left up to max_value")]
     Exhausted {
         /// The count asked for.
-        asked: RangeCount,
+        requested: RangeCount,
         /// How many could still be granted.
         left: u32,
     },
@@ -45,17 +45,17 @@ pub(crate) enum Refusal {
     #[error("the sequence is retired: create it again, and it continues above its mark")]
     Retired,
     /// `start` and `increment` are the lattice that all grants lie on.
-    #[error("{setting} is {fixed} for the sequence's whole life: it cannot become {asked}")]
+    #[error("{setting} is {fixed} for the sequence's whole life: it cannot become {requested}")]
     ImmutableSetting {
         /// Which one.
         setting: FixedSetting,
         /// What it is.
         fixed: u64,
         /// What it was to be.
-        asked: u64,
+        requested: u64,
     },
     /// The bound asked for is on the other side of 2^53 − 1: readers would find ids of another JSON type.
-    #[error("max_value cannot become {max_value}: {}", stays(*id_form))]
+    #[error("max_value cannot become {max_value}: {}", id_form_advice(*id_form))]
     FormFixed {
         /// The bound asked for.
         max_value: u64,
@@ -169,7 +169,7 @@ impl fmt::Display for FixedSetting {
     }
 }
 
-fn stays(id_form: IdForm) -> &'static str {
+fn id_form_advice(id_form: IdForm) -> &'static str {
     match id_form {
         IdForm::Number => "the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below",
         IdForm::Text => "the sequence's ids are JSON strings, so stay above 2^53 - 1",

@@ -11,7 +11,7 @@ pub const NUMBER_SAFE_MAX: u64 = (1 << 53) - 1;
 
 /// A sequence's settings. Values are those of the lattice `start + k·increment` up to `max_value`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Unchecked")]
+#[serde(try_from = "RawSettings")]
 pub struct Settings {
     start: u64,
     increment: NonZeroU64,
@@ -34,7 +34,7 @@ impl Settings {
         max_value: u64,
         max_lease: RangeCount,
     ) -> Result<Self, SettingsError> {
-        Unchecked {
+        RawSettings {
             start,
             increment,
             max_value,
@@ -181,7 +181,7 @@ pub enum SettingsError {
 
 /// The wire's and the log's view of [`Settings`], before it is checked.
 #[derive(Deserialize)]
-struct Unchecked {
+struct RawSettings {
     start: u64,
     increment: u64,
     max_value: u64,
@@ -189,17 +189,17 @@ struct Unchecked {
     max_lease: RangeCount,
 }
 
-impl TryFrom<Unchecked> for Settings {
+impl TryFrom<RawSettings> for Settings {
     type Error = SettingsError;
 
-    fn try_from(given: Unchecked) -> Result<Self, SettingsError> {
-        let Unchecked {
+    fn try_from(raw: RawSettings) -> Result<Self, SettingsError> {
+        let RawSettings {
             start,
             increment,
             max_value,
             cache,
             max_lease,
-        } = given;
+        } = raw;
         let increment = NonZeroU64::new(increment).ok_or(SettingsError::Increment)?;
         if max_value < start {
             return Err(SettingsError::Empty { start, max_value });
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_value_is_the_smallest_of_the_lattice_above_the_mark() {
+    fn next_value_is_smallest_step_above_mark() {
         let by_ten = settings(5, 10, 100);
 
         assert_eq!(by_ten.next_above(None), Some(5));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_of_the_number_space_are_exact() {
+    fn arithmetic_is_exact_at_0_and_u64_max() {
         let all = settings(0, 1, u64::MAX);
 
         assert_eq!(all.next_above(None), Some(0));
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_could_grant_nothing_are_refused() {
+    fn invalid_settings_are_rejected() {
         let one = RangeCount::ONE;
 
         assert_eq!(Settings::new(1, 0, 9, one), Err(SettingsError::Increment));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn values_above_the_exact_doubles_are_written_as_text() {
+    fn ids_are_strings_if_max_value_exceeds_safe_integer() {
         assert_eq!(settings(1, 1, NUMBER_SAFE_MAX).id_form(), IdForm::Number);
         assert_eq!(settings(1, 1, NUMBER_SAFE_MAX + 1).id_form(), IdForm::Text);
     }

@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
 use super::table::{
-    Credential, Kept, KnownNode, NameShare, NodeCard, RestoreStep, Sequence, Session, Skip,
+    Credential, KnownNode, NameShare, NodeInfo, RestoreStep, Sequence, Session, Skip, StoredReply,
     TableHeader, Token,
 };
-use super::{Answered, BatchHash, SequenceName, SessionId, TokenLimits, TokenName, Window};
+use super::{BatchHash, BatchResult, SequenceName, SessionId, TokenLimits, TokenName, Window};
 
 /// 128 bits over the table, written as 32 hexadecimal digits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,9 +43,9 @@ pub(super) enum Part<'a> {
     /// A session, less its answers.
     Session(SessionId, &'a Session),
     /// What one of its batches was answered.
-    Answer(SessionId, u64, &'a BatchHash, &'a Answered),
+    BatchResult(SessionId, u64, &'a BatchHash, &'a BatchResult),
     /// A request key.
-    Key(&'a Kept),
+    Key(&'a StoredReply),
     /// A node under its id.
     Node(u64, &'a KnownNode),
     /// A sequence's window.
@@ -76,13 +76,13 @@ impl PartsSum {
     }
 
     /// The hash of these parts and what the table holds beside them, the next node id among it.
-    pub(super) fn with_rest(self, header: TableHeader, next_node: u64) -> StateHash {
+    pub(super) fn finish(self, header: TableHeader, next_node: u64) -> StateHash {
         let TableHeader {
             epoch,
             state_time_ms,
             level,
         } = header;
-        let mut layout = Layout::of(b'H');
+        let mut layout = Layout::new(b'H');
         layout.number(epoch);
         layout.number(state_time_ms);
         layout.number(next_node);
@@ -96,18 +96,20 @@ impl Part<'_> {
         match self {
             Self::Sequence(name, sequence) => sequence_hash(name, sequence),
             Self::Session(id, session) => session_hash(id, session),
-            Self::Answer(id, number, hash, answered) => answer_hash(id, number, hash, answered),
-            Self::Key(kept) => key_hash(kept),
+            Self::BatchResult(id, number, hash, result) => {
+                batch_result_hash(id, number, hash, result)
+            }
+            Self::Key(stored) => key_hash(stored),
             Self::Node(id, node) => node_hash(id, node),
             Self::Window(name, window) => window_hash(name, window),
             Self::Token(name, token) => token_hash(name, token),
             Self::TokenChanges(changes) => {
-                let mut layout = Layout::of(b'C');
+                let mut layout = Layout::new(b'C');
                 layout.number(changes);
                 layout.hash()
             }
             Self::RestoreStep(name, position, RestoreStep { skip, floor }) => {
-                let mut layout = Layout::of(b'R');
+                let mut layout = Layout::new(b'R');
                 layout.text(name.map_or("", SequenceName::as_str));
                 layout.number(position as u64);
                 layout.optional(match skip {
@@ -118,7 +120,7 @@ impl Part<'_> {
                 layout.hash()
             }
             Self::NameShare(token, NameShare { created, limit }) => {
-                let mut layout = Layout::of(b'L');
+                let mut layout = Layout::new(b'L');
                 layout.text(token.as_str());
                 layout.number(created);
                 layout.number(limit);
@@ -136,7 +138,7 @@ fn sequence_hash(name: &SequenceName, sequence: &Sequence) -> u128 {
         last_grant_index,
         retired,
     } = sequence;
-    let mut layout = Layout::of(b'S');
+    let mut layout = Layout::new(b'S');
     layout.text(name.as_str());
     for number in settings.numbers() {
         layout.number(number);
@@ -151,9 +153,9 @@ fn session_hash(id: SessionId, session: &Session) -> u128 {
     let Session {
         origin,
         ack,
-        answers: _,
+        results: _,
     } = session;
-    let mut layout = Layout::of(b'O');
+    let mut layout = Layout::new(b'O');
     layout.number(id.get());
     layout.number(origin.node);
     layout.bytes(&origin.nonce.to_le_bytes());
@@ -162,9 +164,9 @@ fn session_hash(id: SessionId, session: &Session) -> u128 {
 }
 
 /// The outcomes follow from the commands, which are the batch's hash, and from the table at that entry.
-fn answer_hash(id: SessionId, number: u64, hash: &BatchHash, answered: &Answered) -> u128 {
-    let Answered { entry, outcomes: _ } = answered;
-    let mut layout = Layout::of(b'A');
+fn batch_result_hash(id: SessionId, number: u64, hash: &BatchHash, result: &BatchResult) -> u128 {
+    let BatchResult { entry, outcomes: _ } = result;
+    let mut layout = Layout::new(b'A');
     layout.number(id.get());
     layout.number(number);
     layout.bytes(&hash.0);
@@ -174,15 +176,15 @@ fn answer_hash(id: SessionId, number: u64, hash: &BatchHash, answered: &Answered
 }
 
 /// The answer follows from the request and from the table at that entry.
-fn key_hash(kept: &Kept) -> u128 {
-    let Kept {
+fn key_hash(stored: &StoredReply) -> u128 {
+    let StoredReply {
         key,
         order,
         at_ms,
         entry,
-        answer: _,
-    } = kept;
-    let mut layout = Layout::of(b'K');
+        reply: _,
+    } = stored;
+    let mut layout = Layout::new(b'K');
     layout.bytes(&key.id.to_le_bytes());
     layout.bytes(&key.request.to_le_bytes());
     for number in [*order, *at_ms, entry.term, entry.index] {
@@ -193,14 +195,14 @@ fn key_hash(kept: &Kept) -> u128 {
 
 fn node_hash(id: u64, node: &KnownNode) -> u128 {
     let KnownNode {
-        card: NodeCard {
+        info: NodeInfo {
             incarnation,
             api,
             peer,
         },
         member,
     } = node;
-    let mut layout = Layout::of(b'N');
+    let mut layout = Layout::new(b'N');
     layout.number(id);
     layout.bytes(&incarnation.to_le_bytes());
     layout.text(api);
@@ -211,7 +213,7 @@ fn node_hash(id: u64, node: &KnownNode) -> u128 {
 
 fn window_hash(name: &SequenceName, window: &Window) -> u128 {
     let Window { index, first } = window;
-    let mut layout = Layout::of(b'W');
+    let mut layout = Layout::new(b'W');
     layout.text(name.as_str());
     layout.number(*index);
     layout.number(*first);
@@ -233,7 +235,7 @@ fn token_hash(name: &TokenName, token: &Token) -> u128 {
         credential,
         former,
     } = token;
-    let mut layout = Layout::of(b'T');
+    let mut layout = Layout::new(b'T');
     layout.text(name.as_str());
     layout.text(&scopes.to_string());
     layout.optional(requests_per_second.map(|limit| limit.get().into()));
@@ -266,7 +268,7 @@ impl Layout {
     const BYTES: usize = 256;
 
     /// Begins with what kind of thing it is.
-    fn of(kind: u8) -> Self {
+    fn new(kind: u8) -> Self {
         let mut layout = Self(Vec::with_capacity(Self::BYTES));
         layout.byte(kind);
         layout
@@ -330,7 +332,7 @@ mod tests {
 
     /// The layout, byte for byte: a change here makes nodes of two versions look different with the same state.
     #[test]
-    fn the_hash_of_a_table_is_the_sum_over_bytes_that_are_written_down() {
+    fn state_hash_matches_golden_layout() {
         let header = TableHeader {
             epoch: 3,
             state_time_ms: 4,
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn another_value_of_any_single_field_is_another_hash() {
+    fn every_sequence_and_header_field_affects_hash() {
         let settings = |start, increment, max_value, max_lease| Sequence {
             settings: Settings::new(start, increment, max_value, RangeCount::constant(max_lease))
                 .unwrap(),
@@ -440,21 +442,21 @@ mod tests {
     }
 
     #[test]
-    fn the_order_in_which_sequences_come_is_no_part_of_the_hash() {
+    fn hash_is_independent_of_insertion_order() {
         let other = Sequence {
             high: None,
             ..sequence()
         };
         let header = TableHeader::default();
 
-        let there = table_of(&[("a", sequence()), ("b", other.clone())], header);
-        let back = table_of(&[("b", other.clone()), ("a", sequence())], header);
+        let forward = table_of(&[("a", sequence()), ("b", other.clone())], header);
+        let reverse = table_of(&[("b", other.clone()), ("a", sequence())], header);
         let twice = table_of(
             &[("a", other.clone()), ("b", other), ("a", sequence())],
             header,
         );
 
-        assert_eq!(there.state_hash(), back.state_hash());
-        assert_eq!(there.state_hash(), twice.state_hash());
+        assert_eq!(forward.state_hash(), reverse.state_hash());
+        assert_eq!(forward.state_hash(), twice.state_hash());
     }
 }

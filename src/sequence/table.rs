@@ -22,22 +22,24 @@ use imbl::{OrdMap, OrdSet};
 
 use super::state_hash::{Part, PartsSum, StateHash};
 use super::{
-    Applied, Batch, Command, EntryId, FeatureLevel, Outcome, Refusal, SequenceName, SessionId,
+    Batch, Command, EntryId, EntryOutcome, FeatureLevel, Outcome, Refusal, SequenceName, SessionId,
     TokenName, Window, WindowParts,
 };
 #[cfg(test)]
 use crate::planted::Bug;
 
-pub(crate) use keys::{GRANTS_MAX as KEY_GRANTS_MAX, KEPT_MIN_MS as KEY_KEPT_MIN_MS, Kept, Keys};
+pub(crate) use keys::{
+    GRANTS_MAX as KEY_GRANTS_MAX, Keys, RETENTION_MIN_MS as KEY_RETENTION_MIN_MS, StoredReply,
+};
 pub(crate) use name_shares::NameShare;
-pub(crate) use nodes::{KnownNode, NodeCard};
+pub(crate) use nodes::{KnownNode, NodeInfo};
 pub(crate) use preview::Reservable;
 pub(crate) use restore_steps::{RestoreStep, RestoreSteps, Skip};
 pub(crate) use sequence::Sequence;
-pub(crate) use sessions::{Answer, Session, Sessions};
+pub(crate) use sessions::{Session, Sessions, StoredResult};
 pub(crate) use tokens::{Credential, Token, TokenChange, TokenHash, TokenId, Tokens};
 
-use applying::Applying;
+use applying::EntryApplier;
 use nodes::Nodes;
 use sequences::Sequences;
 
@@ -99,38 +101,38 @@ pub(crate) struct Table {
 
 impl Table {
     /// Applies one entry's batches in order, each once. Each command succeeds or is refused by itself.
-    pub(crate) fn apply(&mut self, position: Position, batches: &[Batch]) -> Applied {
+    pub(crate) fn apply(&mut self, position: Position, batches: &[Batch]) -> EntryOutcome {
         let step = u64::from(position.elapsed_ms.min(STATE_TIME_STEP_MAX_MS));
         self.header.state_time_ms = self.header.state_time_ms.saturating_add(step);
         #[cfg(test)]
-        if Bug::StateTimeFromClock.is_planted() {
+        if Bug::StateTimeFromClock.is_injected() {
             let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
             self.header.state_time_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         }
         self.keys.expire(self.header.state_time_ms, &mut self.sum);
         let commands = batches.iter().flat_map(|batch| &batch.commands);
         self.sequences.prefetch(commands);
-        let mut applying = Applying::new(self, position.entry);
+        let mut applying = EntryApplier::new(self, position.entry);
         #[cfg(test)]
-        if Bug::HashOrder.is_planted() {
-            return applying.batches_in_hash_order(batches);
+        if Bug::HashOrder.is_injected() {
+            return applying.apply_in_hash_order(batches);
         }
-        let outcomes = batches.iter().map(|batch| applying.batch(batch));
+        let outcomes = batches.iter().map(|batch| applying.apply_batch(batch));
         let batches = outcomes.collect();
-        applying.settle();
-        Applied { batches }
+        applying.flush();
+        EntryOutcome { batches }
     }
 
     /// What the command would be answered, were it applied now. Changes nothing.
     pub(crate) fn dry_run(&self, command: &Command) -> Outcome {
         let mut copy = self.clone();
-        let nowhere = EntryId { term: 0, index: 0 };
-        Applying::new(&mut copy, nowhere).command(command)
+        let placeholder = EntryId { term: 0, index: 0 };
+        EntryApplier::new(&mut copy, placeholder).apply_command(command)
     }
 
     /// The hash of all of it: the same on every node that applied the same entries (I8).
     pub(crate) fn state_hash(&self) -> StateHash {
-        self.sum.with_rest(self.header, self.nodes.next())
+        self.sum.finish(self.header, self.nodes.next())
     }
 
     /// The state beside the sequences.
@@ -179,7 +181,7 @@ impl Table {
             ..Self::with_header(header)
         };
         for (name, sequence) in self.iter() {
-            restored.replaced(name, None, Some(&sequence));
+            restored.update_derived_state(name, None, Some(&sequence));
         }
         let tokens = self.tokens.iter();
         let tokens = tokens.map(|(name, token)| (name.clone(), token.clone()));
@@ -215,11 +217,16 @@ impl Table {
     /// Puts back one sequence of a snapshot.
     pub(crate) fn restore(&mut self, name: SequenceName, sequence: Sequence) {
         let before = self.sequences.insert(name.clone(), sequence.clone());
-        self.replaced(&name, before.as_ref(), Some(&sequence));
+        self.update_derived_state(&name, before.as_ref(), Some(&sequence));
     }
 
     /// What is counted over all sequences follows one of them.
-    fn replaced(&mut self, name: &SequenceName, before: Option<&Sequence>, now: Option<&Sequence>) {
+    fn update_derived_state(
+        &mut self,
+        name: &SequenceName,
+        before: Option<&Sequence>,
+        now: Option<&Sequence>,
+    ) {
         if let Some(before) = before {
             self.sum.remove(Part::Sequence(name, before));
             if before.is_cached() {
@@ -242,7 +249,7 @@ impl Table {
 
     /// Ends all sessions.
     #[cfg(test)]
-    pub(crate) fn forget_sessions(&mut self) {
+    pub(crate) fn clear_sessions(&mut self) {
         self.sessions.retain_nodes(|_| false, &mut self.sum);
     }
 
@@ -262,8 +269,8 @@ impl Table {
     }
 
     /// Puts back one key of a snapshot.
-    pub(crate) fn restore_key(&mut self, kept: Kept) {
-        self.keys.restore(kept, &mut self.sum);
+    pub(crate) fn restore_key(&mut self, stored: StoredReply) {
+        self.keys.restore(stored, &mut self.sum);
     }
 
     /// All nodes that have an id.
@@ -295,9 +302,9 @@ impl Table {
     }
 
     /// A membership is committed: only these nodes are members, and the sessions of others end.
-    pub(crate) fn set_members(&mut self, members: BTreeMap<u64, NodeCard>) {
-        let stays = |node| members.contains_key(&node);
-        self.sessions.retain_nodes(stays, &mut self.sum);
+    pub(crate) fn set_members(&mut self, members: BTreeMap<u64, NodeInfo>) {
+        let is_member = |node| members.contains_key(&node);
+        self.sessions.retain_nodes(is_member, &mut self.sum);
         self.nodes.set_members(&members, &mut self.sum);
     }
 
@@ -307,7 +314,7 @@ impl Table {
         prefix: Option<&SequenceName>,
         after: Option<&SequenceName>,
     ) -> impl Iterator<Item = (&SequenceName, Sequence)> {
-        let begins = prefix.map_or("", SequenceName::as_str);
+        let prefix_text = prefix.map_or("", SequenceName::as_str);
         let from = match (prefix, after) {
             (Some(prefix), Some(after)) if after < prefix => Bound::Included(prefix),
             (_, Some(after)) => Bound::Excluded(after),
@@ -316,7 +323,7 @@ impl Table {
         };
         self.sequences
             .iter_from(from)
-            .take_while(move |(name, _)| name.as_str().starts_with(begins))
+            .take_while(move |(name, _)| name.as_str().starts_with(prefix_text))
     }
 
     /// Counts the distinct names in these leases that do not exist.
@@ -327,8 +334,8 @@ impl Table {
     }
 
     /// Whether one more sequence fits beside `fresh` others that are about to come.
-    fn check_room(&self, fresh: usize) -> Result<(), Refusal> {
-        if self.len() + fresh < SEQUENCES_MAX {
+    fn check_capacity(&self, staged: usize) -> Result<(), Refusal> {
+        if self.len() + staged < SEQUENCES_MAX {
             Ok(())
         } else {
             Err(Refusal::TooManySequences {

@@ -40,12 +40,12 @@ impl FromStr for TokenName {
     type Err = TokenNameError;
 
     fn from_str(text: &str) -> Result<Self, TokenNameError> {
-        let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        let begins = text
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let has_valid_start = text
             .bytes()
             .next()
             .is_some_and(|b| b.is_ascii_alphanumeric());
-        if begins && text.len() <= TOKEN_NAME_LENGTH_MAX && text.bytes().all(fits) {
+        if has_valid_start && text.len() <= TOKEN_NAME_LENGTH_MAX && text.bytes().all(is_allowed) {
             Ok(Self(text.into()))
         } else {
             Err(TokenNameError {
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scope_is_one_of_four_kinds_and_keeps_its_text() {
+    fn scopes_round_trip_and_invalid_ones_are_rejected() {
         for text in ["read", "admin", "lease:*", "lease:photos", "lease:photos.*"] {
             assert_eq!(text.parse::<Scope>().unwrap().to_string(), text);
         }
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_allow_what_one_of_them_allows() {
+    fn permissions_are_union_of_scopes() {
         let name = |text: &str| text.parse::<SequenceName>().unwrap();
         let (photos, photos_2, albums) = (name("photos"), name("photos2"), name("albums"));
         // What, and whether it may administer, read, and lease from each of the three.
@@ -329,19 +329,19 @@ mod tests {
         ] {
             let scopes = scopes(given);
 
-            let may = [
+            let actual = [
                 scopes.administer(),
                 scopes.read(),
                 scopes.lease(&photos),
                 scopes.lease(&photos_2),
                 scopes.lease(&albums),
             ];
-            assert_eq!(may, allowed, "{scopes}");
+            assert_eq!(actual, allowed, "{scopes}");
         }
     }
 
     #[test]
-    fn a_token_has_one_to_16_scopes() {
+    fn token_has_1_to_16_scopes() {
         for length in [0, SCOPES_MAX + 1] {
             let error = Scopes::try_from(vec![Scope::Read; length]).unwrap_err();
             assert_eq!(
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tokens_name_has_one_to_64_characters_of_an_alphabet() {
+    fn token_name_has_1_to_64_allowed_characters() {
         let longest = "a".repeat(TOKEN_NAME_LENGTH_MAX);
         for text in ["w", "7", "worker-7", "A.b_c", &longest] {
             assert_eq!(text.parse::<TokenName>().unwrap().as_str(), text);

@@ -17,7 +17,7 @@ pub(crate) struct Window {
 
 /// The values that a reservation came to, and what they are granted by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Reserved {
+pub(crate) struct Reservation {
     /// The values.
     pub(crate) range: Range,
     /// How the sequence's values are written in JSON.
@@ -28,10 +28,10 @@ pub(crate) struct Reserved {
 
 impl Command {
     /// Names each sequence that has no window after this command: a window ends with whatever else befalls its sequence.
-    pub(crate) fn each_closed(&self, mut close: impl FnMut(&SequenceName)) {
+    pub(crate) fn for_each_closed_window(&self, mut close: impl FnMut(&SequenceName)) {
         match self {
             Self::Grant { sequence, .. }
-            | Self::GrantEntitled { sequence, .. }
+            | Self::GrantWithToken { sequence, .. }
             | Self::Create { sequence, .. }
             | Self::Advance { sequence, .. }
             | Self::Alter { sequence, .. }
@@ -40,7 +40,7 @@ impl Command {
             Self::GrantAll { parts, .. } | Self::GrantAllKeyed { parts, .. } => {
                 parts.iter().for_each(|part| close(&part.sequence));
             }
-            Self::GrantTaken { parts, .. } | Self::GrantAllEntitled { parts, .. } => {
+            Self::GrantFromWindows { parts, .. } | Self::GrantAllWithToken { parts, .. } => {
                 let above_marks = parts.iter().filter(|part| part.taken.is_none());
                 above_marks.for_each(|part| close(&part.part.sequence));
             }
@@ -71,8 +71,8 @@ mod tests {
     use super::*;
     use crate::sequence::testing::{at, batch, outcomes};
     use crate::sequence::{
-        Changes, Grant, GrantPart, KeyedAnswer, NUMBER_SAFE_MAX, Refusal, RequestKey, Settings,
-        Table, Taken, WindowPart,
+        Changes, Grant, GrantPart, KeyedReply, NUMBER_SAFE_MAX, Refusal, RequestKey, Settings,
+        Table, WindowPart, WindowRange,
     };
 
     const KEY: RequestKey = RequestKey { id: 1, request: 2 };
@@ -117,7 +117,7 @@ mod tests {
     }
 
     fn reserved(first: u64, last: u64) -> Outcome {
-        Outcome::Reserved(Reserved {
+        Outcome::Reserved(Reservation {
             range: range(first, last),
             id_form: IdForm::Number,
             max_lease: count(50),
@@ -137,11 +137,11 @@ mod tests {
             sequence: name(),
             count: u64::try_into(last + 1 - first).unwrap(),
         };
-        let taken = Some(Taken {
+        let taken = Some(WindowRange {
             index,
             range: range(first, last),
         });
-        Command::GrantTaken {
+        Command::GrantFromWindows {
             key,
             parts: vec![WindowPart { part, taken }].try_into().unwrap(),
             create: None,
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reservation_raises_the_mark_by_the_cache_or_by_what_is_asked_for() {
+    fn reservation_covers_larger_of_cache_and_count() {
         let mut table = table(settings(10, 100));
 
         assert_eq!(run(&mut table, 2, reserve(3)), reserved(1, 10));
@@ -178,17 +178,17 @@ mod tests {
     }
 
     #[test]
-    fn a_reservation_ends_at_the_largest_value_and_is_refused_where_the_lease_does_not_fit() {
+    fn reservation_stops_at_max_value_and_rejects_oversized_lease() {
         let mut table = table(settings(10, 13));
         run(&mut table, 2, reserve(1));
         let before = table.clone();
 
-        let asked = count(4);
-        let refused = Outcome::Refused(Refusal::Exhausted { asked, left: 3 });
+        let requested = count(4);
+        let refused = Outcome::Refused(Refusal::Exhausted { requested, left: 3 });
         assert_eq!(run(&mut table, 3, reserve(4)), refused);
-        let asked = count(51);
+        let requested = count(51);
         let limit = count(50);
-        let refused = Outcome::Refused(Refusal::LeaseTooLarge { asked, limit });
+        let refused = Outcome::Refused(Refusal::LeaseTooLarge { requested, limit });
         assert_eq!(run(&mut table, 3, reserve(51)), refused);
         assert_eq!(table, before, "I5");
 
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_cache_reserves_what_one_range_can_count() {
+    fn reservation_is_capped_at_u32_max_values() {
         let mut table = table(settings(u64::MAX, NUMBER_SAFE_MAX));
 
         let last = u32::MAX.into();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_out_of_a_window_is_given_in_any_order() {
+    fn window_ranges_commit_in_any_order() {
         let mut table = table(settings(10, 100));
         run(&mut table, 2, reserve(1));
 
@@ -219,22 +219,22 @@ mod tests {
     }
 
     #[test]
-    fn a_key_gives_what_was_taken_first_whatever_is_taken_later() {
+    fn keyed_retry_replays_first_window_range() {
         let mut table = table(settings(10, 100));
         run(&mut table, 2, reserve(1));
         run(&mut table, 3, take(Some(KEY), 2, 1, 3));
 
         let again = run(&mut table, 4, take(Some(KEY), 2, 4, 6));
 
-        let Outcome::Replayed { entry, answer } = again else {
+        let Outcome::Replayed { entry, reply } = again else {
             panic!("{again:?}");
         };
-        let first = KeyedAnswer::Granted(vec![granted(1, 3)]);
-        assert_eq!((entry.index, answer), (3, first));
+        let first = KeyedReply::Granted(vec![granted(1, 3)]);
+        assert_eq!((entry.index, reply), (3, first));
     }
 
     #[test]
-    fn a_window_ends_with_any_other_command_on_its_sequence_that_is_not_refused() {
+    fn other_command_on_sequence_closes_window() {
         let sequence = name();
         let part = || GrantPart {
             sequence: name(),
@@ -277,7 +277,7 @@ mod tests {
                 parts: part().into(),
                 create: None,
             },
-            Command::GrantTaken {
+            Command::GrantFromWindows {
                 key: None,
                 parts,
                 create: None,
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_ends_no_window() {
+    fn rejected_command_leaves_window_open() {
         let mut table = table(settings(10, 100));
         run(&mut table, 2, reserve(1));
         let before = table.clone();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_not_in_the_window_or_is_not_what_was_asked_for_is_refused() {
+    fn range_outside_window_or_of_wrong_size_is_rejected() {
         let mut table = table(settings(10, 100));
         run(&mut table, 2, reserve(1));
         run(&mut table, 3, reserve(1));
@@ -336,12 +336,12 @@ mod tests {
         ] {
             assert_eq!(run(&mut table, 5, outside.clone()), closed(), "{outside:?}");
         }
-        let Command::GrantTaken { parts, .. } = take(None, 3, 11, 13) else {
+        let Command::GrantFromWindows { parts, .. } = take(None, 3, 11, 13) else {
             panic!();
         };
         let mut parts = Vec::from(parts);
         parts[0].part.count = count(2);
-        let other = Command::GrantTaken {
+        let other = Command::GrantFromWindows {
             key: None,
             parts: parts.try_into().unwrap(),
             create: None,
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_are_no_part_of_what_is_restored() {
+    fn restore_drops_windows() {
         let mut table = table(settings(10, 100));
         run(&mut table, 2, reserve(1));
 

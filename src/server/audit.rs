@@ -10,11 +10,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use self::event::written_at;
-pub(crate) use self::event::{Asked, Event};
-use self::file::Rotated;
-pub(crate) use self::grants::{Answer, AskedFor, Given, GrantLog};
-use self::queue::{Queue, Told};
+use self::event::json_line;
+pub(crate) use self::event::{Event, RequestRecord};
+use self::file::RotatingFile;
+pub(crate) use self::grants::{GrantLog, GrantRecord, GrantedRange, Requester};
+use self::queue::{LogRecord, Queue};
 
 /// The most lines that wait for the disk.
 const QUEUE_MAX: usize = 1_024;
@@ -32,18 +32,18 @@ pub(crate) struct Audit {
 #[derive(Debug)]
 struct Log {
     queue: Queue<Event>,
-    refusals: Mutex<Refusals>,
+    refusals: Mutex<RefusalLimiter>,
 }
 
 /// Refusals of the present minute.
 #[derive(Debug, Default)]
-struct Refusals {
+struct RefusalLimiter {
     since: Option<Instant>,
     written: u32,
 }
 
-impl Refusals {
-    fn has_room(&mut self, now: Instant) -> bool {
+impl RefusalLimiter {
+    fn try_acquire(&mut self, now: Instant) -> bool {
         if self.since.is_none_or(|since| since + MINUTE <= now) {
             *self = Self {
                 since: Some(now),
@@ -61,7 +61,7 @@ impl Audit {
     /// # Errors
     /// Where it cannot be written.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        let (queue, writer) = Queue::new(QUEUE_MAX, Rotated::open(path)?);
+        let (queue, writer) = Queue::new(QUEUE_MAX, RotatingFile::open(path)?);
         writer.start()?;
         let refusals = Mutex::default();
         Ok(Self {
@@ -70,40 +70,40 @@ impl Audit {
     }
 
     /// Whether there is a log.
-    pub(crate) const fn is_kept(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         self.log.is_some()
     }
 
     /// Tells the log what happened, without waiting for anything.
-    pub(crate) fn note(&self, event: impl FnOnce() -> Event) {
+    pub(crate) fn record(&self, event: impl FnOnce() -> Event) {
         let Some(log) = &self.log else { return };
         let event = event();
-        if event.is_refusal() && !log.has_room_for_refusal() {
+        if event.is_refusal() && !log.admit_refusal() {
             log.queue.omit_refusal();
         } else {
-            log.queue.tell(event);
+            log.queue.push(event);
         }
     }
 
     /// Waits until everything told so far is written, but not for a disk that hangs.
-    pub(crate) async fn finish(&self) {
+    pub(crate) async fn flush(&self) {
         if let Some(log) = &self.log {
-            log.queue.finish().await;
+            log.queue.flush().await;
         }
     }
 }
 
 impl Log {
-    fn has_room_for_refusal(&self) -> bool {
+    fn admit_refusal(&self) -> bool {
         // Nothing panics while it is held.
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        refusals.has_room(Instant::now())
+        refusals.try_acquire(Instant::now())
     }
 }
 
 /// The log for a verb that does one thing and ends.
 #[derive(Debug)]
-pub(crate) struct AuditFile(Rotated);
+pub(crate) struct AuditFile(RotatingFile);
 
 impl AuditFile {
     /// The log in this file, which is made where it is not there.
@@ -111,7 +111,7 @@ impl AuditFile {
     /// # Errors
     /// Where it cannot be written.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        Rotated::open(path).map(Self)
+        RotatingFile::open(path).map(Self)
     }
 
     /// Appends the event, and waits for the disk.
@@ -119,19 +119,19 @@ impl AuditFile {
     /// # Errors
     /// Where it was not written.
     pub(crate) fn append(&mut self, event: &Event) -> io::Result<()> {
-        self.0.append(&written_at(SystemTime::now(), event)?)
+        self.0.append(&json_line(SystemTime::now(), event)?)
     }
 }
 
-impl Told for Event {
+impl LogRecord for Event {
     const NAME: &'static str = "audit-log";
 
     fn lines(&self, at: SystemTime) -> io::Result<String> {
-        written_at(at, self)
+        json_line(at, self)
     }
 
-    fn gap(at: SystemTime, lines: u64, refusals: u64) -> io::Result<String> {
-        written_at(at, &Self::Missing { lines, refusals })
+    fn gap_line(at: SystemTime, lines: u64, refusals: u64) -> io::Result<String> {
+        json_line(at, &Self::Missing { lines, refusals })
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
             .collect()
     }
 
-    fn leads(term: u64) -> Event {
+    fn leader_event(term: u64) -> Event {
         Event::Leader { leader: 1, term }
     }
 
@@ -160,14 +160,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_happened_is_a_line_with_its_time_in_the_order_it_was_told() {
+    async fn events_are_written_in_order_with_timestamps() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit");
         let audit = Audit::open(&path).unwrap();
 
-        audit.note(|| leads(1));
-        audit.note(|| leads(2));
-        audit.finish().await;
+        audit.record(|| leader_event(1));
+        audit.record(|| leader_event(2));
+        audit.flush().await;
 
         let lines = lines(&path);
         assert_eq!(lines.len(), 2);
@@ -181,16 +181,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_of_refusals_leaves_room_for_the_rest_and_is_counted() {
+    async fn excess_refusals_are_counted_and_other_events_still_logged() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit");
         let audit = Audit::open(&path).unwrap();
 
         for _ in 0..REFUSALS_PER_MINUTE_MAX + 7 {
-            audit.note(refused);
+            audit.record(refused);
         }
-        audit.note(|| leads(1));
-        audit.finish().await;
+        audit.record(|| leader_event(1));
+        audit.flush().await;
 
         let lines = lines(&path);
         let written = lines.iter().filter(|line| line["event"] == "peer_refused");
@@ -202,31 +202,31 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_room_again_after_a_minute() {
-        let mut refusals = Refusals::default();
+    fn refusal_limit_resets_after_a_minute() {
+        let mut refusals = RefusalLimiter::default();
         let now = Instant::now();
         for _ in 0..REFUSALS_PER_MINUTE_MAX {
-            assert!(refusals.has_room(now));
+            assert!(refusals.try_acquire(now));
         }
 
-        assert!(!refusals.has_room(now));
-        assert!(refusals.has_room(now + MINUTE));
+        assert!(!refusals.try_acquire(now));
+        assert!(refusals.try_acquire(now + MINUTE));
     }
 
     #[tokio::test]
-    async fn what_a_full_queue_does_not_take_is_counted_and_nobody_waits() {
+    async fn full_queue_drops_and_counts_events_without_blocking() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit");
-        let (queue, writer) = Queue::new(QUEUE_MAX, Rotated::open(&path).unwrap());
+        let (queue, writer) = Queue::new(QUEUE_MAX, RotatingFile::open(&path).unwrap());
         let refusals = Mutex::default();
         let audit = Audit {
             log: Some(Arc::new(Log { queue, refusals })),
         };
         // Nobody writes yet, as where the disk hangs.
         for term in 0..QUEUE_MAX as u64 + 3 {
-            audit.note(|| leads(term));
+            audit.record(|| leader_event(term));
         }
-        audit.finish().await;
+        audit.flush().await;
 
         drop(audit);
         writer.run();

@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::config::{BootstrapGuard, Config, Entry, JoinWay};
-use super::consensus::{self, ForeignDials, Plan, PlannedMember};
+use super::config::{BootstrapGuard, ClusterMode, Config, JoinConfig};
+use super::consensus::{self, ForeignDials, InitialMembers, MemberAddresses};
 use super::store::{BootstrapState, DataDir, ForeignDial, FormationRecord, Identity, Store};
 use super::types::{ClusterId, NodeId};
 use super::{Node, ServerError, host};
@@ -82,10 +82,10 @@ pub(crate) enum BootstrapError {
 }
 
 /// How the node gets its id.
-pub(super) enum Entrance {
-    Known(Plan),
+pub(super) enum StartMode {
+    Known(InitialMembers),
     /// The cluster of these nodes assigns it.
-    Joins(JoinWay),
+    Join(JoinConfig),
 }
 
 /// Opens the data directory if the configuration allows this node to run from it.
@@ -98,7 +98,7 @@ pub(super) fn open_directory(config: &Config) -> Result<DataDir, ServerError> {
         check(config, None, None)?;
     }
     let dir = DataDir::open(&config.data_dir)?;
-    Store::refuse_orphan(&dir)?;
+    Store::check_no_orphan(&dir)?;
     let cluster = dir.identity().formation.as_ref();
     let cluster = cluster.map(|record| record.cluster);
     check(config, cluster, dir.bootstrap_state()?)?;
@@ -127,7 +127,7 @@ fn check(
         }
         (Some(_), ..) => Ok(()),
         // Joining never starts a cluster.
-        (None, ..) if matches!(config.entry, Entry::Join(_)) => Ok(()),
+        (None, ..) if matches!(config.mode, ClusterMode::Join(_)) => Ok(()),
         (None, Some(pinned), _) => Err(BootstrapError::NoCluster { path, pinned }),
         (None, None, _) if require_init && state != Some(BootstrapState::Allowed) => {
             Err(BootstrapError::NotInitialized { path })
@@ -143,10 +143,11 @@ fn next_state(
     found: Option<BootstrapState>,
 ) -> Option<BootstrapState> {
     // The system picks a new port at each start, so no peer can know this address from an earlier one.
-    let has_ephemeral_peer_port = config.entry == Entry::Alone && config.peer_listen.port() == 0;
+    let has_ephemeral_peer_port =
+        config.mode == ClusterMode::Standalone && config.peer_listen.port() == 0;
     let probation = (!has_ephemeral_peer_port).then_some(BootstrapState::Probation);
     match (&identity.formation, found) {
-        (None, _) if matches!(config.entry, Entry::Join(_)) => None,
+        (None, _) if matches!(config.mode, ClusterMode::Join(_)) => None,
         (None, Some(BootstrapState::Allowed)) => found,
         // The operator has confirmed that this is the intended cluster.
         (Some(_), _) if config.bootstrap.cluster_id.is_some() => None,
@@ -174,7 +175,7 @@ impl Node {
     /// older cluster to dial this node.
     pub(super) async fn form_and_open(
         &mut self,
-        plan: &Plan,
+        plan: &InitialMembers,
         identity: &watch::Sender<Identity>,
     ) -> Result<(FormationRecord, Store), ServerError> {
         let record = consensus::form(&mut self.dir, plan, identity).await?;
@@ -182,7 +183,7 @@ impl Node {
         // The time starts here because the writes above block the thread that accepts peers.
         let redial = consensus::redial_time(self.config.timing, self.sockets.peers.ip()?);
         let deadline = Instant::now() + redial;
-        let store = Store::open_aside(&self.dir, self.config.level_max).await?;
+        let store = Store::open_async(&self.dir, self.config.level_max).await?;
         // A restarted member of a larger cluster does not wait: it cannot grant alone, and its peers need it back.
         let must_wait = store.vote.is_none() || record.members.len() == 1;
         if self.on_probation
@@ -209,35 +210,35 @@ impl Node {
 
     /// Whether the directory is to become part of a cluster that has other nodes.
     pub(super) fn waits_for_others(&self) -> bool {
-        self.dir.identity().formation.is_none() && self.config.entry != Entry::Alone
+        self.dir.identity().formation.is_none() && self.config.mode != ClusterMode::Standalone
     }
 
     /// Returns the formation plan, or the nodes to join through.
-    pub(super) fn entrance(&self) -> Entrance {
-        match &self.config.entry {
-            Entry::Alone => Entrance::Known(self.plan_of(NodeId::from(1))),
-            Entry::Formation { node, members } => {
+    pub(super) fn start_mode(&self) -> StartMode {
+        match &self.config.mode {
+            ClusterMode::Standalone => StartMode::Known(self.single_member_plan(NodeId::from(1))),
+            ClusterMode::Formation { node, members } => {
                 let planned = members.iter();
-                let planned = planned.map(|(id, member)| (*id, PlannedMember::from(member)));
-                Entrance::Known(Plan {
+                let planned = planned.map(|(id, member)| (*id, MemberAddresses::from(member)));
+                StartMode::Known(InitialMembers {
                     node: *node,
                     members: planned.collect(),
-                    gate: self.gate.clone(),
+                    peer_auth: self.peer_auth.clone(),
                 })
             }
-            Entry::Join(way) => match &self.dir.identity().formation {
-                Some(record) => Entrance::Known(self.plan_of(record.node)),
-                None => Entrance::Joins(way.clone()),
+            ClusterMode::Join(join_config) => match &self.dir.identity().formation {
+                Some(record) => StartMode::Known(self.single_member_plan(record.node)),
+                None => StartMode::Join(join_config.clone()),
             },
         }
     }
 
     /// Returns a plan with this node as the only member.
-    pub(super) fn plan_of(&self, node: NodeId) -> Plan {
-        Plan {
+    pub(super) fn single_member_plan(&self, node: NodeId) -> InitialMembers {
+        InitialMembers {
             node,
-            members: [(node, self.sockets.reached_at())].into(),
-            gate: self.gate.clone(),
+            members: [(node, self.sockets.advertised_addresses())].into(),
+            peer_auth: self.peer_auth.clone(),
         }
     }
 }

@@ -66,7 +66,8 @@ mod tests {
     use super::*;
     use crate::sequence::{
         Batch, BatchHash, Changes, Command, GrantPart, GrantParts, ImportPart, NamedSettings,
-        NodeCard, Origin, Range, RangeCount, RequestKey, SessionId, Settings, Taken, WindowPart,
+        NodeInfo, Origin, Range, RangeCount, RequestKey, SessionId, Settings, WindowPart,
+        WindowRange,
     };
 
     fn batch() -> Batch {
@@ -143,7 +144,7 @@ mod tests {
         0100000000000000 0100000000000000 ffffffffffff1f00 0000000000000000 40420f00";
 
     /// Those of sessions, request keys and nodes.
-    fn batch_of_a_session() -> Batch {
+    fn session_batch() -> Batch {
         let sequence: crate::SequenceName = "ab".parse().unwrap();
         let part = GrantPart {
             sequence: sequence.clone(),
@@ -167,7 +168,7 @@ mod tests {
                     origin: Origin { node: 4, nonce: 6 },
                 },
                 Command::Admit {
-                    node: NodeCard {
+                    node: NodeInfo {
                         incarnation: 7,
                         api: "a".to_owned(),
                         peer: "bc".to_owned(),
@@ -178,7 +179,7 @@ mod tests {
         }
     }
 
-    const BATCH_OF_A_SESSION_GOLDEN: &str = "\
+    const SESSION_BATCH_GOLDEN: &str = "\
         0300000000000000 0200000000000000 0100000000000000 09090909090909090909090909090909 \
         0400000000000000 \
         06000000 01000000000000000000000000000000 02000000000000000000000000000000 \
@@ -189,7 +190,7 @@ mod tests {
         09000000 07000000000000000000000000000000 0100000000000000 61 0200000000000000 6263";
 
     /// The one of imports.
-    fn batch_of_an_import() -> Batch {
+    fn import_batch() -> Batch {
         let part = ImportPart {
             sequence: "ab".parse().unwrap(),
             settings: Settings::default(),
@@ -203,7 +204,7 @@ mod tests {
         }
     }
 
-    const BATCH_OF_AN_IMPORT_GOLDEN: &str = "\
+    const IMPORT_BATCH_GOLDEN: &str = "\
         0000000000000000 0200000000000000 0100000000000000 09090909090909090909090909090909 \
         0100000000000000 \
         0a000000 0100000000000000 0200000000000000 6162 \
@@ -211,13 +212,13 @@ mod tests {
         0001000001 0500000000000000";
 
     /// Those of windows.
-    fn batch_of_windows() -> Batch {
+    fn window_batch() -> Batch {
         let sequence: crate::SequenceName = "ab".parse().unwrap();
         let part = GrantPart {
             sequence: sequence.clone(),
             count: RangeCount::constant(3),
         };
-        let taken = Taken {
+        let taken = WindowRange {
             index: 4,
             range: Range::from_bounds(5, 7, 1.try_into().unwrap()).unwrap(),
         };
@@ -231,7 +232,7 @@ mod tests {
                     sequence,
                     count: RangeCount::constant(3),
                 },
-                Command::GrantTaken {
+                Command::GrantFromWindows {
                     key: Some(RequestKey { id: 1, request: 2 }),
                     parts: Vec::from(parts).try_into().unwrap(),
                     create: None,
@@ -241,7 +242,7 @@ mod tests {
         }
     }
 
-    const BATCH_OF_WINDOWS_GOLDEN: &str = "\
+    const WINDOW_BATCH_GOLDEN: &str = "\
         0000000000000000 0200000000000000 0100000000000000 09090909090909090909090909090909 \
         0200000000000000 \
         0c000000 0200000000000000 6162 03000000 \
@@ -255,13 +256,13 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_keeps_its_bytes() {
+    fn batch_encoding_matches_golden_bytes() {
         for (batch, golden) in [
             (batch(), BATCH_GOLDEN),
             (later_batch(), LATER_BATCH_GOLDEN),
-            (batch_of_a_session(), BATCH_OF_A_SESSION_GOLDEN),
-            (batch_of_an_import(), BATCH_OF_AN_IMPORT_GOLDEN),
-            (batch_of_windows(), BATCH_OF_WINDOWS_GOLDEN),
+            (session_batch(), SESSION_BATCH_GOLDEN),
+            (import_batch(), IMPORT_BATCH_GOLDEN),
+            (window_batch(), WINDOW_BATCH_GOLDEN),
         ] {
             let bytes = encode(&batch);
 
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_level_3_keep_their_bytes() {
+    fn level_3_commands_match_golden_bytes() {
         let token = "w".parse().unwrap();
         let commands = (
             Command::FinishRestore,
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_exactly_one_value_is_refused() {
+    fn oversized_truncated_or_trailing_input_is_rejected() {
         let mut bytes = encode(&batch());
 
         let error = decode::<Batch, 64>(&bytes).unwrap_err();
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_its_parser_would_refuse_does_not_decode() {
+    fn decoding_validates_values() {
         let bytes = encode(&("../x", 3_u32));
 
         assert!(decode::<(crate::SequenceName, RangeCount), 64>(&bytes).is_err());

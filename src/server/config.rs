@@ -16,9 +16,9 @@ pub(crate) use self::bootstrap::BootstrapGuard;
 use self::cluster_file::NODES_MAX;
 pub(crate) use self::cluster_file::{ClusterFile, toml_reason};
 use self::numbers::{DISK_FREE_MIB_MAX, SNAPSHOT_ENTRIES, THREADS};
-pub(crate) use self::numbers::{DiskFloor, SnapshotInterval, Threads};
+pub(crate) use self::numbers::{FreeSpaceThreshold, SnapshotInterval, Threads};
 pub(crate) use self::protection::{
-    CertificateFiles, Exposure, Listening, PeerProtection, Protection,
+    CertificateFiles, Exposure, ListenerKind, PeerAuthConfig, SecurityConfig,
 };
 use self::quota::QUOTA_RULES_MAX;
 pub(crate) use self::quota::QuotaRule;
@@ -41,7 +41,7 @@ pub(crate) struct Config {
     /// Where all its durable state is.
     pub(crate) data_dir: PathBuf,
     /// How it comes into a cluster.
-    pub(crate) entry: Entry,
+    pub(crate) mode: ClusterMode,
     /// Whether it may start a new cluster.
     pub(crate) bootstrap: BootstrapGuard,
     /// Where it listens for workers; the members' file says where they reach it.
@@ -51,7 +51,7 @@ pub(crate) struct Config {
     /// Where it listens for peers.
     pub(crate) peer_listen: Address,
     /// What protects the two.
-    pub(crate) protection: Protection,
+    pub(crate) security: SecurityConfig,
     /// Whether it may listen where strangers reach it and nothing protects it.
     pub(crate) exposure: Exposure,
     /// Raft's time limits.
@@ -59,7 +59,7 @@ pub(crate) struct Config {
     /// Whether a lease makes the sequence that it names.
     pub(crate) auto_create: AutoCreate,
     /// The free space below which nothing is proposed.
-    pub(crate) disk_free_min: DiskFloor,
+    pub(crate) disk_free_min: FreeSpaceThreshold,
     /// After how many entries a snapshot is taken.
     pub(crate) snapshot_interval: SnapshotInterval,
     /// The latest feature level that it claims to know.
@@ -80,9 +80,9 @@ pub(crate) struct Config {
 
 /// How a node comes into a cluster, as long as its directory is in none.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum ClusterMode {
     /// It is a cluster by itself.
-    Alone,
+    Standalone,
     /// It forms one with the others of its cluster file.
     Formation {
         /// Which of them it is.
@@ -91,16 +91,16 @@ pub(crate) enum Entry {
         members: BTreeMap<NodeId, MemberConfig>,
     },
     /// It asks a cluster to be admitted.
-    Join(JoinWay),
+    Join(JoinConfig),
 }
 
 /// Whom a new node asks for its id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct JoinWay {
+pub(crate) struct JoinConfig {
     /// The API of some of the cluster's nodes.
     pub(crate) urls: Vec<String>,
     /// The authorities whose certificates these may have, where not those that the system believes.
-    pub(crate) authorities: Option<PathBuf>,
+    pub(crate) ca_file: Option<PathBuf>,
 }
 
 /// What a lease of a sequence that is not there does at this node.
@@ -128,16 +128,16 @@ impl Config {
     pub(crate) fn new(data_dir: PathBuf, api_listen: Address, peer_listen: Address) -> Self {
         Self {
             data_dir,
-            entry: Entry::Alone,
+            mode: ClusterMode::Standalone,
             bootstrap: BootstrapGuard::default(),
             api_listen,
             admin_listen: None,
             peer_listen,
-            protection: Protection::default(),
-            exposure: Exposure::Protected,
+            security: SecurityConfig::default(),
+            exposure: Exposure::Secure,
             timing: Timing::default(),
             auto_create: AutoCreate::Off,
-            disk_free_min: DiskFloor::default(),
+            disk_free_min: FreeSpaceThreshold::default(),
             snapshot_interval: SnapshotInterval::default(),
             level_max: FeatureLevel::LATEST,
             threads: Threads::default(),
@@ -181,7 +181,7 @@ impl Config {
             return Err(ConfigError::UnknownNode { node, known });
         };
         Ok(Self {
-            entry: Entry::Formation {
+            mode: ClusterMode::Formation {
                 node,
                 members: file.members.clone(),
             },
@@ -193,8 +193,8 @@ impl Config {
     ///
     /// # Errors
     /// [`ConfigError`] where the address does not resolve, or is open to strangers without leave.
-    pub(crate) fn bind_address(&self, listening: Listening) -> Result<SocketAddr, ConfigError> {
-        let listen = self.listen(listening);
+    pub(crate) fn bind_address(&self, kind: ListenerKind) -> Result<SocketAddr, ConfigError> {
+        let listen = self.listen_address(kind);
         let unresolved = |source| ConfigError::Unresolved {
             address: listen.clone(),
             source,
@@ -203,7 +203,7 @@ impl Config {
         let address = found
             .next()
             .ok_or_else(|| unresolved(io::ErrorKind::AddrNotAvailable.into()))?;
-        self.check_exposure(listening, address)?;
+        self.check_exposure(kind, address)?;
         Ok(address)
     }
 }
@@ -229,7 +229,7 @@ pub(crate) enum ConfigError {
     },
     /// It is not TOML of the expected shape.
     #[error("{reason} (highwater serve --help shows a cluster file)")]
-    NotUnderstood {
+    Syntax {
         /// What the parser says.
         reason: String,
     },
@@ -276,7 +276,7 @@ pub(crate) enum ConfigError {
     },
     /// A floor that no disk has.
     #[error("a disk floor of {mib} MiB is out of bounds: use 0 (none) to {DISK_FREE_MIB_MAX} MiB")]
-    DiskFloor {
+    FreeSpaceThreshold {
         /// What was asked for.
         mib: u64,
     },
@@ -415,18 +415,20 @@ mod tests {
     "#;
 
     #[test]
-    fn a_cluster_file_names_every_members_addresses() {
+    fn member_config_comes_from_cluster_file() {
         let file = ClusterFile::parse(TWO).unwrap();
 
         let config = Config::member(&file, 2.into(), "d".into()).unwrap();
 
         assert_eq!(file.name, "local");
         assert_eq!(config.api_listen.as_str(), "127.0.0.1:7102");
-        assert!(matches!(config.entry, Entry::Formation { members, .. } if members.len() == 2));
+        assert!(
+            matches!(config.mode, ClusterMode::Formation { members, .. } if members.len() == 2)
+        );
     }
 
     #[test]
-    fn a_cluster_file_that_contradicts_itself_is_refused_with_the_way_out() {
+    fn invalid_cluster_file_is_rejected_with_advice() {
         let help = "(highwater serve --help shows a cluster file)";
         let none = TWO.split("[[node]]").next().unwrap();
         let ten: String = (1..=10)
@@ -492,12 +494,20 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_floor_is_given_in_mib_and_bounded() {
-        assert_eq!(DiskFloor::default(), DiskFloor::from_mib(64).unwrap());
-        assert_eq!(DiskFloor::from_mib(0).unwrap().bytes(), 0);
-        assert_eq!(DiskFloor::from_mib(3).unwrap().bytes(), 3 * 1024 * 1024);
+    fn free_space_threshold_is_in_mib_and_limited() {
         assert_eq!(
-            DiskFloor::from_mib(1_048_577).unwrap_err().to_string(),
+            FreeSpaceThreshold::default(),
+            FreeSpaceThreshold::from_mib(64).unwrap()
+        );
+        assert_eq!(FreeSpaceThreshold::from_mib(0).unwrap().bytes(), 0);
+        assert_eq!(
+            FreeSpaceThreshold::from_mib(3).unwrap().bytes(),
+            3 * 1024 * 1024
+        );
+        assert_eq!(
+            FreeSpaceThreshold::from_mib(1_048_577)
+                .unwrap_err()
+                .to_string(),
             "a disk floor of 1048577 MiB is out of bounds: use 0 (none) to 1048576 MiB"
         );
     }

@@ -3,26 +3,26 @@
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Backups, KeyShares, Lookout, NameGate, Quotas, Service};
+use super::api::{Backups, HeadroomMonitor, KeyShares, NameGate, Quotas, Service};
 use super::audit::{Audit, GrantLog};
 use super::batcher::{Batcher, Relay};
 use super::config::AutoCreate;
-use super::consensus::{Consensus, Inbound, Plan, Proposer};
+use super::consensus::{Consensus, Inbound, InitialMembers, Proposer};
 use super::events::Events;
-use super::store::{FormationRecord, Pace, SnapshotInbox};
+use super::store::{FormationRecord, RateTracker, SnapshotInbox};
 use super::tasks::Tasks;
 use super::types::{Incarnation, LogId};
 
 /// Raft, built and not running yet, and what is known of the node's place.
 pub(crate) struct Engine {
     pub(crate) consensus: Consensus,
-    pub(crate) plan: Plan,
+    pub(crate) plan: InitialMembers,
     pub(crate) record: FormationRecord,
     pub(crate) incarnation: Incarnation,
     /// Where the leader's snapshots are received.
     pub(crate) snapshots: SnapshotInbox,
     /// The last entry that the store held.
-    pub(crate) started_with: Option<LogId>,
+    pub(crate) last_log_id_at_start: Option<LogId>,
     pub(crate) auto_create: AutoCreate,
     pub(crate) quotas: Quotas,
     /// Cancelled once the node is asked to end.
@@ -58,12 +58,14 @@ impl Engine {
             self.record.clone(),
         )));
         consensus.run();
-        self.keep();
+        self.spawn_maintenance_tasks();
         let recovered = self.watch_recovery();
-        let pace = Pace::new(consensus.tables().clone());
-        self.tasks.spawn(pace.clone().run(recovered.clone()));
-        let lookout = Lookout::new(consensus.clone(), pace.clone());
-        self.tasks.spawn(lookout.clone().warn(self.events.clone()));
+        let rate_tracker = RateTracker::new(consensus.tables().clone());
+        self.tasks
+            .spawn(rate_tracker.clone().run(recovered.clone()));
+        let headroom_monitor = HeadroomMonitor::new(consensus.clone(), rate_tracker.clone());
+        self.tasks
+            .spawn(headroom_monitor.clone().run_warnings(self.events.clone()));
         Service {
             batcher: handle,
             cached,
@@ -76,42 +78,46 @@ impl Engine {
             quotas: self.quotas,
             key_shares: KeyShares::new(),
             stopping: self.stopping,
-            lookout,
-            backups: Backups::new(pace),
+            headroom_monitor,
+            backups: Backups::new(rate_tracker),
             recovered,
         }
     }
 
     /// What goes on as long as the node runs.
-    fn keep(&self) {
+    fn spawn_maintenance_tasks(&self) {
         let (consensus, tasks) = (&self.consensus, &self.tasks);
-        tasks.spawn(consensus.clone().keep_peers());
+        tasks.spawn(consensus.clone().maintain_peer_connections());
         tasks.spawn(consensus.recent().clone().run());
-        tasks.spawn(consensus.clone().keep_log_short());
+        tasks.spawn(consensus.clone().trigger_snapshots_by_size());
         let (raft, interval) = (consensus.raft().clone(), consensus.timing().quorum_check());
         tasks.spawn(super::consensus::pause_ticks_while_blocked(raft, interval));
-        tasks.spawn(consensus.clone().relieve());
-        tasks.spawn(consensus.clone().tend_members());
-        let told = (self.audit.clone(), self.events.clone());
-        tasks.spawn(consensus.clone().note_leaderships(told, self.started_with));
-        tasks.spawn(consensus.clone().note_absences(self.events.clone()));
-        if let Some(own) = self.plan.own(self.incarnation) {
+        tasks.spawn(consensus.clone().transfer_on_disk_fault());
+        tasks.spawn(consensus.clone().run_reconciler());
+        let sinks = (self.audit.clone(), self.events.clone());
+        tasks.spawn(
+            consensus
+                .clone()
+                .emit_leader_events(sinks, self.last_log_id_at_start),
+        );
+        tasks.spawn(consensus.clone().emit_peer_events(self.events.clone()));
+        if let Some(own) = self.plan.own_member(self.incarnation) {
             tasks.spawn(consensus.clone().announce(own));
         }
     }
 
     fn watch_recovery(&self) -> watch::Receiver<bool> {
-        let (recovered, seen) = watch::channel(false);
+        let (recovered, receiver) = watch::channel(false);
         let (consensus, plan) = (self.consensus.clone(), self.plan.clone());
-        let started_with = self.started_with;
+        let started_with = self.last_log_id_at_start;
         self.tasks.spawn(async move {
             // The only error is Raft's end, which ends the process.
-            if consensus.recovered(started_with).await.is_ok() {
+            if consensus.wait_for_recovery(started_with).await.is_ok() {
                 tracing::info!("recovered");
-                consensus.compare_members(&plan);
+                consensus.warn_about_non_members(&plan);
                 recovered.send_replace(true);
             }
         });
-        seen
+        receiver
     }
 }

@@ -4,11 +4,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::bootstrap::BootstrapError;
-use super::config::{ConfigError, Listening};
-use super::consensus::{ConsensusError, Disowned, Diverged, FormationError};
+use super::config::{ConfigError, ListenerKind};
+use super::consensus::{ConsensusError, DivergenceError, FormationError, RejectedByPeer};
 use super::joining::JoinError;
-use super::protection::ProtectionError;
-use super::store::{DirectoryLost, StoreError, StoreFailed, StoreFailure};
+use super::protection::SecurityError;
+use super::store::{DirectoryLost, FailureReceiver, StoreError, StoreFailure};
 use super::types::Address;
 
 /// Why a node did not start, or ended.
@@ -19,12 +19,12 @@ pub(crate) enum ServerError {
     Config(#[from] ConfigError),
     /// A file that is to protect it does not.
     #[error(transparent)]
-    Protection(#[from] ProtectionError),
+    Security(#[from] SecurityError),
     /// A listener's address cannot be had.
-    #[error("{listening} address {address} cannot be listened on: {}", way_out_of(*listening, source))]
+    #[error("{kind} address {address} cannot be listened on: {}", way_out_of(*kind, source))]
     Bind {
         /// What the listener is for.
-        listening: Listening,
+        kind: ListenerKind,
         /// The address asked for.
         address: Address,
         /// Why.
@@ -106,13 +106,13 @@ pub(crate) enum ServerError {
     },
     /// A peer knows that it must not be this node.
     #[error(transparent)]
-    Disowned(#[from] Box<Disowned>),
+    RejectedByPeer(#[from] Box<RejectedByPeer>),
     /// Its state is not the others'.
     #[error(transparent)]
-    Diverged(#[from] Diverged),
+    Diverged(#[from] DivergenceError),
     /// Raft ended while the node ran.
     #[error("raft ended: {reason}; restart the node, and look at its disk if it ends again")]
-    Ended {
+    RaftStopped {
         /// What ended it.
         reason: String,
     },
@@ -122,10 +122,10 @@ impl ServerError {
     /// What Raft says when it cannot start; if the store ended first, why that did.
     pub(crate) fn raft(
         error: ConsensusError,
-        failed: Option<&mut StoreFailed>,
+        failed: Option<&mut FailureReceiver>,
         path: &Path,
     ) -> Self {
-        match failed.and_then(StoreFailed::now) {
+        match failed.and_then(FailureReceiver::try_recv) {
             Some(failure) => Self::store(path, failure),
             None => error.into(),
         }
@@ -164,7 +164,7 @@ impl ServerError {
 }
 
 /// What helps where the operating system refused an address.
-fn way_out_of(listening: Listening, error: &io::Error) -> String {
+fn way_out_of(kind: ListenerKind, error: &io::Error) -> String {
     let first = match error.kind() {
         io::ErrorKind::AddrInUse => "stop what listens there",
         io::ErrorKind::AddrNotAvailable => "give this machine that address",
@@ -173,7 +173,7 @@ fn way_out_of(listening: Listening, error: &io::Error) -> String {
         }
         _ => "free it",
     };
-    let flag = listening.flag();
+    let flag = kind.flag();
     format!("{first}, or choose another by {flag} or in the cluster file")
 }
 
@@ -187,13 +187,13 @@ mod tests {
 
     use super::*;
     use crate::server::codec;
-    use crate::server::consensus::Promise;
+    use crate::server::consensus::DurablePosition;
     use crate::server::store::{ForeignDial, refusals};
     use crate::server::types::{ClusterId, Incarnation, Leadership, LogId, NodeId, Vote};
 
     const PAGE: &str = include_str!("../../docs/a-node-refuses-to-start.md");
     /// With what the page replaces the long end of most lines, and random ids.
-    const SHORTENED: [(&str, &str); 5] = [
+    const PLACEHOLDERS: [(&str, &str); 5] = [
         (
             "put the whole directory back as it last was, or replace the node by a new one",
             "WAY OUT",
@@ -238,10 +238,10 @@ mod tests {
         "127.0.0.1:7101".parse().unwrap()
     }
 
-    fn promise(index: u64) -> Promise {
+    fn promise(index: u64) -> DurablePosition {
         let leadership = Leadership::new(2, node(1));
         let vote = Vote::from_leader_id(leadership, true);
-        Promise::new(Some(vote), Some(LogId::new(leadership, index)))
+        DurablePosition::new(Some(vote), Some(LogId::new(leadership, index)))
     }
 
     fn incarnations() -> (Incarnation, Incarnation) {
@@ -253,15 +253,15 @@ mod tests {
     }
 
     samples! { formation_samples, FormationError,
-        FormationError::OtherNode { .. } => [FormationError::OtherNode { asked: node(2), found: node(1) }],
+        FormationError::OtherNode { .. } => [FormationError::OtherNode { requested: node(2), found: node(1) }],
         FormationError::Wiped { .. } => [FormationError::Wiped {
             node: node(3),
-            shown_by: node(1),
+            reported_by: node(1),
             cluster: own(),
             known: incarnations().0,
             own: incarnations().1,
         }],
-        FormationError::NotNamed { .. } => [FormationError::NotNamed { node: node(4), cluster: own() }],
+        FormationError::NotInRecord { .. } => [FormationError::NotInRecord { node: node(4), cluster: own() }],
         FormationError::TwoClusters { .. } => [FormationError::TwoClusters { one: own(), other: other() }],
         FormationError::OtherCluster { .. } => [FormationError::OtherCluster {
             node: node(1),
@@ -279,9 +279,9 @@ mod tests {
             path: "FILE".into(),
             source: Box::new(ConfigError::ZeroId),
         }],
-        ConfigError::NotUnderstood { .. } => [ConfigError::File {
+        ConfigError::Syntax { .. } => [ConfigError::File {
             path: "FILE".into(),
-            source: Box::new(ConfigError::NotUnderstood { reason: "line 3: REASON".to_owned() }),
+            source: Box::new(ConfigError::Syntax { reason: "line 3: REASON".to_owned() }),
         }],
         ConfigError::NodeCount { .. } => [ConfigError::NodeCount { found: 0 }],
         ConfigError::ZeroId => [],
@@ -289,7 +289,7 @@ mod tests {
         ConfigError::DuplicateAddress { .. } => [ConfigError::DuplicateAddress { address: address() }],
         ConfigError::NoPort { .. } => [ConfigError::NoPort { address: "127.0.0.1:0".parse().unwrap() }],
         ConfigError::UnknownNode { .. } => [ConfigError::UnknownNode { node: node(4), known: "1, 2, 3".to_owned() }],
-        ConfigError::DiskFloor { .. } => [ConfigError::DiskFloor { mib: 2_000_000 }],
+        ConfigError::FreeSpaceThreshold { .. } => [ConfigError::FreeSpaceThreshold { mib: 2_000_000 }],
         ConfigError::SnapshotInterval { .. } => [ConfigError::SnapshotInterval { entries: 99 }],
         ConfigError::Threads { .. } => [ConfigError::Threads { threads: 100 }],
         ConfigError::TooManyQuotas { .. } => [ConfigError::TooManyQuotas { found: 65 }],
@@ -309,21 +309,21 @@ mod tests {
         ConfigError::PeersExposed { .. } => [ConfigError::PeersExposed { address: "0.0.0.0:7201".parse().unwrap() }],
     }
 
-    samples! { protection_samples, ProtectionError,
-        ProtectionError::Unreadable { .. } => [ProtectionError::Unreadable { path: "FILE".into(), source: os(13) }],
-        ProtectionError::NotSecret { .. } => [ProtectionError::NotSecret { path: "FILE".into(), mode: 0o644 }],
-        ProtectionError::NoCertificate { .. } => [ProtectionError::NoCertificate { path: "FILE".into() }],
-        ProtectionError::NoKey { .. } => [ProtectionError::NoKey { path: "FILE".into() }],
-        ProtectionError::OtherKey { .. } => [ProtectionError::OtherKey {
+    samples! { protection_samples, SecurityError,
+        SecurityError::Unreadable { .. } => [SecurityError::Unreadable { path: "FILE".into(), source: os(13) }],
+        SecurityError::UnsafePermissions { .. } => [SecurityError::UnsafePermissions { path: "FILE".into(), mode: 0o644 }],
+        SecurityError::NoCertificate { .. } => [SecurityError::NoCertificate { path: "FILE".into() }],
+        SecurityError::NoKey { .. } => [SecurityError::NoKey { path: "FILE".into() }],
+        SecurityError::KeyMismatch { .. } => [SecurityError::KeyMismatch {
             key: "FILE".into(),
             certificate: "CERTIFICATE".into(),
         }],
-        ProtectionError::NoClusterSecret { .. } => [ProtectionError::NoClusterSecret { path: "FILE".into() }],
+        SecurityError::NoClusterSecret { .. } => [SecurityError::NoClusterSecret { path: "FILE".into() }],
     }
 
     samples! { server_samples, ServerError,
         ServerError::Config(_) => [],
-        ServerError::Protection(_) => [],
+        ServerError::Security(_) => [],
         ServerError::Store(_) => [],
         ServerError::Formation(_) => [],
         ServerError::DirectoryLost(_) => [DirectoryLost { path: "DIR".into() }.into()],
@@ -342,40 +342,40 @@ mod tests {
             dial: ForeignDial { cluster: other(), from: node(2), to: node(1) },
         }.into()],
         ServerError::Bind { .. } => [
-            ServerError::Bind { listening: Listening::Api, address: address(), source: os(98) },
-            ServerError::Bind { listening: Listening::Peers, address: address(), source: os(99) },
-            ServerError::Bind { listening: Listening::Api, address: "127.0.0.1:80".parse().unwrap(), source: os(13) }
+            ServerError::Bind { kind: ListenerKind::Api, address: address(), source: os(98) },
+            ServerError::Bind { kind: ListenerKind::Peers, address: address(), source: os(99) },
+            ServerError::Bind { kind: ListenerKind::Api, address: "127.0.0.1:80".parse().unwrap(), source: os(13) }
         ],
         ServerError::Join(_) => [
             ServerError::Join(JoinError::Refused { reason: "REASON".to_owned() }),
             ServerError::Join(JoinError::NeverJoined { own: own(), other: other().to_string() }),
             ServerError::Join(JoinError::Superseded { own: own(), other: other().to_string() }),
             ServerError::Join(JoinError::OtherCluster { pinned: own(), other: other().to_string() }),
-            ServerError::Join(JoinError::NotUnderstood { reason: "REASON".to_owned() })
+            ServerError::Join(JoinError::InvalidResponse { reason: "REASON".to_owned() })
         ],
         ServerError::Consensus(_) => [ServerError::Consensus(ConsensusError::Store(
             openraft::errors::Fatal::Stopped
         ))],
-        ServerError::Disowned(_) => [
-            ServerError::Disowned(Box::new(Disowned::RolledBack {
+        ServerError::RejectedByPeer(_) => [
+            ServerError::RejectedByPeer(Box::new(RejectedByPeer::RolledBack {
                 node: node(1),
-                told_by: node(2),
+                reported_by: node(2),
                 promised: promise(90),
                 holds: promise(70),
             })),
-            ServerError::Disowned(Box::new(Disowned::Twice {
+            ServerError::RejectedByPeer(Box::new(RejectedByPeer::DuplicateProcess {
                 node: node(1),
-                told_by: node(2),
+                reported_by: node(2),
                 running: "192.0.2.1:40000".parse().unwrap(),
                 given: "192.0.2.9:40000".parse().unwrap(),
             })),
-            ServerError::Disowned(Box::new(Disowned::Removed { node: node(3), told_by: node(1) }))
+            ServerError::RejectedByPeer(Box::new(RejectedByPeer::Removed { node: node(3), reported_by: node(1) }))
         ],
-        ServerError::Diverged(_) => [ServerError::Diverged(Diverged {
+        ServerError::Diverged(_) => [ServerError::Diverged(DivergenceError {
             node: node(3),
             index: 512,
             own: id(5),
-            theirs: id(6),
+            peer_hash: id(6),
         })],
         ServerError::Ready { .. } => [ServerError::Ready { path: "DIR/ready.json".into(), source: os(28) }],
         ServerError::GrantLog { .. } => [ServerError::grant_log("FILE".as_ref())(os(13))],
@@ -383,7 +383,7 @@ mod tests {
         ServerError::OpenFiles { .. } => [ServerError::OpenFiles { found: 100, needed: 1024 }],
         ServerError::DiskFull { .. } => [ServerError::disk("DIR".as_ref(), os(28))],
         ServerError::Disk { .. } => [ServerError::disk("DIR".as_ref(), os(5))],
-        ServerError::Ended { .. } => [ServerError::Ended { reason: "REASON".to_owned() }],
+        ServerError::RaftStopped { .. } => [ServerError::RaftStopped { reason: "REASON".to_owned() }],
     }
 
     /// The line that a node ends with, shortened as the page does.
@@ -394,23 +394,19 @@ mod tests {
             line = format!("{line}: {source}");
             cause = source.source();
         }
-        SHORTENED
+        PLACEHOLDERS
             .iter()
             .fold(line, |line, (long, short)| line.replace(long, short))
     }
 
     #[test]
-    fn the_page_on_refusals_quotes_every_one_and_nothing_else() {
-        let told: BTreeSet<String> = refusals::samples()
+    fn runbook_quotes_exactly_the_startup_errors() {
+        let messages: BTreeSet<String> = refusals::samples()
             .into_iter()
             .map(ServerError::Store)
             .chain(formation_samples().into_iter().map(ServerError::Formation))
             .chain(config_samples().into_iter().map(ServerError::Config))
-            .chain(
-                protection_samples()
-                    .into_iter()
-                    .map(ServerError::Protection),
-            )
+            .chain(protection_samples().into_iter().map(ServerError::Security))
             .chain(server_samples())
             .map(|error| quoted(&error))
             .collect();
@@ -425,12 +421,12 @@ mod tests {
             .map(str::to_owned)
             .collect();
 
-        let missing: Vec<_> = told.difference(&on_page).collect();
-        let stale: Vec<_> = on_page.difference(&told).collect();
+        let missing: Vec<_> = messages.difference(&on_page).collect();
+        let stale: Vec<_> = on_page.difference(&messages).collect();
         assert!(
             missing.is_empty() && stale.is_empty(),
             "not on the page: {missing:#?}\nnot told any more: {stale:#?}"
         );
-        assert!(PAGE.contains(SHORTENED[0].0));
+        assert!(PAGE.contains(PLACEHOLDERS[0].0));
     }
 }

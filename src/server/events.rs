@@ -93,7 +93,7 @@ pub(crate) enum Event {
 
 /// Something that happened, and when: an event here, or a line of the audit log.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Dated<E> {
+pub(crate) struct Timestamped<E> {
     #[serde(serialize_with = "as_text")]
     pub(crate) at: SystemTime,
     #[serde(flatten)]
@@ -108,70 +108,70 @@ fn as_text<S: Serializer>(at: &SystemTime, serializer: S) -> Result<S::Ok, S::Er
 /// Where events go in. Clones are of the same list.
 #[derive(Debug, Clone)]
 pub(crate) struct Events {
-    list: Arc<watch::Sender<List>>,
+    buffer: Arc<watch::Sender<EventBuffer>>,
 }
 
 #[derive(Debug)]
-struct List {
+struct EventBuffer {
     /// When this process made it, in milliseconds: numbers mean nothing to another one.
-    began: u128,
-    newest: VecDeque<Dated<Event>>,
+    created_ms: u128,
+    newest: VecDeque<Timestamped<Event>>,
     /// How many were told before these.
-    forgotten: u64,
-    has_ended: bool,
+    evicted: u64,
+    is_closed: bool,
 }
 
 impl Default for Events {
     fn default() -> Self {
-        let began = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let list = List {
-            began: began.unwrap_or_default().as_millis(),
+        let created_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        let buffer = EventBuffer {
+            created_ms: created_ms.unwrap_or_default().as_millis(),
             newest: VecDeque::new(),
-            forgotten: 0,
-            has_ended: false,
+            evicted: 0,
+            is_closed: false,
         };
         Self {
-            list: Arc::new(watch::Sender::new(list)),
+            buffer: Arc::new(watch::Sender::new(buffer)),
         }
     }
 }
 
 impl Events {
     /// Tells it to whoever watches now, or later.
-    pub(crate) fn tell(&self, event: Event) {
+    pub(crate) fn publish(&self, event: Event) {
         let at = SystemTime::now();
-        self.list.send_modify(|list| {
-            if EVENTS_MAX <= list.newest.len() {
-                list.newest.pop_front();
-                list.forgotten += 1;
+        self.buffer.send_modify(|buffer| {
+            if EVENTS_MAX <= buffer.newest.len() {
+                buffer.newest.pop_front();
+                buffer.evicted += 1;
             }
-            list.newest.push_back(Dated { at, event });
+            buffer.newest.push_back(Timestamped { at, event });
         });
     }
 
     /// There will be no more: readers end once they have read all.
-    pub(crate) fn end(&self) {
-        self.list.send_modify(|list| list.has_ended = true);
+    pub(crate) fn close(&self) {
+        self.buffer.send_modify(|buffer| buffer.is_closed = true);
     }
 
     /// Reads on after the event with this id; from the oldest on, where that is none of this process.
-    pub(crate) fn after(&self, id: Option<&str>) -> Reader {
-        let list = self.list.subscribe();
+    pub(crate) fn subscribe_after(&self, id: Option<&str>) -> Reader {
+        let buffer = self.buffer.subscribe();
         let read = id.and_then(|id| {
-            let (began, number) = id.split_once('-')?;
-            let is_ours = began.parse() == Ok(list.borrow().began);
+            let (created_ms, number) = id.split_once('-')?;
+            let is_ours = created_ms.parse() == Ok(buffer.borrow().created_ms);
             number.parse().ok().filter(|_| is_ours)
         });
         let next = read.map_or(0, |number: u64| number.saturating_add(1));
-        Reader { list, next }
+        Reader { buffer, next }
     }
 }
 
-impl List {
+impl EventBuffer {
     /// The first event from this number on, with its own.
-    fn from(&self, number: u64) -> Option<(u64, &Dated<Event>)> {
-        let number = number.max(self.forgotten);
-        let at = usize::try_from(number - self.forgotten).ok()?;
+    fn first_from(&self, number: u64) -> Option<(u64, &Timestamped<Event>)> {
+        let number = number.max(self.evicted);
+        let at = usize::try_from(number - self.evicted).ok()?;
         Some((number, self.newest.get(at)?))
     }
 }
@@ -179,20 +179,20 @@ impl List {
 /// Reads events, one after another.
 #[derive(Debug)]
 pub(crate) struct Reader {
-    list: watch::Receiver<List>,
+    buffer: watch::Receiver<EventBuffer>,
     next: u64,
 }
 
 impl Reader {
     /// The next one and its id, once there is one; none after the last.
-    pub(crate) async fn next(&mut self) -> Option<(String, Dated<Event>)> {
+    pub(crate) async fn next(&mut self) -> Option<(String, Timestamped<Event>)> {
         let next = self.next;
-        let has_news = |list: &List| list.from(next).is_some() || list.has_ended;
+        let is_ready = |buffer: &EventBuffer| buffer.first_from(next).is_some() || buffer.is_closed;
         // An error would be a node without its list, which has ended.
-        let list = self.list.wait_for(has_news).await.ok()?;
-        let (number, event) = list.from(next)?;
+        let buffer = self.buffer.wait_for(is_ready).await.ok()?;
+        let (number, event) = buffer.first_from(next)?;
         self.next = number + 1;
-        Some((format!("{}-{number}", list.began), event.clone()))
+        Some((format!("{}-{number}", buffer.created_ms), event.clone()))
     }
 }
 
@@ -202,7 +202,7 @@ mod tests {
 
     use super::*;
 
-    fn leads(term: u64) -> Event {
+    fn leader_event(term: u64) -> Event {
         Event::Leader { leader: 1, term }
     }
 
@@ -210,50 +210,51 @@ mod tests {
     fn read(reader: &mut Reader) -> Vec<(String, Event)> {
         let next = || reader.next().now_or_never().flatten();
         let read = std::iter::from_fn(next);
-        read.map(|(id, dated)| (id, dated.event)).collect()
+        read.map(|(id, timestamped)| (id, timestamped.event))
+            .collect()
     }
 
     #[test]
-    fn a_reader_goes_on_after_the_event_it_names_and_another_process_knows_none() {
+    fn reader_resumes_after_a_known_id_and_restarts_otherwise() {
         let events = Events::default();
         for term in 1..=3 {
-            events.tell(leads(term));
+            events.publish(leader_event(term));
         }
 
-        let all = read(&mut events.after(None));
+        let all = read(&mut events.subscribe_after(None));
         let terms: Vec<_> = all.iter().map(|(_, event)| event.clone()).collect();
-        assert_eq!(terms, [leads(1), leads(2), leads(3)]);
-        assert_eq!(read(&mut events.after(Some(&all[0].0))), all[1..]);
+        assert_eq!(terms, [leader_event(1), leader_event(2), leader_event(3)]);
+        assert_eq!(read(&mut events.subscribe_after(Some(&all[0].0))), all[1..]);
         for id in ["", "1", "x-1", "1-x", "1-1-1"] {
-            assert_eq!(read(&mut events.after(Some(id))), all, "{id}");
+            assert_eq!(read(&mut events.subscribe_after(Some(id))), all, "{id}");
         }
         let other = all[2].0.replacen('1', "2", 1);
-        assert_eq!(read(&mut events.after(Some(&other))), all);
+        assert_eq!(read(&mut events.subscribe_after(Some(&other))), all);
     }
 
     // I9: whoever does not read costs nothing.
     #[test]
-    fn the_oldest_events_are_forgotten_and_a_slow_reader_misses_them() {
+    fn slow_reader_misses_evicted_events() {
         let events = Events::default();
-        let mut slow = events.after(None);
+        let mut slow = events.subscribe_after(None);
         for term in 0..EVENTS_MAX as u64 + 3 {
-            events.tell(leads(term));
+            events.publish(leader_event(term));
         }
 
         let seen = read(&mut slow);
 
         assert_eq!(seen.len(), EVENTS_MAX);
-        assert_eq!(seen[0].1, leads(3));
+        assert_eq!(seen[0].1, leader_event(3));
     }
 
     #[tokio::test]
-    async fn a_reader_waits_for_the_next_event_and_ends_after_the_last() {
+    async fn reader_waits_for_events_and_stops_after_close() {
         let events = Events::default();
-        let mut reader = events.after(None);
+        let mut reader = events.subscribe_after(None);
         assert!(reader.next().now_or_never().is_none(), "it waits");
 
-        events.tell(Event::DiskFull);
-        events.end();
+        events.publish(Event::DiskFull);
+        events.close();
 
         let (_, last) = reader.next().await.unwrap();
         let text = serde_json::to_string(&last).unwrap();

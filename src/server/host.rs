@@ -62,18 +62,18 @@ pub(crate) async fn in_background<T: Send + 'static>(
 }
 
 /// Where bytes come from.
-pub(crate) trait Reads: AsyncRead + Send + Unpin + fmt::Debug {}
-impl<T: AsyncRead + Send + Unpin + fmt::Debug> Reads for T {}
+pub(crate) trait ReadStream: AsyncRead + Send + Unpin + fmt::Debug {}
+impl<T: AsyncRead + Send + Unpin + fmt::Debug> ReadStream for T {}
 
 /// Where bytes go to.
-pub(crate) trait Writes: AsyncWrite + Send + Unpin + fmt::Debug {}
-impl<T: AsyncWrite + Send + Unpin + fmt::Debug> Writes for T {}
+pub(crate) trait WriteStream: AsyncWrite + Send + Unpin + fmt::Debug {}
+impl<T: AsyncWrite + Send + Unpin + fmt::Debug> WriteStream for T {}
 
 /// An open connection to another machine.
 #[derive(Debug)]
 pub(crate) struct Socket {
-    pub(crate) reads: Box<dyn Reads>,
-    pub(crate) writes: Box<dyn Writes>,
+    pub(crate) reads: Box<dyn ReadStream>,
+    pub(crate) writes: Box<dyn WriteStream>,
     /// The other end.
     pub(crate) peer: SocketAddr,
 }
@@ -81,7 +81,7 @@ pub(crate) struct Socket {
 impl Socket {
     /// A connection that is read and written by these.
     pub(crate) fn new(
-        (reads, writes): (impl Reads + 'static, impl Writes + 'static),
+        (reads, writes): (impl ReadStream + 'static, impl WriteStream + 'static),
         peer: SocketAddr,
     ) -> Self {
         Self {
@@ -128,7 +128,7 @@ impl TryFrom<turmoil::net::TcpStream> for Socket {
 }
 
 /// Where others connect to.
-pub(crate) trait Accepts: Send + 'static {
+pub(crate) trait SocketListener: Send + 'static {
     /// The next connection.
     ///
     /// # Errors
@@ -136,14 +136,14 @@ pub(crate) trait Accepts: Send + 'static {
     fn next(&mut self) -> impl Future<Output = io::Result<Socket>> + Send;
 }
 
-impl Accepts for TcpListener {
+impl SocketListener for TcpListener {
     async fn next(&mut self) -> io::Result<Socket> {
         self.accept().await?.0.try_into()
     }
 }
 
 #[cfg(test)]
-impl Accepts for turmoil::net::TcpListener {
+impl SocketListener for turmoil::net::TcpListener {
     async fn next(&mut self) -> io::Result<Socket> {
         self.accept().await?.0.try_into()
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::config::{Config, Entry, JoinWay};
-use super::consensus::{Consensus, Plan, PlannedMember, Told};
+use super::config::{ClusterMode, Config, JoinConfig};
+use super::consensus::{Consensus, InitialMembers, LogThrottle, MemberAddresses};
 use super::store::{FormationRecord, Identity};
 use super::types::{ClusterId, Member, NodeId};
 use super::{Node, ServerError};
@@ -17,9 +17,9 @@ use crate::secrets::TokenSecret;
 use crate::wire::{AdmitBody, AdmittedBody, AdmittedMemberBody};
 
 /// How long the nodes are asked before it is said that none answers.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two rounds of questions.
-const ROUND_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a node cannot join.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +69,7 @@ pub(crate) enum JoinError {
     #[error(
         "the cluster's answer is not understood, because {reason}: run the same version of highwater on all nodes"
     )]
-    NotUnderstood {
+    InvalidResponse {
         /// In words.
         reason: String,
     },
@@ -77,14 +77,14 @@ pub(crate) enum JoinError {
 
 /// It shows the first admin's token, which all nodes have.
 fn client(
-    JoinWay { urls, authorities }: &JoinWay,
+    JoinConfig { urls, ca_file }: &JoinConfig,
     token: Option<&TokenSecret>,
 ) -> Result<Client, BuildError> {
-    let mut builder = Client::builder().nodes(urls).deadline(ASK_TIMEOUT);
+    let mut builder = Client::builder().nodes(urls).deadline(REQUEST_TIMEOUT);
     if let Some(token) = token {
         builder = builder.token(token.clone());
     }
-    if let Some(file) = authorities {
+    if let Some(file) = ca_file {
         builder = builder.ca_certificate(file);
     }
     builder.build()
@@ -94,18 +94,18 @@ impl Node {
     /// Waits until a cluster has given this directory an id, and keeps that.
     pub(super) async fn join(
         &mut self,
-        way: &JoinWay,
+        join_config: &JoinConfig,
         identity: &watch::Sender<Identity>,
-    ) -> Result<Plan, ServerError> {
-        let PlannedMember { api, peer } = self.sockets.reached_at();
+    ) -> Result<InitialMembers, ServerError> {
+        let MemberAddresses { api, peer } = self.sockets.advertised_addresses();
         let own = Member {
             api,
             peer,
             incarnation: self.dir.identity().incarnation,
         };
         let token = self.admin_token.as_ref();
-        let record = admitted((way, token), own, &self.config).await?;
-        let plan = self.plan_of(record.node);
+        let record = admitted((join_config, token), own, &self.config).await?;
+        let plan = self.single_member_plan(record.node);
         self.dir.adopt(record)?;
         identity.send_replace(self.dir.identity().clone());
         Ok(plan)
@@ -126,7 +126,7 @@ impl Node {
             self.check_join(consensus).await
         };
         // If they do not respond, the check is repeated while the node runs.
-        timeout(ASK_TIMEOUT, check).await.unwrap_or(Ok(()))
+        timeout(REQUEST_TIMEOUT, check).await.unwrap_or(Ok(()))
     }
 
     /// Resolves if `--join` shows that this node must not serve the cluster in its directory.
@@ -139,15 +139,16 @@ impl Node {
 
     /// Compares the cluster of the `--join` nodes with the directory's, once they respond.
     async fn check_join(&self, consensus: &Consensus) -> Result<(), JoinError> {
-        let (Entry::Join(way), Some(record)) = (&self.config.entry, &self.dir.identity().formation)
+        let (ClusterMode::Join(join_config), Some(record)) =
+            (&self.config.mode, &self.dir.identity().formation)
         else {
             return Ok(());
         };
-        let client = client(way, self.admin_token.as_ref())?;
+        let client = client(join_config, self.admin_token.as_ref())?;
         let (other, epoch) = loop {
             match client.cluster().await {
-                Ok(there) => break (there.cluster, there.epoch),
-                Err(_) => tokio::time::sleep(ROUND_PAUSE).await,
+                Ok(status) => break (status.cluster, status.epoch),
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         };
         let own = record.cluster;
@@ -170,7 +171,7 @@ impl Node {
     /// lost its data. A node that created its own cluster and is still alone in it was probably meant to join.
     async fn ignores_join(&self, consensus: &Consensus) -> bool {
         let record = self.dir.identity().formation.as_ref();
-        if !matches!(self.config.entry, Entry::Join(_))
+        if !matches!(self.config.mode, ClusterMode::Join(_))
             || self.config.bootstrap.cluster_id.is_some()
             || record.is_none_or(|record| record.members.len() != 1)
         {
@@ -185,26 +186,26 @@ impl Node {
 /// # Errors
 /// [`JoinError`] where asking again would not help.
 async fn admitted(
-    (way, token): (&JoinWay, Option<&TokenSecret>),
+    (join_config, token): (&JoinConfig, Option<&TokenSecret>),
     own: Member,
     config: &Config,
 ) -> Result<FormationRecord, JoinError> {
-    let client = client(way, token)?;
+    let client = client(join_config, token)?;
     let body = AdmitBody {
         incarnation: own.incarnation.to_string(),
         api: own.api.to_string(),
         peer: own.peer.to_string(),
         feature_level_max: Some(config.level_max.get()),
     };
-    let mut told = Told::default();
+    let mut throttle = LogThrottle::default();
     let pinned = config.bootstrap.cluster_id;
     loop {
         // Checked before the request too, so that the wrong cluster is not left with a learner that never starts.
         let admitted = match pinned {
             None => client.members().admit(&body).await,
             Some(_) => match client.cluster().await {
-                Ok(there) => {
-                    check_cluster(pinned, &there.cluster)?;
+                Ok(status) => {
+                    check_cluster(pinned, &status.cluster)?;
                     client.members().admit(&body).await
                 }
                 Err(error) => Err(error),
@@ -226,10 +227,10 @@ async fn admitted(
             }
             Err(error) => error.to_string(),
         };
-        if told.is_due(&error, Instant::now()) {
+        if throttle.is_due(&error, Instant::now()) {
             tracing::info!(error, "waiting for the cluster to admit this node");
         }
-        tokio::time::sleep(ROUND_PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -244,15 +245,15 @@ fn check_cluster(pinned: Option<ClusterId>, found: &str) -> Result<(), JoinError
 }
 
 fn record(admitted: AdmittedBody, own: Member) -> Result<FormationRecord, JoinError> {
-    let not_understood = |reason: String| JoinError::NotUnderstood { reason };
+    let invalid_response = |reason: String| JoinError::InvalidResponse { reason };
     let node = NodeId::from(admitted.id);
-    let members = admitted.members.into_iter().map(member_of);
+    let members = admitted.members.into_iter().map(parse_member);
     let mut members = members
         .collect::<Result<BTreeMap<_, _>, _>>()
-        .map_err(not_understood)?;
+        .map_err(invalid_response)?;
     members.insert(node, own);
     let cluster = admitted.cluster.parse();
-    let cluster = cluster.map_err(|error| not_understood(format!("{error}")))?;
+    let cluster = cluster.map_err(|error| invalid_response(format!("{error}")))?;
     tracing::info!(%node, %cluster, "admitted");
     Ok(FormationRecord {
         cluster,
@@ -261,7 +262,7 @@ fn record(admitted: AdmittedBody, own: Member) -> Result<FormationRecord, JoinEr
     })
 }
 
-fn member_of(body: AdmittedMemberBody) -> Result<(NodeId, Member), String> {
+fn parse_member(body: AdmittedMemberBody) -> Result<(NodeId, Member), String> {
     let incarnation = body.incarnation.parse();
     let member = Member {
         api: body.api.parse().map_err(|error| format!("{error}"))?,

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::api::{self, Access, Api, Audience, Front};
-use super::config::Entry;
-use super::consensus::{Beginning, Inbound, Listener, LocalNode, Peers, Plan};
-use super::sockets::Socket;
+use super::api::{self, Api, Audience, Authenticator, Middleware};
+use super::config::ClusterMode;
+use super::consensus::{BootInfo, Inbound, InitialMembers, Listener, LocalNode, Peers};
+use super::sockets::BoundSocket;
 use super::store::{FormationRecord, Identity};
 use super::{Node, ServerError};
 use crate::browsers::BrowserPolicy;
@@ -19,19 +19,19 @@ impl Node {
     /// Answers the other nodes, from before Raft runs.
     pub(super) fn serve_peers(
         &self,
-        plan: &Plan,
+        plan: &InitialMembers,
         identity: watch::Receiver<Identity>,
         inbound: watch::Receiver<Option<Inbound>>,
     ) -> Result<(), ServerError> {
         let listener = self.sockets.peers.listener()?;
-        let unusable = |source| self.sockets.peers.unusable(source);
+        let unusable = |source| self.sockets.peers.bind_error(source);
         let listener = tokio::net::TcpListener::from_std(listener).map_err(unusable)?;
         let port = Listener {
             node: plan.node,
-            file: plan.file_hash(),
+            file_hash: plan.file_hash(),
             identity,
             service: inbound,
-            gate: self.gate.clone(),
+            peer_auth: self.peer_auth.clone(),
             timing: self.config.timing,
             tasks: self.tasks.clone(),
             audit: self.audit.clone(),
@@ -49,33 +49,33 @@ impl Node {
             Arc::clone(&self.id),
             self.service.subscribe(),
             self.metrics.clone(),
-            Access::new(self.admin_token.as_ref()),
+            Authenticator::new(self.admin_token.as_ref()),
             self.events.clone(),
         );
-        self.tasks.spawn(api.clone().note_uses());
+        self.tasks.spawn(api.clone().replicate_token_uses());
         let Some(admin) = &self.sockets.admin else {
-            return self.serve_at(
+            return self.serve_http(
                 &self.sockets.api,
-                api.front(Audience::All),
+                api.middleware(Audience::All),
                 self.connections_max,
             );
         };
-        let workers = api.clone().front(Audience::Workers);
-        self.serve_at(&self.sockets.api, workers, self.connections_max)?;
-        self.serve_at(admin, api.front(Audience::All), ADMIN_CONNECTIONS_MAX)
+        let workers = api.clone().middleware(Audience::Workers);
+        self.serve_http(&self.sockets.api, workers, self.connections_max)?;
+        self.serve_http(admin, api.middleware(Audience::All), ADMIN_CONNECTIONS_MAX)
     }
 
-    fn serve_at(
+    fn serve_http(
         &self,
-        socket: &Socket,
-        front: Front,
+        socket: &BoundSocket,
+        front: Middleware,
         connections_max: usize,
     ) -> Result<(), ServerError> {
         let listener = socket.listener()?;
-        let front = front.telling(self.audit.clone());
+        let front = front.with_audit(self.audit.clone());
         let front = front.with_browsers(self.browser_policy());
         let (http, tls) = (self.http.clone(), self.tls.clone());
-        self.front.spawn(async move {
+        self.api_tasks.spawn(async move {
             let served = api::serve(listener, front, http, connections_max, tls);
             if let Err(error) = served.await {
                 tracing::error!(%error, "the API's listener ended");
@@ -87,10 +87,10 @@ impl Node {
     /// Browsers may reach this node under the host names of its configuration.
     fn browser_policy(&self) -> BrowserPolicy {
         let config = &self.config;
-        let reached_at = self.sockets.reached_at();
+        let reached_at = self.sockets.advertised_addresses();
         let mut addresses = vec![&config.api_listen, &reached_at.api];
         addresses.extend(&config.admin_listen);
-        if let Entry::Formation { members, .. } = &config.entry {
+        if let ClusterMode::Formation { members, .. } = &config.mode {
             addresses.extend(members.values().map(|member| &member.api));
         }
         BrowserPolicy {
@@ -104,15 +104,15 @@ impl Node {
     }
 
     /// The connections to the other nodes.
-    pub(super) fn peers(&self, record: &FormationRecord, beginning: Beginning) -> Peers {
+    pub(super) fn peers(&self, record: &FormationRecord, boot_info: BootInfo) -> Peers {
         let local = LocalNode {
             cluster: record.cluster,
             node: record.node,
             incarnation: self.dir.identity().incarnation,
-            beginning,
+            boot_info,
             exposure: self.sockets.exposure(),
         };
         let (timing, tasks) = (self.config.timing, self.tasks.clone());
-        Peers::new(local, timing, tasks, self.gate.clone())
+        Peers::new(local, timing, tasks, self.peer_auth.clone())
     }
 }

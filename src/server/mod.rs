@@ -47,16 +47,20 @@ use tokio_util::sync::CancellationToken;
 
 use self::api::{Quotas, Service};
 use self::audit::{Audit, GrantLog};
-use self::bootstrap::Entrance;
+use self::bootstrap::StartMode;
 use self::config::{Config, ConfigError};
-use self::consensus::{Beginning, Consensus, ForeignDials, Plan, Promise, Retention};
+use self::consensus::{
+    BootInfo, Consensus, DurablePosition, ForeignDials, InitialMembers, Retention,
+};
 use self::engine::Engine;
 pub(crate) use self::error::ServerError;
 use self::events::{Event, Events};
 use self::metrics::Metrics;
-use self::protection::{ApiTls, Gate, Guards};
+use self::protection::{ApiTls, NodeCredentials, PeerAuth};
 use self::sockets::Sockets;
-use self::store::{DataDir, DirectoryWatch, FormationRecord, Space, StoreClosed, StoreFailed};
+use self::store::{
+    DataDir, DirectoryWatch, DiskSpace, FailureReceiver, FormationRecord, StoreClosed,
+};
 use self::tasks::Tasks;
 use self::types::NodeId;
 use crate::secrets::{self, TokenSecret};
@@ -89,7 +93,7 @@ pub(crate) async fn run(config: Config, stop: impl Future<Output = ()>) -> Resul
     };
     let (consensus, ended) = match started {
         Ok(Some(started)) => {
-            let ended = match select(stop, pin!(node.ended(&started))).await {
+            let ended = match select(stop, pin!(node.wait_for_failure(&started))).await {
                 Either::Left(((), _)) => {
                     tracing::info!("stopping");
                     Ok(())
@@ -103,9 +107,9 @@ pub(crate) async fn run(config: Config, stop: impl Future<Output = ()>) -> Resul
     };
     match &ended {
         Ok(()) => {
-            supervisor::stopping();
+            supervisor::notify_stopping();
             node.stopping.cancel();
-            node.tell_draining();
+            node.report_draining();
             if let Some(consensus) = &consensus {
                 consensus.resign().await;
             }
@@ -114,9 +118,9 @@ pub(crate) async fn run(config: Config, stop: impl Future<Output = ()>) -> Resul
         Err(_) => node.stop(consensus, DRAIN_TIMEOUT_FAILED).await,
     }
     let why = ended.as_ref().err().map(ToString::to_string);
-    audit.note(|| audit::Event::Stopped { why });
-    audit.finish().await;
-    grant_log.finish().await;
+    audit.record(|| audit::Event::Stopped { why });
+    audit.flush().await;
+    grant_log.flush().await;
     ended
 }
 
@@ -139,17 +143,17 @@ struct Node {
     /// For workers' connections; none where they are not over TLS.
     tls: Option<ApiTls>,
     /// What connections to and from peers pass first.
-    gate: Gate,
+    peer_auth: PeerAuth,
     /// Cancelled once the node is asked to end.
     stopping: CancellationToken,
-    failed: Option<StoreFailed>,
+    failed: Option<FailureReceiver>,
     closed: Option<StoreClosed>,
     directory_watch: Option<DirectoryWatch>,
     /// Whether the cluster is so new that a dial from another cluster stops this node.
     on_probation: bool,
     foreign_dials: ForeignDials,
     /// Serves workers, and ends by itself once their connections are drained.
-    front: Tasks,
+    api_tasks: Tasks,
     /// Everything behind it.
     tasks: Tasks,
 }
@@ -159,10 +163,10 @@ impl Node {
         // What was told wrongly is refused before anything is made.
         let connections_max = open_files::connections_max()?;
         let admin_token = config.admin_token_file.as_deref();
-        let admin_token = admin_token.map(secrets::read_or_make_token);
+        let admin_token = admin_token.map(secrets::read_or_create_token);
         let admin_token = admin_token.transpose().map_err(ConfigError::from)?;
         let metrics = Metrics::default();
-        let guards = Guards::load(&config.protection, metrics.clone())?;
+        let credentials = NodeCredentials::load(&config.security, metrics.clone())?;
         let sockets = Sockets::bind(&config)?;
         let dir = bootstrap::open_directory(&config)?;
         let audit = match &config.audit_log {
@@ -174,7 +178,7 @@ impl Node {
             None => GrantLog::default(),
         };
         let tasks = Tasks::default();
-        tasks.spawn(guards.renewal.run());
+        tasks.spawn(credentials.reloader.run());
         Ok(Self {
             id: Arc::default(),
             config,
@@ -184,8 +188,8 @@ impl Node {
             http: axum_server::Handle::new(),
             service: watch::Sender::new(None),
             metrics,
-            tls: guards.api,
-            gate: guards.gate,
+            tls: credentials.api,
+            peer_auth: credentials.peer_auth,
             audit,
             events: Events::default(),
             grant_log,
@@ -196,36 +200,36 @@ impl Node {
             directory_watch: None,
             on_probation: false,
             foreign_dials: ForeignDials::default(),
-            front: Tasks::default(),
+            api_tasks: Tasks::default(),
             tasks,
         })
     }
 
     /// Starts everything from the outside in: what answers `starting`, then the cluster's forming or the joining of one, the
     /// store, Raft, and at last the service.
-    async fn start(&mut self) -> Result<(Consensus, Plan), ServerError> {
+    async fn start(&mut self) -> Result<(Consensus, InitialMembers), ServerError> {
         self.sockets.warn_of_exposure();
-        let (identity, identity_seen) = watch::channel(self.dir.identity().clone());
-        let (inbound, inbound_seen) = watch::channel(None);
-        let entrance = self.entrance();
-        if let Entrance::Known(plan) = &entrance {
-            self.serve_peers(plan, identity_seen.clone(), inbound_seen.clone())?;
+        let (identity, identity_receiver) = watch::channel(self.dir.identity().clone());
+        let (inbound, inbound_receiver) = watch::channel(None);
+        let start_mode = self.start_mode();
+        if let StartMode::Known(plan) = &start_mode {
+            self.serve_peers(plan, identity_receiver.clone(), inbound_receiver.clone())?;
         }
         self.serve_api()?;
-        self.tasks.spawn(supervisor::show_life());
+        self.tasks.spawn(supervisor::ping_watchdog());
         // From here on something is written.
-        let space = Space::of(&self.dir)?;
-        space.await_room().await;
+        let space = DiskSpace::of(&self.dir)?;
+        space.wait_for_space().await;
         self.update_bootstrap_state()?;
 
         if self.waits_for_others() {
-            supervisor::started("waits for the other nodes of its cluster");
+            supervisor::notify_ready("waits for the other nodes of its cluster");
         }
-        let plan = match entrance {
-            Entrance::Known(plan) => plan,
-            Entrance::Joins(way) => {
-                let plan = self.join(&way, &identity).await?;
-                self.serve_peers(&plan, identity_seen, inbound_seen)?;
+        let plan = match start_mode {
+            StartMode::Known(plan) => plan,
+            StartMode::Join(join_config) => {
+                let plan = self.join(&join_config, &identity).await?;
+                self.serve_peers(&plan, identity_receiver, inbound_receiver)?;
                 plan
             }
         };
@@ -233,21 +237,21 @@ impl Node {
         self.directory_watch = Some(store.watch_directory(&self.dir).await?);
         // A directory that is refused is left as it was, so this comes after all that may refuse it.
         self.sockets.write_ready_file(self.dir.path(), plan.node)?;
-        supervisor::started(&format!("node {}", plan.node));
-        self.tell_started(plan.node, &record);
+        supervisor::notify_ready(&format!("node {}", plan.node));
+        self.report_started(plan.node, &record);
         let (disk, disk_watch) = store.disk(space, self.config.disk_free_min.bytes());
         self.tasks.spawn(disk_watch.run(self.events.clone()));
         self.failed = Some(store.failed);
         self.closed = Some(store.closed);
-        let beginning = Beginning {
+        let boot_info = BootInfo {
             process: rand::random(),
-            holds: Promise::new(store.vote, store.last_log_id),
+            position: DurablePosition::new(store.vote, store.last_log_id),
         };
         let consensus = Consensus::build(
             (store.log, store.machine, store.tables, store.log_size, disk),
-            self.peers(&record, beginning),
+            self.peers(&record, boot_info),
             self.config.timing,
-            Retention::with(self.config.snapshot_interval),
+            Retention::from_interval(self.config.snapshot_interval),
             self.metrics.clone(),
         )
         .await
@@ -259,7 +263,7 @@ impl Node {
             record,
             incarnation: self.dir.identity().incarnation,
             snapshots: store.snapshots,
-            started_with: store.last_log_id,
+            last_log_id_at_start: store.last_log_id,
             auto_create: self.config.auto_create,
             quotas: Quotas::new(&self.config.quotas),
             stopping: self.stopping.clone(),
@@ -276,7 +280,10 @@ impl Node {
 
     /// Sees a new cluster through its first membership. Resolves when the node cannot go on: its store cannot write, its
     /// Raft has ended (I10), or it cannot be part of the cluster.
-    async fn ended(&mut self, (consensus, plan): &(Consensus, Plan)) -> ServerError {
+    async fn wait_for_failure(
+        &mut self,
+        (consensus, plan): &(Consensus, InitialMembers),
+    ) -> ServerError {
         let failed = self.failed.take();
         let failed = async {
             match failed {
@@ -294,7 +301,7 @@ impl Node {
         let record = self.dir.identity().formation.as_ref();
         let refused = async {
             match consensus::initialize(consensus, plan, record).await {
-                Ok(()) => consensus::refused(plan, record).await,
+                Ok(()) => consensus::cluster_mismatch(plan, record).await,
                 Err(refused) => refused,
             }
         };
@@ -302,13 +309,13 @@ impl Node {
             // A disk that failed ends Raft too: the first reason is the one to tell.
             biased;
             failure = failed => ServerError::store(self.dir.path(), failure),
-            reason = consensus.ended() => ServerError::Ended { reason },
+            reason = consensus.wait_for_stop() => ServerError::RaftStopped { reason },
             refused = refused => refused.into(),
-            mistake = self.join_conflict(consensus) => mistake.into(),
+            join_error = self.join_conflict(consensus) => join_error.into(),
             lost = lost => lost.into(),
             conflict = self.failed_probation() => conflict.into(),
-            diverged = consensus.diverged() => diverged.into(),
-            disowned = consensus.disowned() => Box::new(disowned).into(),
+            diverged = consensus.wait_for_divergence() => diverged.into(),
+            disowned = consensus.wait_for_rejection() => Box::new(disowned).into(),
         };
         if let ServerError::Disk { .. }
         | ServerError::DiskFull { .. }
@@ -322,9 +329,9 @@ impl Node {
 
     /// Stops from the outside in: no new requests, the open ones answered while Raft still runs, then Raft.
     async fn stop(self, consensus: Option<Consensus>, drain: Duration) {
-        self.events.end();
+        self.events.close();
         self.http.graceful_shutdown(Some(drain));
-        self.front.finish().await;
+        self.api_tasks.finish().await;
         self.service.send_replace(None);
         // What serves peers ends before Raft: a stream that loses its Raft would be an error to openraft.
         self.tasks.stop().await;
@@ -339,9 +346,9 @@ impl Node {
     }
 
     /// Who this is, where, and within which bounds: what is looked for first when something is wrong.
-    fn tell_started(&self, node: NodeId, record: &FormationRecord) {
+    fn report_started(&self, node: NodeId, record: &FormationRecord) {
         let (node, version) = (node.get(), env!("CARGO_PKG_VERSION"));
-        let reached_at = self.sockets.reached_at();
+        let reached_at = self.sockets.advertised_addresses();
         tracing::info!(
             node,
             cluster = %record.cluster,
@@ -354,17 +361,17 @@ impl Node {
             asks_for_tokens = self.admin_token.is_some(),
             "node started"
         );
-        self.audit.note(|| audit::Event::Started {
+        self.audit.record(|| audit::Event::Started {
             node,
             cluster: record.cluster.to_string(),
             version,
         });
-        self.events.tell(Event::Started { node, version });
+        self.events.publish(Event::Started { node, version });
     }
 
-    fn tell_draining(&self) {
+    fn report_draining(&self) {
         if let Some(node) = self.id.get() {
-            self.events.tell(Event::Draining { node: node.get() });
+            self.events.publish(Event::Draining { node: node.get() });
         }
     }
 }

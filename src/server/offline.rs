@@ -2,9 +2,9 @@
 
 pub(crate) use super::api::OPENAPI;
 pub(crate) use super::store::{
-    Backup, BackupError, EntryView, InitError, InspectError, Inspection, Raise, RestoreError,
-    Restored, Verdict, VoteView, init, inspect, restore, salvage,
+    Backup, BackupError, EntryView, InitError, InspectError, Inspection, RaisePolicy, RestoreError,
+    RestoreSummary, Verdict, VoteView, init, inspect, restore, salvage,
 };
 
 #[cfg(test)]
-pub(crate) use super::store::Rises;
+pub(crate) use super::store::MarkGrowth;

@@ -19,11 +19,11 @@ const CONNECTIONS_MIN: u64 = 64;
 /// # Errors
 /// [`ServerError::OpenFiles`] where the limit is too low for a node.
 pub(super) fn connections_max() -> Result<usize, ServerError> {
-    within(getrlimit(Resource::Nofile).current)
+    connections_for_limit(getrlimit(Resource::Nofile).current)
 }
 
 /// Within a limit of open files, or without one.
-fn within(limit: Option<u64>) -> Result<usize, ServerError> {
+fn connections_for_limit(limit: Option<u64>) -> Result<usize, ServerError> {
     let Some(found) = limit else {
         return Ok(CONNECTIONS_MAX);
     };
@@ -40,13 +40,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_get_the_files_that_the_rest_leaves() {
-        assert_eq!(within(None).unwrap(), CONNECTIONS_MAX);
-        assert_eq!(within(Some(1 << 20)).unwrap(), CONNECTIONS_MAX);
-        assert_eq!(within(Some(1_024)).unwrap(), 512);
-        assert_eq!(within(Some(576)).unwrap(), 64);
+    fn connection_limit_is_open_file_limit_minus_reserve() {
+        assert_eq!(connections_for_limit(None).unwrap(), CONNECTIONS_MAX);
+        assert_eq!(
+            connections_for_limit(Some(1 << 20)).unwrap(),
+            CONNECTIONS_MAX
+        );
+        assert_eq!(connections_for_limit(Some(1_024)).unwrap(), 512);
+        assert_eq!(connections_for_limit(Some(576)).unwrap(), 64);
 
-        let error = within(Some(575)).unwrap_err();
+        let error = connections_for_limit(Some(575)).unwrap_err();
 
         assert_eq!(
             error.to_string(),

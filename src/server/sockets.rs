@@ -7,26 +7,26 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::ServerError;
-use super::config::{Config, Exposure, Listening};
-use super::consensus::PlannedMember;
+use super::config::{Config, Exposure, ListenerKind};
+use super::consensus::MemberAddresses;
 use super::types::{Address, NodeId};
 
 /// What a node listens with.
 #[derive(Debug)]
 pub(super) struct Sockets {
-    pub(super) api: Socket,
+    pub(super) api: BoundSocket,
     /// Where those who look after the cluster have an address of their own.
-    pub(super) admin: Option<Socket>,
-    pub(super) peers: Socket,
+    pub(super) admin: Option<BoundSocket>,
+    pub(super) peers: BoundSocket,
     /// Those of them that strangers reach and nothing protects.
-    open: Vec<(Listening, SocketAddr)>,
+    exposed: Vec<(ListenerKind, SocketAddr)>,
 }
 
 /// One of them.
 #[derive(Debug)]
-pub(super) struct Socket {
-    listening: Listening,
-    told: Address,
+pub(super) struct BoundSocket {
+    kind: ListenerKind,
+    configured: Address,
     listener: TcpListener,
 }
 
@@ -34,30 +34,30 @@ impl Sockets {
     /// Binds where the node is told to.
     pub(super) fn bind(config: &Config) -> Result<Self, ServerError> {
         // All are looked at before one is bound.
-        let peers_at = config.bind_address(Listening::Peers)?;
-        let api_at = config.bind_address(Listening::Api)?;
+        let peers_at = config.bind_address(ListenerKind::Peers)?;
+        let api_at = config.bind_address(ListenerKind::Api)?;
         let admin_at = match &config.admin_listen {
-            Some(told) => Some((told, config.bind_address(Listening::Admin)?)),
+            Some(configured) => Some((configured, config.bind_address(ListenerKind::Admin)?)),
             None => None,
         };
-        let all = [(Listening::Peers, peers_at), (Listening::Api, api_at)].into_iter();
-        let all = all.chain(admin_at.map(|(_, at)| (Listening::Admin, at)));
+        let all = [(ListenerKind::Peers, peers_at), (ListenerKind::Api, api_at)].into_iter();
+        let all = all.chain(admin_at.map(|(_, at)| (ListenerKind::Admin, at)));
         Ok(Self {
-            open: all
-                .filter(|(port, at)| config.is_open(*port, *at))
+            exposed: all
+                .filter(|(port, at)| config.is_exposed(*port, *at))
                 .collect(),
             admin: admin_at
-                .map(|(told, at)| Socket::bind(Listening::Admin, told, at))
+                .map(|(configured, at)| BoundSocket::bind(ListenerKind::Admin, configured, at))
                 .transpose()?,
-            peers: Socket::bind(Listening::Peers, &config.peer_listen, peers_at)?,
-            api: Socket::bind(Listening::Api, &config.api_listen, api_at)?,
+            peers: BoundSocket::bind(ListenerKind::Peers, &config.peer_listen, peers_at)?,
+            api: BoundSocket::bind(ListenerKind::Api, &config.api_listen, api_at)?,
         })
     }
 
     /// Whether strangers reach one of them that nothing protects.
     pub(super) fn exposure(&self) -> Exposure {
-        if self.open.is_empty() {
-            Exposure::Protected
+        if self.exposed.is_empty() {
+            Exposure::Secure
         } else {
             Exposure::Insecure
         }
@@ -65,19 +65,19 @@ impl Sockets {
 
     /// Says so in the log.
     pub(super) fn warn_of_exposure(&self) {
-        for (listening, at) in &self.open {
+        for (kind, at) in &self.exposed {
             let error = format!(
-                "whoever reaches the {listening} address {at} may do anything: protect it, and leave --insecure out"
+                "whoever reaches the {kind} address {at} may do anything: protect it, and leave --insecure out"
             );
             tracing::warn!(error, "this node is insecure");
         }
     }
 
     /// Where others reach this node: as it was told, or at the port that the system chose.
-    pub(super) fn reached_at(&self) -> PlannedMember {
-        PlannedMember {
-            api: self.api.reached_at(),
-            peer: self.peers.reached_at(),
+    pub(super) fn advertised_addresses(&self) -> MemberAddresses {
+        MemberAddresses {
+            api: self.api.advertised_address(),
+            peer: self.peers.advertised_address(),
         }
     }
 
@@ -88,12 +88,12 @@ impl Sockets {
             path: path.clone(),
             source,
         };
-        let address = |socket: &Socket| {
+        let address = |socket: &BoundSocket| {
             let bound = socket.listener.local_addr();
             bound.map(|at| at.to_string())
         };
         let admin = self.admin.as_ref().map(address);
-        let ready = Ready {
+        let ready = ReadyFile {
             node: node.get(),
             api: address(&self.api).map_err(failed)?,
             admin: admin.transpose().map_err(failed)?,
@@ -113,7 +113,7 @@ impl Sockets {
 
 /// What `ready.json` says.
 #[derive(Serialize)]
-struct Ready {
+struct ReadyFile {
     node: u64,
     api: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -122,18 +122,18 @@ struct Ready {
     pid: u32,
 }
 
-impl Socket {
-    fn bind(listening: Listening, told: &Address, at: SocketAddr) -> Result<Self, ServerError> {
-        let told = told.clone();
+impl BoundSocket {
+    fn bind(kind: ListenerKind, configured: &Address, at: SocketAddr) -> Result<Self, ServerError> {
+        let configured = configured.clone();
         match TcpListener::bind(at) {
             Ok(listener) => Ok(Self {
-                listening,
-                told,
+                kind,
+                configured,
                 listener,
             }),
             Err(source) => Err(ServerError::Bind {
-                listening,
-                address: told,
+                kind,
+                address: configured,
                 source,
             }),
         }
@@ -146,7 +146,7 @@ impl Socket {
             listener.set_nonblocking(true)?;
             Ok(listener)
         });
-        set.map_err(|source| self.unusable(source))
+        set.map_err(|source| self.bind_error(source))
     }
 
     /// The IP address that the socket is bound to.
@@ -154,22 +154,22 @@ impl Socket {
         let address = self.listener.local_addr();
         address
             .map(|address| address.ip())
-            .map_err(|source| self.unusable(source))
+            .map_err(|source| self.bind_error(source))
     }
 
     /// It is bound, and cannot be listened on.
-    pub(super) fn unusable(&self, source: io::Error) -> ServerError {
+    pub(super) fn bind_error(&self, source: io::Error) -> ServerError {
         ServerError::Bind {
-            listening: self.listening,
-            address: self.told.clone(),
+            kind: self.kind,
+            address: self.configured.clone(),
             source,
         }
     }
 
-    fn reached_at(&self) -> Address {
+    fn advertised_address(&self) -> Address {
         match self.listener.local_addr() {
-            Ok(address) if self.told.port() == 0 => Address::from(address),
-            _ => self.told.clone(),
+            Ok(address) if self.configured.port() == 0 => Address::from(address),
+            _ => self.configured.clone(),
         }
     }
 }

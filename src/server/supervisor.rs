@@ -9,29 +9,29 @@ use sd_notify::{NotifyState, notify, watchdog_enabled};
 use tokio::time::sleep;
 
 /// The shortest time between two signs of life, however few the supervisor gives between them.
-const LIFE_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const PING_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// The node has started; `status` stands beside its name.
-pub(super) fn started(status: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Status(status)]);
+pub(super) fn notify_ready(status: &str) {
+    send(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
 /// The node ends, as it was asked to.
-pub(super) fn stopping() {
-    tell(&[NotifyState::Stopping]);
+pub(super) fn notify_stopping() {
+    send(&[NotifyState::Stopping]);
 }
 
 /// Shows a watchdog that this process still takes up work, being a task among those that serve requests and peers.
 ///
 /// It says nothing of the disk and of the quorum: where those are missing another process would do no better.
-pub(super) async fn show_life() {
-    while let Some(silence_max) = watchdog_enabled() {
-        tell(&[NotifyState::Watchdog]);
-        sleep((silence_max / 3).max(LIFE_INTERVAL_MIN)).await;
+pub(super) async fn ping_watchdog() {
+    while let Some(watchdog_timeout) = watchdog_enabled() {
+        send(&[NotifyState::Watchdog]);
+        sleep((watchdog_timeout / 3).max(PING_INTERVAL_MIN)).await;
     }
 }
 
-fn tell(state: &[NotifyState<'_>]) {
+fn send(state: &[NotifyState<'_>]) {
     if let Err(error) = notify(state) {
         tracing::warn!(%error, "supervisor not told");
     }

@@ -16,15 +16,15 @@ const TURNS_MAX: usize = 16;
 ///
 /// Who was just answered asks again in a moment. Where the next round began at once, two crowds would take turns, each waiting
 /// for the other's round. A lone one waits for a turn of some microseconds, which no timer could measure.
-pub(crate) async fn gather(crowd: usize) {
-    for _ in 0..crowd.clamp(1, TURNS_MAX) {
+pub(crate) async fn yield_for_batch(last_batch_size: usize) {
+    for _ in 0..last_batch_size.clamp(1, TURNS_MAX) {
         yield_now().await;
     }
 }
 
 /// Runs what never ends until it waits for something else than others to run.
 #[cfg(test)]
-pub(crate) async fn run_until_it_waits(mut task: std::pin::Pin<&mut impl Future<Output = ()>>) {
+pub(crate) async fn poll_until_blocked(mut task: std::pin::Pin<&mut impl Future<Output = ()>>) {
     for _ in 0..=TURNS_MAX {
         assert!(futures::poll!(task.as_mut()).is_pending());
     }
@@ -71,15 +71,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_crowd_is_waited_for_as_many_turns_as_it_had_heads_but_not_for_ever() {
-        for (crowd, expected) in [(0, 1), (1, 1), (7, 7), (1_000, TURNS_MAX)] {
-            let mut turns = 0;
-            let mut gathering = pin!(gather(crowd));
-            while poll!(&mut gathering).is_pending() {
-                turns += 1;
+    async fn yields_once_per_request_of_last_batch_up_to_limit() {
+        for (last_batch_size, expected) in [(0, 1), (1, 1), (7, 7), (1_000, TURNS_MAX)] {
+            let mut yields = 0;
+            let mut yielding = pin!(yield_for_batch(last_batch_size));
+            while poll!(&mut yielding).is_pending() {
+                yields += 1;
             }
 
-            assert_eq!(turns, expected, "{crowd}");
+            assert_eq!(yields, expected, "{last_batch_size}");
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct Span {
 
 impl Span {
     /// That of the request which this task serves, if any.
-    pub(crate) fn served() -> Option<Self> {
+    pub(crate) fn current() -> Option<Self> {
         SERVED.try_with(|span| *span).ok()
     }
 
@@ -31,30 +31,30 @@ impl Span {
     pub(crate) async fn serve<T>(
         self,
         request: &str,
-        served: impl Future<Output = T>,
+        handler: impl Future<Output = T>,
         status: impl FnOnce(&T) -> u16,
     ) -> T {
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         let own = Self {
             span: rand::random(),
             ..self
         };
-        let answer = SERVED.scope(own, served).await;
+        let response = SERVED.scope(own, handler).await;
         tracing::debug!(
             target: "traces",
             trace_id = format_args!("{:032x}", self.trace),
             span_id = format_args!("{:016x}", own.span),
             parent_id = format_args!("{:016x}", self.span),
             request,
-            status = status(&answer),
-            took_us = begun.elapsed().as_micros(),
+            status = status(&response),
+            took_us = started.elapsed().as_micros(),
             "request answered"
         );
-        answer
+        response
     }
 
     /// Tells that this node, as the leader, had an entry committed for it.
-    pub(crate) fn committed(self, index: u64, took: Duration) {
+    pub(crate) fn log_commit(self, index: u64, took: Duration) {
         tracing::debug!(
             target: "traces",
             trace_id = format_args!("{:032x}", self.trace),
@@ -86,8 +86,8 @@ impl FromStr for Span {
         let (trace, span, flags) = (number(trace)?, number(span)?, number(flags)?);
         // A later version may say more behind what this one does.
         let is_known = version != "ff" && (version != "00" || parts.next().is_none());
-        let is_recorded = flags & 1 == 1;
-        if !is_known || !is_recorded || trace == 0 || span == 0 {
+        let is_sampled = flags & 1 == 1;
+        if !is_known || !is_sampled || trace == 0 || span == 0 {
             return Err(());
         }
         let span = u64::try_from(span).map_err(drop)?;
@@ -100,8 +100,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_recorded_is_read_as_the_standard_has_it_and_nothing_else() {
-        let recorded = Ok(Span {
+    fn only_valid_sampled_traceparent_is_accepted() {
+        let sampled = Ok(Span {
             trace: 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736,
             span: 0x00f0_67aa_0ba9_02b7,
         });
@@ -110,7 +110,7 @@ mod tests {
             "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-ff",
             "cc-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01-what-comes",
         ] {
-            assert_eq!(text.parse::<Span>(), recorded, "{text}");
+            assert_eq!(text.parse::<Span>(), sampled, "{text}");
         }
         for text in [
             "",

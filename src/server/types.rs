@@ -8,7 +8,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::sequence::{Applied, NodeCard};
+use crate::sequence::{EntryOutcome, NodeInfo};
 
 /// The most commands in one batch.
 pub(crate) const BATCH_COMMANDS_MAX: usize = 1_024;
@@ -23,7 +23,7 @@ openraft::declare_raft_types!(
     /// openraft's types, bound to Highwater's.
     pub(crate) TypeConfig:
         D = Proposal,
-        R = Applied,
+        R = EntryOutcome,
         NodeId = NodeId,
         Node = Member,
 );
@@ -197,10 +197,10 @@ impl FromStr for Address {
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
         let parts = text.rsplit_once(':');
-        let fits = parts.is_some_and(|(host, port)| {
+        let is_valid = parts.is_some_and(|(host, port)| {
             !host.is_empty() && !host.contains(char::is_whitespace) && port.parse::<u16>().is_ok()
         });
-        if fits && text.len() <= ADDRESS_BYTES_MAX {
+        if is_valid && text.len() <= ADDRESS_BYTES_MAX {
             Ok(Self(text.to_owned()))
         } else {
             Err(AddressError {
@@ -254,7 +254,7 @@ pub(crate) struct Member {
     pub(crate) incarnation: Incarnation,
 }
 
-impl From<&Member> for NodeCard {
+impl From<&Member> for NodeInfo {
     fn from(member: &Member) -> Self {
         Self {
             incarnation: member.incarnation.bits(),
@@ -264,14 +264,14 @@ impl From<&Member> for NodeCard {
     }
 }
 
-impl TryFrom<&NodeCard> for Member {
+impl TryFrom<&NodeInfo> for Member {
     type Error = AddressError;
 
-    fn try_from(card: &NodeCard) -> Result<Self, AddressError> {
+    fn try_from(info: &NodeInfo) -> Result<Self, AddressError> {
         Ok(Self {
-            api: card.api.parse()?,
-            peer: card.peer.parse()?,
-            incarnation: Incarnation::from_bits(card.incarnation),
+            api: info.api.parse()?,
+            peer: info.peer.parse()?,
+            incarnation: Incarnation::from_bits(info.incarnation),
         })
     }
 }
@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_a_host_and_a_port() {
+    fn address_requires_host_and_port() {
         for text in [
             "127.0.0.1:7101",
             "[::1]:7101",
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn random_ids_are_written_as_32_digits() {
+    fn random_ids_format_as_32_hex_digits() {
         assert_eq!(
             ClusterId(10).to_string(),
             "0000000000000000000000000000000a"

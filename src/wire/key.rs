@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_one_to_255_visible_characters() {
+    fn key_must_be_1_to_255_printable_characters() {
         let longest = "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX);
         for text in ["k", "order 17/2", &longest] {
             assert_eq!(text.parse::<IdempotencyKey>().unwrap().as_str(), text);

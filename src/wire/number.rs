@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_written_in_its_form_and_read_in_both() {
+    fn number_round_trips_in_both_forms() {
         let all = u128::from(u64::MAX);
         for (value, form, json) in [
             (7, IdForm::Number, "7"),
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_writes_text_where_a_double_would_not_be_exact() {
+    fn unsafe_integer_is_serialized_as_string() {
         for (value, json) in [
             (NUMBER_SAFE_MAX, "9007199254740991"),
             (NUMBER_SAFE_MAX + 1, "\"9007199254740992\""),
@@ -127,7 +127,7 @@ mod tests {
 
     // jqlang/jq#1783: never silently rounded.
     #[test]
-    fn a_number_above_the_exact_doubles_is_read_exactly() {
+    fn unsafe_integer_is_parsed_exactly() {
         for json in ["9007199254740993", "\"9007199254740993\""] {
             let number: Number = serde_json::from_str(json).unwrap();
 
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_integer_in_bounds_is_refused() {
+    fn non_integer_or_out_of_range_value_is_rejected() {
         for json in [
             "-1",
             "1.5",

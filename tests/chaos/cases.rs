@@ -7,42 +7,48 @@ use highwater::chaos::{ClusterSize, Connection, Flow, FlowFault, HarnessError, N
 use highwater::wire::GrantBody;
 use tokio::time::sleep;
 
-use crate::crowd::{self, Crowd};
+use crate::crowd::{self, LeaseLoad};
 use crate::identity::copy;
 use crate::settings::setting;
-use crate::world::{PATIENCE, POLL_INTERVAL, Watched, World, proxy_before, wait_until_not_ready};
+use crate::world::{
+    POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, start_proxy, wait_until_not_ready,
+};
 
 // pingcap/tidb#46444: a leader that was deposed without knowing it writes its old mark back when it ends.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deposed_leader_that_ends_at_once_when_it_goes_on_takes_nothing_back() {
-    let mut world = World::new().await;
+async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
+    let mut world = TestCluster::new().await;
     let leader = world.leader().await;
-    let at_it = Crowd::at(&[world.url(leader)], 4);
+    let at_it = LeaseLoad::start(&[world.url(leader)], 4);
     at_it.wait_until_granted(100).await;
-    world.cluster.freeze(leader, PATIENCE).await.unwrap();
-    let elsewhere = Crowd::at(&world.cluster.urls_without(leader), 4);
+    world.cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
+    let elsewhere = LeaseLoad::start(&world.cluster.urls_without(leader), 4);
     elsewhere.wait_until_granted(500).await;
-    let mut values = crowd::values(&elsewhere.leave().await);
+    let mut values = crowd::values(&elsewhere.stop().await);
 
     // Those at it are in the middle of a request. It is answered before the node ends, or by another node.
     world.cluster.thaw(leader).unwrap();
-    values.extend(crowd::values(&at_it.leave().await));
-    world.cluster.terminate(&[leader], PATIENCE).await.unwrap();
-    world.cluster.terminate_all(PATIENCE).await.unwrap();
+    values.extend(crowd::values(&at_it.stop().await));
+    world
+        .cluster
+        .terminate(&[leader], WAIT_TIMEOUT)
+        .await
+        .unwrap();
+    world.cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
     world.restart().await;
 
-    let after = Crowd::at(&world.cluster.urls(), 1);
+    let after = LeaseLoad::start(&world.cluster.urls(), 1);
     after.wait_until_granted(10).await;
-    values.extend(crowd::values(&after.leave().await));
+    values.extend(crowd::values(&after.stop().await));
     world.check(values).await;
 }
 
 // confluentinc/schema-registry#623: who is to lead before it has caught up.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_leads_as_soon_as_it_is_back_grants_nothing_twice() {
-    let mut world = World::new().await;
+async fn node_that_leads_right_after_restart_grants_no_duplicates() {
+    let mut world = TestCluster::new().await;
     let back = world.leader().await % 3 + 1;
-    let crowd = Crowd::at(&world.cluster.urls_without(back), 16);
+    let crowd = LeaseLoad::start(&world.cluster.urls_without(back), 16);
     world.cluster.kill(&[back]).await.unwrap();
     crowd
         .wait_until_granted(setting("FAILOVER_MISSED_GRANTS").unwrap_or(2_000))
@@ -54,19 +60,19 @@ async fn a_node_that_leads_as_soon_as_it_is_back_grants_nothing_twice() {
     while client.transfer_leader(Some(back)).await.is_err() {}
     crowd.wait_until_granted(100).await;
 
-    let taken = crowd.leave().await;
+    let taken = crowd.stop().await;
     world.all_ready().await;
     world.check(crowd::values(&taken)).await;
 }
 
 // tikv/pd#4885: a leader that was, was not and is again, asked all the while.
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_that_goes_and_comes_back_at_once_lets_no_value_fall() {
-    let mut world = World::new().await;
+async fn values_increase_when_leadership_moves_away_and_back() {
+    let mut world = TestCluster::new().await;
     let first = world.leader().await;
     let second = first % 3 + 1;
     let client = world.client();
-    let crowd = Crowd::at(&[world.url(first)], 8);
+    let crowd = LeaseLoad::start(&[world.url(first)], 8);
     for gap_ms in (0..setting("FAILOVER_RETURNS").unwrap_or(4)).map(|round| round * 50 % 250) {
         let led = client.transfer_leader(Some(second)).await.unwrap();
         assert_eq!(led.leader, second);
@@ -76,7 +82,7 @@ async fn leadership_that_goes_and_comes_back_at_once_lets_no_value_fall() {
         crowd.wait_until_granted(20).await;
     }
 
-    let taken = crowd.leave().await;
+    let taken = crowd.stop().await;
     world.check(crowd::values(&taken)).await;
 }
 
@@ -87,9 +93,9 @@ async fn wait_between(gap_ms: u64) {
 
 // databendlabs/openraft#2080: a leader without a quorum whose heartbeats keep one of a connected majority from voting.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_only_one_node_hears_does_not_keep_that_one_from_electing_another() {
-    let mut world = World::with_network(ClusterSize::Five).await;
-    let watched = Watched::at_each(&world, 1);
+async fn leader_connected_to_one_follower_does_not_block_election() {
+    let mut world = TestCluster::with_network(ClusterSize::Five).await;
+    let watched = RecordedLoad::at_each(&world, 1);
     watched.wait_until_granted(50).await;
     let leader = world.leader().await;
     let others = world.cluster.ids();
@@ -105,17 +111,17 @@ async fn a_leader_that_only_one_node_hears_does_not_keep_that_one_from_electing_
     assert_ne!(world.leader().await, leader);
     world.network().heal();
     world.all_ready().await;
-    watched.leave(&world).await;
+    watched.stop_and_check(&world).await;
 }
 
 // hashicorp/raft#502: a follower that is restarted again and again comes back each time, and nobody else has to.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_is_restarted_again_and_again_comes_back_under_the_same_leader() {
-    let mut world = World::new().await;
+async fn follower_rejoins_after_repeated_restarts() {
+    let mut world = TestCluster::new().await;
     let leader = world.leader().await;
     let follower = leader % 3 + 1;
     let term = world.client().cluster().await.unwrap().term;
-    let crowd = Crowd::at(&world.cluster.urls_without(follower), 2);
+    let crowd = LeaseLoad::start(&world.cluster.urls_without(follower), 2);
     let restarts = setting("FAILOVER_RESTARTS");
     for round in 0..restarts.unwrap_or(4) {
         if round % 2 == 0 {
@@ -123,7 +129,7 @@ async fn a_follower_that_is_restarted_again_and_again_comes_back_under_the_same_
         } else {
             world
                 .cluster
-                .terminate(&[follower], PATIENCE)
+                .terminate(&[follower], WAIT_TIMEOUT)
                 .await
                 .unwrap();
         }
@@ -131,7 +137,7 @@ async fn a_follower_that_is_restarted_again_and_again_comes_back_under_the_same_
         world.restart().await;
     }
 
-    let taken = crowd.leave().await;
+    let taken = crowd.stop().await;
     // On a machine that does other things besides, an election is nobody's fault.
     if restarts.is_some() {
         let shown = world.client().cluster().await.unwrap();
@@ -142,9 +148,9 @@ async fn a_follower_that_is_restarted_again_and_again_comes_back_under_the_same_
 
 // etcd-io/etcd#18424: whoever asks again without a key after a lost answer may leave a gap, and gets nothing twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_key_a_lost_answer_is_a_gap_and_never_a_value_twice() {
-    let world = World::new().await;
-    let proxy = proxy_before(&world.url(1)).await;
+async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
+    let world = TestCluster::new().await;
+    let proxy = start_proxy(&world.url(1)).await;
     let answers = &proxy.link().answers;
     answers.set(FlowFault::LoseEvery(NonZeroU64::new(3).unwrap()));
     let mut values = Vec::new();
@@ -164,13 +170,13 @@ async fn without_a_key_a_lost_answer_is_a_gap_and_never_a_value_twice() {
 
 // Whoever hangs up before the deadline, as a client does whose own patience is shorter, leaves nothing that is waited for.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_hangs_up_while_there_is_no_leader_keeps_nobody_from_being_served_later() {
-    let mut world = World::new().await;
+async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
+    let mut world = TestCluster::new().await;
     let ids = world.cluster.ids();
     let leader = world.leader().await;
     let followers: Vec<u64> = ids.into_iter().filter(|id| *id != leader).collect();
     for node in &followers {
-        world.cluster.freeze(*node, PATIENCE).await.unwrap();
+        world.cluster.freeze(*node, WAIT_TIMEOUT).await.unwrap();
     }
     wait_until_not_ready(&world.url(leader)).await;
     for _ in 0..40 {
@@ -187,22 +193,22 @@ async fn who_hangs_up_while_there_is_no_leader_keeps_nobody_from_being_served_la
     for node in &followers {
         world.cluster.thaw(*node).unwrap();
     }
-    let crowd = Crowd::at(&[world.url(leader)], 8);
+    let crowd = LeaseLoad::start(&[world.url(leader)], 8);
     crowd.wait_until_granted(50).await;
 
-    crowd.leave().await;
+    crowd.stop().await;
 }
 
 // Sessions stand in the log, so that a batch is applied once also where its connection is cut after the commit.
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_between_nodes_that_are_cut_all_the_time_cost_no_error_and_no_value() {
-    let mut world = World::with_network(ClusterSize::Three).await;
-    let crowd = Crowd::at(&world.cluster.urls(), 4);
+async fn dropped_peer_connections_cause_no_errors_or_gaps() {
+    let mut world = TestCluster::with_network(ClusterSize::Three).await;
+    let crowd = LeaseLoad::start(&world.cluster.urls(), 4);
     crowd.wait_until_granted(100).await;
     let every = FlowFault::LoseEvery(NonZeroU64::new(40).unwrap());
 
     world.network().set_all(every);
-    let lost = |world: &World| {
+    let lost = |world: &TestCluster| {
         let flows = world.network().flows();
         flows.iter().map(Flow::lost).sum::<u64>()
     };
@@ -213,13 +219,13 @@ async fn connections_between_nodes_that_are_cut_all_the_time_cost_no_error_and_n
     world.all_ready().await;
     crowd.wait_until_granted(100).await;
 
-    let taken = crowd.leave().await;
+    let taken = crowd.stop().await;
     world.check(crowd::values(&taken)).await;
 }
 
 /// What a node said last that ended by itself.
-async fn wait_until_one_ends(world: &mut World) -> String {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_for_node_exit(world: &mut TestCluster) -> String {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Err(HarnessError::Died { last_line, .. }) = world.cluster.check_alive() {
             return last_line;
@@ -231,35 +237,35 @@ async fn wait_until_one_ends(world: &mut World) -> String {
 
 // It lacks what it had acknowledged, which openraft ends the leader over, and one leader after the other.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_was_rolled_back_is_refused_and_ends_nobody_else() {
-    let mut world = World::new().await;
+async fn rolled_back_node_is_rejected_without_crashing_others() {
+    let mut world = TestCluster::new().await;
     let leader = world.leader().await;
     let rolled_back = leader % 3 + 1;
     let data = world.cluster.data_dir(rolled_back).unwrap().to_owned();
     let kept = tempfile::tempdir().unwrap();
-    let crowd = Crowd::at(&[world.url(rolled_back)], 4);
+    let crowd = LeaseLoad::start(&[world.url(rolled_back)], 4);
     crowd.wait_until_granted(200).await;
-    let mut values = crowd::values(&crowd.leave().await);
+    let mut values = crowd::values(&crowd.stop().await);
     let down = [rolled_back];
-    world.cluster.terminate(&down, PATIENCE).await.unwrap();
+    world.cluster.terminate(&down, WAIT_TIMEOUT).await.unwrap();
     copy(&data, &kept.path().join("old"));
     world.restart().await;
-    let crowd = Crowd::at(&world.cluster.urls(), 4);
+    let crowd = LeaseLoad::start(&world.cluster.urls(), 4);
     crowd.wait_until_granted(500).await;
-    values.extend(crowd::values(&crowd.leave().await));
+    values.extend(crowd::values(&crowd.stop().await));
 
     world.cluster.kill(&down).await.unwrap();
     std::fs::remove_dir_all(&data).unwrap();
     copy(&kept.path().join("old"), &data);
-    let others = Crowd::at(&world.cluster.urls_without(rolled_back), 4);
+    let others = LeaseLoad::start(&world.cluster.urls_without(rolled_back), 4);
     world.cluster.start_all().unwrap();
     // It is told apart from one that is only behind, ends, and costs nobody else anything.
-    let told = wait_until_one_ends(&mut world).await;
+    let told = wait_for_node_exit(&mut world).await;
     let expected = format!("node {rolled_back} was given an older copy of its data directory");
     assert!(told.contains(&expected), "{told}");
     others.wait_until_granted(500).await;
 
-    values.extend(crowd::values(&others.leave().await));
+    values.extend(crowd::values(&others.stop().await));
     world.cluster.check_alive().unwrap();
     world.check_values(values).await;
 }

@@ -11,35 +11,39 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Longer than anything takes on a busy machine: what is late for it does not come.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a condition is looked at again.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What one lease got.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Taken {
+pub(crate) struct TimedGrant {
     /// Its value.
     pub(crate) value: u64,
     /// When it came.
-    pub(crate) at: Instant,
+    pub(crate) received_at: Instant,
     /// How long that took.
-    pub(crate) after: Duration,
+    pub(crate) latency: Duration,
 }
 
 /// The values alone.
-pub(crate) fn values(taken: &[Taken]) -> Vec<u64> {
+pub(crate) fn values(taken: &[TimedGrant]) -> Vec<u64> {
     taken.iter().map(|taken| taken.value).collect()
 }
 
 /// Every value was given once (I1), and is above those that had come before it was asked for (I2).
-pub(crate) fn check_order(mut taken: Vec<Taken>) {
-    let mut by_answer: Vec<(Instant, u64)> = taken.iter().map(|one| (one.at, one.value)).collect();
+pub(crate) fn check_order(mut taken: Vec<TimedGrant>) {
+    let mut by_answer: Vec<(Instant, u64)> = taken
+        .iter()
+        .map(|one| (one.received_at, one.value))
+        .collect();
     by_answer.sort_unstable();
     let mut answered = by_answer.into_iter().peekable();
     let mut highest = 0;
-    taken.sort_unstable_by_key(|one| one.at - one.after);
+    taken.sort_unstable_by_key(|one| one.received_at - one.latency);
     for one in &taken {
-        while let Some((_, value)) = answered.next_if(|(at, _)| *at < one.at - one.after) {
+        while let Some((_, value)) = answered.next_if(|(at, _)| *at < one.received_at - one.latency)
+        {
             highest = highest.max(value);
         }
         assert!(highest < one.value, "I2: {one:?} comes after {highest}");
@@ -50,24 +54,24 @@ pub(crate) fn check_order(mut taken: Vec<Taken>) {
 }
 
 /// A running crowd. It leases from one sequence.
-pub(crate) struct Crowd {
+pub(crate) struct LeaseLoad {
     stop: CancellationToken,
     granted: Arc<AtomicU64>,
-    leasing: JoinSet<Vec<Taken>>,
+    leasing: JoinSet<Vec<TimedGrant>>,
 }
 
-impl Crowd {
+impl LeaseLoad {
     /// So many of them at each of these nodes, for values of the sequence `p`.
-    pub(crate) fn at(urls: &[String], each: usize) -> Self {
-        Self::of("p", urls, each)
+    pub(crate) fn start(urls: &[String], each: usize) -> Self {
+        Self::start_on("p", urls, each)
     }
 
     /// The same, for values of the cached sequence of [`World::with_cached`](crate::world::World::with_cached).
-    pub(crate) fn of_cached(urls: &[String], each: usize) -> Self {
-        Self::of("cached", urls, each)
+    pub(crate) fn start_cached(urls: &[String], each: usize) -> Self {
+        Self::start_on("cached", urls, each)
     }
 
-    fn of(sequence: &'static str, urls: &[String], each: usize) -> Self {
+    fn start_on(sequence: &'static str, urls: &[String], each: usize) -> Self {
         let mut crowd = Self {
             stop: CancellationToken::new(),
             granted: Arc::default(),
@@ -94,11 +98,11 @@ impl Crowd {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(PATIENCE, grown).await.expect("grants go on");
+        timeout(WAIT_TIMEOUT, grown).await.expect("grants go on");
     }
 
     /// All that they got.
-    pub(crate) async fn leave(self) -> Vec<Taken> {
+    pub(crate) async fn stop(self) -> Vec<TimedGrant> {
         self.stop.cancel();
         self.leasing.join_all().await.concat()
     }
@@ -108,9 +112,9 @@ async fn lease_until(
     stop: CancellationToken,
     (sequence, url): (&str, String),
     granted: Arc<AtomicU64>,
-) -> Vec<Taken> {
+) -> Vec<TimedGrant> {
     let mut connection = Connection::open(&url).await.unwrap();
-    let mut taken: Vec<Taken> = Vec::new();
+    let mut taken: Vec<TimedGrant> = Vec::new();
     while !stop.is_cancelled() {
         // Longer than any of this takes.
         let path = format!("/v1/sequences/{sequence}/leases?timeout=60s");
@@ -121,10 +125,10 @@ async fn lease_until(
         let grant: GrantBody = serde_json::from_slice(&answer.body).unwrap();
         let value = grant.first.get().unwrap();
         assert!(taken.last().is_none_or(|last| last.value < value), "I2");
-        taken.push(Taken {
+        taken.push(TimedGrant {
             value,
-            at: Instant::now(),
-            after: asked.elapsed(),
+            received_at: Instant::now(),
+            latency: asked.elapsed(),
         });
         granted.fetch_add(1, Ordering::Relaxed);
     }

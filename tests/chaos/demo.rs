@@ -4,13 +4,13 @@ use std::process::Command;
 
 use serde_json::Value;
 
-struct Ended {
+struct DemoOutput {
     exit: Option<i32>,
     summary: Value,
-    told: String,
+    stderr: String,
 }
 
-fn demo(arguments: &[&str]) -> Ended {
+fn demo(arguments: &[&str]) -> DemoOutput {
     let output = Command::new(env!("CARGO_BIN_EXE_highwater"))
         .args(["demo", "--json"])
         .args(arguments)
@@ -19,10 +19,10 @@ fn demo(arguments: &[&str]) -> Ended {
     let told = String::from_utf8(output.stderr).unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(text.lines().count(), 1, "{text}\n{told}");
-    Ended {
+    DemoOutput {
         exit: output.status.code(),
         summary: serde_json::from_str(&text).unwrap(),
-        told,
+        stderr: told,
     }
 }
 
@@ -31,14 +31,14 @@ fn count(summary: &Value, of: &str) -> u64 {
 }
 
 #[test]
-fn leaders_are_killed_and_every_guarantee_holds() {
+fn guarantees_hold_while_leaders_are_killed() {
     let directory = tempfile::tempdir().unwrap();
     let history = directory.path().join("run.ndjson");
     let history = history.to_str().unwrap();
 
     let ended = demo(&["--duration", "6s", "--history", history]);
 
-    assert_eq!(ended.exit, Some(0), "{}", ended.told);
+    assert_eq!(ended.exit, Some(0), "{}", ended.stderr);
     let summary = &ended.summary;
     let fields: Vec<&str> = summary
         .as_object()
@@ -80,10 +80,10 @@ fn leaders_are_killed_and_every_guarantee_holds() {
 }
 
 #[test]
-fn of_five_nodes_two_are_killed_at_once_and_every_guarantee_holds() {
+fn guarantees_hold_when_two_of_five_nodes_are_killed() {
     let ended = demo(&["--duration", "6s", "--nodes", "5"]);
 
-    assert_eq!(ended.exit, Some(0), "{}", ended.told);
+    assert_eq!(ended.exit, Some(0), "{}", ended.stderr);
     assert_eq!(ended.summary["verdict"], "holds");
     assert!(
         0 < count(&ended.summary, "leader_kills"),
@@ -91,26 +91,26 @@ fn of_five_nodes_two_are_killed_at_once_and_every_guarantee_holds() {
         ended.summary
     );
     assert!(
-        ended.told.contains(", the leader, and node "),
+        ended.stderr.contains(", the leader, and node "),
         "{}",
-        ended.told
+        ended.stderr
     );
 }
 
 #[test]
-fn a_planted_duplicate_is_found_and_what_shows_it_is_kept() {
+fn injected_duplicate_is_detected_and_history_is_kept() {
     let ended = demo(&["--duration", "2s", "--plant-duplicate"]);
 
-    assert_eq!(ended.exit, Some(10), "{}", ended.told);
+    assert_eq!(ended.exit, Some(10), "{}", ended.stderr);
     assert_eq!(ended.summary["verdict"], "violated");
     assert_eq!(count(&ended.summary, "overlaps"), 1);
     assert!(
         ended
-            .told
+            .stderr
             .contains("I1: two grants of demo-cached share values (1 such in all)")
     );
     let kept = ended
-        .told
+        .stderr
         .lines()
         .find_map(|line| line.strip_prefix("data, logs and history are left in "))
         .unwrap();

@@ -2,7 +2,7 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::terminal::{Sight, Terminal};
+use crate::terminal::{Screen, Terminal};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 
@@ -14,14 +14,14 @@ fn demo(arguments: &str, environment: &[(&str, &str)]) -> Terminal {
 }
 
 /// Who leads, where it says so at the top.
-fn leader(sight: &Sight) -> Option<u64> {
+fn leader(sight: &Screen) -> Option<u64> {
     let row = sight.row(" Node ")?;
     let (node, rest) = row.strip_prefix(" Node ")?.split_once(' ')?;
     rest.starts_with("leads").then(|| node.parse().unwrap())
 }
 
 /// Whether a node's line says this of it, chosen or not.
-fn says(sight: &Sight, node: u64, text: &str) -> Option<()> {
+fn row_contains(sight: &Screen, node: u64, text: &str) -> Option<()> {
     // Wider than any other line that begins with this number.
     let mut rows = [' ', '>'].into_iter();
     let row = rows.find_map(|mark| sight.row(&format!("{mark}{node}    ")))?;
@@ -29,7 +29,7 @@ fn says(sight: &Sight, node: u64, text: &str) -> Option<()> {
 }
 
 /// The settings of the terminal, before and afterwards, are the same, and the screen is as it was.
-fn assert_put_back(sight: &Sight) {
+fn assert_terminal_restored(sight: &Screen) {
     let settings: Vec<&str> = sight
         .lines
         .lines()
@@ -41,7 +41,7 @@ fn assert_put_back(sight: &Sight) {
 }
 
 #[test]
-fn a_person_kills_stops_and_restarts_nodes_and_every_guarantee_holds() {
+fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
     let mut terminal = demo("--duration 10m", &[]);
     // At once, so that nobody else kills.
     terminal.wait_for("the screen", |sight| sight.row(" highwater demo"));
@@ -51,7 +51,7 @@ fn a_person_kills_stops_and_restarts_nodes_and_every_guarantee_holds() {
 
     terminal.press("k");
     let first = terminal.wait_for("the kill", |sight| {
-        (1..=3).find(|node| says(sight, *node, "killed by you: r").is_some())
+        (1..=3).find(|node| row_contains(sight, *node, "killed by you: r").is_some())
     });
     let second = terminal.wait_for("another leader", |sight| {
         leader(sight).filter(|node| *node != first)
@@ -60,17 +60,21 @@ fn a_person_kills_stops_and_restarts_nodes_and_every_guarantee_holds() {
     let follower = 6 - first - second;
     terminal.press(&format!("{follower}s"));
     terminal.wait_for("the stop", |sight| {
-        says(sight, follower, "stopped by you: r")
+        row_contains(sight, follower, "stopped by you: r")
     });
     let nothing = " Nothing is granted: 1 of 3 nodes up, and a grant needs 2. Press r.";
     terminal.wait_for("that nothing is granted", |sight| sight.row(nothing));
 
     terminal.press("r");
-    terminal.wait_for("the follower again", |sight| says(sight, follower, " up "));
+    terminal.wait_for("the follower again", |sight| {
+        row_contains(sight, follower, " up ")
+    });
     terminal.wait_for("a leader of two", leader);
     // Chosen once more, it is chosen no longer: all that are down.
     terminal.press(&format!("{follower}r"));
-    terminal.wait_for("the first again", |sight| says(sight, first, " up "));
+    terminal.wait_for("the first again", |sight| {
+        row_contains(sight, first, " up ")
+    });
     terminal.wait_for("grants", |sight| {
         sight.screen().find("all unique, in order")
     });
@@ -79,14 +83,14 @@ fn a_person_kills_stops_and_restarts_nodes_and_every_guarantee_holds() {
     let (status, sight) = terminal.ended();
 
     assert_eq!(status.code(), Some(0), "{}", sight.lines);
-    assert_put_back(&sight);
+    assert_terminal_restored(&sight);
     let summary = &sight.lines[sight.lines.find("holds\r\n").unwrap()..];
     assert!(summary.contains("leader kills        "), "{summary}");
     assert!(summary.contains("granted twice (I1)  0\r\n"), "{summary}");
 }
 
 #[test]
-fn a_window_that_becomes_smaller_is_drawn_anew() {
+fn screen_is_redrawn_when_window_shrinks() {
     // A run that ends at once leaves its directory for a look.
     let directory = tempfile::tempdir().unwrap();
     let within = [("TMPDIR", directory.path().to_str().unwrap())];
@@ -113,7 +117,7 @@ fn a_window_that_becomes_smaller_is_drawn_anew() {
 }
 
 #[test]
-fn a_signal_puts_the_terminal_back() {
+fn sigterm_restores_the_terminal() {
     let directory = tempfile::tempdir().unwrap();
     let within = [("TMPDIR", directory.path().to_str().unwrap())];
     let mut terminal = demo("--duration 10m", &within);
@@ -127,12 +131,12 @@ fn a_signal_puts_the_terminal_back() {
 
     let (status, sight) = terminal.ended();
     assert_eq!(status.code(), Some(1), "{}", sight.lines);
-    assert_put_back(&sight);
+    assert_terminal_restored(&sight);
     assert!(sight.lines.contains("interrupted"), "{}", sight.lines);
 }
 
 #[test]
-fn a_dumb_terminal_and_whoever_wants_lines_get_lines() {
+fn dumb_terminal_plain_and_json_use_line_output() {
     let wanted = [
         demo("--duration 2s", &[("TERM", "dumb")]),
         demo("--duration 2s --plain", &[]),

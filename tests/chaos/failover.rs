@@ -12,17 +12,17 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::crowd::{self, Crowd, Taken};
-use crate::pauses::{Pauses, tell};
+use crate::crowd::{self, LeaseLoad, TimedGrant};
+use crate::pauses::{Pauses, report};
 use crate::settings::setting;
-use crate::world::{PATIENCE, World, proxy_before};
+use crate::world::{TestCluster, WAIT_TIMEOUT, start_proxy};
 
 /// Connections at each node that lives on, for values of each sequence.
-const EACH: usize = 16;
+const CONNECTIONS_PER_NODE: usize = 16;
 
 /// The longest pause between two grants of which the second came after this moment.
-fn longest_pause(taken: &[Taken], since: Instant) -> Duration {
-    let mut times: Vec<Instant> = taken.iter().map(|taken| taken.at).collect();
+fn longest_pause(taken: &[TimedGrant], since: Instant) -> Duration {
+    let mut times: Vec<Instant> = taken.iter().map(|taken| taken.received_at).collect();
     times.sort_unstable();
     let pauses = times.windows(2).filter(|pair| since <= pair[1]);
     pauses
@@ -32,12 +32,15 @@ fn longest_pause(taken: &[Taken], since: Instant) -> Duration {
 }
 
 /// A crowd for each kind of sequence: `p`, and the cached one.
-struct Crowds([Crowd; 2]);
+struct LeaseLoads([LeaseLoad; 2]);
 
-impl Crowds {
+impl LeaseLoads {
     /// So many of each at each of these nodes.
-    fn at(urls: &[String], each: usize) -> Self {
-        Self([Crowd::at(urls, each), Crowd::of_cached(urls, each)])
+    fn start(urls: &[String], each: usize) -> Self {
+        Self([
+            LeaseLoad::start(urls, each),
+            LeaseLoad::start_cached(urls, each),
+        ])
     }
 
     /// Waits for so many more grants of each.
@@ -49,68 +52,68 @@ impl Crowds {
         );
     }
 
-    async fn leave(self) -> [Vec<Taken>; 2] {
+    async fn stop(self) -> [Vec<TimedGrant>; 2] {
         let [plain, cached] = self.0;
-        let (plain, cached) = tokio::join!(plain.leave(), cached.leave());
+        let (plain, cached) = tokio::join!(plain.stop(), cached.stop());
         [plain, cached]
     }
 }
 
 /// What crowds got in many rounds.
 #[derive(Default)]
-struct Seen {
-    taken: [Vec<Taken>; 2],
+struct Observations {
+    taken: [Vec<TimedGrant>; 2],
     pauses: [Pauses; 2],
 }
 
-impl Seen {
-    fn take(&mut self, taken: [Vec<Taken>; 2]) {
+impl Observations {
+    fn add_grants(&mut self, taken: [Vec<TimedGrant>; 2]) {
         for (all, more) in self.taken.iter_mut().zip(taken) {
             all.extend(more);
         }
     }
 
-    fn pauses(&mut self, taken: &[Vec<Taken>; 2], since: Instant) {
+    fn pauses(&mut self, taken: &[Vec<TimedGrant>; 2], since: Instant) {
         for (pauses, taken) in self.pauses.iter_mut().zip(taken) {
             pauses.0.push(longest_pause(taken, since));
         }
     }
 
     /// Of `p` no value is missing; what a leader had reserved of the other is.
-    async fn check(&mut self, world: &World) {
+    async fn check(&mut self, world: &TestCluster) {
         let [plain, cached] = std::mem::take(&mut self.taken);
         world.check(crowd::values(&plain)).await;
         crowd::check_order(plain);
         crowd::check_order(cached);
     }
 
-    fn tell(&self, what: &str, variable: &str) {
+    fn report(&self, what: &str, variable: &str) {
         let [plain, cached] = &self.pauses;
-        plain.tell(what, variable);
-        cached.tell(&format!("{what}, of a cached sequence"), variable);
+        plain.report(what, variable);
+        cached.report(&format!("{what}, of a cached sequence"), variable);
     }
 }
 
 // KanishJebaMathewM/Truxify#10682: what may have been appended is sent again, and applied once.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_costs_those_at_other_nodes_a_pause_and_no_error() {
-    let mut world = World::with_cached().await;
-    let mut seen = Seen::default();
+async fn killing_the_leader_causes_no_errors_at_other_nodes() {
+    let mut world = TestCluster::with_cached().await;
+    let mut seen = Observations::default();
     for _ in 0..setting("FAILOVER_KILLS").unwrap_or(2) {
         let leader = world.leader().await;
-        let crowds = Crowds::at(&world.cluster.urls_without(leader), EACH);
+        let crowds = LeaseLoads::start(&world.cluster.urls_without(leader), CONNECTIONS_PER_NODE);
         crowds.wait_until_granted(250).await;
         let gone = Instant::now();
         world.cluster.kill(&[leader]).await.unwrap();
         crowds.wait_until_granted(250).await;
-        let taken = crowds.leave().await;
+        let taken = crowds.stop().await;
         seen.pauses(&taken, gone);
-        seen.take(taken);
+        seen.add_grants(taken);
         world.restart().await;
     }
 
     seen.check(&world).await;
-    seen.tell("leader killed", "FAILOVER_KILL_LIMITS");
+    seen.report("leader killed", "FAILOVER_KILL_LIMITS");
 }
 
 /// How often a leader may be deposed before it is told to stop.
@@ -118,21 +121,25 @@ const DEPOSED_MAX: u32 = 3;
 
 // rqlite/rqlite#1132, tikv/pd#3734: who is asked to end hands over first.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_told_to_stop_costs_those_at_other_nodes_next_to_nothing() {
-    let mut world = World::with_cached().await;
-    let mut seen = Seen::default();
+async fn leader_shutdown_transfers_leadership_without_errors() {
+    let mut world = TestCluster::with_cached().await;
+    let mut seen = Observations::default();
     let mut stops = setting("FAILOVER_STOPS").unwrap_or(2);
     let mut deposed = 0;
     while 0 < stops {
         let leader = world.leader().await;
-        let crowds = Crowds::at(&world.cluster.urls_without(leader), EACH);
+        let crowds = LeaseLoads::start(&world.cluster.urls_without(leader), CONNECTIONS_PER_NODE);
         crowds.wait_until_granted(250).await;
         let (told, before) = (Instant::now(), world.log_of(leader).len());
-        let ended = world.cluster.terminate(&[leader], PATIENCE).await.unwrap();
+        let ended = world
+            .cluster
+            .terminate(&[leader], WAIT_TIMEOUT)
+            .await
+            .unwrap();
         assert!(ended.iter().all(std::process::ExitStatus::success));
         let said = world.log_of(leader).split_off(before);
         crowds.wait_until_granted(250).await;
-        let taken = crowds.leave().await;
+        let taken = crowds.stop().await;
         if said.contains("leadership handed over before this node ends") {
             seen.pauses(&taken, told);
             stops -= 1;
@@ -142,12 +149,12 @@ async fn a_leader_that_is_told_to_stop_costs_those_at_other_nodes_next_to_nothin
             assert!(!said.contains("leadership not handed over"), "{said}");
             assert!(deposed <= DEPOSED_MAX, "{said}");
         }
-        seen.take(taken);
+        seen.add_grants(taken);
         world.restart().await;
     }
 
     seen.check(&world).await;
-    seen.tell("leader told to stop", "FAILOVER_STOP_LIMITS");
+    seen.report("leader told to stop", "FAILOVER_STOP_LIMITS");
 }
 
 /// Workers with the library, of all nodes, until told to stop. None of them may get an error.
@@ -157,7 +164,7 @@ struct Workers {
 }
 
 impl Workers {
-    fn of(world: &World, count: usize) -> Self {
+    fn start(world: &TestCluster, count: usize) -> Self {
         let stop = CancellationToken::new();
         let mut leasing = JoinSet::new();
         for _ in 0..count {
@@ -176,48 +183,52 @@ impl Workers {
         Self { stop, leasing }
     }
 
-    async fn leave(self) -> Vec<u64> {
+    async fn stop(self) -> Vec<u64> {
         self.stop.cancel();
         self.leasing.join_all().await.concat()
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_costs_workers_of_all_nodes_no_error_and_no_value() {
-    let mut world = World::new().await;
-    let workers = Workers::of(&world, 16);
+async fn rolling_restart_causes_no_errors_or_gaps() {
+    let mut world = TestCluster::new().await;
+    let workers = Workers::start(&world, 16);
     for _ in 0..setting("FAILOVER_ROLLS").unwrap_or(1) {
         for node in 1..=3 {
-            let ended = world.cluster.terminate(&[node], PATIENCE).await.unwrap();
+            let ended = world
+                .cluster
+                .terminate(&[node], WAIT_TIMEOUT)
+                .await
+                .unwrap();
             assert!(ended.iter().all(std::process::ExitStatus::success));
             world.restart().await;
         }
     }
 
-    let values = workers.leave().await;
+    let values = workers.stop().await;
     world.check(values).await;
 }
 
 // alibaba/GraphScope#3702: the next node goes on where the dead one was.
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_whose_own_node_dies_repeat_with_their_key_and_get_no_error_and_no_gap() {
-    let mut world = World::new().await;
-    let workers = Workers::of(&world, 16);
+async fn keyed_retries_after_node_kill_cause_no_errors_or_gaps() {
+    let mut world = TestCluster::new().await;
+    let workers = Workers::start(&world, 16);
     for _ in 0..setting("FAILOVER_KEYED_KILLS").unwrap_or(3) {
         let leader = world.leader().await;
         world.cluster.kill(&[leader]).await.unwrap();
         world.restart().await;
     }
 
-    let values = workers.leave().await;
+    let values = workers.stop().await;
     world.check(values).await;
 }
 
 /// A proxy in front of each node's API.
-async fn proxies(world: &World) -> Vec<Proxy> {
+async fn proxies(world: &TestCluster) -> Vec<Proxy> {
     let mut proxies = Vec::new();
     for url in world.cluster.urls() {
-        proxies.push(proxy_before(&url).await);
+        proxies.push(start_proxy(&url).await);
     }
     proxies
 }
@@ -229,8 +240,8 @@ fn client_of(proxies: &[Proxy]) -> Client {
 
 // The answer is lost after the commit, and the request sent again with its key at the next node.
 #[tokio::test(flavor = "multi_thread")]
-async fn of_leases_whose_answers_are_lost_each_is_granted_once() {
-    let world = World::new().await;
+async fn lease_with_lost_response_is_granted_once() {
+    let world = TestCluster::new().await;
     let proxies = proxies(&world).await;
     // Two of three answers that come at all.
     for (proxy, every) in proxies.iter().zip([1, 2, 2]) {
@@ -259,8 +270,8 @@ async fn of_leases_whose_answers_are_lost_each_is_granted_once() {
 
 // etcd-io/etcd#8673: a worker whose node is cut off without a word turns to another one within its deadline.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_vanishes_behind_its_workers_costs_them_no_error_and_no_value() {
-    let world = World::new().await;
+async fn unreachable_node_causes_no_client_errors_or_gaps() {
+    let world = TestCluster::new().await;
     let proxies = proxies(&world).await;
     let client = client_of(&proxies);
     let name = "p".parse().unwrap();
@@ -285,7 +296,7 @@ async fn a_node_that_vanishes_behind_its_workers_costs_them_no_error_and_no_valu
 }
 
 /// For how long a leader stands still, in milliseconds.
-fn standstills() -> Vec<u64> {
+fn pause_lengths_ms() -> Vec<u64> {
     let asked = setting::<String>("FAILOVER_STANDSTILLS_MS").unwrap_or_else(|| "700".to_owned());
     asked
         .split(',')
@@ -294,20 +305,20 @@ fn standstills() -> Vec<u64> {
 }
 
 /// Nothing shows that this is over: it is how long the node is stopped.
-async fn wait_while_it_stands(millis: u64) {
+async fn wait_ms(millis: u64) {
     sleep(Duration::from_millis(millis)).await;
 }
 
 // tikv/pd#1661: it stands still between a request and its answer.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_stood_still_grants_nothing_that_was_granted_meanwhile() {
-    let mut world = World::with_cached().await;
-    let crowds = Crowds::at(&world.cluster.urls(), 8);
-    for millis in standstills() {
+async fn paused_leader_grants_no_duplicates_after_resuming() {
+    let mut world = TestCluster::with_cached().await;
+    let crowds = LeaseLoads::start(&world.cluster.urls(), 8);
+    for millis in pause_lengths_ms() {
         let leader = world.leader().await;
         crowds.wait_until_granted(100).await;
-        world.cluster.freeze(leader, PATIENCE).await.unwrap();
-        wait_while_it_stands(millis).await;
+        world.cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
+        wait_ms(millis).await;
         crowds.wait_until_granted(100).await;
         world.cluster.thaw(leader).unwrap();
         world.all_ready().await;
@@ -317,8 +328,8 @@ async fn a_leader_that_stood_still_grants_nothing_that_was_granted_meanwhile() {
         crowds.wait_until_granted(100).await;
     }
 
-    let mut seen = Seen::default();
-    seen.take(crowds.leave().await);
+    let mut seen = Observations::default();
+    seen.add_grants(crowds.stop().await);
     seen.check(&world).await;
 }
 
@@ -335,8 +346,8 @@ impl Latencies {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_stands_still_costs_the_others_nothing() {
-    let mut world = World::new().await;
+async fn paused_follower_does_not_disrupt_other_nodes() {
+    let mut world = TestCluster::new().await;
     let (mut quiet, mut broken) = (Latencies::default(), Latencies::default());
     let mut values = Vec::new();
     let grants = setting("FAILOVER_WINDOW_GRANTS").unwrap_or(500);
@@ -344,12 +355,12 @@ async fn a_follower_that_stands_still_costs_the_others_nothing() {
         let leader = world.leader().await;
         let stopped = leader % 3 + 1;
         for latencies in [&mut quiet, &mut broken] {
-            let crowd = Crowd::at(&world.cluster.urls_without(stopped), 8);
+            let crowd = LeaseLoad::start(&world.cluster.urls_without(stopped), 8);
             crowd.wait_until_granted(grants).await;
-            let taken = crowd.leave().await;
-            latencies.0.extend(taken.iter().map(|taken| taken.after));
+            let taken = crowd.stop().await;
+            latencies.0.extend(taken.iter().map(|taken| taken.latency));
             values.extend(crowd::values(&taken));
-            world.cluster.freeze(stopped, PATIENCE).await.unwrap();
+            world.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();
         }
         world.cluster.thaw(stopped).unwrap();
         world.all_ready().await;
@@ -365,7 +376,7 @@ async fn a_follower_that_stands_still_costs_the_others_nothing() {
             broken * 1e3,
             quiet * 1e3,
         );
-        tell(&text);
+        report(&text);
         if let Some(limits) = &limits {
             let limit: f64 = limits.split(',').nth(at).unwrap().parse().unwrap();
             assert!(ratio <= limit, "{text}: the limit is {limit}");
@@ -375,17 +386,17 @@ async fn a_follower_that_stands_still_costs_the_others_nothing() {
 
 // One setting gives the election time-out: it is long enough where nobody stands for election under steady load.
 #[tokio::test(flavor = "multi_thread")]
-async fn under_steady_load_every_lease_is_granted_once_and_by_one_leader() {
-    let world = World::new().await;
+async fn steady_load_grants_every_lease_once() {
+    let world = TestCluster::new().await;
     let led = world.client().cluster().await.unwrap();
-    let workers = Workers::of(&world, 8);
+    let workers = Workers::start(&world, 8);
     let seconds = setting::<u64>("FAILOVER_STEADY_SECONDS");
-    wait_while_it_stands(seconds.unwrap_or(2) * 1000).await;
+    wait_ms(seconds.unwrap_or(2) * 1000).await;
 
-    let values = workers.leave().await;
+    let values = workers.stop().await;
     let leads = world.client().cluster().await.unwrap();
     let elections = leads.term - led.term;
-    tell(&format!(
+    report(&format!(
         "steady load: {} grants, {elections} elections",
         values.len()
     ));

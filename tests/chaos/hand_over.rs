@@ -6,9 +6,9 @@ use std::time::Duration;
 use highwater::chaos::{ClusterSize, Connection, FlowFault, RawAnswer};
 use serde_json::{Value, json};
 
-use crate::crowd::{self, Crowd};
+use crate::crowd::{self, LeaseLoad};
 use crate::settings::setting;
-use crate::world::{PATIENCE, World};
+use crate::world::{TestCluster, WAIT_TIMEOUT};
 
 /// Asks this node to have leadership handed over.
 async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
@@ -22,10 +22,13 @@ async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
 
 // tikv/pd#3303: leadership goes round, and values only rise.
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_goes_to_whom_it_is_asked_to_go_under_load_whichever_node_is_asked() {
-    let mut world = World::with_cached().await;
+async fn transfer_under_load_moves_leadership_to_the_target() {
+    let mut world = TestCluster::with_cached().await;
     let urls = world.cluster.urls();
-    let (crowd, of_cached) = (Crowd::at(&urls, 4), Crowd::of_cached(&urls, 4));
+    let (crowd, of_cached) = (
+        LeaseLoad::start(&urls, 4),
+        LeaseLoad::start_cached(&urls, 4),
+    );
 
     for round in 0..setting("FAILOVER_TRANSFERS").unwrap_or(12) {
         crowd.wait_until_granted(20).await;
@@ -47,20 +50,20 @@ async fn leadership_goes_to_whom_it_is_asked_to_go_under_load_whichever_node_is_
         (404, &json!("unknown_voter"))
     );
     assert_eq!(nobody["outcome"], "not_applied");
-    let taken = crowd.leave().await;
+    let taken = crowd.stop().await;
     world.check(crowd::values(&taken)).await;
-    crowd::check_order(of_cached.leave().await);
+    crowd::check_order(of_cached.stop().await);
 }
 
 // openraft's own transfer mutes a leader whose successor does not come: ours leads on.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_to_a_node_that_does_not_answer_leaves_the_leader_at_work() {
-    let mut world = World::new().await;
+async fn transfer_to_unresponsive_node_keeps_the_leader() {
+    let mut world = TestCluster::new().await;
     let leader = world.leader().await;
     let stopped = leader % 3 + 1;
     let url = world.url(leader);
-    world.cluster.freeze(stopped, PATIENCE).await.unwrap();
-    let crowd = Crowd::at(std::slice::from_ref(&url), 4);
+    world.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();
+    let crowd = LeaseLoad::start(std::slice::from_ref(&url), 4);
     crowd.wait_until_granted(20).await;
 
     let (refused, body) = transfer(&url, &json!({ "to": stopped })).await;
@@ -74,14 +77,14 @@ async fn a_transfer_to_a_node_that_does_not_answer_leaves_the_leader_at_work() {
     crowd.wait_until_granted(100).await;
     assert_eq!(world.leader().await, leader);
     world.cluster.thaw(stopped).unwrap();
-    let taken = crowd.leave().await;
+    let taken = crowd.stop().await;
     world.check(crowd::values(&taken)).await;
 }
 
 // One that lags behind, however far, and whether it takes over at last or not.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_to_a_voter_that_lags_leaves_somebody_at_work() {
-    let mut world = World::with_network(ClusterSize::Three).await;
+async fn transfer_to_lagging_voter_keeps_cluster_available() {
+    let mut world = TestCluster::with_network(ClusterSize::Three).await;
     let bytes_per_second = NonZeroU64::new(20_000).unwrap();
     let faults = [
         FlowFault::Delay(Duration::from_millis(25)),
@@ -93,7 +96,7 @@ async fn a_transfer_to_a_voter_that_lags_leaves_somebody_at_work() {
     for fault in faults {
         let leader = world.leader().await;
         let lags = leader % 3 + 1;
-        let crowd = Crowd::at(&[world.url(leader)], 8);
+        let crowd = LeaseLoad::start(&[world.url(leader)], 8);
         crowd.wait_until_granted(50).await;
         world.network().set_to(lags, fault);
         crowd.wait_until_granted(50).await;
@@ -112,7 +115,7 @@ async fn a_transfer_to_a_voter_that_lags_leaves_somebody_at_work() {
         world.network().heal();
         world.all_ready().await;
         crowd.wait_until_granted(50).await;
-        values.extend(crowd::values(&crowd.leave().await));
+        values.extend(crowd::values(&crowd.stop().await));
     }
 
     world.check(values).await;

@@ -11,29 +11,29 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::settings::setting;
-use crate::world::{PATIENCE, World};
+use crate::world::{TestCluster, WAIT_TIMEOUT};
 
 const WORKERS: usize = 64;
 /// Each worker takes a value so often.
-const PACE: Duration = Duration::from_millis(2);
+const TAKE_INTERVAL: Duration = Duration::from_millis(2);
 /// From kill to kill.
-const BEAT: Duration = Duration::from_secs(5);
+const KILL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// By then ranges have doubled from 100 values to what ten seconds use.
 const GROWN_AFTER: Duration = Duration::from_secs(15);
 
 /// What one worker got, and how often it found no value at hand.
 #[derive(Default)]
-struct Got {
+struct WorkerResult {
     ids: Vec<u64>,
     waits_growing: u64,
     waits_grown: u64,
 }
 
-async fn work(photos: Sequence, stop: CancellationToken) -> Result<Got, NextError> {
-    let mut got = Got::default();
+async fn work(photos: Sequence, stop: CancellationToken) -> Result<WorkerResult, NextError> {
+    let mut got = WorkerResult::default();
     let grown_at = Instant::now() + GROWN_AFTER;
-    let mut ticks = interval(PACE);
+    let mut ticks = interval(TAKE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     while !stop.is_cancelled() {
         ticks.tick().await;
@@ -53,9 +53,9 @@ async fn work(photos: Sequence, stop: CancellationToken) -> Result<Got, NextErro
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sixty_four_workers_notice_nothing_of_leaders_that_are_killed() {
+async fn handles_return_unique_increasing_ids_across_leader_kills() {
     let seconds = setting("HANDLES_SECONDS").unwrap_or(12);
-    let mut world = World::new().await;
+    let mut world = TestCluster::new().await;
     let mut kills = 0;
     let stop = CancellationToken::new();
     let mut workers = JoinSet::new();
@@ -66,16 +66,16 @@ async fn sixty_four_workers_notice_nothing_of_leaders_that_are_killed() {
     }
 
     let until = Instant::now() + Duration::from_secs(seconds);
-    let mut next = Instant::now() + BEAT / 2;
+    let mut next = Instant::now() + KILL_INTERVAL / 2;
     while next < until {
         sleep_until(next).await;
         let leader = world.leader().await;
         world.cluster.kill(&[leader]).await.unwrap();
         kills += 1;
-        world.cluster.leader(PATIENCE).await.unwrap();
+        world.cluster.leader(WAIT_TIMEOUT).await.unwrap();
         world.cluster.start_all().unwrap();
-        world.cluster.all_ready(PATIENCE).await.unwrap();
-        next = (next + BEAT).max(Instant::now());
+        world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        next = (next + KILL_INTERVAL).max(Instant::now());
     }
     stop.cancel();
 

@@ -10,10 +10,10 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
-use crate::crowd::{Crowd, Taken, check_order};
-use crate::pauses::tell;
+use crate::crowd::{LeaseLoad, TimedGrant, check_order};
+use crate::pauses::report;
 use crate::settings::setting;
-use crate::world::{PATIENCE, World};
+use crate::world::{TestCluster, WAIT_TIMEOUT};
 
 /// Honest workers at each node.
 const WORKERS: usize = 21;
@@ -24,13 +24,13 @@ const BYTE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How a client is no good.
 #[derive(Debug, Clone, Copy)]
-enum Manner {
+enum Misbehavior {
     /// It sends its request's head byte by byte.
     SlowHead,
     /// It sends its body so.
     SlowBody,
     /// It sends a thousand requests at once, and reads no answer.
-    Floods,
+    Flood,
     /// Its head is larger than any may be.
     LargeHead,
     /// It says nothing.
@@ -39,13 +39,13 @@ enum Manner {
     HalfClosed,
 }
 
-const MANNERS: [Manner; 6] = [
-    Manner::SlowHead,
-    Manner::SlowBody,
-    Manner::Floods,
-    Manner::LargeHead,
-    Manner::Silent,
-    Manner::HalfClosed,
+const MISBEHAVIORS: [Misbehavior; 6] = [
+    Misbehavior::SlowHead,
+    Misbehavior::SlowBody,
+    Misbehavior::Flood,
+    Misbehavior::LargeHead,
+    Misbehavior::Silent,
+    Misbehavior::HalfClosed,
 ];
 
 /// So many, on a thread of their own: an honest worker's time is to be the nodes', and not that of waiting behind these in one queue
@@ -56,13 +56,16 @@ fn hostile_clients(count: usize, urls: &[String]) -> Runtime {
     for (number, url) in (0..count).zip(urls.iter().cycle()) {
         let address = url.trim_start_matches("http://").to_owned();
         // A whole round of manners at each node in turn.
-        runtime.spawn(misbehave(MANNERS[number / 3 % MANNERS.len()], address));
+        runtime.spawn(misbehave(
+            MISBEHAVIORS[number / 3 % MISBEHAVIORS.len()],
+            address,
+        ));
     }
     runtime
 }
 
 /// Connects, misbehaves until it is thrown out, and comes again.
-async fn misbehave(manner: Manner, address: String) {
+async fn misbehave(manner: Misbehavior, address: String) {
     loop {
         // Whatever the node does about it is right, as long as the others are served.
         drop(misbehave_once(manner, &address).await);
@@ -74,17 +77,17 @@ async fn wait_a_moment() {
     sleep(BYTE_INTERVAL).await;
 }
 
-async fn misbehave_once(manner: Manner, address: &str) -> io::Result<()> {
+async fn misbehave_once(manner: Misbehavior, address: &str) -> io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     let head = "POST /v1/sequences/p/leases HTTP/1.1\r\nhost: n\r\n";
     match manner {
-        Manner::SlowHead => write_slowly(&mut stream, head).await?,
-        Manner::SlowBody => {
+        Misbehavior::SlowHead => write_slowly(&mut stream, head).await?,
+        Misbehavior::SlowBody => {
             let head = format!("{head}content-length: 4000\r\n\r\n");
             stream.write_all(head.as_bytes()).await?;
             write_slowly(&mut stream, &" ".repeat(4000)).await?;
         }
-        Manner::Floods => {
+        Misbehavior::Flood => {
             let requests = "GET /livez HTTP/1.1\r\nhost: n\r\n\r\n".repeat(1000);
             stream.write_all(requests.as_bytes()).await?;
             // Until it is closed, without taking what came.
@@ -92,28 +95,28 @@ async fn misbehave_once(manner: Manner, address: &str) -> io::Result<()> {
                 wait_a_moment().await;
             }
         }
-        Manner::LargeHead => {
+        Misbehavior::LargeHead => {
             let head = format!("{head}x: {}\r\n\r\n", "x".repeat(64 * 1024));
             stream.write_all(head.as_bytes()).await?;
             stream.read_to_end(&mut Vec::new()).await?;
         }
-        Manner::Silent => {
+        Misbehavior::Silent => {
             stream.read_to_end(&mut Vec::new()).await?;
         }
-        Manner::HalfClosed => {
+        Misbehavior::HalfClosed => {
             stream
                 .write_all(b"GET /v1/sequences/p HTTP/1.1\r\nhost: n\r\n\r\n")
                 .await?;
             stream.shutdown().await?;
-            wait_until_ended(&mut stream).await;
+            wait_until_closed(&mut stream).await;
         }
     }
     Ok(())
 }
 
 /// Waits as long as the other end keeps the connection.
-async fn wait_until_ended(stream: &mut TcpStream) {
-    drop(timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await);
+async fn wait_until_closed(stream: &mut TcpStream) {
+    drop(timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await);
 }
 
 async fn write_slowly(stream: &mut TcpStream, text: &str) -> io::Result<()> {
@@ -125,11 +128,11 @@ async fn write_slowly(stream: &mut TcpStream, text: &str) -> io::Result<()> {
 }
 
 /// So many grants, and how long the slowest hundredth took at least.
-async fn window(world: &World, grants: u64) -> (Vec<Taken>, Duration) {
-    let crowd = Crowd::at(&world.cluster.urls(), WORKERS);
+async fn measure_load(world: &TestCluster, grants: u64) -> (Vec<TimedGrant>, Duration) {
+    let crowd = LeaseLoad::start(&world.cluster.urls(), WORKERS);
     crowd.wait_until_granted(grants).await;
-    let taken = crowd.leave().await;
-    let mut after: Vec<Duration> = taken.iter().map(|one| one.after).collect();
+    let taken = crowd.stop().await;
+    let mut after: Vec<Duration> = taken.iter().map(|one| one.latency).collect();
     after.sort_unstable();
     let p99 = after[after.len() * 99 / 100];
     (taken, p99)
@@ -144,7 +147,7 @@ fn allow_open_files() {
     setrlimit(Resource::Nofile, raised).unwrap();
 }
 
-fn memory(world: &World) -> Vec<u64> {
+fn memory(world: &TestCluster) -> Vec<u64> {
     let pids = world.cluster.ids().into_iter();
     let pids = pids.map(|id| world.cluster.pid(id).unwrap());
     pids.map(|pid| ProcessUse::of(pid).unwrap().memory)
@@ -152,21 +155,21 @@ fn memory(world: &World) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hundreds_of_clients_that_misbehave_cost_honest_workers_no_error_and_nodes_no_memory() {
+async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
     allow_open_files();
-    let world = World::new().await;
+    let world = TestCluster::new().await;
     let hostile: usize = setting("HOSTILE_CLIENTS").unwrap_or(120);
     let grants = setting("HOSTILE_GRANTS").unwrap_or(500);
     let (mut ratios, mut growth) = (Vec::new(), 0);
     // Caches and buffers have their size once there was load.
-    let (mut all, _) = window(&world, grants).await;
+    let (mut all, _) = measure_load(&world, grants).await;
     let before = memory(&world);
 
     for _ in 0..setting("HOSTILE_ROUNDS").unwrap_or(1) {
-        let (taken, quiet) = window(&world, grants).await;
+        let (taken, quiet) = measure_load(&world, grants).await;
         all.extend(taken);
         let others = hostile_clients(hostile, &world.cluster.urls());
-        let (taken, disturbed) = window(&world, grants).await;
+        let (taken, disturbed) = measure_load(&world, grants).await;
         all.extend(taken);
         let grown = memory(&world).into_iter().zip(&before);
         growth = grown
@@ -189,7 +192,7 @@ async fn hundreds_of_clients_that_misbehave_cost_honest_workers_no_error_and_nod
         ratios.len(),
         growth / 1024 / 1024
     );
-    tell(&text);
+    report(&text);
     if let Some(limit) = setting::<f64>("HOSTILE_LIMIT") {
         assert!(ratio <= limit, "{text}: the limit is {limit}");
     }

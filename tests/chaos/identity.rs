@@ -8,9 +8,9 @@ use highwater::chaos::{ClaimedPort, Connection};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use crate::crowd::{self, Crowd};
+use crate::crowd::{self, LeaseLoad};
 use crate::settings::program;
-use crate::world::{PATIENCE, POLL_INTERVAL, World, wait_until_ready};
+use crate::world::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_until_ready};
 
 /// Copies what a node has on its disk.
 pub(crate) fn copy(from: &Path, to: &Path) {
@@ -27,7 +27,7 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 }
 
 /// Starts one more process as this node, elsewhere, and waits for what it says last.
-async fn said_by_another(world: &World, node: u64, data_dir: &Path) -> String {
+async fn run_duplicate_node(world: &TestCluster, node: u64, data_dir: &Path) -> String {
     let ports = ClaimedPort::claim(2).unwrap();
     let address = |at: usize| ports[at].address().to_string();
     let serve = Command::new(program().path)
@@ -39,7 +39,9 @@ async fn said_by_another(world: &World, node: u64, data_dir: &Path) -> String {
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let output = timeout(PATIENCE, serve).await.expect("it ends by itself");
+    let output = timeout(WAIT_TIMEOUT, serve)
+        .await
+        .expect("it ends by itself");
     let output = output.unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{said}");
@@ -47,17 +49,17 @@ async fn said_by_another(world: &World, node: u64, data_dir: &Path) -> String {
 }
 
 /// Starts copies of a running node until one holds all that was promised: then it is not older, and there are two.
-async fn wait_until_a_copy_runs_beside(world: &mut World, original: u64) {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_until_clone_is_detected(world: &mut TestCluster, original: u64) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let directory = tempfile::tempdir().unwrap();
         let copied = directory.path().join("copy");
-        world.cluster.freeze(original, PATIENCE).await.unwrap();
+        world.cluster.freeze(original, WAIT_TIMEOUT).await.unwrap();
         copy(world.cluster.data_dir(original).unwrap(), &copied);
         world.cluster.thaw(original).unwrap();
         world.all_ready().await;
 
-        let told = said_by_another(world, original, &copied).await;
+        let told = run_duplicate_node(world, original, &copied).await;
 
         if told.contains(&format!("node {original} runs twice: node ")) {
             return;
@@ -71,32 +73,32 @@ async fn wait_until_a_copy_runs_beside(world: &mut World, original: u64) {
 
 // A volume that was cloned, or a machine's image: each of the two would vote, and make a majority with another node.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_that_is_started_while_its_original_runs_is_refused_and_ends() {
-    let mut world = World::new().await;
+async fn clone_of_running_node_is_rejected_and_exits() {
+    let mut world = TestCluster::new().await;
     let original = world.leader().await % 3 + 1;
-    let crowd = Crowd::at(&world.cluster.urls(), 2);
+    let crowd = LeaseLoad::start(&world.cluster.urls(), 2);
     crowd.wait_until_granted(50).await;
-    let mut values = crowd::values(&crowd.leave().await);
-    world.wait_for_one_state().await;
+    let mut values = crowd::values(&crowd.stop().await);
+    world.wait_for_convergence().await;
 
-    wait_until_a_copy_runs_beside(&mut world, original).await;
+    wait_until_clone_is_detected(&mut world, original).await;
 
-    let crowd = Crowd::at(&world.cluster.urls(), 2);
+    let crowd = LeaseLoad::start(&world.cluster.urls(), 2);
     crowd.wait_until_granted(50).await;
     world.cluster.check_alive().unwrap();
-    values.extend(crowd::values(&crowd.leave().await));
+    values.extend(crowd::values(&crowd.stop().await));
     world.check(values).await;
 }
 
 // hashicorp/vault#10620: a new node under the leader's id.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_directory_under_the_id_of_a_running_node_is_refused_and_that_one_goes_on() {
-    let mut world = World::new().await;
-    let crowd = Crowd::at(&world.cluster.urls(), 2);
+async fn empty_directory_with_id_of_running_node_is_rejected() {
+    let mut world = TestCluster::new().await;
+    let crowd = LeaseLoad::start(&world.cluster.urls(), 2);
     for node in [world.leader().await, world.leader().await % 3 + 1] {
         let directory = tempfile::tempdir().unwrap();
 
-        let told = said_by_another(&world, node, &directory.path().join("new")).await;
+        let told = run_duplicate_node(&world, node, &directory.path().join("new")).await;
 
         let expected = format!("node {node} has lost its data: cluster ");
         assert!(told.contains(&expected), "{told}");
@@ -106,13 +108,13 @@ async fn a_new_directory_under_the_id_of_a_running_node_is_refused_and_that_one_
     crowd.wait_until_granted(50).await;
     world.cluster.check_alive().unwrap();
 
-    let taken = crowd.leave().await;
+    let taken = crowd.stop().await;
     world.check(crowd::values(&taken)).await;
 }
 
 /// Waits until this node has ended by itself.
-async fn wait_until_ended(world: &mut World, node: u64) -> String {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_for_exit(world: &mut TestCluster, node: u64) -> String {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while world.cluster.check_alive().is_ok() {
         assert!(Instant::now() < deadline, "node {node} runs on");
         sleep(POLL_INTERVAL).await;
@@ -123,20 +125,20 @@ async fn wait_until_ended(world: &mut World, node: u64) -> String {
 // lni/dragonboat#256, restatedev/restate#2415: what two of three acknowledged, one of them forgot and the other is away. With the
 // third, which never had it, the one that forgot would be a majority.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_forgot_its_vote_makes_no_majority_with_one_that_lags() {
-    let mut world = World::new().await;
+async fn wiped_node_forms_no_majority_with_lagging_node() {
+    let mut world = TestCluster::new().await;
     let lagging = world.leader().await % 3 + 1;
     let forgets = lagging % 3 + 1;
     let away = forgets % 3 + 1;
     world.cluster.kill(&[lagging]).await.unwrap();
-    let crowd = Crowd::at(&world.cluster.urls_without(lagging), 2);
+    let crowd = LeaseLoad::start(&world.cluster.urls_without(lagging), 2);
     crowd.wait_until_granted(50).await;
-    let mut values = crowd::values(&crowd.leave().await);
+    let mut values = crowd::values(&crowd.stop().await);
     world.cluster.kill(&[forgets, away]).await.unwrap();
     std::fs::remove_dir_all(world.cluster.data_dir(forgets).unwrap()).unwrap();
 
     world.cluster.start(&[forgets, lagging]).unwrap();
-    let said = wait_until_ended(&mut world, forgets).await;
+    let said = wait_for_exit(&mut world, forgets).await;
     let asked = async {
         let mut connection = Connection::open(&world.url(lagging)).await.unwrap();
         let path = "/v1/sequences/p/leases?timeout=1s";
@@ -153,8 +155,8 @@ async fn a_node_that_forgot_its_vote_makes_no_majority_with_one_that_lags() {
     for node in [away, lagging] {
         wait_until_ready(&world.url(node)).await;
     }
-    let crowd = Crowd::at(&[world.url(away), world.url(lagging)], 1);
+    let crowd = LeaseLoad::start(&[world.url(away), world.url(lagging)], 1);
     crowd.wait_until_granted(50).await;
-    values.extend(crowd::values(&crowd.leave().await));
+    values.extend(crowd::values(&crowd.stop().await));
     world.check_values(values).await;
 }

@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 use highwater::chaos::{ClusterSize, ProcessUse};
 use tokio::time::sleep;
 
-use crate::crowd::{self, Crowd};
+use crate::crowd::{self, LeaseLoad};
 use crate::settings::setting;
-use crate::snapshots::{Files, make_sequences};
-use crate::world::{PATIENCE, World, wait_until_ready};
+use crate::snapshots::{SnapshotFiles, create_sequences};
+use crate::world::{TestCluster, WAIT_TIMEOUT, wait_until_ready};
 
 /// How many sequences; `HIGHWATER_TEST_LARGE_SEQUENCES` asks for more, one less than a table takes at most.
 const SEQUENCES: usize = 20_000;
 /// After how many entries they are saved; `HIGHWATER_TEST_LARGE_INTERVAL` says another number.
 const INTERVAL: u64 = 500;
 /// How often they are saved while it is watched.
-const SAVES: u64 = 3;
+const SNAPSHOTS: u64 = 3;
 /// Who lease meanwhile.
 const WORKERS: usize = 32;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
@@ -42,15 +42,15 @@ impl Rate {
 }
 
 /// Watches until the table was saved so often: grants while the leader saves it, and while it does not.
-async fn wait_until_saved(crowd: &Crowd, files: &Files) -> (Rate, Rate) {
+async fn wait_for_snapshots(crowd: &LeaseLoad, files: &SnapshotFiles) -> (Rate, Rate) {
     let (mut saving, mut idle) = (Rate::default(), Rate::default());
     let (mut saves, mut saved_before) = (0, false);
     let (mut granted, mut at) = (crowd.granted(), Instant::now());
-    let deadline = at + PATIENCE * 10;
-    while saves < SAVES {
+    let deadline = at + WAIT_TIMEOUT * 10;
+    while saves < SNAPSHOTS {
         sleep(SAMPLE_INTERVAL).await;
         assert!(Instant::now() < deadline, "saved {saves} times only");
-        let saves_now = files.is_one_unfinished();
+        let saves_now = files.has_unfinished();
         let (now, granted_now) = (Instant::now(), crowd.granted());
         let rate = if saved_before { &mut saving } else { &mut idle };
         rate.add(granted_now - granted, now - at);
@@ -63,7 +63,7 @@ async fn wait_until_saved(crowd: &Crowd, files: &Files) -> (Rate, Rate) {
 }
 
 /// Prints how much memory each node has.
-pub(crate) fn tell_memory(world: &World) {
+pub(crate) fn print_memory(world: &TestCluster) {
     for node in world.cluster.ids() {
         let used = ProcessUse::of(world.cluster.pid(node).unwrap()).unwrap();
         let (now, peak) = (used.memory >> 20, used.memory_peak >> 20);
@@ -72,25 +72,25 @@ pub(crate) fn tell_memory(world: &World) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_table_of_many_sequences_is_saved_while_grants_go_on_and_is_there_after_a_restart() {
+async fn large_table_is_snapshotted_under_load_and_survives_restart() {
     let interval = setting("LARGE_INTERVAL").unwrap_or(INTERVAL).to_string();
     let settings = ["--auto-create", "--snapshot-entries", &interval];
-    let mut world = World::with_network_and(ClusterSize::Three, &settings).await;
+    let mut world = TestCluster::with_network_and(ClusterSize::Three, &settings).await;
     let sequences = setting("LARGE_SEQUENCES").unwrap_or(SEQUENCES);
     let begun = Instant::now();
-    make_sequences(&world.url(1), sequences).await;
+    create_sequences(&world.url(1), sequences).await;
     eprintln!("{sequences} sequences made in {:?}", begun.elapsed());
     let leader = world.leader().await;
 
-    let crowd = Crowd::at(&[world.url(leader)], WORKERS);
-    let (saving, idle) = wait_until_saved(&crowd, &Files::of(&world, leader)).await;
+    let crowd = LeaseLoad::start(&[world.url(leader)], WORKERS);
+    let (saving, idle) = wait_for_snapshots(&crowd, &SnapshotFiles::of(&world, leader)).await;
     let (with, without) = (saving.per_second(), idle.per_second());
     eprintln!(
         "grants/s while it is saved {with} (for {:?}), else {without}",
         saving.time
     );
-    tell_memory(&world);
-    let taken = crowd.leave().await;
+    print_memory(&world);
+    let taken = crowd.stop().await;
 
     let follower = leader % 3 + 1;
     world.cluster.kill(&[follower]).await.unwrap();

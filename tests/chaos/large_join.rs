@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use highwater::client::Members;
 use highwater::wire::{MemberBody, MemberRole};
 
-use crate::large::tell_memory;
+use crate::large::print_memory;
 use crate::members::wait_until_done;
 use crate::settings::setting;
-use crate::snapshots::{make_sequences, wait_until_member};
-use crate::world::{Watched, World, wait_until_ready};
+use crate::snapshots::{create_sequences, wait_until_member};
+use crate::world::{RecordedLoad, TestCluster, wait_until_ready};
 
 /// How many sequences, one less than a table takes at most.
 const SEQUENCES: usize = 20_000;
@@ -21,12 +21,12 @@ const INTERVAL: u64 = 100;
 const LAG_MAX: u64 = 16;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_gets_a_large_table_by_a_snapshot_and_then_votes_leads_and_restarts() {
+async fn new_node_installs_large_snapshot_then_votes_leads_and_restarts() {
     let interval = setting("LARGE_INTERVAL").unwrap_or(INTERVAL).to_string();
-    let mut world = World::with(&["--auto-create", "--snapshot-entries", &interval]).await;
+    let mut world = TestCluster::with(&["--auto-create", "--snapshot-entries", &interval]).await;
     let sequences = setting("LARGE_SEQUENCES").unwrap_or(SEQUENCES);
-    make_sequences(&world.url(1), sequences).await;
-    let watched = Watched::at_each(&world, 2);
+    create_sequences(&world.url(1), sequences).await;
+    let watched = RecordedLoad::at_each(&world, 2);
     // What the new node lacks is in the log no more.
     let leader = world.leader().await;
     wait_until_member(&world, leader, |leader| leader.snapshot_index.is_some()).await;
@@ -39,7 +39,7 @@ async fn a_new_node_gets_a_large_table_by_a_snapshot_and_then_votes_leads_and_re
         "{sequences} sequences: caught up after {:?}",
         begun.elapsed()
     );
-    tell_memory(&world);
+    print_memory(&world);
     assert_eq!(world.role(node).await, Some(MemberRole::Learner));
     assert!(world.log_of(node).contains("snapshot received"));
     let client = world.client();
@@ -57,5 +57,5 @@ async fn a_new_node_gets_a_large_table_by_a_snapshot_and_then_votes_leads_and_re
     world.all_ready().await;
     watched.lease_at(&world, node).await;
 
-    watched.leave(&world).await;
+    watched.stop_and_check(&world).await;
 }

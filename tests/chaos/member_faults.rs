@@ -14,7 +14,7 @@ use tokio::process::Command;
 
 use crate::members::{wait_a_moment, wait_until_done, wait_until_moved};
 use crate::settings::{program, setting};
-use crate::world::{PATIENCE, Watched, World, wait_until_not_ready};
+use crate::world::{RecordedLoad, TestCluster, WAIT_TIMEOUT, wait_until_not_ready};
 
 const SEED: u64 = 7;
 const ROUNDS: u64 = 4;
@@ -27,11 +27,11 @@ fn client_of(urls: impl IntoIterator<Item = String>) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_that_is_gone_is_not_made_a_voter_however_little_it_lacks() {
-    let mut world = World::new().await;
-    let node = world.cluster.join(PATIENCE).await.unwrap();
+async fn dead_learner_is_not_promoted_even_if_caught_up() {
+    let mut world = TestCluster::new().await;
+    let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
     world.all_ready().await;
-    world.wait_for_one_state().await;
+    world.wait_for_convergence().await;
     world.cluster.kill(&[node]).await.unwrap();
     let client = client_of(world.cluster.urls_without(node));
 
@@ -43,11 +43,11 @@ async fn a_learner_that_is_gone_is_not_made_a_voter_however_little_it_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_moves_while_the_leader_has_moved_is_found_again() {
-    let mut world = World::new().await;
-    let (leader, node) = (world.grow().await, world.grow().await);
+async fn member_reconnects_after_it_and_the_leader_change_address() {
+    let mut world = TestCluster::new().await;
+    let (leader, node) = (world.add_voter().await, world.add_voter().await);
     world.all_ready().await;
-    world.cluster.freeze(node, PATIENCE).await.unwrap();
+    world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     world.cluster.relocate(leader).await.unwrap();
     wait_until_moved(&world, leader, &world.url(leader)).await;
     let client = client_of(world.cluster.urls_without(node));
@@ -59,20 +59,20 @@ async fn a_member_that_moves_while_the_leader_has_moved_is_found_again() {
 
     wait_until_moved(&world, node, &world.url(node)).await;
     world.all_ready().await;
-    world.wait_for_one_state().await;
+    world.wait_for_convergence().await;
 }
 
 // Whoever is asked for is not who answers there. The third has entries that the two lack, so neither can lead, and knows of
 // neither where it is.
 #[tokio::test(flavor = "multi_thread")]
-async fn two_of_three_members_that_have_swapped_their_addresses_are_found_again() {
-    let mut world = World::new().await;
-    let watched = Watched::at_each(&world, 1);
+async fn members_reconnect_after_swapping_addresses() {
+    let mut world = TestCluster::new().await;
+    let watched = RecordedLoad::at_each(&world, 1);
     watched.wait_until_granted(20).await;
     let third = world.leader().await;
     let (one, other) = (third % 3 + 1, (third + 1) % 3 + 1);
     for node in [one, other] {
-        world.cluster.freeze(node, PATIENCE).await.unwrap();
+        world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     }
     let mut connection = Connection::open(&world.url(third)).await.unwrap();
     // No lease: the history would not know whose values these are.
@@ -87,15 +87,15 @@ async fn two_of_three_members_that_have_swapped_their_addresses_are_found_again(
     }
     world.all_ready().await;
     watched.wait_until_granted(20).await;
-    watched.leave(&world).await;
+    watched.stop_and_check(&world).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_that_stood_still_while_it_was_removed_ends_when_it_goes_on() {
-    let mut world = World::new().await;
-    let node = world.cluster.join(PATIENCE).await.unwrap();
+async fn learner_removed_while_paused_exits_on_resume() {
+    let mut world = TestCluster::new().await;
+    let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
     world.all_ready().await;
-    world.cluster.freeze(node, PATIENCE).await.unwrap();
+    world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     let client = client_of(world.cluster.urls_without(node));
 
     let removed = wait_until_done(&client, async |members| members.remove(node).await).await;
@@ -103,7 +103,7 @@ async fn a_learner_that_stood_still_while_it_was_removed_ends_when_it_goes_on() 
     assert!(removed);
     assert_eq!(client.members().list().await.unwrap().len(), 3);
     world.cluster.thaw(node).unwrap();
-    world.see_off(node).await;
+    world.expect_removed_exit(node).await;
 }
 
 /// Whether the last vote of a node that has ended is for somebody who then led, as its directory has it.
@@ -119,9 +119,9 @@ async fn has_voted_for_a_leader(data_dir: &Path) -> bool {
 
 // Raft dissertation, section 4.2.3: who does not know that it was removed would have itself voted for, in ever higher terms.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_removed_while_it_was_cut_off_ends_when_it_is_back_and_has_begun_no_term() {
-    let mut world = World::with_network(ClusterSize::Three).await;
-    let watched = Watched::at_each(&world, 1);
+async fn node_removed_while_partitioned_exits_without_starting_a_term() {
+    let mut world = TestCluster::with_network(ClusterSize::Three).await;
+    let watched = RecordedLoad::at_each(&world, 1);
     watched.wait_until_granted(20).await;
     // One that led would go on believing that it does.
     let gone = world.leader().await % 3 + 1;
@@ -136,17 +136,17 @@ async fn a_node_removed_while_it_was_cut_off_ends_when_it_is_back_and_has_begun_
 
     world.network().heal();
 
-    world.see_off(gone).await;
+    world.expect_removed_exit(gone).await;
     assert!(has_voted_for_a_leader(&data_dir).await, "it began a term");
     let refused =
         format!("peer refused peer={gone} error=node {gone} was removed from the cluster");
     let logs = others.map(|node| world.log_of(node));
     assert!(logs.iter().any(|log| log.contains(&refused)), "{logs:?}");
-    watched.leave(&world).await;
+    watched.stop_and_check(&world).await;
 }
 
 /// Has a node vote and not vote, in turns. Nobody else changes it, so what is done is found done.
-async fn change_to_and_fro(client: Client, node: u64, rounds: u64) {
+async fn promote_and_demote(client: Client, node: u64, rounds: u64) {
     for _ in 0..rounds {
         let promote = async |members: Members<'_>| members.promote(node).await;
         wait_until_done(&client, promote).await;
@@ -158,26 +158,30 @@ async fn change_to_and_fro(client: Client, node: u64, rounds: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_two_clients_change_at_once_is_done_and_stays_whoever_is_lost_meanwhile() {
+async fn concurrent_membership_changes_persist_across_node_failures() {
     let seed = setting("MEMBER_SEED").unwrap_or(SEED);
     let rounds = setting("MEMBER_ROUNDS").unwrap_or(ROUNDS);
     eprintln!("seed {seed}");
     let mut chance = StdRng::seed_from_u64(seed);
-    let mut world = World::new().await;
+    let mut world = TestCluster::new().await;
     let changed = [
-        world.cluster.join(PATIENCE).await.unwrap(),
-        world.cluster.join(PATIENCE).await.unwrap(),
+        world.cluster.join(WAIT_TIMEOUT).await.unwrap(),
+        world.cluster.join(WAIT_TIMEOUT).await.unwrap(),
     ];
     world.all_ready().await;
-    let watched = Watched::at_each(&world, 1);
-    let changes = changed.map(|node| change_to_and_fro(world.client(), node, rounds));
+    let watched = RecordedLoad::at_each(&world, 1);
+    let changes = changed.map(|node| promote_and_demote(world.client(), node, rounds));
     let mut changes = Box::pin(join_all(changes));
 
     let mut done = false;
     while !done {
         let troubles = async {
             let stands_still = world.leader().await;
-            world.cluster.freeze(stands_still, PATIENCE).await.unwrap();
+            world
+                .cluster
+                .freeze(stands_still, WAIT_TIMEOUT)
+                .await
+                .unwrap();
             for _ in 0..8 {
                 wait_a_moment(&mut chance).await;
             }
@@ -198,6 +202,6 @@ async fn what_two_clients_change_at_once_is_done_and_stays_whoever_is_lost_meanw
         }
     }
 
-    world.wait_for_one_state().await;
-    watched.leave(&world).await;
+    world.wait_for_convergence().await;
+    watched.stop_and_check(&world).await;
 }

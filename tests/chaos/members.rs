@@ -14,7 +14,7 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use crate::settings::setting;
-use crate::world::{PATIENCE, POLL_INTERVAL, Watched, World, p};
+use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, p};
 
 const SEED: u64 = 5;
 const ROUNDS: u64 = 1;
@@ -24,7 +24,7 @@ pub(crate) async fn wait_until_done(
     client: &Client,
     ask: impl AsyncFn(Members<'_>) -> Result<bool, ClientError>,
 ) -> bool {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match ask(client.members()).await {
             Ok(changed) => return changed,
@@ -35,8 +35,8 @@ pub(crate) async fn wait_until_done(
 }
 
 /// Asks for a vote that cannot be given until it is certain that nothing changed: on a busy machine an answer may be late.
-async fn wait_until_refused(client: &Client, node: u64) -> ClientError {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_until_rejected(client: &Client, node: u64) -> ClientError {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match client.members().promote(node).await.unwrap_err() {
             error @ ClientError::Unavailable { .. } => return error,
@@ -50,9 +50,9 @@ pub(crate) async fn wait_a_moment(chance: &mut StdRng) {
     sleep(Duration::from_millis(chance.random_range(0..60))).await;
 }
 
-impl World {
+impl TestCluster {
     async fn members(&self) -> Vec<MemberBody> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let listed = self.client().members().list().await;
             match listed {
@@ -69,15 +69,15 @@ impl World {
     }
 
     /// One more voter.
-    pub(crate) async fn grow(&mut self) -> u64 {
-        let node = self.cluster.join(PATIENCE).await.unwrap();
+    pub(crate) async fn add_voter(&mut self) -> u64 {
+        let node = self.cluster.join(WAIT_TIMEOUT).await.unwrap();
         let client = self.client();
         wait_until_done(&client, async |members| members.promote(node).await).await;
         node
     }
 
     /// Does this to the members while a node is killed, which is started again.
-    async fn under_fire(
+    async fn change_members_during_kill(
         &mut self,
         chance: &mut StdRng,
         ask: impl AsyncFn(Members<'_>) -> Result<bool, ClientError>,
@@ -93,10 +93,10 @@ impl World {
     }
 
     /// Waits for the end of a node that was removed, and sees why it ended.
-    pub(crate) async fn see_off(&mut self, node: u64) {
+    pub(crate) async fn expect_removed_exit(&mut self, node: u64) {
         // It may have been killed just then.
         self.cluster.start(&[node]).unwrap();
-        let ended = self.cluster.left(node, PATIENCE).await.unwrap();
+        let ended = self.cluster.left(node, WAIT_TIMEOUT).await.unwrap();
         let (status, line) = ended.unwrap();
         assert_eq!(status.code(), Some(1), "{line}");
         let told = format!("highwater: node {node} was removed from its cluster, as node ");
@@ -116,11 +116,11 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_grows_to_five_and_shrinks_to_three_while_nodes_are_killed() {
+async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
     let seed = setting("MEMBER_SEED").unwrap_or(SEED);
     let mut chance = StdRng::seed_from_u64(seed);
-    let mut world = World::new().await;
-    let mut watched = Watched::at_each(&world, 1);
+    let mut world = TestCluster::new().await;
+    let mut watched = RecordedLoad::at_each(&world, 1);
 
     for round in 0..setting("MEMBER_ROUNDS").unwrap_or(ROUNDS) {
         eprintln!(
@@ -131,10 +131,12 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_while_nodes_are_killed() {
             watched.wait_until_granted(20).await;
             let victim = *world.cluster.ids().choose(&mut chance).unwrap();
             world.cluster.kill(&[victim]).await.unwrap();
-            let node = world.cluster.join(PATIENCE).await.unwrap();
+            let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
             world.cluster.start(&[victim]).unwrap();
             world
-                .under_fire(&mut chance, async |members| members.promote(node).await)
+                .change_members_during_kill(&mut chance, async |members| {
+                    members.promote(node).await
+                })
                 .await;
             watched.add(format!("at-{node}"), (node, &[world.url(node)]));
         }
@@ -143,25 +145,25 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_while_nodes_are_killed() {
             watched.wait_until_granted(20).await;
             let node = *world.cluster.ids().choose(&mut chance).unwrap();
             world
-                .under_fire(&mut chance, async |members| members.remove(node).await)
+                .change_members_during_kill(&mut chance, async |members| members.remove(node).await)
                 .await;
-            world.see_off(node).await;
+            world.expect_removed_exit(node).await;
         }
         world.all_ready().await;
         world.assert_voters(&world.cluster.ids()).await;
-        world.wait_for_one_state().await;
+        world.wait_for_convergence().await;
     }
 
-    watched.leave(&world).await;
+    watched.stop_and_check(&world).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_votes_when_it_has_caught_up_and_not_before() {
-    let mut world = World::new().await;
-    let node = world.cluster.join(PATIENCE).await.unwrap();
+async fn learner_is_promoted_only_after_catching_up() {
+    let mut world = TestCluster::new().await;
+    let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
     world.all_ready().await;
     assert_eq!(world.role(node).await, Some(MemberRole::Learner));
-    world.cluster.freeze(node, PATIENCE).await.unwrap();
+    world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     let client = Client::builder()
         .nodes(world.cluster.urls_without(node))
         .deadline(Duration::from_secs(3))
@@ -171,7 +173,7 @@ async fn a_learner_votes_when_it_has_caught_up_and_not_before() {
         client.lease(&p(), RangeCount::ONE).await.unwrap();
     }
 
-    let error = wait_until_refused(&client, node).await;
+    let error = wait_until_rejected(&client, node).await;
 
     let what = format!("node {node} is to vote, and ");
     assert!(error.to_string().contains(&what), "{error}");
@@ -183,12 +185,12 @@ async fn a_learner_votes_when_it_has_caught_up_and_not_before() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_would_leave_too_few_is_refused_with_the_arithmetic() {
-    let mut world = World::new().await;
+async fn change_that_risks_quorum_is_rejected_with_counts() {
+    let mut world = TestCluster::new().await;
     let leader = world.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let (silent, other) = (others[0], others[1]);
-    world.cluster.freeze(silent, PATIENCE).await.unwrap();
+    world.cluster.freeze(silent, WAIT_TIMEOUT).await.unwrap();
     let client = Client::builder()
         .nodes(world.cluster.urls_without(silent))
         .build()
@@ -216,9 +218,9 @@ async fn what_would_leave_too_few_is_refused_with_the_arithmetic() {
     assert!(client.members().remove(silent).await.unwrap());
     assert!(!client.members().remove(silent).await.unwrap());
     world.cluster.thaw(silent).unwrap();
-    world.see_off(silent).await;
+    world.expect_removed_exit(silent).await;
     assert!(wait_until_done(&client, async |members| members.remove(leader).await).await);
-    world.see_off(leader).await;
+    world.expect_removed_exit(leader).await;
     let last = client.members().remove(other).await.unwrap_err();
     assert!(
         last.to_string().contains("that would leave no voter"),
@@ -228,30 +230,30 @@ async fn what_would_leave_too_few_is_refused_with_the_arithmetic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_node_is_replaced_and_ends_when_it_comes_back() {
-    let mut world = World::new().await;
-    let watched = Watched::at_each(&world, 1);
+async fn replaced_node_exits_when_restarted() {
+    let mut world = TestCluster::new().await;
+    let watched = RecordedLoad::at_each(&world, 1);
     watched.wait_until_granted(20).await;
     let dead = world.leader().await;
     world.cluster.kill(&[dead]).await.unwrap();
-    let new = world.cluster.join(PATIENCE).await.unwrap();
+    let new = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
     let client = world.client();
 
     let changed = wait_until_done(&client, async |members| members.replace(dead, new).await).await;
 
     assert!(changed);
     assert!(!client.members().replace(dead, new).await.unwrap(), "again");
-    world.see_off(dead).await;
+    world.expect_removed_exit(dead).await;
     world.assert_voters(&world.cluster.ids()).await;
     watched.wait_until_granted(20).await;
     world.all_ready().await;
-    watched.leave(&world).await;
+    watched.stop_and_check(&world).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_addresses_change_is_found_again_also_as_the_leader() {
-    let mut world = World::new().await;
-    let node = world.grow().await;
+async fn follower_or_leader_reconnects_after_address_change() {
+    let mut world = TestCluster::new().await;
+    let node = world.add_voter().await;
     for leads in [false, true] {
         if leads {
             let client = world.client();
@@ -266,12 +268,12 @@ async fn a_member_whose_addresses_change_is_found_again_also_as_the_leader() {
         let known = format!("http://{}", wait_until_moved(&world, node, &at).await.api);
         assert_eq!(known, at);
     }
-    world.wait_for_one_state().await;
+    world.wait_for_convergence().await;
 }
 
 /// Waits until all know that a node is reached there, and it follows.
-pub(crate) async fn wait_until_moved(world: &World, node: u64, url: &str) -> MemberBody {
-    let deadline = Instant::now() + PATIENCE;
+pub(crate) async fn wait_until_moved(world: &TestCluster, node: u64, url: &str) -> MemberBody {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let members = world.members().await;
         let found = members

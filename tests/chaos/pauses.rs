@@ -21,7 +21,7 @@ impl Pauses {
 
     /// Tells them where the script looks for them, and judges them where it says by what: median, 95th percentile and
     /// maximum in seconds.
-    pub(crate) fn tell(&self, what: &str, variable: &str) {
+    pub(crate) fn report(&self, what: &str, variable: &str) {
         if self.0.is_empty() {
             return;
         }
@@ -30,7 +30,7 @@ impl Pauses {
         for (name, seconds) in ["median", "p95", "worst"].iter().zip(found) {
             write!(text, " {name} {seconds:.3} s").unwrap();
         }
-        tell(&text);
+        report(&text);
         if let Some(limits) = setting::<String>(variable) {
             let limits = limits.split(',').map(|limit| limit.parse().unwrap());
             for (seconds, limit) in found.into_iter().zip(limits) {
@@ -42,7 +42,7 @@ impl Pauses {
 }
 
 /// Adds a line where the script looks for it.
-pub(crate) fn tell(text: &str) {
+pub(crate) fn report(text: &str) {
     if let Some(path) = setting::<PathBuf>("FAILOVER_SUMMARY") {
         let mut told = std::fs::read_to_string(&path).unwrap_or_default();
         writeln!(told, "{text}").unwrap();

@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
 use crate::settings::program;
-use crate::world::{PATIENCE, POLL_INTERVAL, Watched, World, p};
+use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, p};
 
 /// The binary with these arguments.
 fn highwater<S: AsRef<OsStr>>(arguments: &[S]) -> Command {
@@ -22,7 +22,7 @@ fn highwater<S: AsRef<OsStr>>(arguments: &[S]) -> Command {
 
 /// Runs a verb that succeeds.
 async fn run(arguments: &[&str]) {
-    let said = timeout(PATIENCE, highwater(arguments).output()).await;
+    let said = timeout(WAIT_TIMEOUT, highwater(arguments).output()).await;
     let said = said.unwrap().unwrap();
     let err = String::from_utf8_lossy(&said.stderr);
     assert!(said.status.success(), "{arguments:?}: {err}");
@@ -34,7 +34,7 @@ async fn wait_for_node(data_dir: &Path) -> (Child, String) {
     command.args(["--peer-listen", "127.0.0.1:0", "--data-dir"]);
     let command = command.arg(data_dir).stderr(Stdio::null());
     let node = command.spawn().unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Ok(text) = std::fs::read_to_string(data_dir.join("ready.json")) {
             let ready: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -49,10 +49,9 @@ async fn wait_for_node(data_dir: &Path) -> (Child, String) {
 }
 
 #[tokio::test]
-async fn over_the_lives_of_a_cluster_and_of_the_one_restored_from_its_backup_nothing_is_granted_twice()
- {
-    let mut world = World::new().await;
-    let mut watched = Watched::at_each(&world, 2);
+async fn restored_cluster_grants_no_duplicates() {
+    let mut world = TestCluster::new().await;
+    let mut watched = RecordedLoad::at_each(&world, 2);
     watched.wait_until_granted(200).await;
     let file = world.directory.path().join("p.backup");
     let data_dir = world.directory.path().join("restored");
@@ -63,7 +62,7 @@ async fn over_the_lives_of_a_cluster_and_of_the_one_restored_from_its_backup_not
     watched.wait_until_granted(200).await;
     world.cluster.kill(&[2]).await.unwrap();
     watched.wait_until_granted(200).await;
-    watched.rest().await;
+    watched.stop_workers().await;
     // What the operator knows: the highest id that was ever stored.
     let floor = format!("p={}", world.high().await);
     world.cluster.kill(&[1, 3]).await.unwrap();
@@ -74,7 +73,7 @@ async fn over_the_lives_of_a_cluster_and_of_the_one_restored_from_its_backup_not
         watched.add(format!("after-{number}"), (1, std::slice::from_ref(&url)));
     }
     watched.wait_until_granted(400).await;
-    watched.rest().await;
+    watched.stop_workers().await;
 
     let client = Client::builder().nodes([url]).build().unwrap();
     let high = client.show_sequence(&p()).await.unwrap().high;

@@ -10,10 +10,10 @@ use highwater::client::ListQuery;
 use serde_json::Value;
 
 use crate::settings::{program, setting};
-use crate::world::World;
+use crate::world::TestCluster;
 
 /// Seeds that found something, and what. When processes do what is not the seed's, so one run of it may find nothing again.
-const FOUND: [(u64, &str); 3] = [
+const REGRESSION_SEEDS: [(u64, &str); 3] = [
     (
         3,
         "the harness removed a member while another had no directory, and then took one of two; it harmed a node that was to be \
@@ -33,37 +33,39 @@ const SECONDS: u64 = 12;
 
 /// Which seeds run: the first, where nobody asks for others.
 fn seeds() -> Vec<u64> {
-    let found = FOUND.iter().take(setting("CHAOS_FOUND").unwrap_or(1));
+    let found = REGRESSION_SEEDS
+        .iter()
+        .take(setting("CHAOS_FOUND").unwrap_or(1));
     match setting("CHAOS_SEED") {
         Some(seed) => vec![seed],
         None => found.map(|(seed, _)| *seed).collect(),
     }
 }
 
-struct Ended {
+struct ChaosOutput {
     exit: Option<i32>,
     summary: Value,
-    told: String,
+    stderr: String,
 }
 
-fn chaos(arguments: &[&str]) -> Ended {
+fn chaos(arguments: &[&str]) -> ChaosOutput {
     ended(Command::new(program().path).arg("chaos").args(arguments))
 }
 
-fn ended(command: &mut Command) -> Ended {
+fn ended(command: &mut Command) -> ChaosOutput {
     let output = command.arg("--json").output().unwrap();
     let told = String::from_utf8(output.stderr).unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     eprintln!("{told}{text}");
-    Ended {
+    ChaosOutput {
         exit: output.status.code(),
         summary: serde_json::from_str(&text).unwrap_or_default(),
-        told,
+        stderr: told,
     }
 }
 
 #[test]
-fn whatever_fails_at_once_no_promise_is_broken_and_everybody_is_served_afterwards() {
+fn guarantees_hold_under_all_fault_kinds() {
     let seconds: u64 = setting("CHAOS_SECONDS").unwrap_or(SECONDS);
     for seed in seeds() {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos");
@@ -71,7 +73,7 @@ fn whatever_fails_at_once_no_promise_is_broken_and_everybody_is_served_afterward
         let mut script = Command::new(script);
         script.args(["--seed", &seed, "--duration", &duration]);
 
-        let Ended { exit, summary, .. } = ended(script.env("HIGHWATER_BIN", program().path));
+        let ChaosOutput { exit, summary, .. } = ended(script.env("HIGHWATER_BIN", program().path));
 
         assert_eq!(exit, Some(0));
         assert_eq!(summary["verdict"], "holds");
@@ -95,8 +97,8 @@ fn whatever_fails_at_once_no_promise_is_broken_and_everybody_is_served_afterward
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_somebody_else_breaks_is_leased_from_and_judged_and_left_as_it_was() {
-    let mut world = World::new().await;
+async fn target_mode_checks_external_cluster_and_cleans_up() {
+    let mut world = TestCluster::new().await;
     let urls = world.cluster.urls().join(",");
     let target = ["--target".to_owned(), urls];
     for sequence in [&[][..], &["--sequence".to_owned(), "p".to_owned()]] {
@@ -122,7 +124,7 @@ async fn a_cluster_that_somebody_else_breaks_is_leased_from_and_judged_and_left_
 }
 
 #[test]
-fn a_run_in_which_a_chosen_fault_does_not_happen_has_failed() {
+fn run_fails_if_a_selected_fault_never_happens() {
     let directory = tempfile::tempdir().unwrap();
     let kept = directory.path().join("kept");
     let faults = ["--faults", "kill-leader,isolate", "--duration", "1s"];
@@ -132,17 +134,17 @@ fn a_run_in_which_a_chosen_fault_does_not_happen_has_failed() {
     assert_eq!(ended.exit, Some(1));
     assert_eq!(ended.summary["verdict"], "harness_failure");
     let told = "kill-leader, isolate never happened: the run proves nothing about it";
-    assert!(ended.told.contains(told));
+    assert!(ended.stderr.contains(told));
 
     let ended = chaos(&["--faults", "kill,ring"]);
 
     assert_eq!(ended.exit, Some(1));
     let told = "ring cannot be had on this machine: it needs --nodes 5";
-    assert!(ended.told.contains(told));
+    assert!(ended.stderr.contains(told));
 }
 
 #[test]
-fn a_planted_duplicate_is_found_after_a_run_and_what_shows_it_is_kept() {
+fn injected_duplicate_is_detected_and_history_is_kept() {
     let directory = tempfile::tempdir().unwrap();
     let kept = directory.path().join("kept");
     let kept = kept.to_str().unwrap();
@@ -153,7 +155,7 @@ fn a_planted_duplicate_is_found_after_a_run_and_what_shows_it_is_kept() {
     assert_eq!(ended.exit, Some(10));
     assert_eq!(ended.summary["verdict"], "violated");
     // Of whichever sequence was leased from last.
-    assert!(ended.told.contains("I1: two grants of chaos-"));
+    assert!(ended.stderr.contains("I1: two grants of chaos-"));
     let verified = Command::new(program().path)
         .args(["verify", &format!("{kept}/history.ndjson")])
         .output()

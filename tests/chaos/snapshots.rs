@@ -10,31 +10,31 @@ use highwater::wire::MemberBody;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::crowd::{self, Crowd};
+use crate::crowd::{self, LeaseLoad};
 use crate::settings::setting;
-use crate::world::{PATIENCE, POLL_INTERVAL, Watched, World};
+use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT};
 
 /// As often as nodes can be told to, so that there is one at every moment.
 const SETTINGS: [&str; 3] = ["--snapshot-entries", "100", "--auto-create"];
 /// The most leases of one request.
 const LEASES_MAX: usize = 256;
 /// Who make the sequences.
-const MAKERS: usize = 8;
+const CREATORS: usize = 8;
 /// Longer than a node takes to write a snapshot of its own.
 const ARRIVING_MIN: Duration = Duration::from_millis(300);
 
 /// Nodes with so many sequences, each of which adds some 80 bytes to a snapshot.
-async fn world_with_sequences(count: usize) -> World {
-    let world = World::with_network_and(ClusterSize::Three, &SETTINGS).await;
-    make_sequences(&world.url(1), count).await;
+async fn cluster_with_sequences(count: usize) -> TestCluster {
+    let world = TestCluster::with_network_and(ClusterSize::Three, &SETTINGS).await;
+    create_sequences(&world.url(1), count).await;
     world
 }
 
 /// Has so many sequences made by leases: of all ways the quickest.
-pub(crate) async fn make_sequences(url: &str, count: usize) {
+pub(crate) async fn create_sequences(url: &str, count: usize) {
     let names: Vec<String> = (0..count).map(|number| format!("s{number}")).collect();
     let mut making = JoinSet::new();
-    for names in names.chunks(count.div_ceil(MAKERS).max(1)) {
+    for names in names.chunks(count.div_ceil(CREATORS).max(1)) {
         making.spawn(lease_from_all(url.to_owned(), names.to_vec()));
     }
     making.join_all().await;
@@ -61,12 +61,12 @@ fn slow(bytes_per_second: u64) -> FlowFault {
 
 /// Waits until the leader says this of the node, and tells how it is then.
 pub(crate) async fn wait_until_member(
-    world: &World,
+    world: &TestCluster,
     node: u64,
     is_so: impl Fn(&MemberBody) -> bool,
 ) -> MemberBody {
     let client = world.client();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let shown = client.cluster().await.unwrap();
         let mut members = shown.members.iter();
@@ -81,11 +81,11 @@ pub(crate) async fn wait_until_member(
 
 // databendlabs/openraft#1706: the log above the snapshot is purged while that is on its way, so that the next one has to be sent.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_far_behind_catches_up_over_a_slow_link_while_the_others_serve() {
-    let mut world = world_with_sequences(setting("SNAPSHOT_SEQUENCES").unwrap_or(10_000)).await;
+async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
+    let mut world = cluster_with_sequences(setting("SNAPSHOT_SEQUENCES").unwrap_or(10_000)).await;
     let leader = world.leader().await;
     let behind = leader % 3 + 1;
-    let crowd = Crowd::at(&world.cluster.urls_without(behind), 1);
+    let crowd = LeaseLoad::start(&world.cluster.urls_without(behind), 1);
     world.cluster.kill(&[behind]).await.unwrap();
     let left = wait_until_member(&world, leader, |member| member.snapshot_index.is_some()).await;
     let missed = left.match_index.unwrap() + setting("SNAPSHOT_MISSED_ENTRIES").unwrap_or(500);
@@ -104,40 +104,40 @@ async fn a_follower_far_behind_catches_up_over_a_slow_link_while_the_others_serv
     eprintln!("caught up after {:?}", begun.elapsed());
     crowd.wait_until_granted(100).await;
 
-    let taken = crowd.leave().await;
+    let taken = crowd.stop().await;
     world.check(crowd::values(&taken)).await;
 }
 
 // Nothing is answered while an append arrives, and a connection on which nothing comes is cut.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_lacks_large_entries_catches_up_over_a_slow_link() {
-    let mut world = World::with_network_and(ClusterSize::Three, &["--auto-create"]).await;
+async fn follower_catches_up_on_large_entries_over_slow_link() {
+    let mut world = TestCluster::with_network_and(ClusterSize::Three, &["--auto-create"]).await;
     let leader = world.leader().await;
     let behind = leader % 3 + 1;
     world.cluster.kill(&[behind]).await.unwrap();
-    make_sequences(&world.url(leader), 50_000).await;
+    create_sequences(&world.url(leader), 50_000).await;
 
     world.network().set_to(behind, slow(200_000));
     world.cluster.start_all().unwrap();
     let caught_up = |member: &MemberBody| member.lag == Some(0);
     wait_until_member(&world, behind, caught_up).await;
 
-    world.wait_for_one_state().await;
+    world.wait_for_convergence().await;
 }
 
 /// The snapshots in a node's directory.
-pub(crate) struct Files {
+pub(crate) struct SnapshotFiles {
     directory: PathBuf,
 }
 
-impl Files {
-    pub(crate) fn of(world: &World, node: u64) -> Self {
+impl SnapshotFiles {
+    pub(crate) fn of(world: &TestCluster, node: u64) -> Self {
         let directory = world.cluster.data_dir(node).unwrap().join("snapshots");
         Self { directory }
     }
 
     /// Those with this extension, and their bytes. What goes while it is looked at is not there.
-    fn with(&self, extension: &str) -> BTreeMap<PathBuf, u64> {
+    fn with_extension(&self, extension: &str) -> BTreeMap<PathBuf, u64> {
         let entries = std::fs::read_dir(&self.directory).unwrap();
         let paths = entries.map(|entry| entry.unwrap().path());
         paths
@@ -147,19 +147,19 @@ impl Files {
     }
 
     /// Whether one is being written.
-    pub(crate) fn is_one_unfinished(&self) -> bool {
-        !self.with("new").is_empty()
+    pub(crate) fn has_unfinished(&self) -> bool {
+        !self.with_extension("new").is_empty()
     }
 
     fn whole(&self) -> BTreeMap<PathBuf, u64> {
-        self.with("snapshot")
+        self.with_extension("snapshot")
     }
 
     /// Those of which so much is there, beside a whole one of about their size.
     fn unfinished(&self, percent: u64) -> impl Iterator<Item = PathBuf> {
         let whole = self.whole().into_values().max().unwrap_or(0);
         let enough = move |bytes| 0 < bytes && whole * percent / 100 <= bytes;
-        let files = self.with("new").into_iter();
+        let files = self.with_extension("new").into_iter();
         files.filter_map(move |(path, bytes)| enough(bytes).then_some(path))
     }
 
@@ -182,7 +182,7 @@ impl Files {
     }
 
     async fn wait_until(&self, mut is_so: impl FnMut(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !is_so(self) {
             assert!(Instant::now() < deadline, "{}", self.directory.display());
             sleep(Duration::from_millis(1)).await;
@@ -207,25 +207,30 @@ impl Phase {
     const ALL: [Self; 4] = [Self::Built, Self::Sent, Self::Received, Self::Installed];
 
     /// Kills the node as soon as so much of the snapshot is there, and says whether it was hit then.
-    async fn hit(self, world: &mut World, watched: &Watched, percent: u64) -> bool {
+    async fn kill_node(
+        self,
+        world: &mut TestCluster,
+        watched: &RecordedLoad,
+        percent: u64,
+    ) -> bool {
         let leader = world.leader().await;
         if matches!(self, Self::Built) {
             // At a leader, and at a follower that builds its own.
             let builder = if percent < 50 { leader } else { leader % 3 + 1 };
-            let files = Files::of(world, builder);
+            let files = SnapshotFiles::of(world, builder);
             files.wait_until_unfinished(percent).await;
             world.cluster.kill(&[builder]).await.unwrap();
-            return files.is_one_unfinished();
+            return files.has_unfinished();
         }
         let behind = leader % 3 + 1;
         fall_behind(world, watched, behind).await;
-        let files = Files::of(world, behind);
+        let files = SnapshotFiles::of(world, behind);
         let before = files.whole();
         match self {
             Self::Built | Self::Received => {
                 files.wait_until_arrived(percent).await;
                 world.cluster.kill(&[behind]).await.unwrap();
-                files.is_one_unfinished()
+                files.has_unfinished()
             }
             Self::Sent => {
                 files.wait_until_arrived(percent).await;
@@ -251,7 +256,7 @@ fn purged(member: &MemberBody) -> Option<u64> {
 }
 
 /// Stops this node until what it lacks is purged, and starts it where only a snapshot brings it back, slowly.
-async fn fall_behind(world: &mut World, watched: &Watched, node: u64) {
+async fn fall_behind(world: &mut TestCluster, watched: &RecordedLoad, node: u64) {
     world.cluster.kill(&[node]).await.unwrap();
     watched.wait_until_granted(1).await;
     let leader = world.leader().await;
@@ -263,7 +268,7 @@ async fn fall_behind(world: &mut World, watched: &Watched, node: u64) {
     })
     .await;
     // About two seconds for whatever there is to send.
-    let bytes = Files::of(world, leader).whole().into_values().max();
+    let bytes = SnapshotFiles::of(world, leader).whole().into_values().max();
     world.network().set_to(node, slow(bytes.unwrap() / 2));
     world.cluster.start(&[node]).unwrap();
 }
@@ -271,17 +276,16 @@ async fn fall_behind(world: &mut World, watched: &Watched, node: u64) {
 // databendlabs/openraft#753, rqlite/rqlite#2759, canonical/raft#199: whoever is killed with half a snapshot starts again by itself,
 // and holds what the others hold.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_are_killed_while_a_snapshot_is_built_sent_or_installed_start_again_with_one_state()
- {
-    let mut world = world_with_sequences(1_000).await;
-    let watched = Watched::at_each(&world, 1);
+async fn nodes_converge_after_kills_in_each_snapshot_phase() {
+    let mut world = cluster_with_sequences(1_000).await;
+    let watched = RecordedLoad::at_each(&world, 1);
     for round in 0..setting("SNAPSHOT_KILLS").unwrap_or(4) {
         let phase = Phase::ALL[round % Phase::ALL.len()];
         // Another point of it each time.
         let percent = u64::try_from(round * 37 % 100).unwrap();
         let mut tries = 0;
         loop {
-            let hit = phase.hit(&mut world, &watched, percent).await;
+            let hit = phase.kill_node(&mut world, &watched, percent).await;
             world.network().heal();
             world.restart().await;
             tries += 1;
@@ -296,5 +300,5 @@ async fn nodes_that_are_killed_while_a_snapshot_is_built_sent_or_installed_start
         }
     }
 
-    watched.leave(&world).await;
+    watched.stop_and_check(&world).await;
 }

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use crate::world::{PATIENCE, POLL_INTERVAL};
+use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// A program on a terminal of 80 columns and 24 rows.
 pub(crate) struct Terminal {
     child: Child,
     keys: ChildStdin,
-    sight: Arc<Mutex<Sight>>,
+    sight: Arc<Mutex<Screen>>,
     reader: Option<JoinHandle<()>>,
 }
 
@@ -29,13 +29,13 @@ impl Terminal {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let sight = Arc::new(Mutex::new(Sight::default()));
+        let sight = Arc::new(Mutex::new(Screen::default()));
         let seen = Arc::clone(&sight);
         let mut output = child.stdout.take().unwrap();
         let reader = thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok(length @ 1..) = output.read(&mut bytes) {
-                seen.lock().unwrap().take(&bytes[..length]);
+                seen.lock().unwrap().feed(&bytes[..length]);
             }
         });
         let keys = child.stdin.take().unwrap();
@@ -54,13 +54,13 @@ impl Terminal {
     }
 
     /// What stands there now, and all lines of before and after it.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&Sight) -> T) -> T {
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&Screen) -> T) -> T {
         look(&self.sight.lock().unwrap())
     }
 
     /// Waits until there is something to be seen.
-    pub(crate) fn wait_for<T>(&self, what: &str, see: impl Fn(&Sight) -> Option<T>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+    pub(crate) fn wait_for<T>(&self, what: &str, see: impl Fn(&Screen) -> Option<T>) -> T {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(seen) = self.look(&see) {
                 return seen;
@@ -72,7 +72,7 @@ impl Terminal {
     }
 
     /// Waits until the program ends, and tells how, and what was seen last.
-    pub(crate) fn ended(&mut self) -> (ExitStatus, Sight) {
+    pub(crate) fn ended(&mut self) -> (ExitStatus, Screen) {
         let status = self.child.wait().unwrap();
         if let Some(reader) = self.reader.take() {
             reader.join().unwrap();
@@ -91,7 +91,7 @@ impl Drop for Terminal {
 
 /// What there is to be seen. It knows as much of a terminal's language as a full screen needs.
 #[derive(Debug, Default)]
-pub(crate) struct Sight {
+pub(crate) struct Screen {
     /// What was written outside of the full screen.
     pub(crate) lines: String,
     /// Whether a program has all of the screen.
@@ -101,10 +101,10 @@ pub(crate) struct Sight {
     row: usize,
     column: usize,
     /// The beginning of a letter, or of a sequence of control.
-    begun: Vec<u8>,
+    partial: Vec<u8>,
 }
 
-impl Sight {
+impl Screen {
     /// The full screen, line by line.
     pub(crate) fn screen(&self) -> String {
         let line = |row: &Vec<char>| row.iter().collect::<String>().trim_end().to_owned() + "\n";
@@ -118,22 +118,22 @@ impl Sight {
         row.map(str::to_owned)
     }
 
-    fn take(&mut self, bytes: &[u8]) {
+    fn feed(&mut self, bytes: &[u8]) {
         for byte in bytes {
-            self.begun.push(*byte);
-            match self.begun.as_slice() {
+            self.partial.push(*byte);
+            match self.partial.as_slice() {
                 [0x1b] | [0x1b, b'['] => {}
                 [0x1b, b'[', .., 0x40..=0x7e] => {
-                    let sequence = String::from_utf8(self.begun[2..].to_owned()).unwrap();
-                    self.obey(&sequence);
-                    self.begun.clear();
+                    let sequence = String::from_utf8(self.partial[2..].to_owned()).unwrap();
+                    self.apply_escape(&sequence);
+                    self.partial.clear();
                 }
                 [0x1b, b'[', ..] => {}
-                [0x1b, ..] => self.begun.clear(),
+                [0x1b, ..] => self.partial.clear(),
                 letter => {
                     if let Ok(letter) = std::str::from_utf8(letter) {
                         let letter = letter.chars().next().unwrap();
-                        self.begun.clear();
+                        self.partial.clear();
                         self.write(letter);
                     }
                 }
@@ -141,7 +141,7 @@ impl Sight {
         }
     }
 
-    fn obey(&mut self, sequence: &str) {
+    fn apply_escape(&mut self, sequence: &str) {
         let (arguments, verb) = sequence.split_at(sequence.len() - 1);
         match (verb, arguments) {
             ("h" | "l", "?1049") => self.is_full_screen = verb == "h",

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::settings::{program, setting};
-use crate::world::{PATIENCE, POLL_INTERVAL, Watched, World};
+use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT};
 
 /// The feature level that came with imports.
 const IMPORTS: u64 = 2;
@@ -27,7 +27,7 @@ fn older() -> Program {
     older
 }
 
-async fn ask(url: &str, (method, path): (&str, &str), body: &str) -> (u16, Value) {
+async fn request(url: &str, (method, path): (&str, &str), body: &str) -> (u16, Value) {
     let mut connection = Connection::open(url).await.unwrap();
     let answer = connection.ask(method, path, body).await.unwrap();
     (answer.status, serde_json::from_slice(&answer.body).unwrap())
@@ -36,22 +36,22 @@ async fn ask(url: &str, (method, path): (&str, &str), body: &str) -> (u16, Value
 /// Imports a mark at this node.
 async fn import(url: &str) -> (u16, Value) {
     let body = json!([{ "sequence": "imported", "at_least": 5000 }]).to_string();
-    ask(url, ("POST", "/v1/sequences?timeout=30s"), &body).await
+    request(url, ("POST", "/v1/sequences?timeout=30s"), &body).await
 }
 
 /// The feature level in use, and what each member knows.
 async fn levels(url: &str) -> (u64, Vec<u64>) {
-    let (_, shown) = ask(url, ("GET", "/v1/cluster"), "").await;
+    let (_, shown) = request(url, ("GET", "/v1/cluster"), "").await;
     let members = shown["members"].as_array().unwrap().iter();
     let known = members.map(|member| member["feature_level_max"].as_u64().unwrap());
     (shown["feature_level"].as_u64().unwrap(), known.collect())
 }
 
 /// Waits until every member has said what it knows.
-async fn wait_until_all_say(url: &str) {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_until_levels_reported(url: &str) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let (_, shown) = ask(url, ("GET", "/v1/cluster"), "").await;
+        let (_, shown) = request(url, ("GET", "/v1/cluster"), "").await;
         let mut members = shown["members"].as_array().unwrap().iter();
         if members.all(|member| member["feature_level_max"].is_u64()) {
             return;
@@ -62,8 +62,12 @@ async fn wait_until_all_say(url: &str) {
 }
 
 /// Ends the node, and starts it by this program.
-async fn restart_by(world: &mut World, node: u64, (program, settings): (Program, &[&str])) {
-    let ended = world.cluster.terminate(&[node], PATIENCE).await.unwrap();
+async fn restart_with(world: &mut TestCluster, node: u64, (program, settings): (Program, &[&str])) {
+    let ended = world
+        .cluster
+        .terminate(&[node], WAIT_TIMEOUT)
+        .await
+        .unwrap();
     assert!(ended.iter().all(std::process::ExitStatus::success));
     world.cluster.start_by(program);
     world.cluster.serve_with(settings);
@@ -72,21 +76,21 @@ async fn restart_by(world: &mut World, node: u64, (program, settings): (Program,
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
-    let mut world = World::of(older(), BEFORE_IMPORTS).await;
+    let mut world = TestCluster::with_program(older(), BEFORE_IMPORTS).await;
     let urls = world.cluster.urls();
-    wait_until_all_say(&urls[0]).await;
+    wait_until_levels_reported(&urls[0]).await;
     let (_, known) = levels(&urls[0]).await;
     eprintln!("feature levels before: {known:?}");
-    let mut watched = Watched::at_each(&world, 0);
+    let mut watched = RecordedLoad::at_each(&world, 0);
     for number in 0..WORKERS {
         watched.add(format!("w{number}"), (1, &urls));
     }
     watched.wait_until_granted(100).await;
 
     for node in 1..=3 {
-        restart_by(&mut world, node, (program(), &[])).await;
+        restart_with(&mut world, node, (program(), &[])).await;
         world.all_ready().await;
-        wait_until_all_say(&world.url(node)).await;
+        wait_until_levels_reported(&world.url(node)).await;
         watched.wait_until_granted(100).await;
         let (status, body) = import(&world.url(node)).await;
         eprintln!("node {node} is upgraded, and an import there is {status}: {body}");
@@ -106,8 +110,8 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     eprintln!("feature levels after: {in_use} in use, {known:?}");
     assert!(IMPORTS <= in_use && known.iter().all(|level| in_use <= *level));
     // Once the feature is in use, a rollback is refused.
-    restart_by(&mut world, 3, (older(), BEFORE_IMPORTS)).await;
-    let died = world.cluster.all_ready(PATIENCE).await.unwrap_err();
+    restart_with(&mut world, 3, (older(), BEFORE_IMPORTS)).await;
+    let died = world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap_err();
     eprintln!("{died}");
     let line =
         format!("the cluster is at feature level {in_use}, and this node knows levels up to");
@@ -120,6 +124,6 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     world.cluster.serve_with(&[]);
     world.restart().await;
     watched.wait_until_granted(100).await;
-    let seen = watched.leave(&world).await;
+    let seen = watched.stop_and_check(&world).await;
     assert_eq!(seen.not_granted(), 0);
 }

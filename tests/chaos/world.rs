@@ -20,17 +20,17 @@ use tokio_util::sync::CancellationToken;
 use crate::settings::program;
 
 /// Longer than anything takes on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a condition is looked at again.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Nodes with the sequence `p`.
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     pub(crate) cluster: LocalCluster,
     pub(crate) directory: tempfile::TempDir,
 }
 
-impl World {
+impl TestCluster {
     /// Three nodes.
     pub(crate) async fn new() -> Self {
         Self::with(&[]).await
@@ -51,11 +51,11 @@ impl World {
 
     /// The same, started with these settings.
     pub(crate) async fn with(settings: &[&str]) -> Self {
-        Self::of(program(), settings).await
+        Self::with_program(program(), settings).await
     }
 
     /// The same, of this program.
-    pub(crate) async fn of(program: Program, settings: &[&str]) -> Self {
+    pub(crate) async fn with_program(program: Program, settings: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program);
         let mut cluster = cluster.unwrap();
@@ -106,7 +106,7 @@ impl World {
     }
 
     pub(crate) async fn leader(&mut self) -> u64 {
-        self.cluster.leader(PATIENCE).await.unwrap()
+        self.cluster.leader(WAIT_TIMEOUT).await.unwrap()
     }
 
     pub(crate) async fn restart(&mut self) {
@@ -115,7 +115,7 @@ impl World {
     }
 
     pub(crate) async fn all_ready(&mut self) {
-        self.cluster.all_ready(PATIENCE).await.unwrap();
+        self.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     }
 
     /// The mark of the sequence.
@@ -127,7 +127,7 @@ impl World {
     /// Each request got one value, no value is missing, and all nodes hold one state.
     pub(crate) async fn check(&self, values: Vec<u64>) {
         self.check_values(values).await;
-        self.wait_for_one_state().await;
+        self.wait_for_convergence().await;
     }
 
     /// The same, where a node lacks the state.
@@ -139,7 +139,7 @@ impl World {
     }
 
     /// Tells what each node says of itself and of the others.
-    async fn tell(&self) {
+    async fn print_status(&self) {
         for (url, path) in self
             .cluster
             .urls()
@@ -157,13 +157,13 @@ impl World {
         }
     }
 
-    pub(crate) async fn wait_for_one_state(&self) {
-        wait_for_one_state(&self.client(), PATIENCE).await;
+    pub(crate) async fn wait_for_convergence(&self) {
+        wait_for_convergence(&self.client(), WAIT_TIMEOUT).await;
     }
 }
 
 /// Waits until every node has applied the same entries; all must hold the same state then (I8). Tells its hash.
-pub(crate) async fn wait_for_one_state(client: &Client, within: Duration) -> String {
+pub(crate) async fn wait_for_convergence(client: &Client, within: Duration) -> String {
     let deadline = Instant::now() + within;
     loop {
         let shown = client.cluster().await.unwrap();
@@ -180,7 +180,7 @@ pub(crate) async fn wait_for_one_state(client: &Client, within: Duration) -> Str
     }
 }
 
-impl Drop for World {
+impl Drop for TestCluster {
     /// What went wrong is in the logs.
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -195,7 +195,7 @@ pub(crate) fn p() -> SequenceName {
 }
 
 /// Workers that lease until told to stop, and a history of all that they saw.
-pub(crate) struct Watched {
+pub(crate) struct RecordedLoad {
     path: PathBuf,
     stop: CancellationToken,
     progress: Arc<Progress>,
@@ -205,13 +205,13 @@ pub(crate) struct Watched {
 }
 
 /// What they saw.
-pub(crate) struct Seen {
+pub(crate) struct RecordedHistory {
     lines: Vec<Line>,
 }
 
-impl Watched {
+impl RecordedLoad {
     /// So many at each node, of which each asks no other.
-    pub(crate) fn at_each(world: &World, workers: usize) -> Self {
+    pub(crate) fn at_each(world: &TestCluster, workers: usize) -> Self {
         let urls = world.cluster.urls();
         let mut watched = Self::new(world.directory.path());
         for (id, url) in (1..).zip(urls.chunks(1)) {
@@ -254,7 +254,7 @@ impl Watched {
     /// Waits for so many more grants.
     pub(crate) async fn wait_until_granted(&self, more: u64) {
         let enough = self.progress.grants() + more;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.progress.grants() < enough {
             assert!(Instant::now() < deadline, "grants do not go on");
             sleep(POLL_INTERVAL).await;
@@ -262,29 +262,29 @@ impl Watched {
     }
 
     /// Has one value leased at this node, however often it takes to ask.
-    pub(crate) async fn lease_at(&self, world: &World, node: u64) {
+    pub(crate) async fn lease_at(&self, world: &TestCluster, node: u64) {
         let name = format!("once-{node}");
         let nodes = (node, &[world.url(node)][..]);
         let worker = Worker::new(name, nodes, &p(), &self.lines).unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while let Err(error) = worker.lease(RangeCount::ONE).await {
             if deadline < Instant::now() {
-                world.tell().await;
+                world.print_status().await;
                 panic!("node {node}: {error}");
             }
         }
     }
 
     /// Ends it, and has every guarantee checked.
-    pub(crate) async fn leave(mut self, world: &World) -> Seen {
-        self.rest().await;
+    pub(crate) async fn stop_and_check(mut self, world: &TestCluster) -> RecordedHistory {
+        self.stop_workers().await;
         let seen = self.check(world.high().await).await;
-        world.wait_for_one_state().await;
+        world.wait_for_convergence().await;
         seen
     }
 
     /// Has nobody lease any more, until more are added.
-    pub(crate) async fn rest(&mut self) {
+    pub(crate) async fn stop_workers(&mut self) {
         self.stop.cancel();
         while let Some(ended) = self.leasing.join_next().await {
             ended.unwrap().unwrap();
@@ -293,7 +293,7 @@ impl Watched {
     }
 
     /// Has every guarantee checked, of a sequence whose mark is this at last.
-    pub(crate) async fn check(mut self, high: u64) -> Seen {
+    pub(crate) async fn check(mut self, high: u64) -> RecordedHistory {
         let high = Some(high);
         let last = shown(Operation::FinalRead(Mark {
             high,
@@ -307,13 +307,13 @@ impl Watched {
         assert_eq!(report.verdict(), Verdict::Holds, "{report:#?}");
         let file = std::fs::File::open(&self.path).unwrap();
         let lines = read_history(std::io::BufReader::new(file));
-        Seen {
+        RecordedHistory {
             lines: lines.map(|read| read.unwrap().1).collect(),
         }
     }
 }
 
-impl Seen {
+impl RecordedHistory {
     /// What was asked and not granted.
     pub(crate) fn not_granted(&self) -> usize {
         let leases = self.lines.iter().filter(|line| line.lease().is_some());
@@ -346,14 +346,14 @@ fn shown(operation: Operation) -> Line {
 }
 
 /// A proxy in front of this node's API.
-pub(crate) async fn proxy_before(url: &str) -> Proxy {
+pub(crate) async fn start_proxy(url: &str) -> Proxy {
     let to = url.strip_prefix("http://").unwrap().parse().unwrap();
     Proxy::start(to).await.unwrap()
 }
 
 /// Waits until this node is ready.
 pub(crate) async fn wait_until_ready(url: &str) {
-    let deadline = Instant::now() + PATIENCE * 10;
+    let deadline = Instant::now() + WAIT_TIMEOUT * 10;
     loop {
         if let Ok(mut connection) = Connection::open(url).await
             && let Ok(answer) = connection.ask("GET", "/readyz", "").await
@@ -368,7 +368,7 @@ pub(crate) async fn wait_until_ready(url: &str) {
 
 /// Waits until a node says that it is not ready.
 pub(crate) async fn wait_until_not_ready(url: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let mut connection = Connection::open(url).await.unwrap();
         let answer = connection.ask("GET", "/readyz", "").await.unwrap();

@@ -3,14 +3,14 @@
 use highwater::chaos::Connection;
 use serde_json::Value;
 
-use crate::node::{Node, serve, wait_until_ready, with};
-use crate::world::{PATIENCE, send};
+use crate::node::{Node, serve_args, wait_until_ready, with_args};
+use crate::world::{WAIT_TIMEOUT, send};
 
 #[tokio::test]
-async fn what_looks_after_the_cluster_is_served_at_the_admin_address_and_nowhere_else() {
+async fn admin_endpoints_are_served_only_on_admin_address() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
-    let arguments = with(serve(&data_dir), &["--admin-listen", "127.0.0.1:0"]);
+    let arguments = with_args(serve_args(&data_dir), &["--admin-listen", "127.0.0.1:0"]);
     let _node = Node::start(&directory.path().join("log"), arguments);
     let workers = wait_until_ready(&data_dir).await;
     let ready = std::fs::read(data_dir.join("ready.json")).unwrap();
@@ -45,6 +45,6 @@ async fn what_looks_after_the_cluster_is_served_at_the_admin_address_and_nowhere
     let mut worker = Connection::open(&workers).await.unwrap();
     let lease = worker.ask("POST", "/v1/sequences/p/leases", "").await;
     assert_eq!(lease.unwrap().status, 201);
-    let oldest = tokio::time::timeout(PATIENCE, connections[0].receive()).await;
+    let oldest = tokio::time::timeout(WAIT_TIMEOUT, connections[0].receive()).await;
     assert!(oldest.unwrap().is_err(), "it has made room");
 }

@@ -15,8 +15,10 @@ use tokio::net::TcpStream;
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::node::{assert_refused, ended, misuse, started};
-use crate::world::{Answer, PATIENCE, POLL_INTERVAL, client, program, send, sequence};
+use crate::node::{assert_fails_with, highwater_command, run_to_exit, usage_failure};
+use crate::world::{
+    HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, client, create_sequence, program, send,
+};
 
 const TEXT: &[&str] = &["accept: text/plain"];
 
@@ -34,21 +36,21 @@ impl Agent {
     }
 
     async fn spawn(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
-        let mut child = started(arguments).spawn().unwrap();
+        let mut child = highwater_command(arguments).spawn().unwrap();
         let mut address = String::new();
         let mut out = BufReader::new(child.stdout.take().unwrap());
-        let read = timeout(PATIENCE, out.read_line(&mut address)).await;
+        let read = timeout(WAIT_TIMEOUT, out.read_line(&mut address)).await;
         read.expect("it tells where it listens").unwrap();
         let address = address.trim().to_owned();
         Self { child, address }
     }
 
     /// On a free port.
-    async fn of(cluster: &LocalCluster) -> Self {
+    async fn for_cluster(cluster: &LocalCluster) -> Self {
         Self::start(&cluster.urls(), &["--listen", "127.0.0.1:0"]).await
     }
 
-    async fn post(&self, path: &str, body: &str, headers: &[&str]) -> Answer {
+    async fn post(&self, path: &str, body: &str, headers: &[&str]) -> HttpResponse {
         let url = format!("{}/v1/sequences/{path}", self.address);
         send("POST", &url, body, headers).await
     }
@@ -61,7 +63,7 @@ impl Agent {
         answer.text.lines().map(|id| id.parse().unwrap()).collect()
     }
 
-    async fn ready(&self) -> Answer {
+    async fn ready(&self) -> HttpResponse {
         send("GET", &format!("{}/readyz", self.address), "", &[]).await
     }
 
@@ -72,7 +74,7 @@ impl Agent {
         let mut said = String::new();
         let mut errors = self.child.stderr.take().unwrap();
         errors.read_to_string(&mut said).await.unwrap();
-        let ended = timeout(PATIENCE, self.child.wait()).await;
+        let ended = timeout(WAIT_TIMEOUT, self.child.wait()).await;
         (said, ended.expect("it ends").unwrap().code())
     }
 }
@@ -81,16 +83,16 @@ impl Agent {
 async fn one_node(directory: &Path) -> LocalCluster {
     let mut cluster = LocalCluster::create(directory, ClusterSize::One, program()).unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
-    sequence(&cluster, "p").await;
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    create_sequence(&cluster, "p").await;
     cluster
 }
 
 #[tokio::test]
-async fn programs_get_values_as_text_or_json_and_how_many_they_say() {
+async fn serves_requested_count_as_text_or_json() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;
-    let agent = Agent::of(&cluster).await;
+    let agent = Agent::for_cluster(&cluster).await;
 
     assert_eq!(agent.post("p/next", "", TEXT).await.text, "1\n");
     assert_eq!(agent.post("p/next?count=2", "", TEXT).await.text, "2\n3\n");
@@ -111,10 +113,10 @@ async fn programs_get_values_as_text_or_json_and_how_many_they_say() {
 }
 
 #[tokio::test]
-async fn an_agent_that_is_told_to_end_does_not_wait_for_half_a_request() {
+async fn shutdown_does_not_wait_for_partial_request() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;
-    let agent = Agent::of(&cluster).await;
+    let agent = Agent::for_cluster(&cluster).await;
     assert_eq!(agent.next("p", 1).await, [1]);
     let address = agent.address.trim_start_matches("http://");
     let mut half = TcpStream::connect(address).await.unwrap();
@@ -133,13 +135,13 @@ async fn an_agent_that_is_told_to_end_does_not_wait_for_half_a_request() {
 }
 
 #[tokio::test]
-async fn ids_of_a_sequence_past_2_to_53_are_strings_of_whichever_size() {
+async fn ids_are_strings_when_max_value_exceeds_2_pow_53() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;
     let url = format!("{}/v1/sequences/large", cluster.urls()[0]);
     let created = send("PUT", &url, r#"{"max_value":"18446744073709551615"}"#, &[]).await;
     assert_eq!(created.status, 201, "{}", created.text);
-    let agent = Agent::of(&cluster).await;
+    let agent = Agent::for_cluster(&cluster).await;
 
     let answer = agent.post("large/next", "", &[]).await;
 
@@ -147,10 +149,10 @@ async fn ids_of_a_sequence_past_2_to_53_are_strings_of_whichever_size() {
 }
 
 #[tokio::test]
-async fn a_lease_is_passed_on_with_its_key() {
+async fn lease_is_forwarded_with_idempotency_key() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;
-    let agent = Agent::of(&cluster).await;
+    let agent = Agent::for_cluster(&cluster).await;
     let keyed = ["idempotency-key: order-17", TEXT[0]];
 
     let first = agent.post("p/leases?count=3", "", &keyed).await;
@@ -164,10 +166,10 @@ async fn a_lease_is_passed_on_with_its_key() {
 }
 
 #[tokio::test]
-async fn an_outage_is_noticed_when_the_ranges_have_run_out_and_ends_by_itself() {
+async fn serves_buffer_during_outage_then_fails_and_recovers() {
     let directory = tempdir().unwrap();
     let mut cluster = one_node(directory.path()).await;
-    let agent = Agent::of(&cluster).await;
+    let agent = Agent::for_cluster(&cluster).await;
     let mut all = agent.next("p", 10).await;
     cluster.kill(&[1]).await.unwrap();
 
@@ -182,7 +184,7 @@ async fn an_outage_is_noticed_when_the_ranges_have_run_out_and_ends_by_itself() 
     assert_eq!(refused.field("outcome"), "not_applied");
     assert_eq!(refused.headers["retry-after"], "1");
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     all.extend(wait_for_next(&agent).await);
     assert_eq!(agent.ready().await.status, 200);
     assert!(all.is_sorted_by(|one, next| one < next), "{all:?}");
@@ -191,7 +193,7 @@ async fn an_outage_is_noticed_when_the_ranges_have_run_out_and_ends_by_itself() 
 
 /// A value, once there is one.
 async fn wait_for_next(agent: &Agent) -> Vec<u64> {
-    let until = std::time::Instant::now() + PATIENCE;
+    let until = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         let answer = agent.post("p/next", "", TEXT).await;
         if answer.status == 200 {
@@ -203,10 +205,10 @@ async fn wait_for_next(agent: &Agent) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn an_agent_that_has_values_is_ready_without_its_cluster() {
+async fn stays_ready_during_outage_while_ids_are_buffered() {
     let directory = tempdir().unwrap();
     let mut cluster = one_node(directory.path()).await;
-    let agent = Agent::of(&cluster).await;
+    let agent = Agent::for_cluster(&cluster).await;
     agent.next("p", 1).await;
     cluster.kill(&[1]).await.unwrap();
 
@@ -220,7 +222,7 @@ async fn an_agent_that_has_values_is_ready_without_its_cluster() {
 async fn discard_makes_the_agent_follow_an_advance() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;
-    let agent = Agent::of(&cluster).await;
+    let agent = Agent::for_cluster(&cluster).await;
     assert_eq!(wait_for_next(&agent).await, [1]);
     let url = format!("{}/v1/sequences/p/advance", cluster.urls()[0]);
     assert_eq!(send("POST", &url, r#"{"to":5000}"#, &[]).await.status, 200);
@@ -247,7 +249,7 @@ async fn agent_and_cli_reject_two_clusters_unless_one_is_pinned() {
     };
 
     let rejected = start(&[]).await.post("p/next", "", &[]).await;
-    let cli = ended(started(["lease", "p", "1", "--url", &urls])).await;
+    let cli = run_to_exit(highwater_command(["lease", "p", "1", "--url", &urls])).await;
     let pinned = start(&["--cluster-id", &id]).await;
 
     assert_eq!(rejected.status, 409, "{}", rejected.text);
@@ -263,7 +265,7 @@ async fn agent_and_cli_reject_two_clusters_unless_one_is_pinned() {
 }
 
 /// What is asked below /v1/sequences, with which body, and what is answered.
-const WRONG: &[(&str, &str, u16, &str, &str)] = &[
+const INVALID_REQUESTS: &[(&str, &str, u16, &str, &str)] = &[
     ("q/next", "", 404, "unknown_sequence", "no such sequence"),
     ("q/leases", "", 404, "unknown_sequence", "no such sequence"),
     ("a%20b/discard", "", 400, "invalid_name", "' ' at byte 1"),
@@ -322,12 +324,12 @@ const WRONG: &[(&str, &str, u16, &str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn what_is_wrong_is_told_as_a_node_tells_it() {
+async fn invalid_requests_get_problem_documents() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;
-    let agent = Agent::of(&cluster).await;
+    let agent = Agent::for_cluster(&cluster).await;
 
-    for (path, body, status, code, detail) in WRONG {
+    for (path, body, status, code, detail) in INVALID_REQUESTS {
         let answer = agent.post(path, body, &[]).await;
 
         let told = (answer.status, answer.field("code"));
@@ -369,7 +371,7 @@ async fn what_is_wrong_is_told_as_a_node_tells_it() {
 }
 
 #[tokio::test]
-async fn a_socket_in_the_file_system_is_this_users_and_goes_with_its_agent() {
+async fn unix_socket_is_owner_only_and_removed_on_exit() {
     use std::os::unix::fs::PermissionsExt as _;
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;
@@ -390,9 +392,9 @@ async fn a_socket_in_the_file_system_is_this_users_and_goes_with_its_agent() {
     assert_eq!(String::from_utf8(curl.stdout).unwrap(), "1\n2\n");
     let mode = fs::metadata(&socket).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    assert_refused(
-        |more| started(["agent", "--socket", path].iter().chain(more)),
-        &crate::node::trouble(
+    assert_fails_with(
+        |more| highwater_command(["agent", "--socket", path].iter().chain(more)),
+        &crate::node::runtime_failure(
             "cannot_listen",
             format!("the agent cannot listen on {path}: address in use"),
         ),
@@ -403,24 +405,24 @@ async fn a_socket_in_the_file_system_is_this_users_and_goes_with_its_agent() {
 }
 
 #[tokio::test]
-async fn what_is_no_place_for_an_agent_is_refused() {
+async fn rejects_non_loopback_address_and_non_socket_path() {
     let directory = tempdir().unwrap();
     let file = directory.path().join("notes");
     fs::write(&file, "kept").unwrap();
     let path = file.to_str().unwrap();
 
-    assert_refused(
-        |more| started(["agent", "--listen", "0.0.0.0:0"].iter().chain(more)),
-        &misuse(
+    assert_fails_with(
+        |more| highwater_command(["agent", "--listen", "0.0.0.0:0"].iter().chain(more)),
+        &usage_failure(
             "cannot_listen",
             "0.0.0.0:0 is reached from other machines, and an agent asks nobody who they are: listen on 127.0.0.1, [::1] \
              or --socket",
         ),
     )
     .await;
-    assert_refused(
-        |more| started(["agent", "--socket", path].iter().chain(more)),
-        &misuse(
+    assert_fails_with(
+        |more| highwater_command(["agent", "--socket", path].iter().chain(more)),
+        &usage_failure(
             "cannot_listen",
             &format!("{path} is there already and is no socket: name another path"),
         ),

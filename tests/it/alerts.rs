@@ -22,7 +22,7 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn what_alerts_and_dashboard_ask_for_is_exported() {
+fn alerts_and_dashboard_use_only_documented_metrics() {
     let exported = metrics(include_str!("../../docs/metrics.md"));
 
     for (name, text) in [("alerts", ALERTS), ("dashboard", DASHBOARD)] {
@@ -51,7 +51,7 @@ fn each_alert_has_its_runbook() {
 }
 
 #[test]
-fn each_alert_comes_when_it_has_to_and_not_before() {
+fn alert_rules_pass_promtool_tests() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/deploy/prometheus");
 
     let mut promtool = Command::new("promtool");

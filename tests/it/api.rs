@@ -2,13 +2,13 @@
 
 use serde_json::json;
 
-use crate::world::{Answer, PATIENCE, POLL_INTERVAL, follower, send, three_nodes};
+use crate::world::{HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, follower_url, send, three_nodes};
 
 #[tokio::test]
-async fn the_first_verbs_answer_as_described() {
+async fn create_lease_advance_and_show_return_documented_responses() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let photos = format!("{url}/v1/sequences/photos");
     let leases = format!("{photos}/leases");
 
@@ -62,10 +62,10 @@ async fn the_first_verbs_answer_as_described() {
 }
 
 #[tokio::test]
-async fn values_above_the_exact_doubles_are_strings_and_requests_may_use_both() {
+async fn large_values_are_returned_as_strings_and_accepted_in_both_forms() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let big = format!("{url}/v1/sequences/big");
     let body = r#"{"start":"18446744073709551614","max_value":18446744073709551615}"#;
 
@@ -91,10 +91,10 @@ async fn values_above_the_exact_doubles_are_strings_and_requests_may_use_both() 
 async fn every_node_shows_the_leaders_view_of_the_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
-    wait_until_whole(&cluster.urls()[0]).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    wait_until_fully_connected(&cluster.urls()[0]).await;
 
-    let mut answers: Vec<Answer> = Vec::new();
+    let mut answers: Vec<HttpResponse> = Vec::new();
     for url in cluster.urls() {
         answers.push(send("GET", &format!("{url}/v1/cluster"), "", &[]).await);
     }
@@ -120,8 +120,8 @@ async fn every_node_shows_the_leaders_view_of_the_cluster() {
 
 /// Waits until the leader has connections to all, and knows how far each is: a node that was refused while it started
 /// tries again soon.
-async fn wait_until_whole(url: &str) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+async fn wait_until_fully_connected(url: &str) {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         let answer = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
         let body = answer.json();

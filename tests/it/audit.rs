@@ -7,11 +7,14 @@ use std::path::Path;
 use highwater::chaos::Program;
 use serde_json::{Value, json};
 
-use crate::node::{Node, ended, lease, serve, started, wait_until, wait_until_ready, with};
-use crate::world::{self, PATIENCE, send, three_nodes_of, wait_until_led_by_another};
+use crate::node::{
+    Node, highwater_command, lease_photos, run_to_exit, serve_args, wait_until, wait_until_ready,
+    with_args,
+};
+use crate::world::{self, WAIT_TIMEOUT, send, three_nodes_with, wait_for_leader_change};
 
 /// The lines of a log.
-fn told(path: &Path) -> Vec<Value> {
+fn read_audit_log(path: &Path) -> Vec<Value> {
     let text = fs::read_to_string(path).unwrap();
     let lines = text.lines().map(serde_json::from_str);
     lines.map(Result::unwrap).collect()
@@ -24,10 +27,13 @@ fn events(lines: &[Value]) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn the_lives_of_a_node_are_told_in_a_file_of_its_owner() {
+async fn lifecycle_events_are_logged_to_owner_only_file() {
     let guard = tempfile::tempdir().unwrap();
     let (data_dir, log) = (guard.path().join("data"), guard.path().join("audit"));
-    let arguments = with(serve(&data_dir), &["--audit-log", log.to_str().unwrap()]);
+    let arguments = with_args(
+        serve_args(&data_dir),
+        &["--audit-log", log.to_str().unwrap()],
+    );
 
     for _ in 0..2 {
         let node = Node::start(&guard.path().join("log"), arguments.clone());
@@ -35,7 +41,7 @@ async fn the_lives_of_a_node_are_told_in_a_file_of_its_owner() {
         assert!(node.terminate().await.success());
     }
 
-    let lines = told(&log);
+    let lines = read_audit_log(&log);
     let life = ["started", "leader", "stopped"];
     assert_eq!(events(&lines), [life, life].concat());
     assert_eq!(
@@ -48,10 +54,13 @@ async fn the_lives_of_a_node_are_told_in_a_file_of_its_owner() {
 }
 
 #[tokio::test]
-async fn what_administrators_do_is_told_and_leases_are_not() {
+async fn admin_requests_are_logged_but_leases_are_not() {
     let guard = tempfile::tempdir().unwrap();
     let (data_dir, log) = (guard.path().join("data"), guard.path().join("audit"));
-    let arguments = with(serve(&data_dir), &["--audit-log", log.to_str().unwrap()]);
+    let arguments = with_args(
+        serve_args(&data_dir),
+        &["--audit-log", log.to_str().unwrap()],
+    );
     let node = Node::start(&guard.path().join("log"), arguments);
     let url = wait_until_ready(&data_dir).await;
     let ask = async |method, path| send(method, &format!("{url}{path}"), "", &[]).await.status;
@@ -75,7 +84,7 @@ async fn what_administrators_do_is_told_and_leases_are_not() {
     assert_eq!(ask("GET", "/v1/backup").await, 200);
     assert!(node.terminate().await.success());
 
-    let lines = told(&log);
+    let lines = read_audit_log(&log);
     let done = lines.iter().filter(|line| line["event"] == "administered");
     let done: Vec<_> = done
         .map(|line| {
@@ -101,17 +110,26 @@ async fn what_administrators_do_is_told_and_leases_are_not() {
 }
 
 #[tokio::test]
-async fn a_restore_is_told_with_who_did_it_and_how_far_it_raised() {
+async fn restore_is_logged_with_uid_advance_and_floors() {
     let guard = tempfile::tempdir().unwrap();
     let path = |name: &str| guard.path().join(name).display().to_string();
-    let node = Node::start(&guard.path().join("log"), serve(&guard.path().join("data")));
+    let node = Node::start(
+        &guard.path().join("log"),
+        serve_args(&guard.path().join("data")),
+    );
     let url = wait_until_ready(&guard.path().join("data")).await;
-    lease(std::slice::from_ref(&url)).await;
-    let backup = ended(started(["backup", &path("backup"), "--url", &url])).await;
+    lease_photos(std::slice::from_ref(&url)).await;
+    let backup = run_to_exit(highwater_command([
+        "backup",
+        &path("backup"),
+        "--url",
+        &url,
+    ]))
+    .await;
     assert!(backup.status.success(), "{backup:?}");
     assert!(node.terminate().await.success());
 
-    let restored = ended(started([
+    let restored = run_to_exit(highwater_command([
         "restore",
         &path("backup"),
         "--data-dir",
@@ -127,7 +145,7 @@ async fn a_restore_is_told_with_who_did_it_and_how_far_it_raised() {
     .await;
 
     assert!(restored.status.success(), "{restored:?}");
-    let lines = told(path("audit").as_ref());
+    let lines = read_audit_log(path("audit").as_ref());
     assert_eq!(events(&lines), ["restored"]);
     let uid = rustix::process::getuid().as_raw();
     assert_eq!(
@@ -138,7 +156,7 @@ async fn a_restore_is_told_with_who_did_it_and_how_far_it_raised() {
 }
 
 #[tokio::test]
-async fn every_node_tells_who_leads_and_whom_it_refused() {
+async fn leader_changes_and_rejected_peers_are_logged() {
     let directory = tempfile::tempdir().unwrap();
     let logs = directory.path().join("audit");
     fs::create_dir(&logs).unwrap();
@@ -151,15 +169,15 @@ async fn every_node_tells_who_leads_and_whom_it_refused() {
         path: "/bin/sh".into(),
         arguments: ["-c", &script, "sh"].map(Into::into).to_vec(),
     };
-    let mut cluster = three_nodes_of(directory.path(), program).await;
-    let gone = cluster.leader(PATIENCE).await.unwrap();
+    let mut cluster = three_nodes_with(directory.path(), program).await;
+    let gone = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let others = cluster.ids().into_iter().filter(|id| *id != gone);
     let others: Vec<_> = others
         .map(|id| logs.join(cluster.pid(id).unwrap().to_string()))
         .collect();
 
     cluster.kill(&[gone]).await.unwrap();
-    wait_until_led_by_another(&mut cluster, gone).await;
+    wait_for_leader_change(&mut cluster, gone).await;
     let client = world::client(&cluster);
     wait_until("the node is removed", async || {
         client.members().remove(gone).await.is_ok()
@@ -175,11 +193,11 @@ async fn every_node_tells_who_leads_and_whom_it_refused() {
         refused.any(|line| line["peer"] == peer.as_str())
     };
     wait_until("it is refused", async || {
-        others.iter().any(|log| refused(told(log)))
+        others.iter().any(|log| refused(read_audit_log(log)))
     })
     .await;
     for log in others {
-        let lines = told(&log);
+        let lines = read_audit_log(&log);
         let leaders = lines.iter().filter(|line| line["event"] == "leader");
         let leaders: Vec<_> = leaders
             .map(|line| line["leader"].as_u64().unwrap())

@@ -10,12 +10,13 @@ use serde_json::Value;
 
 use crate::cli::highwater;
 use crate::node::{
-    Node, assert_refused, lease, made, serve, started, trouble, wait_until, wait_until_ready, words,
+    Node, assert_fails_with, highwater_command, lease_photos, os_args, populated_data_dir,
+    runtime_failure, serve_args, wait_until, wait_until_ready,
 };
 use crate::world::{self, send, three_nodes};
 
 /// Takes a backup from this node, and tells what was said of it.
-pub(crate) fn backed_up(url: &str, file: &Path) -> Value {
+pub(crate) fn take_backup(url: &str, file: &Path) -> Value {
     let file = file.to_str().unwrap();
     let said = highwater(&["backup", file, "--url", url, "--json"]);
     assert_eq!((said.exit, said.err.as_str()), (0, ""), "{}", said.out);
@@ -23,7 +24,7 @@ pub(crate) fn backed_up(url: &str, file: &Path) -> Value {
 }
 
 /// What a refused restore shows of a backup.
-fn advice(file: &Path) -> Value {
+fn restore_preview(file: &Path) -> Value {
     let file = file.to_str().unwrap();
     let said = highwater(&["restore", file, "--data-dir", "/nowhere", "--json"]);
     assert_eq!(said.exit, 2, "{}", said.err);
@@ -32,8 +33,8 @@ fn advice(file: &Path) -> Value {
 
 /// Its sequences, each with its last value.
 fn marks(file: &Path) -> Vec<(String, Value)> {
-    let advice = advice(file);
-    let rows = advice["sequences"].as_array().unwrap().iter();
+    let restore_preview = restore_preview(file);
+    let rows = restore_preview["sequences"].as_array().unwrap().iter();
     rows.map(|row| {
         (
             row["sequence"].as_str().unwrap().to_owned(),
@@ -44,11 +45,11 @@ fn marks(file: &Path) -> Vec<(String, Value)> {
 }
 
 /// A node that has its data here and has granted something, and where it serves.
-async fn leased_from(directory: &Path) -> (Node, String) {
+async fn start_node_with_lease(directory: &Path) -> (Node, String) {
     let data_dir = directory.join("data");
-    let node = Node::start(&directory.join("log"), serve(&data_dir));
+    let node = Node::start(&directory.join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
-    lease(std::slice::from_ref(&url)).await;
+    lease_photos(std::slice::from_ref(&url)).await;
     (node, url)
 }
 
@@ -62,12 +63,12 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_gives_a_backup_that_has_all_that_was_answered_before() {
+async fn backup_from_any_node_includes_all_acknowledged_grants() {
     let directory = tempfile::tempdir().unwrap();
     let files = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let leader = cluster.leader(world::PATIENCE).await.unwrap();
-    let sequence = world::sequence(&cluster, "photos").await;
+    let leader = cluster.leader(world::WAIT_TIMEOUT).await.unwrap();
+    let sequence = world::create_sequence(&cluster, "photos").await;
     let client = world::client(&cluster);
     for (id, url) in (1..).zip(cluster.urls()) {
         let grant = client
@@ -76,7 +77,7 @@ async fn every_node_gives_a_backup_that_has_all_that_was_answered_before() {
             .unwrap();
         let file = files.path().join(format!("{id}.backup"));
 
-        let told = backed_up(&url, &file);
+        let told = take_backup(&url, &file);
 
         assert_eq!(told["cluster"], grant.cluster());
         assert_eq!(told["epoch"], 1);
@@ -94,10 +95,10 @@ async fn every_node_gives_a_backup_that_has_all_that_was_answered_before() {
 
 // What it would give might lack what the others have granted since (I6).
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_reaches_no_quorum_gives_no_backup() {
+async fn backup_fails_without_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    lease(&cluster.urls()).await;
+    lease_photos(&cluster.urls()).await;
     cluster.kill(&[1, 2]).await.unwrap();
     let file = directory.path().join("photos.backup");
     let (path, url) = (file.to_str().unwrap(), &cluster.urls()[2]);
@@ -110,9 +111,9 @@ async fn a_node_that_reaches_no_quorum_gives_no_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_is_replaced_only_where_that_is_asked_for() {
+async fn existing_file_is_replaced_only_with_force() {
     let guard = tempfile::tempdir().unwrap();
-    let (_node, url) = leased_from(guard.path()).await;
+    let (_node, url) = start_node_with_lease(guard.path()).await;
     let file = guard.path().join("photos.backup");
     fs::write(&file, "mine").unwrap();
     let path = file.to_str().unwrap();
@@ -139,7 +140,7 @@ async fn a_file_is_replaced_only_where_that_is_asked_for() {
 }
 
 /// A node that answers one request with this.
-fn answers_once(answer: Vec<u8>) -> String {
+fn start_one_shot_stub(answer: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -156,9 +157,9 @@ fn answers_once(answer: Vec<u8>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_does_not_come_whole_leaves_nothing_and_replaces_nothing() {
+async fn truncated_download_leaves_existing_file_untouched() {
     let guard = tempfile::tempdir().unwrap();
-    let data_dir = made(guard.path(), "data").await;
+    let data_dir = populated_data_dir(guard.path(), "data").await;
     let whole = guard.path().join("whole.backup");
     let from_dir = ["--from-dir", data_dir.to_str().unwrap()];
     let path = whole.to_str().unwrap();
@@ -181,7 +182,7 @@ async fn a_backup_that_does_not_come_whole_leaves_nothing_and_replaces_nothing()
         (answer(bytes.len(), 100), 8, "lost the connection"),
         (answer(100, 100), 1, "damaged or cut off"),
     ] {
-        let url = answers_once(answer);
+        let url = start_one_shot_stub(answer);
         let said = highwater(&["backup", path, "--force", "--url", &url, "--timeout", "1s"]);
 
         assert_eq!(said.exit, exit, "{}", said.err);
@@ -192,9 +193,9 @@ async fn a_backup_that_does_not_come_whole_leaves_nothing_and_replaces_nothing()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_whole_backup_of_a_known_version_is_refused_with_one_line() {
+async fn restore_rejects_corrupt_or_newer_backup() {
     let guard = tempfile::tempdir().unwrap();
-    let data_dir = made(guard.path(), "data").await;
+    let data_dir = populated_data_dir(guard.path(), "data").await;
     let file = guard.path().join("photos.backup");
     let path = file.to_str().unwrap();
     let arguments = ["backup", path, "--from-dir", data_dir.to_str().unwrap()];
@@ -221,18 +222,18 @@ async fn what_is_no_whole_backup_of_a_known_version_is_refused_with_one_line() {
         fs::write(&file, content).unwrap();
         let command = |more: &[&str]| {
             let target = restored.to_str().unwrap();
-            let arguments = words(&["restore", path, "--data-dir", target, "--no-advance"]);
-            started(
+            let arguments = os_args(&["restore", path, "--data-dir", target, "--no-advance"]);
+            highwater_command(
                 arguments
                     .into_iter()
-                    .chain(words(&["--old-cluster-is-stopped"]))
-                    .chain(words(more)),
+                    .chain(os_args(&["--old-cluster-is-stopped"]))
+                    .chain(os_args(more)),
             )
         };
 
-        assert_refused(
+        assert_fails_with(
             command,
-            &trouble("invalid_backup", format!("{path}: {line}")),
+            &runtime_failure("invalid_backup", format!("{path}: {line}")),
         )
         .await;
 
@@ -241,11 +242,11 @@ async fn what_is_no_whole_backup_of_a_known_version_is_refused_with_one_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_is_no_larger_than_its_sequences() {
+async fn backup_does_not_grow_with_idempotency_keys() {
     let guard = tempfile::tempdir().unwrap();
-    let (_node, url) = leased_from(guard.path()).await;
+    let (_node, url) = start_node_with_lease(guard.path()).await;
     let bytes = |name: &str| {
-        backed_up(&url, &guard.path().join(name))["bytes"]
+        take_backup(&url, &guard.path().join(name))["bytes"]
             .as_u64()
             .unwrap()
     };
@@ -263,9 +264,9 @@ async fn a_backup_is_no_larger_than_its_sequences() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_says_how_fast_sequences_rose_and_a_restore_makes_a_suggestion_of_it() {
+async fn restore_suggests_advance_from_usage_rate_in_backup() {
     let guard = tempfile::tempdir().unwrap();
-    let (_node, url) = leased_from(guard.path()).await;
+    let (_node, url) = start_node_with_lease(guard.path()).await;
     let file = guard.path().join("photos.backup");
     let largest = format!("{url}/v1/sequences/photos/leases?count=1000000");
     let photos = format!("{url}/v1/sequences/photos");
@@ -276,7 +277,7 @@ async fn a_backup_says_how_fast_sequences_rose_and_a_restore_makes_a_suggestion_
         let path = file.to_str().unwrap();
         let said = highwater(&["backup", path, "--force", "--url", &url]);
         assert_eq!(said.exit, 0, "{}", said.err);
-        !advice(&file)["window_seconds"].is_null()
+        !restore_preview(&file)["window_seconds"].is_null()
     })
     .await;
 
@@ -285,10 +286,10 @@ async fn a_backup_says_how_fast_sequences_rose_and_a_restore_makes_a_suggestion_
     let narrow = format!("{{\"max_value\":{}}}", high.unwrap() + 1);
     assert_eq!(send("PATCH", &photos, &narrow, &[]).await.status, 200);
     fs::remove_file(&file).unwrap();
-    backed_up(&url, &file);
+    take_backup(&url, &file);
     wait_until("the suggestion grows with the age", async || {
         1_000_000
-            < advice(&file)["sequences"][0]["suggested_advance"]
+            < restore_preview(&file)["sequences"][0]["suggested_advance"]
                 .as_u64()
                 .unwrap()
     })

@@ -2,10 +2,10 @@
 
 use serde_json::json;
 
-use crate::refusals::{Request, Subject};
+use crate::refusals::{RejectionFixture, Request};
 use crate::world::send;
 
-const NOT_A_KEY: &str =
+const INVALID_KEY_DETAIL: &str =
     "a request key is one Idempotency-Key header of 1 to 255 visible ASCII characters";
 const LEASES: &str = "/v1/sequences/small/leases";
 const ADVANCE: &str = "/v1/sequences/small/advance";
@@ -40,18 +40,26 @@ fn out_of_bounds(count: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_count_that_is_none_is_refused_wherever_it_stands() {
-    let subject = Subject::start().await;
+async fn invalid_count_is_rejected_in_body_and_query() {
+    let subject = RejectionFixture::start().await;
     let in_body = |count: &str, what: &str, column: usize| {
         let text = format!("count: {what}, {NUMBER} at line 1 column {column}");
-        lease(format!("{{\"count\":{count}}}")).is(400, "invalid_count", not_understood(&text))
+        lease(format!("{{\"count\":{count}}}")).expect_error(
+            400,
+            "invalid_count",
+            not_understood(&text),
+        )
     };
     let out_of_body = |count: &str| {
         let shown = count.trim_matches('"');
-        lease(format!("{{\"count\":{count}}}")).is(400, "invalid_count", out_of_bounds(shown))
+        lease(format!("{{\"count\":{count}}}")).expect_error(
+            400,
+            "invalid_count",
+            out_of_bounds(shown),
+        )
     };
     let in_query = |count: &str, shown: &str| {
-        Request::new("POST", &format!("{LEASES}?count={count}")).is(
+        Request::new("POST", &format!("{LEASES}?count={count}")).expect_error(
             400,
             "invalid_count",
             out_of_bounds(shown),
@@ -59,7 +67,7 @@ async fn a_count_that_is_none_is_refused_wherever_it_stands() {
     };
 
     subject
-        .refuses(&[
+        .assert_rejects_before_log(&[
             out_of_body("0"),
             out_of_body("\"0\""),
             out_of_body("4294967296"),
@@ -95,7 +103,7 @@ async fn a_count_that_is_none_is_refused_wherever_it_stands() {
             in_query("%00", "\"\\0\""),
             Request::new("POST", &format!("{LEASES}?count=1"))
                 .body("{\"count\":1}")
-                .is(
+                .expect_error(
                     400,
                     "invalid_count",
                     "the count is given twice, in the query and in the body",
@@ -105,8 +113,8 @@ async fn a_count_that_is_none_is_refused_wherever_it_stands() {
 }
 
 #[tokio::test]
-async fn what_the_table_refuses_changes_no_sequence() {
-    let subject = Subject::start().await;
+async fn state_machine_rejections_change_no_sequence() {
+    let subject = RejectionFixture::start().await;
     let too_large = "a lease of 5 values is too large: lease at most 4 at once";
     let above = "cannot advance to 9007199254740993: max_value is 10";
     let unknown = "no such sequence: create it first";
@@ -114,23 +122,23 @@ async fn what_the_table_refuses_changes_no_sequence() {
     let none = |method: &str, rest: &str, body: &str| {
         let path = format!("/v1/sequences/none{rest}");
         let request = Request::new(method, &path).body(body);
-        request.is(404, "unknown_sequence", unknown)
+        request.expect_error(404, "unknown_sequence", unknown)
     };
     let gone = |method: &str, rest: &str, body: &str| {
         let path = format!("/v1/sequences/gone{rest}");
         let request = Request::new(method, &path).body(body);
-        request.is(410, "retired", retired)
+        request.expect_error(410, "retired", retired)
     };
 
     subject
-        .refuses_in_log_order(&[
-            lease("{\"count\":5}").is(400, "invalid_count", too_large),
-            lease("{\"count\":\"5\"}").is(400, "invalid_count", too_large),
-            advance("{\"to\":9007199254740993}").is(409, "above_max_value", above),
-            advance("{\"to\":\"9007199254740993\"}").is(409, "above_max_value", above),
+        .assert_state_machine_rejects(&[
+            lease("{\"count\":5}").expect_error(400, "invalid_count", too_large),
+            lease("{\"count\":\"5\"}").expect_error(400, "invalid_count", too_large),
+            advance("{\"to\":9007199254740993}").expect_error(409, "above_max_value", above),
+            advance("{\"to\":\"9007199254740993\"}").expect_error(409, "above_max_value", above),
             Request::new("PUT", "/v1/sequences/small")
                 .body("{\"start\":2}")
-                .is(
+                .expect_error(
                     409,
                     "sequence_exists",
                     "the sequence exists with other settings",
@@ -149,21 +157,22 @@ async fn what_the_table_refuses_changes_no_sequence() {
 }
 
 #[tokio::test]
-async fn settings_below_what_is_granted_or_for_life_are_refused() {
-    let subject = Subject::start().await;
-    let immutable = |request: Request, what: &str| request.is(409, "immutable_setting", what);
+async fn immutable_settings_and_max_value_below_mark_are_rejected() {
+    let subject = RejectionFixture::start().await;
+    let immutable =
+        |request: Request, what: &str| request.expect_error(409, "immutable_setting", what);
     let numbers = "the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below";
     let strings = "the sequence's ids are JSON strings, so stay above 2^53 - 1";
     let below = "max_value 1 is below the high-water mark: use 2 or more";
     let big = |body: &str| Request::new("PATCH", "/v1/sequences/big").body(body);
 
     subject
-        .refuses_in_log_order(&[
-            alter("{\"max_value\":1}").is(409, "below_granted", below),
-            alter("{\"max_value\":\"1\",\"max_lease\":2}").is(409, "below_granted", below),
+        .assert_state_machine_rejects(&[
+            alter("{\"max_value\":1}").expect_error(409, "below_granted", below),
+            alter("{\"max_value\":\"1\",\"max_lease\":2}").expect_error(409, "below_granted", below),
             Request::new("PUT", "/v1/sequences/gone")
                 .body("{\"max_value\":4}")
-                .is(
+                .expect_error(
                     409,
                     "below_granted",
                     "max_value 4 is below the high-water mark: use 5 or more",
@@ -184,7 +193,7 @@ async fn settings_below_what_is_granted_or_for_life_are_refused() {
                 alter("{\"max_value\":18446744073709551615,\"max_lease\":2}"),
                 &format!("max_value cannot become 18446744073709551615: {numbers}"),
             ),
-            big("{\"max_value\":9007199254740992}").is(
+            big("{\"max_value\":9007199254740992}").expect_error(
                 400,
                 "invalid_body",
                 "max_value 9007199254740992 is below start 9007199254740993: no value could be granted",
@@ -195,7 +204,7 @@ async fn settings_below_what_is_granted_or_for_life_are_refused() {
     let created = send("PUT", &wide, "{\"max_value\":9007199254740993}", &[]).await;
     assert_eq!(created.status, 201, "{}", created.text);
     subject
-        .refuses_in_log_order(&[immutable(
+        .assert_state_machine_rejects(&[immutable(
             Request::new("PATCH", "/v1/sequences/wide").body("{\"max_value\":9007199254740991}"),
             &format!("max_value cannot become 9007199254740991: {strings}"),
         )])
@@ -204,20 +213,20 @@ async fn settings_below_what_is_granted_or_for_life_are_refused() {
 
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
-async fn a_list_of_leases_is_refused_whole_and_says_which() {
-    let subject = Subject::start().await;
+async fn multi_lease_is_rejected_atomically_with_position() {
+    let subject = RejectionFixture::start().await;
     let invalid = |body: &str, what: &str| {
         let what = not_understood(what);
-        lease_all(body).is(400, "invalid_body", what)
+        lease_all(body).expect_error(400, "invalid_body", what)
     };
     let many = |length: usize| {
         let list = vec!["{\"sequence\":\"small\"}"; length].join(",");
         let detail = format!("{length} leases are not 1 to 256");
-        lease_all(format!("[{list}]")).is(400, "invalid_body", detail)
+        lease_all(format!("[{list}]")).expect_error(400, "invalid_body", detail)
     };
 
     subject
-        .refuses(&[
+        .assert_rejects_before_log(&[
             invalid(
                 "{}",
                 "invalid type: object, expected a list at line 1 column 0",
@@ -232,78 +241,78 @@ async fn a_list_of_leases_is_refused_whole_and_says_which() {
                 "[{\"sequence\":\"small\"},[\"small\",1]]",
                 "[1]: invalid type: list, expected an object at line 1 column 22",
             )
-            .at(1),
+            .at_position(1),
             invalid(
                 "[{\"count\":1}]",
                 "[0]: missing field `sequence` at line 1 column 12",
             )
-            .at(0),
+            .at_position(0),
             lease_all("[{\"sequence\":\"small\",\"n\":1}]")
-                .is(
+                .expect_error(
                     400,
                     "unknown_field",
                     "the body has an unknown field `n`, expected `sequence` or `count` at line 1 column 24",
                 )
-                .at(0),
+                .at_position(0),
             lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"small\",\"count\":-1}]")
-                .is(
+                .expect_error(
                     400,
                     "invalid_count",
                     not_understood(&format!(
                         "[1].count: invalid type: integer `-1`, {NUMBER} at line 1 column 52"
                     )),
                 )
-                .at(1),
+                .at_position(1),
             lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"small\",\"count\":9007199254740993}]")
-                .is(400, "invalid_count", out_of_bounds("9007199254740993"))
-                .at(1),
+                .expect_error(400, "invalid_count", out_of_bounds("9007199254740993"))
+                .at_position(1),
             lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"..\"}]")
-                .is(
+                .expect_error(
                     400,
                     "invalid_name",
                     "a sequence name has '.' at byte 0: use letters and digits, and after the first also '.', '_', \
                      ':' and '-'",
                 )
-                .at(1),
+                .at_position(1),
         ])
         .await;
     subject
-        .refuses_in_log_order(&[
+        .assert_state_machine_rejects(&[
             lease_all("[{\"sequence\":\"small\",\"count\":2},{\"sequence\":\"none\"}]")
-                .is(404, "unknown_sequence", "no such sequence: create it first")
-                .at(1),
+                .expect_error(404, "unknown_sequence", "no such sequence: create it first")
+                .at_position(1),
             lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"gone\"}]")
-                .is(
+                .expect_error(
                     410,
                     "retired",
                     "the sequence is retired: create it again, and it continues above its mark",
                 )
-                .at(1),
+                .at_position(1),
             lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"small\",\"count\":5}]")
-                .is(
+                .expect_error(
                     400,
                     "invalid_count",
                     "a lease of 5 values is too large: lease at most 4 at once",
                 )
-                .at(1),
+                .at_position(1),
             // The third sees what the first two took.
             lease_all(
                 "[{\"sequence\":\"small\",\"count\":4},{\"sequence\":\"small\",\"count\":3},{\"sequence\":\"small\",\"count\":2}]",
             )
-            .is(
+            .expect_error(
                 409,
                 "exhausted",
                 "2 values do not fit: 1 are left up to max_value",
             )
-            .at(2),
+            .at_position(2),
         ])
         .await;
 }
 
 // jqlang/jq#1783, tdlib/td#85: never silently rounded.
 #[tokio::test]
-async fn a_number_above_the_exact_doubles_comes_back_as_it_was_sent() {
-    let subject = Subject::start().await;
+async fn numbers_above_2_pow_53_round_trip_exactly() {
+    let subject = RejectionFixture::start().await;
     let big = format!("{}/v1/sequences/big", subject.url);
 
     let sent_as_number = send("GET", &big, "", &[]).await.json();
@@ -342,15 +351,15 @@ async fn a_number_above_the_exact_doubles_comes_back_as_it_was_sent() {
 
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
-async fn a_body_that_is_no_object_of_known_fields_is_refused() {
-    let subject = Subject::start().await;
+async fn malformed_body_or_unknown_field_is_rejected() {
+    let subject = RejectionFixture::start().await;
     let body = |body: &[u8], what: &str| {
         let what = not_understood(what);
-        lease(body).is(400, "invalid_body", what)
+        lease(body).expect_error(400, "invalid_body", what)
     };
     let unknown = |body: &str, what: &str| {
         let what = format!("the body has an unknown field {what}");
-        lease(body).is(400, "unknown_field", what)
+        lease(body).expect_error(400, "unknown_field", what)
     };
     let no_object = |text: &[u8], what: &str, column: usize| {
         let what = format!("invalid type: {what}, expected an object at line 1 column {column}");
@@ -362,7 +371,7 @@ async fn a_body_that_is_no_object_of_known_fields_is_refused() {
     let cut: String = whole.chars().take(500).chain(['…']).collect();
 
     subject
-        .refuses(&[
+        .assert_rejects_before_log(&[
             unknown(
                 "{\"cuont\":1}",
                 "`cuont`, expected `count` at line 1 column 8",
@@ -426,16 +435,17 @@ async fn a_body_that_is_no_object_of_known_fields_is_refused() {
                 "`a`, expected `count` at line 1 column 4",
             ),
             // What is quoted is cut.
-            lease(format!("{{\"{long}\":1}}")).is(400, "unknown_field", cut),
+            lease(format!("{{\"{long}\":1}}")).expect_error(400, "unknown_field", cut),
         ])
         .await;
 }
 
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
-async fn settings_and_marks_that_are_none_are_refused() {
-    let subject = Subject::start().await;
-    let invalid = |request: Request, detail: &str| request.is(400, "invalid_body", detail);
+async fn invalid_settings_marks_and_keys_are_rejected() {
+    let subject = RejectionFixture::start().await;
+    let invalid =
+        |request: Request, detail: &str| request.expect_error(400, "invalid_body", detail);
     let field = |name: &str, what: &str, column: usize| {
         not_understood(&format!(
             "{name}: {what}, {NUMBER} at line 1 column {column}"
@@ -444,7 +454,7 @@ async fn settings_and_marks_that_are_none_are_refused() {
     let pair = "0 to 2^64 - 1";
 
     subject
-        .refuses(&[
+        .assert_rejects_before_log(&[
             invalid(advance(""), &not_understood("missing field `to`")),
             invalid(advance("{}"), &not_understood("missing field `to` at line 1 column 2")),
             invalid(advance("{\"to\":null}"), &field("to", "invalid type: null", 10)),
@@ -457,7 +467,7 @@ async fn settings_and_marks_that_are_none_are_refused() {
                 advance("{\"to\":\"18446744073709551616\"}"),
                 &format!("to is out of bounds: {pair}"),
             ),
-            advance("{\"to\":1,\"x\":2}").is(
+            advance("{\"to\":1,\"x\":2}").expect_error(
                 400,
                 "unknown_field",
                 "the body has an unknown field `x`, expected `to` at line 1 column 11",
@@ -515,7 +525,7 @@ async fn settings_and_marks_that_are_none_are_refused() {
                 alter("{\"cache\":4294967296}"),
                 "cache is out of bounds: 0 to 2^32 - 1",
             ),
-            alter("{\"colour\":\"id\"}").is(
+            alter("{\"colour\":\"id\"}").expect_error(
                 400,
                 "unknown_field",
                 "the body has an unknown field `colour`, expected one of `start`, `increment`, `max_value`, `column`, \
@@ -525,7 +535,7 @@ async fn settings_and_marks_that_are_none_are_refused() {
                 create("{\"cache\":\"18446744073709551616\"}"),
                 "cache is out of bounds: 0 to 2^32 - 1",
             ),
-            create("{\"cycle\":true}").is(
+            create("{\"cycle\":true}").expect_error(
                 400,
                 "unknown_field",
                 "the body has an unknown field `cycle`, expected one of `start`, `increment`, `max_value`, `column`, \
@@ -533,12 +543,12 @@ async fn settings_and_marks_that_are_none_are_refused() {
             ),
             lease("")
                 .header(&format!("Idempotency-Key: {}", "k".repeat(256)))
-                .is(400, "invalid_key", NOT_A_KEY),
+                .expect_error(400, "invalid_key", INVALID_KEY_DETAIL),
             lease("")
                 .header("Idempotency-Key: a")
                 .header("Idempotency-Key: b")
-                .is(400, "invalid_key", NOT_A_KEY),
-            create("{}").header("Idempotency-Key: k").is(
+                .expect_error(400, "invalid_key", INVALID_KEY_DETAIL),
+            create("{}").header("Idempotency-Key: k").expect_error(
                 400,
                 "invalid_key",
                 "this request takes no Idempotency-Key: repeated, it changes nothing more anyway",
@@ -548,10 +558,11 @@ async fn settings_and_marks_that_are_none_are_refused() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_too_large_or_cut_off_is_refused() {
-    let subject = Subject::start().await;
-    let too_large =
-        |request: Request| request.is(413, "body_too_large", "the body has more than 65536 bytes");
+async fn oversized_or_truncated_body_is_rejected() {
+    let subject = RejectionFixture::start().await;
+    let too_large = |request: Request| {
+        request.expect_error(413, "body_too_large", "the body has more than 65536 bytes")
+    };
     let chunked = |body: &str| {
         let chunks = format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
         Request::new("POST", LEASES)
@@ -560,12 +571,12 @@ async fn a_body_that_is_too_large_or_cut_off_is_refused() {
     };
     let cut_off = |request: Request, what: &str| {
         request
-            .is(400, "invalid_body", not_understood(what))
-            .cut_off()
+            .expect_error(400, "invalid_body", not_understood(what))
+            .half_close()
     };
 
     subject
-        .refuses(&[
+        .assert_rejects_before_log(&[
             too_large(lease(" ".repeat(64 * 1024 + 1))),
             too_large(chunked(&" ".repeat(64 * 1024 + 1))),
             too_large(chunked(&"[".repeat(1024 * 1024))),
@@ -593,9 +604,9 @@ async fn a_body_that_is_too_large_or_cut_off_is_refused() {
     let longest = " ".repeat(64 * 1024 - count.len()) + count;
     let too_many = "a lease of 9 values is too large: lease at most 4 at once";
     subject
-        .refuses_in_log_order(
+        .assert_state_machine_rejects(
             &[chunked(&longest), lease(&longest)]
-                .map(|whole| whole.is(400, "invalid_count", too_many)),
+                .map(|whole| whole.expect_error(400, "invalid_count", too_many)),
         )
         .await;
 }

@@ -3,16 +3,16 @@
 
 use serde_json::json;
 
-use crate::raw::{Then, exchange, is_closed_at_once};
-use crate::refusals::{Refusal, Request, Subject};
+use crate::raw::{AfterSend, exchange, is_closed_promptly};
+use crate::refusals::{RejectionCase, RejectionFixture, Request};
 use crate::world::send;
 
 const LEASES: &str = "/v1/sequences/small/leases";
 const ADVANCE: &str = "/v1/sequences/small/advance";
 
 #[tokio::test]
-async fn a_name_that_is_none_is_refused_at_every_path() {
-    let subject = Subject::start().await;
+async fn invalid_name_is_rejected_on_every_route() {
+    let subject = RejectionFixture::start().await;
     let use_these = "use letters and digits, and after the first also '.', '_', ':' and '-'";
     let found = |character: char, at: usize| {
         format!("a sequence name has {character:?} at byte {at}: {use_these}")
@@ -58,36 +58,36 @@ async fn a_name_that_is_none_is_refused_at_every_path() {
         ("POST", "/leases"),
         ("POST", "/advance"),
     ];
-    let rows: Vec<Refusal> = names
+    let rows: Vec<RejectionCase> = names
         .iter()
         .flat_map(|(name, detail)| {
             verbs.iter().map(move |(method, rest)| {
                 let path = format!("/v1/sequences/{name}{rest}");
-                Request::new(method, &path).is(400, "invalid_name", detail.as_str())
+                Request::new(method, &path).expect_error(400, "invalid_name", detail.as_str())
             })
         })
         .collect();
     let empty = "a sequence name is empty: use 1 to 128 letters, digits, '.', '_', ':' or '-'";
     let nothing = "there is nothing at this path";
 
-    subject.refuses(&rows).await;
+    subject.assert_rejects_before_log(&rows).await;
     subject
-        .refuses(&[
-            Request::new("POST", "/v1/sequences//leases").is(400, "invalid_name", empty),
-            Request::new("POST", "/v1/sequences//advance").is(400, "invalid_name", empty),
-            Request::new("GET", "/nothing").is(404, "unknown_path", nothing),
-            Request::new("PUT", "/v1/sequences/").is(404, "unknown_path", nothing),
-            Request::new("PUT", "/v1/sequences/a/b").is(404, "unknown_path", nothing),
-            Request::new("PUT", "/v1/sequences/a/../b").is(404, "unknown_path", nothing),
+        .assert_rejects_before_log(&[
+            Request::new("POST", "/v1/sequences//leases").expect_error(400, "invalid_name", empty),
+            Request::new("POST", "/v1/sequences//advance").expect_error(400, "invalid_name", empty),
+            Request::new("GET", "/nothing").expect_error(404, "unknown_path", nothing),
+            Request::new("PUT", "/v1/sequences/").expect_error(404, "unknown_path", nothing),
+            Request::new("PUT", "/v1/sequences/a/b").expect_error(404, "unknown_path", nothing),
+            Request::new("PUT", "/v1/sequences/a/../b").expect_error(404, "unknown_path", nothing),
         ])
         .await;
 }
 
 // meowdhavan/furdb#4, apify/apify-client-js#1005: no way out of the name space, whatever is encoded how.
 #[tokio::test]
-async fn no_encoding_of_dots_and_slashes_reaches_anything() {
-    let subject = Subject::start().await;
-    let before = (subject.state().await, subject.files());
+async fn path_traversal_is_rejected_in_any_encoding() {
+    let subject = RejectionFixture::start().await;
+    let before = (subject.state_hash().await, subject.files());
     let methods = [
         "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "LIST",
     ];
@@ -134,7 +134,7 @@ async fn no_encoding_of_dots_and_slashes_reaches_anything() {
             for step in steps {
                 let path = place.replace("{}", step);
                 let request = Request::new(method, &path);
-                let answers = exchange(&subject.url, &request.bytes(), Then::Wait).await;
+                let answers = exchange(&subject.url, &request.bytes(), AfterSend::Wait).await;
                 let statuses: Vec<u16> = answers.iter().map(|answer| answer.status).collect();
                 assert!(
                     matches!(statuses[..], [400 | 404 | 405]),
@@ -144,12 +144,12 @@ async fn no_encoding_of_dots_and_slashes_reaches_anything() {
         }
     }
 
-    assert_eq!((subject.state().await, subject.files()), before);
+    assert_eq!((subject.state_hash().await, subject.files()), before);
 }
 
 #[tokio::test]
-async fn a_wrong_method_names_the_right_ones() {
-    let subject = Subject::start().await;
+async fn wrong_method_lists_allowed_methods() {
+    let subject = RejectionFixture::start().await;
     for (path, methods) in [
         (
             "/v1/sequences/small",
@@ -169,8 +169,11 @@ async fn a_wrong_method_names_the_right_ones() {
         ];
         for method in all.iter().filter(|method| !methods.contains(*method)) {
             let request = Request::new(method, path);
-            let row = request.is(405, "method_not_allowed", "the path has no such method");
-            subject.refuses(std::slice::from_ref(&row)).await;
+            let row =
+                request.expect_error(405, "method_not_allowed", "the path has no such method");
+            subject
+                .assert_rejects_before_log(std::slice::from_ref(&row))
+                .await;
 
             let answer = send(method, &format!("{}{path}", subject.url), "", &[]).await;
             let allowed = answer.headers["allow"].to_str().unwrap();
@@ -184,25 +187,25 @@ async fn a_wrong_method_names_the_right_ones() {
 }
 
 #[tokio::test]
-async fn a_body_that_says_it_is_not_json_is_refused_and_others_are_read() {
-    let subject = Subject::start().await;
+async fn only_unsupported_content_types_and_encodings_are_rejected() {
+    let subject = RejectionFixture::start().await;
     let media = |header: &str, reason: &str| {
         let detail = format!("the body is not read: its {reason}");
         Request::new("POST", LEASES)
             .body("{\"count\":3}")
             .header(header)
-            .is(415, "unsupported_media_type", detail)
+            .expect_error(415, "unsupported_media_type", detail)
     };
     let too_many = "a lease of 9 values is too large: lease at most 4 at once";
     let read = |header: &str| {
         let request = Request::new("POST", LEASES)
             .body("{\"count\":9}")
             .header(header);
-        request.is(400, "invalid_count", too_many)
+        request.expect_error(400, "invalid_count", too_many)
     };
 
     subject
-        .refuses(&[
+        .assert_rejects_before_log(&[
             media("Content-Type: text/xml", "content type is \"text/xml\""),
             media(
                 "Content-Type: multipart/form-data; boundary=x",
@@ -217,7 +220,7 @@ async fn a_body_that_says_it_is_not_json_is_refused_and_others_are_read() {
         ])
         .await;
     subject
-        .refuses_in_log_order(&[
+        .assert_state_machine_rejects(&[
             read("Content-Type: application/json"),
             read("content-type: Application/JSON; charset=utf-8"),
             read("Content-Type: application/x-www-form-urlencoded"),
@@ -230,14 +233,14 @@ async fn a_body_that_says_it_is_not_json_is_refused_and_others_are_read() {
 
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
-async fn a_query_that_is_not_understood_is_refused() {
-    let subject = Subject::start().await;
+async fn invalid_query_is_rejected() {
+    let subject = RejectionFixture::start().await;
     let query = |path: &str, what: &str| {
         let detail = format!("the query is not understood: {what}");
-        Request::new("GET", path).is(400, "invalid_query", detail)
+        Request::new("GET", path).expect_error(400, "invalid_query", detail)
     };
     let show = "/v1/sequences/small";
-    let mut rows: Vec<Refusal> = [
+    let mut rows: Vec<RejectionCase> = [
         "9ms", "61s", "60001ms", "5", "-1s", "NaN", "inf", "1h", "", "0.5s", "1S", "5s%00",
     ]
     .into_iter()
@@ -250,7 +253,7 @@ async fn a_query_that_is_not_understood_is_refused() {
     rows.extend([
         query(&format!("{show}?timeout=1s&timeout=1s"), "duplicate field `timeout`"),
         query("/v1/cluster?x=1", "x: unknown field `x`, expected `timeout`"),
-        Request::new("POST", &format!("{LEASES}?count=1&count=1")).is(
+        Request::new("POST", &format!("{LEASES}?count=1&count=1")).expect_error(
             400,
             "invalid_query",
             "the query is not understood: duplicate field `count`",
@@ -285,30 +288,30 @@ async fn a_query_that_is_not_understood_is_refused() {
             &format!("{show}?consistency=weak"),
             "consistency: \"weak\" is not linearizable or local",
         ),
-        Request::new("DELETE", &format!("{show}?dry_run=1")).is(
+        Request::new("DELETE", &format!("{show}?dry_run=1")).expect_error(
             400,
             "invalid_query",
             "the query is not understood: dry_run: \"1\" is not true or false",
         ),
-        Request::new("DELETE", &format!("{show}?dryrun=true")).is(
+        Request::new("DELETE", &format!("{show}?dryrun=true")).expect_error(
             400,
             "invalid_query",
             "the query is not understood: dryrun: unknown field `dryrun`, expected `timeout` or `dry_run`",
         ),
-        Request::new("POST", &format!("{LEASES}?cuont=1")).is(
+        Request::new("POST", &format!("{LEASES}?cuont=1")).expect_error(
             400,
             "invalid_query",
             "the query is not understood: cuont: unknown field `cuont`, expected `count` or `timeout`",
         ),
     ]);
 
-    subject.refuses(&rows).await;
+    subject.assert_rejects_before_log(&rows).await;
 }
 
 #[tokio::test]
-async fn what_is_no_request_is_answered_without_a_body_or_closed() {
-    let subject = Subject::start().await;
-    let before = subject.state().await;
+async fn malformed_http_gets_empty_error_or_closed_connection() {
+    let subject = RejectionFixture::start().await;
+    let before = subject.state_hash().await;
     let long = format!(
         "GET /livez HTTP/1.1\r\nHost: node\r\nX: {}\r\n\r\n",
         "a".repeat(20_000)
@@ -341,7 +344,7 @@ async fn what_is_no_request_is_answered_without_a_body_or_closed() {
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &[]),
         (b"GET /livez HTTP/1.0\r\n\r\n", &[200]),
     ] {
-        let answers = exchange(&subject.url, bytes, Then::Wait).await;
+        let answers = exchange(&subject.url, bytes, AfterSend::Wait).await;
 
         let shown = String::from_utf8_lossy(bytes);
         let got: Vec<u16> = answers.iter().map(|answer| answer.status).collect();
@@ -354,13 +357,13 @@ async fn what_is_no_request_is_answered_without_a_body_or_closed() {
         }
     }
 
-    assert!(is_closed_at_once(&subject.url, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await);
-    assert_eq!(subject.state().await, before);
+    assert!(is_closed_promptly(&subject.url, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await);
+    assert_eq!(subject.state_hash().await, before);
 }
 
 #[tokio::test]
-async fn a_request_for_no_host_or_two_is_refused() {
-    let subject = Subject::start().await;
+async fn missing_or_duplicate_host_header_is_rejected() {
+    let subject = RejectionFixture::start().await;
     let hosts =
         |count: usize| format!("the request has {count} Host headers: HTTP/1.1 has exactly one");
 
@@ -368,12 +371,12 @@ async fn a_request_for_no_host_or_two_is_refused() {
     let none = exchange(
         &subject.url,
         b"POST /v1/sequences/small/leases HTTP/1.1\r\nConnection: close\r\n\r\n",
-        Then::Wait,
+        AfterSend::Wait,
     )
     .await;
 
     subject
-        .refuses(&[two.is(400, "invalid_request", hosts(2))])
+        .assert_rejects_before_log(&[two.expect_error(400, "invalid_request", hosts(2))])
         .await;
     assert_eq!((none[0].status, none[0].field("detail")), (400, hosts(0)));
     assert_eq!(subject.sequences().await["sequences"][2]["high"], json!(2));
@@ -382,7 +385,7 @@ async fn a_request_for_no_host_or_two_is_refused() {
 // hyperium/hyper#4123, #3860, rustsec/advisory-db#967: what another reader could take for two requests is at most one.
 #[tokio::test]
 async fn no_second_request_is_smuggled_in_a_body() {
-    let subject = Subject::start().await;
+    let subject = RejectionFixture::start().await;
     let before = subject.sequences().await;
     let smuggled = "0\r\n\r\nPOST /v1/sequences/small/leases HTTP/1.1\r\nHost: node\r\n\r\n";
     let invalid_chunk = "{}\r\n0\r\n\r\n";
@@ -430,7 +433,7 @@ async fn no_second_request_is_smuggled_in_a_body() {
         // A count that the table refuses: what is let through is seen by its answer.
         let request =
             format!("POST {LEASES}?count=9 HTTP/1.1\r\nHost: node\r\n{headers}\r\n\r\n{body}");
-        let answers = exchange(&subject.url, request.as_bytes(), Then::Wait).await;
+        let answers = exchange(&subject.url, request.as_bytes(), AfterSend::Wait).await;
 
         let statuses: Vec<u16> = answers.iter().map(|answer| answer.status).collect();
         assert_eq!(statuses, [status], "{headers}");
@@ -440,14 +443,14 @@ async fn no_second_request_is_smuggled_in_a_body() {
 }
 
 #[tokio::test]
-async fn requests_that_come_together_are_answered_in_their_order() {
-    let subject = Subject::start().await;
+async fn pipelined_requests_are_answered_in_order() {
+    let subject = RejectionFixture::start().await;
     let first = "POST /v1/sequences/big/leases?count=2 HTTP/1.1\r\nHost: node\r\nAccept: text/plain\r\n\r\n";
     let none = "GET /v1/sequences/none HTTP/1.1\r\nHost: node\r\n\r\n";
     let last = "GET /livez HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n";
 
     let together = [first, none, first, last].concat();
-    let answers = exchange(&subject.url, together.as_bytes(), Then::Wait).await;
+    let answers = exchange(&subject.url, together.as_bytes(), AfterSend::Wait).await;
 
     let statuses: Vec<u16> = answers.iter().map(|answer| answer.status).collect();
     assert_eq!(statuses, [201, 404, 201, 200]);

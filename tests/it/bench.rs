@@ -11,32 +11,32 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::cli::{Said, highwater};
-use crate::node::{Node, serve, started, wait_until, wait_until_ready};
-use crate::shell::on_a_terminal;
-use crate::world::{PATIENCE, send};
+use crate::cli::{CliOutput, highwater};
+use crate::node::{Node, highwater_command, serve_args, wait_until, wait_until_ready};
+use crate::shell::run_on_terminal;
+use crate::world::{WAIT_TIMEOUT, send};
 
 /// A node of its own, ready.
 async fn node(directory: &Path) -> (Node, String) {
     let data_dir = directory.join("data");
-    let node = Node::start(&directory.join("log"), serve(&data_dir));
+    let node = Node::start(&directory.join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
     (node, url)
 }
 
 /// A short run at these nodes.
-fn bench(url: &str, more: &[&str]) -> Said {
+fn bench(url: &str, more: &[&str]) -> CliOutput {
     let short = ["--duration", "300ms", "--warmup", "50ms", "--url", url];
     highwater(&[&["bench", "load"], &short[..], more].concat())
 }
 
 #[track_caller]
-fn figures(said: &Said) -> Value {
+fn parse_results(said: &CliOutput) -> Value {
     serde_json::from_str(&said.out).unwrap_or_else(|error| panic!("{error}: {}", said.err))
 }
 
 #[tokio::test]
-async fn a_cluster_is_measured_in_closed_and_in_open_loop_and_all_grants_are_right() {
+async fn closed_and_open_loop_runs_report_verified_results() {
     let directory = tempfile::tempdir().unwrap();
     let (_node, url) = node(directory.path()).await;
 
@@ -54,7 +54,7 @@ async fn a_cluster_is_measured_in_closed_and_in_open_loop_and_all_grants_are_rig
     );
     for said in [&closed, &open] {
         assert_eq!((said.exit, said.err.as_str()), (0, ""), "{}", said.out);
-        let run = figures(said);
+        let run = parse_results(said);
         assert_eq!(run["sequence"], "load");
         assert_eq!(
             (&run["verdict"], &run["errors"]),
@@ -67,7 +67,7 @@ async fn a_cluster_is_measured_in_closed_and_in_open_loop_and_all_grants_are_rig
         let rising = ["p50", "p90", "p99", "p99_9", "max"].map(|name| latency[name].as_u64());
         assert!(rising.is_sorted() && rising[0] > Some(0), "{run}");
     }
-    let (closed, open) = (figures(&closed), figures(&open));
+    let (closed, open) = (parse_results(&closed), parse_results(&open));
     assert_eq!(closed["ids"], 3 * closed["grants"].as_u64().unwrap());
     assert_eq!(
         (&closed["clients"], &closed["rate"]),
@@ -76,7 +76,7 @@ async fn a_cluster_is_measured_in_closed_and_in_open_loop_and_all_grants_are_rig
     assert_eq!((&open["clients"], &open["rate"]), (&json!(64), &json!(100)));
     assert_eq!(open["arrivals"], "poisson");
     // What came in the warm-up was granted too.
-    let high = figures(&shown)["high"].as_u64().unwrap();
+    let high = parse_results(&shown)["high"].as_u64().unwrap();
     assert!(closed["ids"].as_u64().unwrap() + open["ids"].as_u64().unwrap() < high);
     assert_eq!(text.exit, 0, "{}", text.err);
     let words = |row: &str| row.split("  ").next().unwrap().to_owned();
@@ -103,7 +103,7 @@ async fn a_cluster_is_measured_in_closed_and_in_open_loop_and_all_grants_are_rig
 }
 
 #[tokio::test]
-async fn ids_out_of_memory_are_measured_and_right_too() {
+async fn buffered_runs_report_verified_results() {
     let directory = tempfile::tempdir().unwrap();
     let (_node, url) = node(directory.path()).await;
     let create = [
@@ -128,7 +128,7 @@ async fn ids_out_of_memory_are_measured_and_right_too() {
     let mut taken = 0;
     for said in [&closed, &open] {
         assert_eq!((said.exit, said.err.as_str()), (0, ""), "{}", said.out);
-        let run = figures(said);
+        let run = parse_results(said);
         assert_eq!(
             (&run["verdict"], &run["buffered"]),
             (&json!("holds"), &json!(true))
@@ -136,12 +136,12 @@ async fn ids_out_of_memory_are_measured_and_right_too() {
         assert_eq!(run["grants"], run["ids"]);
         taken += run["ids"].as_u64().unwrap() + run["unused"].as_u64().unwrap();
     }
-    assert!(0 < taken && taken * 3 <= figures(&shown)["high"].as_u64().unwrap() + 2);
+    assert!(0 < taken && taken * 3 <= parse_results(&shown)["high"].as_u64().unwrap() + 2);
     assert_eq!(both.exit, 2, "{}", both.err);
 }
 
 #[tokio::test]
-async fn a_run_is_compared_with_an_earlier_one_and_may_fail_by_that() {
+async fn compare_reports_ratios_and_fails_below_threshold() {
     let directory = tempfile::tempdir().unwrap();
     let (_node, url) = node(directory.path()).await;
     let first = bench(&url, &["--create", "--json"]);
@@ -152,7 +152,7 @@ async fn a_run_is_compared_with_an_earlier_one_and_may_fail_by_that() {
     };
     let earlier = file("earlier.json", &first.out);
     // As of a machine that is a thousand times as slow, or as fast.
-    let mut changed = figures(&first);
+    let mut changed = parse_results(&first);
     changed["grants_per_second"] = json!(0.001);
     changed["ids_per_second"] = json!(0.001);
     for name in ["p50", "p90", "p99", "p99_9"] {
@@ -174,7 +174,7 @@ async fn a_run_is_compared_with_an_earlier_one_and_may_fail_by_that() {
     assert_eq!(shown.exit, 0, "{}", shown.err);
     let heading = format!("\nas many times as good as {earlier}\ngrants_per_second");
     assert!(shown.out.contains(&heading), "{}", shown.out);
-    let compared = figures(&json)["compared"].clone();
+    let compared = parse_results(&json)["compared"].clone();
     assert_eq!(json.exit, 0, "{compared}");
     let ratios = compared["ratios"].as_object().unwrap();
     assert!(
@@ -200,24 +200,24 @@ async fn a_run_is_compared_with_an_earlier_one_and_may_fail_by_that() {
 }
 
 /// What a stub does about the lease of this number, from 0 on: the first value it grants.
-type Grants = Box<dyn FnMut(u64) -> u64 + Send>;
+type GrantFn = Box<dyn FnMut(u64) -> u64 + Send>;
 
 /// Something that answers like a node.
-fn stub(grants: Grants) -> String {
+fn stub(grants: GrantFn) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let leases = Arc::new(Mutex::new((0, grants)));
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let leases = Arc::clone(&leases);
-            std::thread::spawn(move || answer_all(stream.unwrap(), &leases));
+            std::thread::spawn(move || serve_connection(stream.unwrap(), &leases));
         }
     });
     url
 }
 
 /// Answers each request of a connection, to its end.
-fn answer_all(mut stream: TcpStream, leases: &Mutex<(u64, Grants)>) {
+fn serve_connection(mut stream: TcpStream, leases: &Mutex<(u64, GrantFn)>) {
     let mut requests = BufReader::new(stream.try_clone().unwrap());
     while let Some(head) = head(&mut requests) {
         let length = head
@@ -275,18 +275,18 @@ fn sequence() -> Value {
 
 // I1: two clients have the same value. Neither of them can see that by itself.
 #[test]
-fn a_value_that_is_granted_twice_is_found() {
+fn detects_duplicate_grant() {
     let twice = |number| if number == 7 { 7 } else { number + 1 };
     let alone = bench(&stub(Box::new(|number| number + 1)), &["--json"]);
     let said = bench(&stub(Box::new(twice)), &["--json"]);
     let text = bench(&stub(Box::new(twice)), &[]);
 
     assert_eq!(
-        (alone.exit, &figures(&alone)["verdict"]),
+        (alone.exit, &parse_results(&alone)["verdict"]),
         (0, &json!("holds"))
     );
     assert_eq!(said.exit, 10, "{}", said.out);
-    let run = figures(&said);
+    let run = parse_results(&said);
     assert_eq!(
         (&run["verdict"], &run["duplicates"]),
         (&json!("violated"), &json!(1))
@@ -304,7 +304,7 @@ fn a_value_that_is_granted_twice_is_found() {
 
 // I2: smaller values after larger ones had been answered.
 #[test]
-fn a_grant_below_what_was_answered_before_is_found() {
+fn detects_out_of_order_grant() {
     let falls = |number| {
         if number < 100 {
             1_000_000 + number
@@ -316,7 +316,7 @@ fn a_grant_below_what_was_answered_before_is_found() {
     let said = bench(&stub(Box::new(falls)), &["--json"]);
 
     assert_eq!(said.exit, 10, "{}", said.out);
-    let run = figures(&said);
+    let run = parse_results(&said);
     assert_eq!(run["duplicates"], 0);
     assert!(0 < run["order_violations"].as_u64().unwrap(), "{run}");
 }
@@ -324,7 +324,7 @@ fn a_grant_below_what_was_answered_before_is_found() {
 const STALL: Duration = Duration::from_millis(500);
 
 /// Grants that come at once, but for one that takes so long.
-fn with_a_stall() -> (std::sync::mpsc::Sender<()>, Grants) {
+fn stalling_grants() -> (std::sync::mpsc::Sender<()>, GrantFn) {
     let (never, stall): (_, Receiver<()>) = channel();
     let grants = move |number| {
         if number == 2 {
@@ -337,7 +337,7 @@ fn with_a_stall() -> (std::sync::mpsc::Sender<()>, Grants) {
 
 // Coordinated omission: in closed loop one request meets the stall; in open loop all do that were due meanwhile.
 #[test]
-fn a_stall_is_seen_by_all_that_were_due_meanwhile_and_not_only_by_those_on_their_way() {
+fn open_loop_avoids_coordinated_omission() {
     // Half of the run's 200 requests are due while nobody is answered.
     let run = [
         "bench",
@@ -349,9 +349,9 @@ fn a_stall_is_seen_by_all_that_were_due_meanwhile_and_not_only_by_those_on_their
         "--json",
     ];
     let open = ["--rate", "200", "--duration", "1s"];
-    let (_never, grants) = with_a_stall();
+    let (_never, grants) = stalling_grants();
     let open = highwater(&[&run[..], &open, &["--url", &stub(grants)]].concat());
-    let (_never, grants) = with_a_stall();
+    let (_never, grants) = stalling_grants();
     let closed = ["--duration", "1s", "--url", &stub(grants)];
     let closed = highwater(&[&run[..], &closed].concat());
 
@@ -362,7 +362,7 @@ fn a_stall_is_seen_by_all_that_were_due_meanwhile_and_not_only_by_those_on_their
         open.err,
         closed.err
     );
-    let (open, closed) = (figures(&open), figures(&closed));
+    let (open, closed) = (parse_results(&open), parse_results(&closed));
     let micros = |run: &Value, name: &str| run["latency_us"][name].as_u64().unwrap();
     for run in [&open, &closed] {
         assert!(STALL.as_micros() <= micros(run, "max").into(), "{run}");
@@ -375,7 +375,7 @@ fn a_stall_is_seen_by_all_that_were_due_meanwhile_and_not_only_by_those_on_their
 }
 
 #[test]
-fn what_could_not_be_sent_by_the_end_counts_as_late() {
+fn unsent_requests_count_as_late() {
     let (never, stall): (_, Receiver<()>) = channel();
     let stands_still = move |number| {
         if number == 5 {
@@ -408,7 +408,7 @@ fn what_could_not_be_sent_by_the_end_counts_as_late() {
     drop(never);
 
     assert_eq!(said.exit, 0, "{}", said.err);
-    let run = figures(&said);
+    let run = parse_results(&said);
     let count = |name: &str| run[name].as_u64().unwrap();
     let errors: u64 = run["errors"]
         .as_object()
@@ -424,7 +424,7 @@ fn what_could_not_be_sent_by_the_end_counts_as_late() {
 }
 
 #[test]
-fn a_cluster_that_falls_behind_in_the_warm_up_is_seen_as_fast_as_it_is() {
+fn grants_are_counted_despite_warmup_backlog() {
     let url = stub(Box::new(|number| number + 1));
     let run = [
         "bench",
@@ -449,18 +449,18 @@ fn a_cluster_that_falls_behind_in_the_warm_up_is_seen_as_fast_as_it_is() {
 
     let said = highwater(&[&run[..], &load].concat());
 
-    let run = figures(&said);
+    let run = parse_results(&said);
     let count = |name: &str| run[name].as_u64().unwrap();
     assert_eq!((count("unsent"), count("late")), (20_000, 20_000), "{run}");
     assert!(0 < count("grants"), "{run}");
 }
 
 #[tokio::test]
-async fn a_terminal_is_told_how_a_run_goes() {
+async fn shows_progress_on_terminal() {
     let url = stub(Box::new(|number| number + 1));
     let bench = format!("bench load --duration 300ms --warmup 50ms --url {url}");
 
-    let watched = on_a_terminal(&[&bench], &[]).await;
+    let watched = run_on_terminal(&[&bench], &[]).await;
 
     assert!(
         watched.starts_with("\r   0 s  0 grants, p50 "),
@@ -470,10 +470,10 @@ async fn a_terminal_is_told_how_a_run_goes() {
 }
 
 #[tokio::test]
-async fn an_interrupted_run_tells_what_it_has() {
+async fn interrupted_run_reports_partial_results() {
     let directory = tempfile::tempdir().unwrap();
     let (_node, url) = node(directory.path()).await;
-    let mut running = started([
+    let mut running = highwater_command([
         "bench",
         "load",
         "--create",
@@ -494,7 +494,7 @@ async fn an_interrupted_run_tells_what_it_has() {
 
     let pid = Pid::from_raw(running.id().unwrap().try_into().unwrap()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
-    let ended = timeout(PATIENCE, running.wait_with_output()).await;
+    let ended = timeout(WAIT_TIMEOUT, running.wait_with_output()).await;
 
     let ended = ended.expect("it ends").unwrap();
     assert_eq!(ended.status.code(), Some(0));
@@ -504,7 +504,7 @@ async fn an_interrupted_run_tells_what_it_has() {
 }
 
 #[test]
-fn nobody_there_is_told_before_any_load() {
+fn unreachable_cluster_fails_before_load_starts() {
     let said = bench("http://127.0.0.1:1", &["--timeout", "100ms"]);
 
     assert_eq!((said.exit, said.out.as_str()), (8, ""));

@@ -8,8 +8,8 @@ use highwater::chaos::ClaimedPort;
 use tempfile::TempDir;
 
 use crate::node::{
-    Node, cluster_file, copy_tree, ended, lease, member, started, wait_until, wait_until_ready,
-    with, words,
+    Node, cluster_file, copy_tree, highwater_command, lease_photos, member_args, os_args,
+    run_to_exit, wait_until, wait_until_ready, with_args,
 };
 use crate::pages::run;
 use crate::world::send;
@@ -57,15 +57,15 @@ impl Site {
     fn serve(&self, machine: usize, more: &[&str]) -> Vec<OsString> {
         let api = self.api(machine);
         let peer = self.ports[2 * machine - 1].address().to_string();
-        let mut arguments = words(&["serve", "--listen", &api, "--peer-listen", &peer]);
+        let mut arguments = os_args(&["serve", "--listen", &api, "--peer-listen", &peer]);
         arguments.extend(["--data-dir".into(), self.dir(machine).into()]);
-        with(arguments, more)
+        with_args(arguments, more)
     }
 
     fn serve_from_file(&self, machine: usize, more: &[&str]) -> Vec<OsString> {
         let file = self.root.path().join("cluster.toml");
         let id = machine.try_into().unwrap();
-        with(member(&file, id, &self.dir(machine)), more)
+        with_args(member_args(&file, id, &self.dir(machine)), more)
     }
 
     fn spawn(&self, machine: usize, arguments: Vec<OsString>) -> Node {
@@ -104,7 +104,7 @@ impl Site {
     }
 
     /// Asserts that the node exits with this message before it has served anything.
-    async fn assert_refused(&self, machine: usize, arguments: Vec<OsString>, message: &str) {
+    async fn assert_start_fails(&self, machine: usize, arguments: Vec<OsString>, message: &str) {
         let log = self.spawn(machine, arguments).wait_until_failed().await;
         assert!(log.contains(message), "{log}");
         assert!(!log.contains("node started"), "{log}");
@@ -116,16 +116,17 @@ async fn wiped_first_node_of_a_grown_cluster_never_grants_and_can_be_replaced() 
     let site = Site::new(3);
     let first = site.start(1, &[]).await;
     let others = [site.add_voter(2).await, site.add_voter(3).await];
-    let before = lease(&[site.url(1)]).await;
+    let before = lease_photos(&[site.url(1)]).await;
 
     site.wipe(1, first).await;
     let wiped = site.serve(1, &LONG_WAIT);
-    site.assert_refused(1, wiped, CONFLICT).await;
+    site.assert_start_fails(1, wiped, CONFLICT).await;
     // A restart loop does not get past the guard, even while no peer dials.
     for node in others {
         node.kill().await;
     }
-    site.assert_refused(1, site.serve(1, &[]), CONFLICT).await;
+    site.assert_start_fails(1, site.serve(1, &[]), CONFLICT)
+        .await;
 
     // The recovery steps in the message work.
     let _others = [2, 3].map(|at| site.spawn(at, site.serve(at, &["--join", &site.url(1)])));
@@ -133,14 +134,14 @@ async fn wiped_first_node_of_a_grown_cluster_never_grants_and_can_be_replaced() 
     let _new = site.start(1, &["--join", &site.url(2)]).await;
     let replaced = site.cli(2, "member replace 1");
     assert!(replaced.contains("node 4 votes"), "{replaced}");
-    assert!(before.last() < lease(&[site.url(1)]).await.first());
+    assert!(before.last() < lease_photos(&[site.url(1)]).await.first());
 }
 
 #[tokio::test]
 async fn wiped_first_node_of_a_restored_cluster_never_grants() {
     let site = Site::new(2);
     let old = site.start(1, &[]).await;
-    lease(&[site.url(1)]).await;
+    lease_photos(&[site.url(1)]).await;
     site.cli(1, "backup photos.backup");
     site.wipe(1, old).await;
     let restore = "restore photos.backup --data-dir 1 --no-advance --old-cluster-is-stopped";
@@ -155,10 +156,10 @@ async fn wiped_first_node_of_a_restored_cluster_never_grants() {
     site.wipe(1, first).await;
 
     let pinned = site.serve(1, &pin);
-    site.assert_refused(1, pinned, "contains no data of cluster")
+    site.assert_start_fails(1, pinned, "contains no data of cluster")
         .await;
     let plain = site.serve(1, &LONG_WAIT);
-    site.assert_refused(1, plain, CONFLICT).await;
+    site.assert_start_fails(1, plain, CONFLICT).await;
 }
 
 #[tokio::test]
@@ -183,7 +184,7 @@ async fn cluster_file_cluster_that_lost_all_initial_nodes_is_stopped_by_a_later_
         assert!(log.contains(CONFLICT), "{log}");
         assert!(!log.contains("node started"), "{log}");
         for node in wiped {
-            assert!(!node.said().contains("node started"), "{}", node.said());
+            assert!(!node.log().contains("node started"), "{}", node.log());
         }
     }
 }
@@ -192,7 +193,7 @@ async fn cluster_file_cluster_that_lost_all_initial_nodes_is_stopped_by_a_later_
 async fn cluster_file_cluster_that_lost_a_majority_of_volumes_does_not_form_again() {
     let site = Site::with_cluster_file(&[1, 2, 3], 0);
     let [one, two, _survivor] = [1, 2, 3].map(|at| site.spawn(at, site.serve_from_file(at, &[])));
-    lease(&[wait_until_ready(&site.dir(3)).await]).await;
+    lease_photos(&[wait_until_ready(&site.dir(3)).await]).await;
     site.wipe(1, one).await;
     site.wipe(2, two).await;
 
@@ -215,14 +216,14 @@ async fn wiped_joiner_does_not_bootstrap_or_join_through_a_wiped_node() {
 
     let joiner = site.spawn(2, site.serve(2, &["--join", &site.url(1)]));
     let wiped = site.serve(1, &LONG_WAIT);
-    site.assert_refused(1, wiped, CONFLICT).await;
+    site.assert_start_fails(1, wiped, CONFLICT).await;
     let waiting = "waiting for the cluster to admit this node";
-    wait_until(waiting, async || joiner.said().contains(waiting)).await;
+    wait_until(waiting, async || joiner.log().contains(waiting)).await;
     assert!(!site.dir(2).join("ready.json").exists());
     joiner.kill().await;
 
     let without_join = site.serve(2, &LONG_WAIT);
-    site.assert_refused(2, without_join, "expects its node 2 at this address")
+    site.assert_start_fails(2, without_join, "expects its node 2 at this address")
         .await;
 }
 
@@ -231,7 +232,7 @@ async fn new_node_exits_when_old_peers_dial_late_and_they_still_restart() {
     let site = Site::new(3);
     let first = site.start(1, &[]).await;
     let others = [site.add_voter(2).await, site.add_voter(3).await];
-    let before = lease(&[site.url(1)]).await;
+    let before = lease_photos(&[site.url(1)]).await;
     for node in others {
         node.kill().await;
     }
@@ -244,9 +245,10 @@ async fn new_node_exits_when_old_peers_dial_late_and_they_still_restart() {
 
     let log = wiped.wait_until_failed().await;
     assert!(log.contains(CONFLICT), "{log}");
-    site.assert_refused(1, site.serve(1, &[]), CONFLICT).await;
+    site.assert_start_fails(1, site.serve(1, &[]), CONFLICT)
+        .await;
     let url = wait_until_ready(&site.dir(2)).await;
-    assert!(before.last() < lease(&[url]).await.first());
+    assert!(before.last() < lease_photos(&[url]).await.first());
 }
 
 #[tokio::test]
@@ -266,10 +268,10 @@ async fn established_node_keeps_serving_when_an_unrelated_cluster_dials_it() {
     let node = site.start(1, &[]).await;
 
     wait_until("the dial is rejected", async || {
-        node.said().contains("peer refused")
+        node.log().contains("peer refused")
     })
     .await;
-    assert_eq!(lease(&[site.url(1)]).await.cluster(), own);
+    assert_eq!(lease_photos(&[site.url(1)]).await.cluster(), own);
     assert!(node.terminate().await.success());
 }
 
@@ -278,25 +280,25 @@ async fn require_init_allows_exactly_one_bootstrap() {
     let site = Site::new(1);
     let guarded = || site.serve(1, &["--require-init"]);
     let forbidden = "--require-init forbids starting a new one";
-    site.assert_refused(1, guarded(), forbidden).await;
+    site.assert_start_fails(1, guarded(), forbidden).await;
     assert!(!site.dir(1).exists(), "a refused start creates nothing");
 
     // The identity that an unfinished join leaves behind is not a permission.
-    let joiner = site.spawn(1, with(guarded(), &["--join", &site.url(1)]));
+    let joiner = site.spawn(1, with_args(guarded(), &["--join", &site.url(1)]));
     wait_until("it has an identity", async || {
         site.dir(1).join("identity").exists()
     })
     .await;
     joiner.kill().await;
-    site.assert_refused(1, guarded(), forbidden).await;
+    site.assert_start_fails(1, guarded(), forbidden).await;
 
     let prepared = site.cli(1, "init --data-dir 1");
     assert_eq!(prepared, "1 is ready to start a new cluster\n");
     site.start(1, &["--require-init"]).await.kill().await;
     site.start(1, &["--require-init"]).await.kill().await;
-    let mut init = started(["init", "--data-dir"]);
+    let mut init = highwater_command(["init", "--data-dir"]);
     init.arg(site.dir(1));
-    assert_eq!(ended(init).await.status.code(), Some(4));
+    assert_eq!(run_to_exit(init).await.status.code(), Some(4));
 
     // The permission was used up, so it does not outlive the node's other files.
     for name in ["identity", "superblock"] {
@@ -305,7 +307,7 @@ async fn require_init_allows_exactly_one_bootstrap() {
     for name in ["sled", "snapshots"] {
         fs::remove_dir_all(site.dir(1).join(name)).unwrap();
     }
-    site.assert_refused(1, guarded(), forbidden).await;
+    site.assert_start_fails(1, guarded(), forbidden).await;
 }
 
 #[tokio::test]
@@ -331,13 +333,13 @@ async fn guards_work_as_flag_variable_and_config_key() {
         ),
     ] {
         fs::write(&file, format!("{key} = {in_file}")).unwrap();
-        let mut commands = [(); 3].map(|()| started(site.serve_from_file(1, &[])));
+        let mut commands = [(); 3].map(|()| highwater_command(site.serve_from_file(1, &[])));
         commands[0].arg(format!("--{}={value}", key.replace('_', "-")));
         commands[1].env(format!("HIGHWATER_{}", key.to_uppercase()), value);
         commands[2].arg("--config").arg(&file);
 
         for command in commands {
-            let output = ended(command).await;
+            let output = run_to_exit(command).await;
 
             let error = String::from_utf8(output.stderr).unwrap();
             assert_eq!(output.status.code(), Some(exit), "{error}");
@@ -355,14 +357,14 @@ async fn cluster_id_rejects_another_clusters_directory_and_join_address() {
     let mismatch = format!("cluster {id}, but --cluster-id is {OTHER_ID}");
 
     let wrong_join = site.serve(2, &["--join", &url, "--cluster-id", OTHER_ID]);
-    site.assert_refused(2, wrong_join, &mismatch).await;
+    site.assert_start_fails(2, wrong_join, &mismatch).await;
     let members = send("GET", &format!("{url}/v1/cluster/members"), "", &[]).await;
     assert_eq!(members.json()["members"].as_array().unwrap().len(), 1);
     let _second = site.start(2, &["--join", &url, "--cluster-id", &id]).await;
 
     first.kill().await;
     let wrong_directory = site.serve(1, &["--cluster-id", OTHER_ID]);
-    site.assert_refused(1, wrong_directory, &mismatch).await;
+    site.assert_start_fails(1, wrong_directory, &mismatch).await;
 }
 
 #[tokio::test]
@@ -389,9 +391,9 @@ async fn first_node_of_a_grown_cluster_restarts_when_join_names_another_cluster(
     let first = site.start(1, &["--join", &site.url(3)]).await;
 
     first
-        .wait_until_said("--join names another cluster and is ignored", 1)
+        .wait_until_logged("--join names another cluster and is ignored", 1)
         .await;
-    assert_eq!(lease(&[site.url(1)]).await.cluster(), id);
+    assert_eq!(lease_photos(&[site.url(1)]).await.cluster(), id);
 }
 
 #[tokio::test]
@@ -399,18 +401,18 @@ async fn original_directory_copied_over_a_conflict_starts() {
     let site = Site::new(2);
     let first = site.start(1, &[]).await;
     let _second = site.add_voter(2).await;
-    let before = lease(&[site.url(1)]).await;
+    let before = lease_photos(&[site.url(1)]).await;
     first.kill().await;
     let saved = site.root.path().join("saved");
     fs::rename(site.dir(1), &saved).unwrap();
     // An established node's directory has no such file, so the copy does not overwrite the conflict.
     fs::remove_file(saved.join("bootstrap")).unwrap();
-    site.assert_refused(1, site.serve(1, &LONG_WAIT), CONFLICT)
+    site.assert_start_fails(1, site.serve(1, &LONG_WAIT), CONFLICT)
         .await;
 
     fs::remove_dir_all(site.dir(1).join("sled")).unwrap();
     copy_tree(&saved, &site.dir(1));
     let _first = site.start(1, &[]).await;
 
-    assert!(before.last() < lease(&[site.url(1)]).await.first());
+    assert!(before.last() < lease_photos(&[site.url(1)]).await.first());
 }

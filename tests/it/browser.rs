@@ -9,10 +9,10 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::{sleep, timeout};
 
-use crate::world::{PATIENCE, POLL_INTERVAL};
+use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// Chromium takes commands at descriptor 3 and answers at 4.
-const BEGIN: &str = r#"exec chromium "$@" 3<&0 4>&1 </dev/null >&2"#;
+const LAUNCH_SCRIPT: &str = r#"exec chromium "$@" 3<&0 4>&1 </dev/null >&2"#;
 const ARGUMENTS: [&str; 8] = [
     "--headless",
     "--no-sandbox",
@@ -29,11 +29,11 @@ const ARGUMENTS: [&str; 8] = [
 pub(crate) struct Page {
     _browser: Child,
     commands: ChildStdin,
-    answers: BufReader<ChildStdout>,
-    last: u64,
+    responses: BufReader<ChildStdout>,
+    last_id: u64,
     session: Value,
     /// Errors and warnings of its scripts, its policy and its requests, as the protocol tells them.
-    pub(crate) complaints: Vec<Value>,
+    pub(crate) errors: Vec<Value>,
     _profile: TempDir,
 }
 
@@ -42,7 +42,7 @@ impl Page {
     pub(crate) async fn open(url: &str) -> Self {
         let profile = tempfile::tempdir().unwrap();
         let mut browser = Command::new("sh")
-            .args(["-c", BEGIN, "sh"])
+            .args(["-c", LAUNCH_SCRIPT, "sh"])
             .args(ARGUMENTS)
             .arg(format!("--user-data-dir={}", profile.path().display()))
             .stdin(Stdio::piped())
@@ -53,30 +53,30 @@ impl Page {
             .unwrap();
         let mut page = Self {
             commands: browser.stdin.take().unwrap(),
-            answers: BufReader::new(browser.stdout.take().unwrap()),
+            responses: BufReader::new(browser.stdout.take().unwrap()),
             _browser: browser,
-            last: 0,
+            last_id: 0,
             session: Value::Null,
-            complaints: Vec::new(),
+            errors: Vec::new(),
             _profile: profile,
         };
         let target = page
-            .ask("Target.createTarget", json!({"url": "about:blank"}))
+            .call("Target.createTarget", json!({"url": "about:blank"}))
             .await;
         let target = json!({"targetId": target["targetId"], "flatten": true});
-        let attached = page.ask("Target.attachToTarget", target).await;
+        let attached = page.call("Target.attachToTarget", target).await;
         page.session = attached["sessionId"].clone();
         for domain in ["Log.enable", "Runtime.enable", "Page.enable"] {
-            page.ask(domain, json!({})).await;
+            page.call(domain, json!({})).await;
         }
-        page.ask("Page.navigate", json!({"url": url})).await;
+        page.call("Page.navigate", json!({"url": url})).await;
         page
     }
 
     /// Sends a command, and waits for its result.
-    async fn ask(&mut self, method: &str, params: Value) -> Value {
-        self.last += 1;
-        let mut command = json!({"id": self.last, "method": method, "params": params});
+    async fn call(&mut self, method: &str, params: Value) -> Value {
+        self.last_id += 1;
+        let mut command = json!({"id": self.last_id, "method": method, "params": params});
         if !self.session.is_null() {
             command["sessionId"] = self.session.clone();
         }
@@ -84,19 +84,19 @@ impl Page {
         self.commands.write_all(command.as_bytes()).await.unwrap();
         loop {
             let mut said = Vec::new();
-            let read = self.answers.read_until(0, &mut said);
-            timeout(PATIENCE, read).await.expect(method).unwrap();
+            let read = self.responses.read_until(0, &mut said);
+            timeout(WAIT_TIMEOUT, read).await.expect(method).unwrap();
             assert_eq!(said.pop(), Some(0), "chromium has ended: is it installed?");
             let said: Value = serde_json::from_slice(&said).unwrap();
-            if said["id"] == self.last {
+            if said["id"] == self.last_id {
                 // Asked between two pages, it has no result, or this error.
                 if said["error"]["message"] != "Inspected target navigated or closed" {
                     assert_eq!(said["error"], Value::Null, "{method}");
                 }
                 return said["result"].clone();
             }
-            if is_complaint(&said) {
-                self.complaints.push(said["params"].clone());
+            if is_error_or_warning(&said) {
+                self.errors.push(said["params"].clone());
             }
         }
     }
@@ -104,7 +104,7 @@ impl Page {
     /// What a script, or its promise, comes to there; nothing between two pages.
     pub(crate) async fn run(&mut self, script: &str) -> Value {
         let params = json!({"expression": script, "returnByValue": true, "awaitPromise": true});
-        self.ask("Runtime.evaluate", params).await["result"]["value"].clone()
+        self.call("Runtime.evaluate", params).await["result"]["value"].clone()
     }
 
     /// What is to be read in the first element that this selects.
@@ -122,20 +122,20 @@ impl Page {
         selector: &str,
         is_right: impl Fn(&str) -> bool,
     ) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let text = self.text(selector).await;
             if is_right(&text) {
                 return text;
             }
-            let (is_late, complaints) = (deadline < Instant::now(), &self.complaints);
+            let (is_late, complaints) = (deadline < Instant::now(), &self.errors);
             assert!(!is_late, "{selector} says {text:?}, and {complaints:?}");
             sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn is_complaint(said: &Value) -> bool {
+fn is_error_or_warning(said: &Value) -> bool {
     let params = &said["params"];
     match said["method"].as_str() {
         Some("Runtime.exceptionThrown") => true,

@@ -5,10 +5,12 @@ use highwater::chaos::LocalCluster;
 use highwater::client::{ClientError, NextError};
 use serde_json::{Value, json};
 
-use crate::world::{self, Answer, PATIENCE, follower, send, three_nodes, wait_for_one_state};
+use crate::world::{
+    self, HttpResponse, WAIT_TIMEOUT, follower_url, send, three_nodes, wait_for_convergence,
+};
 
 /// The sequence `p` with a cache of so many values.
-async fn cached(cluster: &LocalCluster, cache: u64) {
+async fn create_cached_sequence(cluster: &LocalCluster, cache: u64) {
     let url = format!("{}/v1/sequences/p", cluster.urls()[0]);
     let body = json!({"cache": cache}).to_string();
     let created = send("PUT", &url, &body, &[]).await;
@@ -21,7 +23,7 @@ async fn cached(cluster: &LocalCluster, cache: u64) {
 
 /// Waits until this node itself knows that the sequence has this cache.
 async fn wait_until_cached(url: &str, cache: u64) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     let url = format!("{url}/v1/sequences/p?consistency=local");
     loop {
         let shown = send("GET", &url, "", &[]).await;
@@ -33,7 +35,7 @@ async fn wait_until_cached(url: &str, cache: u64) {
     }
 }
 
-async fn post(url: &str, path: &str, body: &Value, headers: &[&str]) -> Answer {
+async fn post(url: &str, path: &str, body: &Value, headers: &[&str]) -> HttpResponse {
     let answer = send("POST", &format!("{url}{path}"), &body.to_string(), headers).await;
     assert!(answer.status < 300, "{}", answer.text);
     answer
@@ -65,10 +67,10 @@ async fn shown(url: &str) -> (u64, u64) {
 }
 
 #[tokio::test]
-async fn leases_of_a_cached_sequence_at_all_nodes_are_contiguous_and_in_order() {
+async fn leases_across_nodes_are_contiguous_and_ordered() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    cached(&cluster, 2_000).await;
+    create_cached_sequence(&cluster, 2_000).await;
 
     let urls = cluster.urls();
     let mut next = 1;
@@ -88,14 +90,14 @@ async fn leases_of_a_cached_sequence_at_all_nodes_are_contiguous_and_in_order() 
         next <= high && high.is_multiple_of(2_000),
         "{high}: whole windows are reserved"
     );
-    wait_for_one_state(&urls[0]).await;
+    wait_for_convergence(&urls[0]).await;
 }
 
 #[tokio::test]
-async fn a_crowd_at_all_nodes_shares_windows_that_are_smaller_than_it() {
+async fn concurrent_leases_spanning_many_windows_do_not_overlap() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    cached(&cluster, 200).await;
+    create_cached_sequence(&cluster, 200).await;
     let client = std::sync::Arc::new(world::client(&cluster));
     let sequence: highwater::SequenceName = "p".parse().unwrap();
 
@@ -120,11 +122,11 @@ async fn a_crowd_at_all_nodes_shares_windows_that_are_smaller_than_it() {
 }
 
 #[tokio::test]
-async fn an_advance_within_a_window_ends_it() {
+async fn advance_into_window_closes_it() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    cached(&cluster, 1_000).await;
-    let url = follower(&mut cluster).await;
+    create_cached_sequence(&cluster, 1_000).await;
+    let url = follower_url(&mut cluster).await;
     assert_eq!(lease(&url, 10).await, (1, 10));
 
     let advanced = post(&url, "/v1/sequences/p/advance", &json!({"to": 500}), &[]).await;
@@ -138,11 +140,11 @@ async fn an_advance_within_a_window_ends_it() {
 }
 
 #[tokio::test]
-async fn a_key_gets_one_range_of_a_window_and_leaves_the_rest_of_it() {
+async fn keyed_lease_is_replayed_and_keeps_window_open() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    cached(&cluster, 1_000).await;
-    let url = follower(&mut cluster).await;
+    create_cached_sequence(&cluster, 1_000).await;
+    let url = follower_url(&mut cluster).await;
     assert_eq!(lease(&url, 10).await, (1, 10));
 
     let keyed = async |url: &str| {
@@ -163,12 +165,12 @@ async fn a_key_gets_one_range_of_a_window_and_leaves_the_rest_of_it() {
 }
 
 #[tokio::test]
-async fn several_leases_touch_cached_and_other_sequences_in_one_commit() {
+async fn multi_lease_mixes_cached_and_uncached_sequences() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    cached(&cluster, 1_000).await;
-    world::sequence(&cluster, "q").await;
-    let url = follower(&mut cluster).await;
+    create_cached_sequence(&cluster, 1_000).await;
+    world::create_sequence(&cluster, "q").await;
+    let url = follower_url(&mut cluster).await;
 
     let body =
         json!([{"sequence": "p", "count": 2}, {"sequence": "q"}, {"sequence": "p", "count": 3}]);
@@ -186,10 +188,10 @@ async fn several_leases_touch_cached_and_other_sequences_in_one_commit() {
 }
 
 #[tokio::test]
-async fn a_cache_is_altered_while_it_serves_and_order_stays() {
+async fn altering_cache_size_preserves_order() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    cached(&cluster, 100).await;
+    create_cached_sequence(&cluster, 100).await;
     let urls = cluster.urls();
     let mut highest = 0;
     for (round, cache) in [0, 7, 1_000, 0, 1].into_iter().enumerate() {
@@ -207,10 +209,10 @@ async fn a_cache_is_altered_while_it_serves_and_order_stays() {
 }
 
 #[tokio::test]
-async fn a_lease_that_does_not_fit_is_refused_as_any_and_the_window_goes_on() {
+async fn rejected_lease_keeps_window_open() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let body = r#"{"cache":10,"max_value":25,"max_lease":20}"#;
     send("PUT", &format!("{url}/v1/sequences/p"), body, &[]).await;
     for url in cluster.urls() {
@@ -241,12 +243,12 @@ async fn a_lease_that_does_not_fit_is_refused_as_any_and_the_window_goes_on() {
 
 // Of a window that its leader did not use up nothing is given by the next one.
 #[tokio::test]
-async fn after_a_leaders_death_values_go_on_above_its_window() {
+async fn new_leader_continues_above_old_window() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    cached(&cluster, 1_000).await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
-    let url = follower(&mut cluster).await;
+    create_cached_sequence(&cluster, 1_000).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let url = follower_url(&mut cluster).await;
     assert_eq!(lease(&url, 10).await, (1, 10));
 
     cluster.kill(&[leader]).await.unwrap();
@@ -257,14 +259,14 @@ async fn after_a_leaders_death_values_go_on_above_its_window() {
 
 // pingcap/tidb#5264: what a crash costs is said, and it costs no more: less than half of a window, and the next one.
 #[tokio::test]
-async fn a_kill_of_all_nodes_costs_less_than_one_and_a_half_windows() {
+async fn cluster_crash_loses_less_than_one_and_a_half_windows() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    cached(&cluster, 100).await;
+    create_cached_sequence(&cluster, 100).await;
     let mut high = 0;
 
     for _ in 0..3 {
-        let url = follower(&mut cluster).await;
+        let url = follower_url(&mut cluster).await;
         assert_eq!(lease(&url, 100).await, (high + 1, high + 100));
         let (_, last) = lease(&url, 51).await;
         // Half of the second window is used up, so the next one is reserved: it cannot cost more than now.
@@ -273,16 +275,16 @@ async fn a_kill_of_all_nodes_costs_less_than_one_and_a_half_windows() {
 
         cluster.kill(&cluster.ids()).await.unwrap();
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     }
 
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     assert_eq!(lease(&url, 1).await.0, high + 1);
 }
 
 /// Waits until the mark is there.
 async fn wait_until_high(url: &str, high: u64) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         let (found, _) = shown(url).await;
         if found == high {
@@ -301,8 +303,8 @@ async fn wait_until_high(url: &str, high: u64) {
 async fn a_leader_without_a_quorum_grants_nothing_from_its_window() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    cached(&cluster, 1_000).await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    create_cached_sequence(&cluster, 1_000).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());
     assert_eq!(lease(&url, 10).await, (1, 10));
     let others: Vec<u64> = cluster
@@ -319,13 +321,13 @@ async fn a_leader_without_a_quorum_grants_nothing_from_its_window() {
     }
 
     cluster.start(&others).unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let (first, _) = lease(&url, 1).await;
     assert!(10 < first);
 }
 
 #[tokio::test]
-async fn a_workers_handle_takes_the_last_values_too_which_are_reserved() {
+async fn handle_gets_last_values_of_reserved_window() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     let url = format!("{}/v1/sequences/last", cluster.urls()[0]);

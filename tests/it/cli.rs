@@ -6,17 +6,17 @@ use std::process::{Command, Output, Stdio};
 const GRANT: &str = r#"{"v":1,"worker":"w1","node":2,"sequence":"photos","count":3,"key":null,"sent_ns":1,"received_ns":2,"outcome":"granted","first":1,"last":3,"increment":1}"#;
 
 /// What a shell sees of a run.
-pub(crate) struct Said {
+pub(crate) struct CliOutput {
     pub(crate) exit: i32,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-pub(crate) fn highwater(arguments: &[&str]) -> Said {
-    highwater_reading(arguments, "")
+pub(crate) fn highwater(arguments: &[&str]) -> CliOutput {
+    highwater_with_stdin(arguments, "")
 }
 
-pub(crate) fn highwater_reading(arguments: &[&str], input: &str) -> Said {
+pub(crate) fn highwater_with_stdin(arguments: &[&str], input: &str) -> CliOutput {
     let settings = std::env::vars_os().map(|(name, _)| name);
     let settings = settings.filter(|name| name.to_string_lossy().starts_with("HIGHWATER_"));
     let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
@@ -42,7 +42,7 @@ pub(crate) fn highwater_reading(arguments: &[&str], input: &str) -> Said {
         stdout,
         stderr,
     } = child.wait_with_output().unwrap();
-    Said {
+    CliOutput {
         exit: status.code().unwrap(),
         out: String::from_utf8(stdout).unwrap(),
         err: String::from_utf8(stderr).unwrap(),
@@ -50,13 +50,13 @@ pub(crate) fn highwater_reading(arguments: &[&str], input: &str) -> Said {
 }
 
 /// An address where nothing listens: it was free a moment ago.
-fn nobody() -> String {
+fn unused_address() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()
 }
 
 #[test]
-fn what_is_not_understood_is_told_on_standard_error_with_the_way_out_and_exit_2() {
+fn usage_error_exits_2_with_hint_on_stderr() {
     let help = "--help tells more";
     for (arguments, what, hint) in [
         (
@@ -110,7 +110,7 @@ fn what_is_not_understood_is_told_on_standard_error_with_the_way_out_and_exit_2(
 }
 
 #[test]
-fn nodes_that_are_none_are_refused_before_any_call() {
+fn invalid_url_or_timeout_is_usage_error() {
     for (arguments, line) in [
         (
             &["lease", "photos", "--timeout", "2m"][..],
@@ -129,7 +129,7 @@ fn nodes_that_are_none_are_refused_before_any_call() {
 }
 
 #[test]
-fn a_name_that_is_none_is_refused_before_any_call() {
+fn invalid_sequence_name_is_usage_error() {
     let said = highwater(&["sequence", "show", "../photos"]);
 
     assert_eq!(said.exit, 2);
@@ -148,8 +148,8 @@ fn a_name_that_is_none_is_refused_before_any_call() {
 }
 
 #[test]
-fn nobody_there_is_exit_8_and_says_that_nothing_was_changed() {
-    let address = nobody();
+fn unreachable_cluster_exits_8_as_not_applied() {
+    let address = unused_address();
 
     let text = highwater(&["lease", "photos", "--url", &address, "--timeout", "1s"]);
     let json = highwater(&[
@@ -180,7 +180,7 @@ fn nobody_there_is_exit_8_and_says_that_nothing_was_changed() {
 }
 
 /// An address where somebody takes every request and answers none.
-fn nobody_who_answers() -> String {
+fn start_unresponsive_server() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
@@ -192,8 +192,8 @@ fn nobody_who_answers() -> String {
 }
 
 #[test]
-fn a_lost_answer_is_exit_7_and_says_that_it_may_have_happened() {
-    let address = nobody_who_answers();
+fn lost_response_exits_7_as_unknown_outcome() {
+    let address = start_unresponsive_server();
     let lease = |more: &[&str]| {
         let lease = ["lease", "photos", "--timeout", "500ms", "--url", &address];
         highwater(&[&lease, more].concat())
@@ -218,8 +218,8 @@ fn a_lost_answer_is_exit_7_and_says_that_it_may_have_happened() {
 }
 
 #[test]
-fn a_history_that_holds_is_exit_0() {
-    let said = highwater_reading(&["verify", "-"], GRANT);
+fn verify_exits_0_for_valid_history() {
+    let said = highwater_with_stdin(&["verify", "-"], GRANT);
 
     assert_eq!((said.exit, said.err.as_str()), (0, ""));
     let rows: Vec<(&str, &str)> = said
@@ -254,11 +254,11 @@ fn a_history_that_holds_is_exit_0() {
 }
 
 #[test]
-fn a_history_that_breaks_a_guarantee_is_exit_10_and_shows_two_lines() {
+fn verify_exits_10_and_prints_conflicting_lines() {
     let twice = format!("{GRANT}\n{GRANT}\n");
 
-    let text = highwater_reading(&["verify", "-"], &twice);
-    let json = highwater_reading(&["verify", "-", "--json"], &twice);
+    let text = highwater_with_stdin(&["verify", "-"], &twice);
+    let json = highwater_with_stdin(&["verify", "-", "--json"], &twice);
 
     assert_eq!((text.exit, json.exit), (10, 10));
     assert!(text.out.starts_with("violated\n"));
@@ -273,7 +273,7 @@ fn a_history_that_breaks_a_guarantee_is_exit_10_and_shows_two_lines() {
 }
 
 #[test]
-fn histories_of_several_files_are_judged_together() {
+fn verify_checks_multiple_files_together() {
     let directory = tempfile::tempdir().unwrap();
     let files = ["a", "b"].map(|name| directory.path().join(name));
     for file in &files {
@@ -289,21 +289,21 @@ fn histories_of_several_files_are_judged_together() {
 }
 
 #[test]
-fn the_lines_that_show_a_violation_are_a_history_that_shows_it() {
+fn witness_file_reproduces_violation() {
     let directory = tempfile::tempdir().unwrap();
     let few = directory.path().join("few.ndjson").display().to_string();
     let later = GRANT.replace("\"first\":1,\"last\":3", "\"first\":4,\"last\":6");
     let lines = format!("{GRANT}\n{later}\n{GRANT}\n");
 
     // Standard input can be read once only.
-    let said = highwater_reading(&["verify", "-", "--witness", &few], &lines);
+    let said = highwater_with_stdin(&["verify", "-", "--witness", &few], &lines);
     let again = highwater(&["verify", &few]);
 
     assert_eq!((said.exit, again.exit), (10, 10), "{}", said.err);
     let written = std::fs::read_to_string(&few).unwrap();
     assert_eq!(written, format!("{GRANT}\n{GRANT}\n"));
     assert!(again.out.contains("I1: two grants of photos share values"));
-    let replaced = highwater_reading(&["verify", "-", "--witness", &few], &lines);
+    let replaced = highwater_with_stdin(&["verify", "-", "--witness", &few], &lines);
     assert_eq!(replaced.exit, 1);
     assert!(
         replaced
@@ -315,10 +315,10 @@ fn the_lines_that_show_a_violation_are_a_history_that_shows_it() {
 }
 
 #[test]
-fn a_history_alone_says_that_what_was_acknowledged_is_gone() {
+fn verify_detects_lost_grant_from_final_read() {
     let last = "{\"v\":2,\"op\":\"final_read\",\"worker\":\"w\",\"node\":1,\"sequence\":\"photos\",\"sent_ns\":30,\"received_ns\":31,\"high\":2}";
 
-    let said = highwater_reading(&["verify", "-"], &format!("{GRANT}\n{last}\n"));
+    let said = highwater_with_stdin(&["verify", "-"], &format!("{GRANT}\n{last}\n"));
 
     assert_eq!(said.exit, 10);
     assert!(
@@ -337,16 +337,16 @@ fn gaps_can_be_allowed() {
         GRANT.replace("\"first\":1,\"last\":3", "\"first\":7,\"last\":9")
     );
 
-    assert_eq!(highwater_reading(&["verify", "-"], &gap).exit, 10);
+    assert_eq!(highwater_with_stdin(&["verify", "-"], &gap).exit, 10);
     assert_eq!(
-        highwater_reading(&["verify", "-", "--allow-gaps"], &gap).exit,
+        highwater_with_stdin(&["verify", "-", "--allow-gaps"], &gap).exit,
         0
     );
 }
 
 #[test]
-fn a_history_that_cannot_be_read_is_exit_2_with_its_line() {
-    let damaged = highwater_reading(&["verify", "-"], &GRANT.replace("\"v\":1", "\"v\":3"));
+fn verify_exits_2_for_unreadable_history() {
+    let damaged = highwater_with_stdin(&["verify", "-"], &GRANT.replace("\"v\":1", "\"v\":3"));
     let missing = highwater(&["verify", "/nonexistent/history"]);
 
     assert_eq!((damaged.exit, missing.exit), (2, 2));
@@ -373,7 +373,7 @@ fn the_version_is_on_standard_output() {
 }
 
 #[test]
-fn an_address_that_strangers_reach_is_refused_before_anything_is_made() {
+fn unsecured_non_loopback_address_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
 

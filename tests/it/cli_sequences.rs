@@ -3,8 +3,8 @@
 use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 
-use crate::cli::{Said, highwater};
-use crate::world::{PATIENCE, follower, program, send, wait_for_one_state};
+use crate::cli::{CliOutput, highwater};
+use crate::world::{WAIT_TIMEOUT, follower_url, program, send, wait_for_convergence};
 
 /// A cluster whose leases create, and a shell that calls it.
 struct Shell {
@@ -20,8 +20,8 @@ impl Shell {
             LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
         cluster.serve_with(&["--auto-create"]);
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
-        let url = follower(&mut cluster).await;
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        let url = follower_url(&mut cluster).await;
         Self {
             cluster,
             _directory: directory,
@@ -30,7 +30,7 @@ impl Shell {
     }
 
     /// `highwater` with these words.
-    fn run(&self, words: &str) -> Said {
+    fn run(&self, words: &str) -> CliOutput {
         let words: Vec<&str> = words.split(' ').chain(["--url", &self.url]).collect();
         highwater(&words)
     }
@@ -55,7 +55,7 @@ impl Shell {
     }
 
     /// Sees that the cluster refuses it, and gives why.
-    fn refused(&self, words: &str, exit: i32) -> String {
+    fn rejection_reason(&self, words: &str, exit: i32) -> String {
         let said = self.err(words, exit);
         let [what, why, hint] = said.lines().collect::<Vec<_>>()[..] else {
             panic!("{words}: {said}")
@@ -79,7 +79,7 @@ fn cells(table: &str) -> Vec<Vec<&str>> {
 }
 
 #[tokio::test]
-async fn sequences_are_listed_by_name_page_after_page() {
+async fn list_is_sorted_and_paginated() {
     let shell = Shell::start().await;
     shell.out("sequence create small --max-value 4");
     shell.out("lease small 3");
@@ -138,7 +138,7 @@ async fn sequences_are_listed_by_name_page_after_page() {
 }
 
 #[tokio::test]
-async fn a_sequence_is_altered_and_what_was_granted_stays_granted() {
+async fn alter_changes_settings_but_not_below_mark() {
     let shell = Shell::start().await;
     shell.out("sequence create p --max-value 100");
     shell.out("lease p 10");
@@ -160,15 +160,15 @@ async fn a_sequence_is_altered_and_what_was_granted_stays_granted() {
         "wide altered: max_value 9007199254740993, cache 0, max_lease 1000000\n"
     );
     assert_eq!(
-        shell.refused("sequence alter p --max-value 9", 4),
+        shell.rejection_reason("sequence alter p --max-value 9", 4),
         "max_value 9 is below the high-water mark: use 10 or more"
     );
     assert_eq!(
-        shell.refused("sequence alter p --max-value 9007199254740993", 4),
+        shell.rejection_reason("sequence alter p --max-value 9007199254740993", 4),
         "max_value cannot become 9007199254740993: the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below"
     );
     assert_eq!(
-        shell.refused("sequence alter none --max-lease 5", 3),
+        shell.rejection_reason("sequence alter none --max-lease 5", 3),
         "no such sequence: create it first"
     );
     assert_eq!(
@@ -180,7 +180,7 @@ async fn a_sequence_is_altered_and_what_was_granted_stays_granted() {
 }
 
 #[tokio::test]
-async fn a_retired_sequence_gives_nothing_and_continues_when_it_is_created_again() {
+async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
     let shell = Shell::start().await;
     shell.out("sequence create p");
     shell.out("lease p 10");
@@ -197,14 +197,17 @@ async fn a_retired_sequence_gives_nothing_and_continues_when_it_is_created_again
     assert_eq!(again, retired);
     assert_eq!(unused, "unused is retired: no value of it was granted\n");
     let gives_nothing = "the sequence is retired: create it again, and it continues above its mark";
-    assert_eq!(shell.refused("lease p", 4), gives_nothing);
-    assert_eq!(shell.refused("sequence advance p 20", 4), gives_nothing);
+    assert_eq!(shell.rejection_reason("lease p", 4), gives_nothing);
     assert_eq!(
-        shell.refused("sequence create p --max-value 9", 4),
+        shell.rejection_reason("sequence advance p 20", 4),
+        gives_nothing
+    );
+    assert_eq!(
+        shell.rejection_reason("sequence create p --max-value 9", 4),
         "max_value 9 is below the high-water mark: use 10 or more"
     );
     assert_eq!(
-        shell.refused("sequence retire none", 3),
+        shell.rejection_reason("sequence retire none", 3),
         "no such sequence: create it first"
     );
     assert_eq!(shell.json("sequence show p")["retired"], json!(true));
@@ -213,7 +216,7 @@ async fn a_retired_sequence_gives_nothing_and_continues_when_it_is_created_again
 }
 
 #[tokio::test]
-async fn a_dry_run_shows_what_would_be_and_changes_nothing() {
+async fn dry_run_previews_and_changes_nothing() {
     let shell = Shell::start().await;
     shell.out("sequence create p --max-value 100");
     shell.out("lease p 10");
@@ -249,7 +252,7 @@ async fn a_dry_run_shows_what_would_be_and_changes_nothing() {
     assert_eq!(advanced, "p would advance from 10 to 20\n");
     assert_eq!(stays, "p stays at 10\n");
     assert_eq!(
-        shell.refused("sequence alter p --max-value 9 --dry-run", 4),
+        shell.rejection_reason("sequence alter p --max-value 9 --dry-run", 4),
         "max_value 9 is below the high-water mark: use 10 or more"
     );
     assert_eq!(shell.out("sequence list"), before);
@@ -257,11 +260,11 @@ async fn a_dry_run_shows_what_would_be_and_changes_nothing() {
 
 // I6, I11: what a node has by itself may be old, so it is shown only to who asks for it.
 #[tokio::test]
-async fn a_node_without_a_quorum_shows_what_it_has_with_local_only() {
+async fn reads_without_quorum_require_local_flag() {
     let mut shell = Shell::start().await;
     shell.out("sequence create p --max-value 40");
     shell.out("lease p 10");
-    wait_for_one_state(&shell.url).await;
+    wait_for_convergence(&shell.url).await;
     let urls = shell.cluster.urls();
     let others: Vec<u64> = (1..)
         .zip(urls)

@@ -6,9 +6,9 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::node::started;
-use crate::pages::{assert_prints, printing};
-use crate::world::{PATIENCE, sequence, three_nodes};
+use crate::node::highwater_command;
+use crate::pages::{assert_prints, console_examples};
+use crate::world::{WAIT_TIMEOUT, create_sequence, three_nodes};
 
 const PAGE: &str = include_str!("../../docs/clients.md");
 
@@ -40,15 +40,20 @@ fn programs(section: &str) -> Vec<(&str, &str)> {
 
 /// Follows a section in this directory. What the page calls by an address of its own is elsewhere: each pair is what to write
 /// instead of what.
-fn follow(section: &str, directory: &Path, urls: &str, elsewhere: &[(String, String)]) -> usize {
+fn run_section(
+    section: &str,
+    directory: &Path,
+    urls: &str,
+    replacements: &[(String, String)],
+) -> usize {
     let here = |text: &str| {
         let replaced = |text: String, (page, here): &(String, String)| text.replace(page, here);
-        elsewhere.iter().fold(text.to_owned(), replaced)
+        replacements.iter().fold(text.to_owned(), replaced)
     };
     for (name, program) in programs(section) {
         std::fs::write(directory.join(name), here(program)).unwrap();
     }
-    let commands = printing(section);
+    let commands = console_examples(section);
     for (command, output) in &commands {
         assert_prints(directory, urls, &here(command), output);
     }
@@ -56,13 +61,13 @@ fn follow(section: &str, directory: &Path, urls: &str, elsewhere: &[(String, Str
 }
 
 /// The addresses of the page's nodes, and those of these.
-fn nodes(urls: &[String]) -> Vec<(String, String)> {
+fn url_replacements(urls: &[String]) -> Vec<(String, String)> {
     let pages = (7101..).map(|port| format!("http://127.0.0.1:{port}"));
     pages.zip(urls.iter().cloned()).collect()
 }
 
 #[tokio::test]
-async fn the_programs_in_python_print_what_the_page_says() {
+async fn python_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let cluster = three_nodes(path).await;
@@ -70,33 +75,38 @@ async fn the_programs_in_python_print_what_the_page_says() {
     std::os::unix::fs::symlink(clients, path.join("clients")).unwrap();
     let urls = cluster.urls();
 
-    let run = follow(section("Python"), path, &urls.join(","), &nodes(&urls));
+    let run = run_section(
+        section("Python"),
+        path,
+        &urls.join(","),
+        &url_replacements(&urls),
+    );
 
     assert_eq!(run, 4, "the section has its commands");
 }
 
 /// An agent, and where it listens.
-async fn agent(directory: &Path, urls: &str, listens: [&str; 2]) -> (Child, String) {
-    let mut command = started(["agent", "--url", urls].iter().chain(&listens));
+async fn start_agent(directory: &Path, urls: &str, listens: [&str; 2]) -> (Child, String) {
+    let mut command = highwater_command(["agent", "--url", urls].iter().chain(&listens));
     let mut child = command.current_dir(directory).spawn().unwrap();
     let mut address = String::new();
     let mut out = BufReader::new(child.stdout.take().unwrap());
-    let read = timeout(PATIENCE, out.read_line(&mut address)).await;
+    let read = timeout(WAIT_TIMEOUT, out.read_line(&mut address)).await;
     read.expect("it tells where it listens").unwrap();
     (child, address.trim().to_owned())
 }
 
 #[tokio::test]
-async fn the_recipes_for_curl_shell_and_node_print_what_the_page_says() {
+async fn curl_shell_and_node_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let cluster = three_nodes(path).await;
-    sequence(&cluster, "photos").await;
-    let (urls, mut elsewhere) = (cluster.urls(), nodes(&cluster.urls()));
+    create_sequence(&cluster, "photos").await;
+    let (urls, mut replacements) = (cluster.urls(), url_replacements(&cluster.urls()));
     let urls = urls.join(",");
-    let (_one, address) = agent(path, &urls, ["--listen", "127.0.0.1:0"]).await;
-    elsewhere.push(("http://127.0.0.1:7300".to_owned(), address));
-    let (_other, _) = agent(path, &urls, ["--socket", "agent.sock"]).await;
+    let (_one, address) = start_agent(path, &urls, ["--listen", "127.0.0.1:0"]).await;
+    replacements.push(("http://127.0.0.1:7300".to_owned(), address));
+    let (_other, _) = start_agent(path, &urls, ["--socket", "agent.sock"]).await;
 
     for (heading, commands) in [
         ("curl", 4),
@@ -104,7 +114,7 @@ async fn the_recipes_for_curl_shell_and_node_print_what_the_page_says() {
         ("Node", 4),
         ("Without an agent", 1),
     ] {
-        let run = follow(section(heading), path, &urls, &elsewhere);
+        let run = run_section(section(heading), path, &urls, &replacements);
 
         assert_eq!(run, commands, "{heading} has its commands");
     }

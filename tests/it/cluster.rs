@@ -8,14 +8,14 @@ use highwater::chaos::{ClusterSize, Connection, LocalCluster};
 use highwater::wire::ProblemOutcome;
 use tokio::time::timeout;
 
-use crate::world::{self, PATIENCE, program, send, three_nodes};
+use crate::world::{self, WAIT_TIMEOUT, program, send, three_nodes};
 
 // matrixorigin/matrixone#25911: inclusive bounds, nothing skipped, nothing shared.
 #[tokio::test]
-async fn three_hundred_leases_over_all_nodes_are_contiguous_and_in_order() {
+async fn leases_across_nodes_are_contiguous_and_ordered() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    let sequence = world::sequence(&cluster, "photos").await;
+    let sequence = world::create_sequence(&cluster, "photos").await;
     let client = world::client(&cluster);
 
     let mut next = 1;
@@ -41,10 +41,10 @@ async fn three_hundred_leases_over_all_nodes_are_contiguous_and_in_order() {
 
 // Meituan-Dianping/Leaf#143: a crowd on one cold name.
 #[tokio::test]
-async fn a_thousand_leases_at_once_are_all_served_and_share_no_value() {
+async fn concurrent_leases_are_all_granted_without_duplicates() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    let sequence = world::sequence(&cluster, "cold").await;
+    let sequence = world::create_sequence(&cluster, "cold").await;
     let client = std::sync::Arc::new(world::client(&cluster));
 
     let mut leases = tokio::task::JoinSet::new();
@@ -68,8 +68,8 @@ async fn a_thousand_leases_at_once_are_all_served_and_share_no_value() {
 async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let sequence = world::sequence(&cluster, "p").await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let sequence = world::create_sequence(&cluster, "p").await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let others: Vec<u64> = cluster
         .ids()
         .into_iter()
@@ -84,7 +84,7 @@ async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
     cluster.kill(&others).await.unwrap();
     let leases = format!("{url}/v1/sequences/p/leases?timeout=1s");
     let alone = send("POST", &leases, "", &[]).await;
-    world::wait_until_it_says(&url, 503, "no leader\n").await;
+    world::wait_for_readyz(&url, 503, "no leader\n").await;
     let later = send("POST", &leases, "", &[]).await;
     let read = send(
         "GET",
@@ -104,7 +104,7 @@ async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
     );
 
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let after = world::client(&cluster)
         .lease(&sequence, RangeCount::ONE)
         .await
@@ -118,11 +118,11 @@ async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
 
 // I5, KanishJebaMathewM/Truxify#10682: what a leader without a quorum cannot have proposed is not `unknown`, also in a crowd of all deadlines.
 #[tokio::test]
-async fn a_crowd_at_a_leader_without_a_quorum_is_told_that_nothing_happened() {
+async fn leader_without_quorum_rejects_leases_as_not_applied() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    world::sequence(&cluster, "p").await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    world::create_sequence(&cluster, "p").await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let others: Vec<u64> = cluster
         .ids()
         .into_iter()
@@ -130,7 +130,7 @@ async fn a_crowd_at_a_leader_without_a_quorum_is_told_that_nothing_happened() {
         .collect();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());
     cluster.kill(&others).await.unwrap();
-    world::wait_until_it_says(&url, 503, "no leader\n").await;
+    world::wait_for_readyz(&url, 503, "no leader\n").await;
 
     let mut crowd = tokio::task::JoinSet::new();
     for number in 0..60 {
@@ -150,16 +150,16 @@ async fn a_crowd_at_a_leader_without_a_quorum_is_told_that_nothing_happened() {
 
 // databendlabs/openraft#1357, scylladb/scylladb#16682: SIGTERM ends a node in good order, with a quorum and without.
 #[tokio::test]
-async fn nodes_that_are_asked_to_stop_end_by_themselves_and_continue_later() {
+async fn graceful_shutdown_and_restart_leave_no_gap() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let sequence = world::sequence(&cluster, "p").await;
+    let sequence = world::create_sequence(&cluster, "p").await;
     let before = world::client(&cluster)
         .lease(&sequence, RangeCount::constant(5))
         .await
         .unwrap();
 
-    let ended = cluster.terminate_all(PATIENCE).await.unwrap();
+    let ended = cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
 
     assert!(ended.iter().all(|status| status.success()), "{ended:?}");
     for id in cluster.ids() {
@@ -167,7 +167,7 @@ async fn nodes_that_are_asked_to_stop_end_by_themselves_and_continue_later() {
         assert!(!log.contains("ERROR"), "{log}");
     }
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let after = world::client(&cluster)
         .lease(&sequence, RangeCount::ONE)
         .await
@@ -184,14 +184,14 @@ async fn five_nodes_serve_with_two_of_them_lost() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = LocalCluster::create(directory.path(), ClusterSize::Five, program()).unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
-    let sequence = world::sequence(&cluster, "p").await;
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let sequence = world::create_sequence(&cluster, "p").await;
     let client = world::client(&cluster);
     let before = client
         .lease(&sequence, RangeCount::constant(3))
         .await
         .unwrap();
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
 
     cluster.kill(&[leader, leader % 5 + 1]).await.unwrap();
     let after = loop {
@@ -207,17 +207,17 @@ async fn five_nodes_serve_with_two_of_them_lost() {
 }
 
 #[tokio::test]
-async fn a_member_that_does_not_answer_is_shown_as_unreachable() {
+async fn frozen_member_is_reported_unreachable() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
     // A connection that falls silent is cut after 24 of these.
     cluster.serve_with(&["--heartbeat-ms", "1000"]);
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let silent = leader % 3 + 1;
-    cluster.freeze(silent, PATIENCE).await.unwrap();
+    cluster.freeze(silent, WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());
 
     let reachable = async || {
@@ -240,11 +240,11 @@ async fn a_member_that_does_not_answer_is_shown_as_unreachable() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_told_to_stop_does_not_wait_for_what_nobody_serves() {
+async fn shutdown_does_not_wait_for_request_blocked_on_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    world::sequence(&cluster, "p").await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    world::create_sequence(&cluster, "p").await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
     cluster.kill(&others).await.unwrap();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());
@@ -272,15 +272,15 @@ fn can_stop(cluster: &LocalCluster, node: &str) -> (i32, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whether_a_node_can_be_stopped_is_the_exit_code_with_the_arithmetic() {
+async fn can_stop_reports_whether_quorum_would_remain() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    world::wait_until_all_have_the_log(&cluster.urls()[0]).await;
+    world::wait_until_replicated(&cluster.urls()[0]).await;
     assert_eq!(can_stop(&cluster, "2").0, 0);
     assert_eq!(can_stop(&cluster, "9").0, 3);
 
     cluster.kill(&[3]).await.unwrap();
-    cluster.leader(PATIENCE).await.unwrap();
+    cluster.leader(WAIT_TIMEOUT).await.unwrap();
 
     let (exit, text) = can_stop(&cluster, "2");
     assert_eq!(exit, 8, "{text}");

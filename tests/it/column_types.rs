@@ -3,23 +3,23 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cli::{Said, highwater_reading};
-use crate::node::{Node, serve, wait_until_ready};
-use crate::world::{Answer, send};
+use crate::cli::{CliOutput, highwater_with_stdin};
+use crate::node::{Node, serve_args, wait_until_ready};
+use crate::world::{HttpResponse, send};
 
 const PAGE: &str = include_str!("../../docs/migrating.md");
 
-struct World {
+struct Fixture {
     url: String,
     _node: Node,
     _directory: TempDir,
 }
 
-impl World {
+impl Fixture {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path().join("data");
-        let node = Node::start(&directory.path().join("log"), serve(&data));
+        let node = Node::start(&directory.path().join("log"), serve_args(&data));
         Self {
             url: wait_until_ready(&data).await,
             _node: node,
@@ -28,14 +28,14 @@ impl World {
     }
 
     /// Runs `highwater sequence` with these arguments and this standard input.
-    fn run(&self, arguments: &[&str], input: &str) -> Said {
-        highwater_reading(
+    fn run(&self, arguments: &[&str], input: &str) -> CliOutput {
+        highwater_with_stdin(
             &[&["sequence"], arguments, &["--url", &self.url]].concat(),
             input,
         )
     }
 
-    async fn request(&self, method: &str, name: &str, body: &Value) -> Answer {
+    async fn request(&self, method: &str, name: &str, body: &Value) -> HttpResponse {
         let url = format!("{}/v1/sequences/{name}", self.url);
         send(method, &url, &body.to_string(), &[]).await
     }
@@ -64,7 +64,7 @@ fn documented_types() -> Vec<(String, &'static str)> {
 
 #[tokio::test]
 async fn every_documented_type_sets_its_maximum() {
-    let world = World::start().await;
+    let world = Fixture::start().await;
     let types = documented_types();
     assert_eq!(types.len(), 35);
 
@@ -78,7 +78,7 @@ async fn every_documented_type_sets_its_maximum() {
 
 #[tokio::test]
 async fn flags_requests_and_import_files_accept_sql_spellings() {
-    let world = World::start().await;
+    let world = Fixture::start().await;
 
     for (column, max_value) in [
         ("INTEGER", "2147483647"),
@@ -120,7 +120,7 @@ async fn flags_requests_and_import_files_accept_sql_spellings() {
 
 #[tokio::test]
 async fn unknown_type_is_rejected_without_suggesting_a_wider_one() {
-    let world = World::start().await;
+    let world = Fixture::start().await;
 
     for column in [
         "intger",
@@ -156,7 +156,7 @@ async fn unknown_type_is_rejected_without_suggesting_a_wider_one() {
 
 #[tokio::test]
 async fn max_value_must_fit_the_column() {
-    let world = World::start().await;
+    let world = Fixture::start().await;
     let create = |max_value| {
         world.run(
             &[

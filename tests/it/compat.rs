@@ -10,10 +10,12 @@ use std::process::Command;
 use highwater::chaos::ClaimedPort;
 use serde_json::{Value, json};
 
-use crate::cli::{highwater, highwater_reading};
+use crate::cli::{highwater, highwater_with_stdin};
 use crate::namespaces::enter_private_network;
-use crate::node::{Node, member, serve, wait_until, wait_until_ready, with, words};
-use crate::world::{Answer, send};
+use crate::node::{
+    Node, member_args, os_args, serve_args, wait_until, wait_until_ready, with_args,
+};
+use crate::world::{HttpResponse, send};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -57,8 +59,11 @@ impl Fixture {
         let options = ["--admin-token-file", &token, "--heartbeat-ms", "200"];
         let data_dir = |id| self.path(&format!("node-{id}"));
         let start = |id| {
-            let arguments = member(&self.path("cluster.toml"), id, &data_dir(id));
-            Node::start(&self.path(&format!("{id}.log")), with(arguments, &options))
+            let arguments = member_args(&self.path("cluster.toml"), id, &data_dir(id));
+            Node::start(
+                &self.path(&format!("{id}.log")),
+                with_args(arguments, &options),
+            )
         };
         let nodes = (1..=3).map(start).collect();
         let mut urls = Vec::new();
@@ -69,7 +74,7 @@ impl Fixture {
     }
 
     /// Sends a request with the token in the file `token`.
-    async fn send(&self, token: &str, method: &str, url: &str) -> Answer {
+    async fn send(&self, token: &str, method: &str, url: &str) -> HttpResponse {
         let url = format!("{url}?timeout=60s");
         send(method, &url, "", &[&self.authorization(token)]).await
     }
@@ -149,7 +154,7 @@ impl Fixture {
         let restored = highwater(&[&restore[..], &node].concat());
         assert_eq!(restored.exit, 0, "{backup}: {}", restored.err);
 
-        let arguments = with(words(&["serve", "--admin-token-file", &token]), &node);
+        let arguments = with_args(os_args(&["serve", "--admin-token-file", &token]), &node);
         let _node = Node::start(&self.path("restored.log"), arguments);
         let url = wait_until_ready(data_dir.as_ref()).await;
 
@@ -223,7 +228,7 @@ async fn single_node_directory_opens_with_nothing_lost() {
     let expected = &fixture.expected["single"];
     let data_dir = fixture.path("single");
 
-    let _node = Node::start(&fixture.path("log"), serve(&data_dir));
+    let _node = Node::start(&fixture.path("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
 
     // A node without authentication ignores the token that these checks send.
@@ -262,7 +267,7 @@ fn history_verifies_with_the_same_report() {
     let fixture = Fixture::unpack(&["files"]);
     let history = fs::read_to_string(fixture.path("history.ndjson")).unwrap();
 
-    let verified = highwater_reading(&["verify", "-", "--json"], &history);
+    let verified = highwater_with_stdin(&["verify", "-", "--json"], &history);
 
     assert_eq!(verified.exit, 0, "{}", verified.err);
     let report = serde_json::from_str(&verified.out).unwrap();

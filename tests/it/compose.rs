@@ -9,7 +9,9 @@ use highwater::chaos::ClaimedPort;
 use serde_json::Value;
 use tokio::process::Command;
 
-use crate::node::{Node, ended, serve, started, wait_until, wait_until_ready, with};
+use crate::node::{
+    Node, highwater_command, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
+};
 
 /// A file of this repository.
 fn file(path: &str) -> String {
@@ -17,55 +19,59 @@ fn file(path: &str) -> String {
 }
 
 /// The texts of a list.
-fn texts(list: &Value) -> Vec<&str> {
-    let texts = list.as_array().into_iter().flatten();
-    texts.map(|text| text.as_str().unwrap()).collect()
+fn strings(list: &Value) -> Vec<&str> {
+    let strings = list.as_array().into_iter().flatten();
+    strings.map(|text| text.as_str().unwrap()).collect()
 }
 
 /// The services as processes of this machine, below a directory.
 pub(crate) struct Compose {
     root: PathBuf,
-    described: Value,
+    spec: Value,
     /// Two of each node: for workers and for peers.
     ports: Vec<ClaimedPort>,
 }
 
 impl Compose {
     /// With its volumes, with the keys that its first service makes, and after `init` for each node.
-    pub(crate) async fn below(root: &Path) -> Self {
+    pub(crate) async fn set_up(root: &Path) -> Self {
         let described = serde_saphyr::from_str(&file("cluster/deploy/compose.yaml")).unwrap();
         let compose = Self {
             root: root.to_path_buf(),
-            described,
+            spec: described,
             ports: ClaimedPort::claim(6).unwrap(),
         };
-        for volume in compose.described["volumes"].as_object().unwrap().keys() {
+        for volume in compose.spec["volumes"].as_object().unwrap().keys() {
             fs::create_dir(root.join(volume)).unwrap();
         }
         let members = file("cluster/deploy/compose.toml");
-        fs::write(root.join("compose.toml"), compose.addressed(&members)).unwrap();
-        compose.make_keys().await;
+        fs::write(
+            root.join("compose.toml"),
+            compose.localize_addresses(&members),
+        )
+        .unwrap();
+        compose.generate_keys().await;
         for service in ["node1", "node2", "node3"] {
-            let output = ended(compose.run(service, &["init"])).await;
+            let output = run_to_exit(compose.run(service, &["init"])).await;
             assert!(output.status.success(), "{output:?}");
         }
         compose
     }
 
-    async fn make_keys(&self) {
-        let keys = &self.described["services"]["keys"];
-        let words = [texts(&keys["entrypoint"]), texts(&keys["command"])].concat();
+    async fn generate_keys(&self) {
+        let keys = &self.spec["services"]["keys"];
+        let words = [strings(&keys["entrypoint"]), strings(&keys["command"])].concat();
         let programs = Path::new(env!("CARGO_BIN_EXE_highwater")).parent().unwrap();
         let mut command = Command::new(words[0]);
         command
-            .args(words[1..].iter().map(|word| self.here("keys", word)))
+            .args(words[1..].iter().map(|word| self.localize("keys", word)))
             .env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
-        let output = ended(command).await;
+        let output = run_to_exit(command).await;
         assert!(output.status.success(), "{output:?}");
     }
 
     /// A text with addresses of this machine in the place of the nodes'.
-    fn addressed(&self, text: &str) -> String {
+    fn localize_addresses(&self, text: &str) -> String {
         let nodes = self.ports.chunks(2).zip(1..);
         nodes.fold(text.to_owned(), |text, (ports, id)| {
             let [api, peer] = [0, 1].map(|at: usize| ports[at].address().to_string());
@@ -75,9 +81,9 @@ impl Compose {
     }
 
     /// What a service is told, as it reads here.
-    pub(crate) fn here(&self, service: &str, text: &str) -> String {
-        let mut text = self.addressed(text);
-        for volume in texts(&self.described["services"][service]["volumes"]) {
+    pub(crate) fn localize(&self, service: &str, text: &str) -> String {
+        let mut text = self.localize_addresses(text);
+        for volume in strings(&self.spec["services"][service]["volumes"]) {
             let (source, target) = volume.split_once(':').unwrap();
             let source = self.root.join(source.trim_start_matches("./"));
             let target = target.trim_end_matches(":ro");
@@ -94,10 +100,11 @@ impl Compose {
 
     /// The program as it is run in a service's container.
     pub(crate) fn run(&self, service: &str, arguments: &[&str]) -> Command {
-        let mut command = started(arguments.iter().map(|word| self.here(service, word)));
-        let environment = self.described["services"][service]["environment"].as_object();
+        let mut command =
+            highwater_command(arguments.iter().map(|word| self.localize(service, word)));
+        let environment = self.spec["services"][service]["environment"].as_object();
         for (name, value) in environment.unwrap() {
-            command.env(name, self.here(service, value.as_str().unwrap()));
+            command.env(name, self.localize(service, value.as_str().unwrap()));
         }
         command
     }
@@ -107,7 +114,7 @@ impl Compose {
         let stderr = self.root.join(format!("{service}.log"));
         let mut command = self.run(
             service,
-            &texts(&self.described["services"][service]["command"]),
+            &strings(&self.spec["services"][service]["command"]),
         );
         command
             .envs(settings.iter().copied())
@@ -118,29 +125,32 @@ impl Compose {
 
     /// Waits until a service's own check holds.
     pub(crate) async fn wait_until_healthy(&self, service: &str) {
-        let check = texts(&self.described["services"][service]["healthcheck"]["test"]);
+        let check = strings(&self.spec["services"][service]["healthcheck"]["test"]);
         assert_eq!(check[..2], ["CMD", "highwater"]);
         wait_until("it is healthy", async || {
-            ended(self.run(service, &check[2..])).await.status.success()
+            run_to_exit(self.run(service, &check[2..]))
+                .await
+                .status
+                .success()
         })
         .await;
     }
 }
 
 #[tokio::test]
-async fn the_compose_file_starts_three_nodes_that_are_protected() {
+async fn compose_file_starts_three_secured_nodes() {
     let guard = tempfile::tempdir().unwrap();
-    let compose = Compose::below(guard.path()).await;
+    let compose = Compose::set_up(guard.path()).await;
 
     let nodes = ["node1", "node2", "node3"].map(|service| compose.start(service, &[]));
     for service in ["node1", "node2", "node3"] {
         compose.wait_until_healthy(service).await;
     }
-    let created = ended(compose.run("node1", &["sequence", "create", "photos"])).await;
-    let granted = ended(compose.run("node2", &["lease", "photos"])).await;
+    let created = run_to_exit(compose.run("node1", &["sequence", "create", "photos"])).await;
+    let granted = run_to_exit(compose.run("node2", &["lease", "photos"])).await;
     let mut stranger = compose.run("node3", &["lease", "photos"]);
     stranger.env_remove("HIGHWATER_TOKEN_FILE");
-    let refused = ended(stranger).await;
+    let refused = run_to_exit(stranger).await;
 
     assert!(created.status.success(), "{created:?}");
     assert_eq!(granted.stdout, b"1 1\n", "{granted:?}");
@@ -150,7 +160,7 @@ async fn the_compose_file_starts_three_nodes_that_are_protected() {
         assert_eq!(found.permissions().mode() & 0o777, 0o600, "{secret}");
     }
     for node in nodes {
-        assert!(!node.said().contains("insecure"), "{}", node.said());
+        assert!(!node.log().contains("insecure"), "{}", node.log());
         assert!(node.terminate().await.success());
     }
 }
@@ -158,7 +168,7 @@ async fn the_compose_file_starts_three_nodes_that_are_protected() {
 #[tokio::test]
 async fn compose_node_refuses_to_start_on_a_lost_volume() {
     let guard = tempfile::tempdir().unwrap();
-    let compose = Compose::below(guard.path()).await;
+    let compose = Compose::set_up(guard.path()).await;
     fs::remove_dir_all(guard.path().join("data1")).unwrap();
 
     let log = compose.start("node1", &[]).wait_until_failed().await;
@@ -167,9 +177,9 @@ async fn compose_node_refuses_to_start_on_a_lost_volume() {
 }
 
 #[tokio::test]
-async fn chaos_judges_a_protected_cluster_that_somebody_else_breaks() {
+async fn chaos_verifies_external_secured_cluster() {
     let guard = tempfile::tempdir().unwrap();
-    let compose = Compose::below(guard.path()).await;
+    let compose = Compose::set_up(guard.path()).await;
     let services = ["node1", "node2", "node3"];
     let _nodes = services.map(|service| compose.start(service, &[]));
     for service in services {
@@ -188,7 +198,7 @@ async fn chaos_judges_a_protected_cluster_that_somebody_else_breaks() {
         command
             .env_remove("HIGHWATER_TOKEN_FILE")
             .env_remove("HIGHWATER_CA_CERT");
-        ended(command).await
+        run_to_exit(command).await
     };
 
     let judged = run(&files).await;
@@ -197,18 +207,18 @@ async fn chaos_judges_a_protected_cluster_that_somebody_else_breaks() {
     let summary: Value = serde_json::from_slice(&judged.stdout).unwrap();
     assert_eq!(summary["verdict"], "holds", "{judged:?}");
     let repeat = summary["repeat"].as_str().unwrap();
-    let named = compose.here("node1", &files.join(" "));
+    let named = compose.localize("node1", &files.join(" "));
     assert!(repeat.ends_with(&named), "{repeat}");
     assert_eq!(unshown.status.code(), Some(1), "{unshown:?}");
 }
 
 #[test]
-fn each_port_that_is_published_is_one_that_a_node_listens_at() {
+fn published_ports_match_listen_ports() {
     let described: Value = serde_saphyr::from_str(&file("cluster/deploy/compose.yaml")).unwrap();
     for service in ["node1", "node2", "node3"] {
         let service = &described["services"][service];
         let listen = service["environment"]["HIGHWATER_LISTEN"].as_str().unwrap();
-        for published in texts(&service["ports"]) {
+        for published in strings(&service["ports"]) {
             let (at, port) = published.rsplit_once(':').unwrap();
             assert!(listen.ends_with(&format!(":{port}")), "{published}");
             assert!(at.starts_with("127.0.0.1:"), "{published}");
@@ -227,7 +237,7 @@ fn instructions<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
 }
 
 #[tokio::test]
-async fn the_container_file_builds_this_program_and_starts_it_without_root() {
+async fn containerfile_matches_package_and_sets_non_root_user() {
     let text = file("cluster/deploy/Containerfile");
     let package: toml::Value = toml::from_str(&file("Cargo.toml")).unwrap();
     let package = &package["package"];
@@ -269,18 +279,18 @@ async fn the_container_file_builds_this_program_and_starts_it_without_root() {
         .iter()
         .map(|word| word.replace("/data", data_dir.to_str().unwrap()));
     let words: Vec<_> = words.map(Into::into).collect();
-    assert_eq!(words[0], serve(&data_dir)[0]);
+    assert_eq!(words[0], serve_args(&data_dir)[0]);
     let ports = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"];
     let variables = instructions(&text, "ENV");
     let container = || {
-        let mut command = started(with(words.clone(), &ports));
+        let mut command = highwater_command(with_args(words.clone(), &ports));
         command.envs(variables.iter().filter_map(|pair| pair.split_once('=')));
         command
     };
-    let refused = String::from_utf8(ended(container()).await.stderr).unwrap();
+    let refused = String::from_utf8(run_to_exit(container()).await.stderr).unwrap();
     assert!(refused.contains("--require-init forbids"), "{refused}");
-    let init = started(["init", "--data-dir", data_dir.to_str().unwrap()]);
-    assert!(ended(init).await.status.success());
+    let init = highwater_command(["init", "--data-dir", data_dir.to_str().unwrap()]);
+    assert!(run_to_exit(init).await.status.success());
     let stderr = guard.path().join("stderr");
     let log = fs::File::create(&stderr).unwrap();
     let child = container().stderr(log).spawn().unwrap();

@@ -7,25 +7,25 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::load::{judged, nothing_granted};
-use crate::world::{self, PATIENCE, three_nodes};
+use crate::load::{check_history, initial_read};
+use crate::world::{self, WAIT_TIMEOUT, three_nodes};
 
 const WORKERS: usize = 6;
 /// How many times all nodes are killed; `HIGHWATER_TEST_LIVES` asks for more.
-const LIVES: u64 = 4;
+const CRASHES: u64 = 4;
 /// What has to be granted in each life before it ends.
-const GRANTS_PER_LIFE: u64 = 150;
+const GRANTS_PER_CRASH: u64 = 150;
 
 // canonical/raft#199, spacejam/sled#1533: always starts, never asks for repair.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_granted_again_across_all_lives() {
-    let lives = world::rounds("HIGHWATER_TEST_LIVES", LIVES);
+async fn acknowledged_grants_survive_repeated_cluster_crashes() {
+    let lives = world::rounds("HIGHWATER_TEST_LIVES", CRASHES);
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let sequence = world::sequence(&cluster, "photos").await;
+    let sequence = world::create_sequence(&cluster, "photos").await;
     let path = directory.path().join("history.ndjson");
     let (recorder, lines) = Recorder::create(&path).unwrap();
-    lines.try_send(nothing_granted(&sequence)).unwrap();
+    lines.try_send(initial_read(&sequence)).unwrap();
     let progress = recorder.progress();
     let mut recording = JoinSet::new();
     recording.spawn(recorder.run());
@@ -38,18 +38,18 @@ async fn nothing_acknowledged_is_granted_again_across_all_lives() {
     }
 
     for life in 1..=lives {
-        let enough = life * GRANTS_PER_LIFE;
+        let enough = life * GRANTS_PER_CRASH;
         let grown = async {
             while progress.grants() < enough {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(PATIENCE, grown)
+        timeout(WAIT_TIMEOUT, grown)
             .await
             .expect("grants go on in every life");
         cluster.kill(&[1, 2, 3]).await.unwrap();
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     }
     stop.cancel();
     for ended in workers.join_all().await {
@@ -60,8 +60,8 @@ async fn nothing_acknowledged_is_granted_again_across_all_lives() {
     drop((last, lines));
     recording.join_next().await.unwrap().unwrap().unwrap();
 
-    let report = judged(&path);
-    assert!(lives * GRANTS_PER_LIFE <= report.grants + report.replays);
+    let report = check_history(&path);
+    assert!(lives * GRANTS_PER_CRASH <= report.grants + report.replays);
     assert!(report.violations.is_empty(), "{report:#?}");
     cluster.stop_all(Duration::from_secs(10)).await.unwrap();
 }

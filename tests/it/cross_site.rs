@@ -6,7 +6,9 @@ use serde_json::Value;
 
 use crate::agent::Agent;
 use crate::browser::Page;
-use crate::node::{Node, ended, serve, started, wait_until, wait_until_ready, with};
+use crate::node::{
+    Node, highwater_command, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
+};
 use crate::world::send;
 
 const LEASES: &str = "/v1/sequences/p/leases";
@@ -15,7 +17,10 @@ const CROSS_SITE: &[&str] = &["origin: https://shop.test", "sec-fetch-site: cros
 /// A node with the sequence `p`, and its URL.
 async fn node(directory: &Path, more: &[&str]) -> (Node, String) {
     let data_dir = directory.join("data");
-    let node = Node::start(&directory.join("log"), with(serve(&data_dir), more));
+    let node = Node::start(
+        &directory.join("log"),
+        with_args(serve_args(&data_dir), more),
+    );
     let url = wait_until_ready(&data_dir).await;
     let ready: Value =
         serde_json::from_slice(&std::fs::read(data_dir.join("ready.json")).unwrap()).unwrap();
@@ -92,7 +97,10 @@ async fn allowed_origins_come_from_the_flag_the_environment_or_the_file() {
             directory.path().join("node.toml"),
         );
         std::fs::write(&file, format!("allowed_origin = [{:?}]", origins[2])).unwrap();
-        let mut command = started(with(serve(&data_dir), &["--auto-create", "--config"]));
+        let mut command = highwater_command(with_args(
+            serve_args(&data_dir),
+            &["--auto-create", "--config"],
+        ));
         command.arg(file);
         command.args((first == 0).then(|| format!("--allowed-origin={}", origins[0])));
         command.envs((first <= 1).then_some(("HIGHWATER_ALLOWED_ORIGIN", origins[1])));
@@ -118,9 +126,12 @@ async fn allowed_origins_come_from_the_flag_the_environment_or_the_file() {
 #[tokio::test]
 async fn invalid_origin_is_a_usage_error() {
     let directory = tempfile::tempdir().unwrap();
-    let arguments = with(serve(directory.path()), &["--allowed-origin", "a.test"]);
+    let arguments = with_args(
+        serve_args(directory.path()),
+        &["--allowed-origin", "a.test"],
+    );
 
-    let output = ended(started(arguments)).await;
+    let output = run_to_exit(highwater_command(arguments)).await;
 
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("\"a.test\" is not an origin"));

@@ -15,21 +15,21 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use self::harm::{Harm, HarmKind, damages, seeded};
-use crate::lone::{self, LoneNode, Owed, Started};
+use self::harm::{Corruption, CorruptionKind, corruption_count, seeded_rng};
+use crate::lone::{self, ExpectedState, SingleNode, StartOutcome};
 
 /// How many damages where nobody asks for more.
-const DAMAGES: usize = 40;
+const CORRUPTIONS: usize = 40;
 /// As many as are worth a longer log.
-const DAMAGES_MANY: usize = 500;
+const LONG_LOG_THRESHOLD: usize = 500;
 /// How many directories are started at once. A start mostly waits.
-const STARTS: usize = 4;
-const WAY_OUT: &str =
+const CONCURRENT_STARTS: usize = 4;
+const RECOVERY_HINT: &str =
     "put the whole directory back as it last was, or replace the node by a new one";
 
 /// The leases of each of two lives. The longer log has a snapshot and a purge, made every 10,000 entries.
 fn leases() -> [u64; 2] {
-    if damages(DAMAGES) < DAMAGES_MANY {
+    if corruption_count(CORRUPTIONS) < LONG_LOG_THRESHOLD {
         [100, 100]
     } else {
         [10_200, 200]
@@ -37,28 +37,28 @@ fn leases() -> [u64; 2] {
 }
 
 /// A stopped node's directory, and what it owes.
-struct Stopped {
+struct StoppedNode {
     data_dir: PathBuf,
-    owed: Owed,
+    owed: ExpectedState,
 }
 
 /// Runs a node, kills it, runs it again, and stops it by this signal.
-async fn stopped_by(signal: Signal, scratch: &Path) -> Stopped {
+async fn run_and_stop(signal: Signal, scratch: &Path) -> StoppedNode {
     let data_dir = scratch.join("stopped");
     let log = scratch.join("log");
-    let mut owed = Owed::default();
+    let mut owed = ExpectedState::default();
     for (leases, signal) in leases().into_iter().zip([Signal::KILL, signal]) {
-        let node = LoneNode::spawn(&data_dir, &log, &[]);
+        let node = SingleNode::spawn(&data_dir, &log, &[]);
         let mut node = node.wait_until_serving().await;
         lease(&node, leases, &mut owed).await;
         node.signal(signal);
-        node.wait_until_ended().await;
+        node.wait_for_exit().await;
     }
-    Stopped { data_dir, owed }
+    StoppedNode { data_dir, owed }
 }
 
 /// Leases from three sequences in turn.
-async fn lease(node: &LoneNode, leases: u64, owed: &mut Owed) {
+async fn lease(node: &SingleNode, leases: u64, owed: &mut ExpectedState) {
     let http = lone::http();
     for number in 0..leases {
         let sequence = format!("s{}", number % 3);
@@ -77,34 +77,34 @@ async fn lease(node: &LoneNode, leases: u64, owed: &mut Owed) {
 
 /// What became of a damaged directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Fate {
-    Right,
+enum Recovery {
+    Intact,
     /// By which check: the line without what is only of this directory.
     Refused(String),
     /// Lost, broke or hung: none of it may happen.
     Fault(String),
 }
 
-async fn start_on(data_dir: &Path, owed: &Owed) -> Fate {
+async fn start_on(data_dir: &Path, owed: &ExpectedState) -> Recovery {
     let log = data_dir.with_extension("log");
-    let node = LoneNode::spawn(data_dir, &log, &[]);
+    let node = SingleNode::spawn(data_dir, &log, &[]);
     match node.wait_until_started().await {
-        Started::Serving(node) => match owed.check(&node.api).await {
-            Ok(()) => Fate::Right,
-            Err(lost) => Fate::Fault(format!("lost: {lost}")),
+        StartOutcome::Serving(node) => match owed.check(&node.api).await {
+            Ok(()) => Recovery::Intact,
+            Err(lost) => Recovery::Fault(format!("lost: {lost}")),
         },
-        Started::Refused(line) => match line.split_once(WAY_OUT) {
+        StartOutcome::Refused(line) => match line.split_once(RECOVERY_HINT) {
             // A cause may follow.
-            Some((line, _)) => Fate::Refused(check_named_by(line, data_dir)),
-            None => Fate::Fault(format!("refused without a way out: {line}")),
+            Some((line, _)) => Recovery::Refused(normalize_error(line, data_dir)),
+            None => Recovery::Fault(format!("refused without a way out: {line}")),
         },
-        Started::Broke(said) => Fate::Fault(format!("broke: {said}")),
-        Started::Hung(said) => Fate::Fault(format!("hung: {said}")),
+        StartOutcome::Crashed(said) => Recovery::Fault(format!("broke: {said}")),
+        StartOutcome::Hung(said) => Recovery::Fault(format!("hung: {said}")),
     }
 }
 
 /// The line without its directory and its numbers.
-fn check_named_by(line: &str, data_dir: &Path) -> String {
+fn normalize_error(line: &str, data_dir: &Path) -> String {
     let line = line.replace(data_dir.to_str().unwrap(), "DIR");
     let mut words = String::new();
     let mut number = String::new();
@@ -137,34 +137,39 @@ fn copy(from: &Path, to: &Path) {
 // spacejam/sled#1387, spacejam/sled#1189, spacejam/sled#1039, spacejam/sled#1211, spacejam/sled#954: damaged files
 // made sled panic, hang, or forget.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_directory_starts_with_all_that_it_acknowledged_or_is_refused() {
-    let mut random = seeded();
+async fn corrupt_directory_starts_without_loss_or_is_rejected() {
+    let mut random = seeded_rng();
     let [terminated, killed] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let stopped = [
-        ("SIGTERM", stopped_by(Signal::TERM, terminated.path()).await),
-        ("kill -9", stopped_by(Signal::KILL, killed.path()).await),
+        (
+            "SIGTERM",
+            run_and_stop(Signal::TERM, terminated.path()).await,
+        ),
+        ("kill -9", run_and_stop(Signal::KILL, killed.path()).await),
     ];
-    let mut tally: BTreeMap<(HarmKind, Fate), usize> = BTreeMap::new();
+    let mut tally: BTreeMap<(CorruptionKind, Recovery), usize> = BTreeMap::new();
     let mut faults = Vec::new();
     let mut starting = JoinSet::new();
 
-    for number in 0..damages(DAMAGES) {
-        let (after, Stopped { data_dir, owed }) = &stopped[number % stopped.len()];
+    for number in 0..corruption_count(CORRUPTIONS) {
+        let (after, StoppedNode { data_dir, owed }) = &stopped[number % stopped.len()];
         let after = *after;
         let scratch = tempfile::tempdir().unwrap();
         let damaged = scratch.path().join("damaged");
         copy(data_dir, &damaged);
-        let harm = Harm::any(&damaged, &mut random);
-        harm.inflict(&damaged);
+        let harm = Corruption::random(&damaged, &mut random);
+        harm.apply(&damaged);
         let owed = owed.clone();
         starting.spawn(async move {
             let fate = start_on(&damaged, &owed).await;
             drop(scratch);
             (harm, after, fate)
         });
-        while STARTS <= starting.len() || (number + 1 == damages(DAMAGES) && !starting.is_empty()) {
+        while CONCURRENT_STARTS <= starting.len()
+            || (number + 1 == corruption_count(CORRUPTIONS) && !starting.is_empty())
+        {
             let (harm, after, fate) = starting.join_next().await.unwrap().unwrap();
-            if let Fate::Fault(fault) = &fate {
+            if let Recovery::Fault(fault) = &fate {
                 faults.push(format!("after {after}, {harm:?}: {fault}"));
             }
             *tally.entry((harm.kind, fate)).or_default() += 1;

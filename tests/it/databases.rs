@@ -10,8 +10,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
-use crate::node::{ended, wait_until};
-use crate::world::PATIENCE;
+use crate::node::{run_to_exit, wait_until};
+use crate::world::WAIT_TIMEOUT;
 
 /// Whom the servers run as where the tests are root's, which neither of them serves.
 const NOBODY: &str = "nobody";
@@ -30,12 +30,12 @@ enum Kind {
 }
 
 /// Runs a program to its end, which has to be a good one.
-async fn done(mut command: Command) {
+async fn run_checked(mut command: Command) {
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    let output = ended(command).await;
+    let output = run_to_exit(command).await;
     assert!(
         output.status.success(),
         "{}{}",
@@ -51,7 +51,7 @@ fn program(path: impl AsRef<Path>) -> Command {
     command
 }
 
-fn spawned(mut command: Command, log: &Path) -> Child {
+fn spawn_with_log(mut command: Command, log: &Path) -> Child {
     let log = fs::File::create(log).unwrap();
     command
         .stdin(Stdio::null())
@@ -61,7 +61,7 @@ fn spawned(mut command: Command, log: &Path) -> Child {
 }
 
 /// The ids of the user that servers run as, where the tests are root's.
-fn nobody() -> Option<(u32, u32)> {
+fn server_uid_gid() -> Option<(u32, u32)> {
     if !rustix::process::getuid().is_root() {
         return None;
     }
@@ -78,7 +78,7 @@ fn home(directory: &Path, name: &str) -> PathBuf {
     fs::set_permissions(directory, Permissions::from_mode(0o755)).unwrap();
     let home = directory.join(name);
     fs::create_dir(&home).unwrap();
-    if let Some((user, group)) = nobody() {
+    if let Some((user, group)) = server_uid_gid() {
         chown(&home, Some(user), Some(group)).unwrap();
     }
     home
@@ -90,13 +90,13 @@ pub(crate) async fn maria_db(directory: &Path, name: &str) -> Database {
     let data = format!("--datadir={}", home.join("data").display());
     // A server that starts removes what another one has in a directory that both use.
     let temporary = format!("--tmpdir={}", home.display());
-    let user = nobody().map(|_| format!("--user={NOBODY}"));
+    let user = server_uid_gid().map(|_| format!("--user={NOBODY}"));
     let mut install = program("mariadb-install-db");
     install
         .args(["--no-defaults", &data, &temporary, "--skip-test-db"])
         .arg("--auth-root-authentication-method=normal")
         .args(&user);
-    done(install).await;
+    run_checked(install).await;
     let socket = home.join("socket");
     let path = std::env::var("PATH").unwrap_or_default();
     let mut server = program("mariadbd");
@@ -107,7 +107,7 @@ pub(crate) async fn maria_db(directory: &Path, name: &str) -> Database {
         .arg(format!("--socket={}", socket.display()))
         .arg(format!("--pid-file={}", home.join("pid").display()))
         .args(&user);
-    let server = spawned(server, &directory.join(format!("{name}.log")));
+    let server = spawn_with_log(server, &directory.join(format!("{name}.log")));
     let database = Database {
         socket,
         server,
@@ -223,7 +223,7 @@ impl Database {
     pub(crate) async fn stop_postgres(mut self) {
         let server = i32::try_from(self.server.id().unwrap()).unwrap();
         kill_process(Pid::from_raw(server).unwrap(), Signal::INT).unwrap();
-        let ended = timeout(PATIENCE, self.server.wait()).await;
+        let ended = timeout(WAIT_TIMEOUT, self.server.wait()).await;
         assert!(ended.unwrap().unwrap().success());
     }
 }
@@ -239,7 +239,7 @@ impl Session {
     pub(crate) async fn id(&mut self, sql: &str) -> u64 {
         self.send(sql).await;
         let mut row = String::new();
-        let read = timeout(PATIENCE, self.rows.read_line(&mut row)).await;
+        let read = timeout(WAIT_TIMEOUT, self.rows.read_line(&mut row)).await;
         read.unwrap().unwrap();
         row.trim().parse().unwrap()
     }
@@ -251,7 +251,7 @@ impl Session {
         }
         drop(self.client.stdin.take());
         let mut rows = String::new();
-        let read = timeout(PATIENCE, self.rows.read_to_string(&mut rows)).await;
+        let read = timeout(WAIT_TIMEOUT, self.rows.read_to_string(&mut rows)).await;
         read.unwrap().unwrap();
         let output = self.client.wait_with_output().await.unwrap();
         if output.status.success() {
@@ -286,7 +286,7 @@ impl Writer {
 
     /// Waits until the writer fails with `error`, and returns the highest id that it received.
     pub(crate) async fn wait_until_stopped_by(self, error: &str) -> u64 {
-        let output = timeout(PATIENCE, self.client.wait_with_output()).await;
+        let output = timeout(WAIT_TIMEOUT, self.client.wait_with_output()).await;
         let output = output.expect("the old counter is still running").unwrap();
         let message = String::from_utf8_lossy(&output.stderr);
         assert!(message.contains(error), "{message}");
@@ -306,7 +306,7 @@ pub(crate) async fn postgres(directory: &Path, name: &str) -> Database {
     let home = home(directory, name);
     let server = |name: &str| {
         let mut command = program(programs.join(name));
-        if let Some((user, group)) = nobody() {
+        if let Some((user, group)) = server_uid_gid() {
             command.uid(user).gid(group);
         }
         command.current_dir(&home).arg("-D").arg(home.join("data"));
@@ -314,12 +314,12 @@ pub(crate) async fn postgres(directory: &Path, name: &str) -> Database {
     };
     let mut initdb = server("initdb");
     initdb.args(["--username=postgres", "--auth=trust", "--no-sync"]);
-    done(initdb).await;
+    run_checked(initdb).await;
     let mut running = server("postgres");
     running
         .args(["-c", "listen_addresses=", "-c"])
         .arg(format!("unix_socket_directories={}", home.display()));
-    let running = spawned(running, &directory.join(format!("{name}.log")));
+    let running = spawn_with_log(running, &directory.join(format!("{name}.log")));
     let database = Database {
         socket: home,
         server: running,

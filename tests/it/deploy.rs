@@ -15,8 +15,10 @@ use tokio::net::UnixDatagram;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::node::{Node, cluster_file, ended, started, started_by, wait_until};
-use crate::world::PATIENCE;
+use crate::node::{
+    Node, cluster_file, highwater_command, run_to_exit, wait_until, wrapped_command,
+};
+use crate::world::WAIT_TIMEOUT;
 
 /// A file of the folder.
 fn file(name: &str) -> String {
@@ -28,10 +30,10 @@ fn file(name: &str) -> String {
 const EXPOSURE_MAX: &str = "15";
 
 /// Entries of a log that ends in a snapshot.
-const ENTRIES: usize = 100;
+const SNAPSHOT_ENTRIES: usize = 100;
 
 /// What the unit gives this key, in its order.
-fn values(key: &str) -> Vec<String> {
+fn unit_values(key: &str) -> Vec<String> {
     let unit = file("highwater.service");
     let unit = unit.replace("\\\n", " ");
     let pairs = unit.lines().filter_map(|line| line.split_once('='));
@@ -48,26 +50,27 @@ struct Machine {
 
 impl Machine {
     /// The first of a cluster of so many.
-    async fn of(root: &Path, nodes: u64) -> Self {
+    async fn set_up(root: &Path, nodes: u64) -> Self {
         let ids: Vec<u64> = (1..=nodes).collect();
         let cluster = root.join("cluster.toml");
         let ports = cluster_file(&cluster, &ids);
-        let settings = format!("cluster = {cluster:?}\nnode = 1\nsnapshot_entries = {ENTRIES}\n");
+        let settings =
+            format!("cluster = {cluster:?}\nnode = 1\nsnapshot_entries = {SNAPSHOT_ENTRIES}\n");
         fs::write(root.join("node.toml"), settings).unwrap();
         fs::create_dir_all(root.join("log/highwater")).unwrap();
         let machine = Self {
             root: root.to_path_buf(),
             ports,
         };
-        machine.make_credentials().await;
-        let mut init = started(["init", "--data-dir"]);
+        machine.create_credentials().await;
+        let mut init = highwater_command(["init", "--data-dir"]);
         init.arg(machine.data_dir());
-        assert!(ended(init).await.status.success());
+        assert!(run_to_exit(init).await.status.success());
         machine
     }
 
     /// Puts what the unit loads where it finds it.
-    async fn make_credentials(&self) {
+    async fn create_credentials(&self) {
         let directory = self.root.join("credentials");
         let directory = directory.to_str().unwrap();
         let node = [
@@ -82,12 +85,17 @@ impl Machine {
         let token = format!("{directory}/admin.token");
         let token = ["token", "generate", "--out", &token];
         for arguments in [&["cert", "ca", "--dir", directory][..], &node, &token] {
-            assert!(ended(started(arguments)).await.status.success());
+            assert!(
+                run_to_exit(highwater_command(arguments))
+                    .await
+                    .status
+                    .success()
+            );
         }
         let secret = self.root.join("credentials/cluster.secret");
         fs::write(&secret, "a secret that is long enough for every cluster").unwrap();
         fs::set_permissions(secret, Permissions::from_mode(0o400)).unwrap();
-        for credential in values("LoadCredential") {
+        for credential in unit_values("LoadCredential") {
             let (name, _) = credential.split_once(':').unwrap();
             assert!(self.root.join("credentials").join(name).is_file(), "{name}");
         }
@@ -109,14 +117,14 @@ impl Machine {
     }
 
     /// What the unit starts, by another program where one is given.
-    fn started_by(&self, wrapper: &[String]) -> Command {
-        let line = values("ExecStart").join(" ");
+    fn exec_start(&self, wrapper: &[String]) -> Command {
+        let line = unit_values("ExecStart").join(" ");
         let root = self.root.display().to_string();
         let line = line.replace("/etc/highwater", &root).replace("%S", &root);
         let line = line.replace("%L", &format!("{root}/log"));
         let line = line.replace("%d", &format!("{root}/credentials"));
-        let mut command = started_by(wrapper, line.split_whitespace().skip(1));
-        for variable in values("Environment") {
+        let mut command = wrapped_command(wrapper, line.split_whitespace().skip(1));
+        for variable in unit_values("Environment") {
             command.envs(variable.split_once('='));
         }
         command
@@ -130,7 +138,7 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn at(path: PathBuf) -> Self {
+    fn bind(path: PathBuf) -> Self {
         let socket = UnixDatagram::bind(&path).unwrap();
         Self { socket, path }
     }
@@ -146,7 +154,7 @@ impl Supervisor {
         }
     }
 
-    async fn wait_until_told(&self, text: &str) {
+    async fn wait_for_notification(&self, text: &str) {
         let told = async {
             let mut message = [0; 512];
             loop {
@@ -156,37 +164,39 @@ impl Supervisor {
                 }
             }
         };
-        timeout(PATIENCE, told).await.expect(text);
+        timeout(WAIT_TIMEOUT, told).await.expect(text);
     }
 }
 
 #[tokio::test]
-async fn systemd_is_told_that_a_node_has_started_lives_and_stops() {
+async fn node_sends_ready_watchdog_and_stopping_notifications() {
     let guard = tempfile::tempdir().unwrap();
-    let machine = Machine::of(guard.path(), 1).await;
-    let supervisor = Supervisor::at(guard.path().join("notify"));
+    let machine = Machine::set_up(guard.path(), 1).await;
+    let supervisor = Supervisor::bind(guard.path().join("notify"));
 
-    let node = supervisor.start(machine.started_by(&[]), &guard.path().join("stderr"));
+    let node = supervisor.start(machine.exec_start(&[]), &guard.path().join("stderr"));
 
-    supervisor.wait_until_told("READY=1\nSTATUS=node 1\n").await;
+    supervisor
+        .wait_for_notification("READY=1\nSTATUS=node 1\n")
+        .await;
     assert!(machine.data_dir().join("ready.json").is_file());
     for _ in 0..3 {
-        supervisor.wait_until_told("WATCHDOG=1\n").await;
+        supervisor.wait_for_notification("WATCHDOG=1\n").await;
     }
     assert!(node.terminate().await.success());
-    supervisor.wait_until_told("STOPPING=1\n").await;
+    supervisor.wait_for_notification("STOPPING=1\n").await;
 }
 
 #[tokio::test]
-async fn a_node_that_waits_for_the_others_of_a_new_cluster_has_started() {
+async fn node_notifies_ready_while_waiting_for_bootstrap() {
     let guard = tempfile::tempdir().unwrap();
-    let machine = Machine::of(guard.path(), 3).await;
-    let supervisor = Supervisor::at(guard.path().join("notify"));
+    let machine = Machine::set_up(guard.path(), 3).await;
+    let supervisor = Supervisor::bind(guard.path().join("notify"));
 
-    let node = supervisor.start(machine.started_by(&[]), &guard.path().join("stderr"));
+    let node = supervisor.start(machine.exec_start(&[]), &guard.path().join("stderr"));
 
     let waits = "READY=1\nSTATUS=waits for the other nodes of its cluster\n";
-    supervisor.wait_until_told(waits).await;
+    supervisor.wait_for_notification(waits).await;
     assert!(!machine.data_dir().join("ready.json").exists());
     node.kill().await;
 }
@@ -194,10 +204,10 @@ async fn a_node_that_waits_for_the_others_of_a_new_cluster_has_started() {
 #[tokio::test]
 async fn unit_refuses_to_start_on_a_lost_volume() {
     let guard = tempfile::tempdir().unwrap();
-    let machine = Machine::of(guard.path(), 1).await;
+    let machine = Machine::set_up(guard.path(), 1).await;
     fs::remove_dir_all(machine.data_dir()).unwrap();
 
-    let output = ended(machine.started_by(&[])).await;
+    let output = run_to_exit(machine.exec_start(&[])).await;
 
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(error.contains("--require-init forbids"), "{error}");
@@ -206,7 +216,7 @@ async fn unit_refuses_to_start_on_a_lost_volume() {
 }
 
 #[tokio::test]
-async fn the_unit_is_understood_by_systemd_and_leaves_little_exposed() {
+async fn unit_passes_systemd_verify_and_security_checks() {
     let guard = tempfile::tempdir().unwrap();
     let unit = guard.path().join("highwater.service");
     let program = env!("CARGO_BIN_EXE_highwater");
@@ -215,7 +225,7 @@ async fn the_unit_is_understood_by_systemd_and_leaves_little_exposed() {
     let analyzed = async |arguments: &[&str]| {
         let mut command = Command::new("systemd-analyze");
         command.args(arguments).arg(&unit);
-        let output = ended(command).await;
+        let output = run_to_exit(command).await;
         let said = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
         (output.status.success(), said)
     };
@@ -233,7 +243,7 @@ async fn the_unit_is_understood_by_systemd_and_leaves_little_exposed() {
 async fn allowed_calls() -> BTreeSet<String> {
     let mut command = Command::new("systemd-analyze");
     command.args(["syscall-filter", "--no-pager"]);
-    let text = String::from_utf8(ended(command).await.stdout).unwrap();
+    let text = String::from_utf8(run_to_exit(command).await.stdout).unwrap();
     let mut sets: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut set = "";
     for line in text.lines().filter(|line| !line.trim().starts_with('#')) {
@@ -244,7 +254,7 @@ async fn allowed_calls() -> BTreeSet<String> {
         }
     }
     let mut allowed = BTreeSet::new();
-    for value in values("SystemCallFilter") {
+    for value in unit_values("SystemCallFilter") {
         let named = value.trim_start_matches('~');
         let mut open: Vec<&str> = named.split_whitespace().collect();
         while let Some(name) = open.pop() {
@@ -259,13 +269,13 @@ async fn allowed_calls() -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn the_unit_lets_a_node_make_every_system_call_that_it_makes() {
+async fn syscall_filter_allows_every_traced_call() {
     let guard = tempfile::tempdir().unwrap();
-    let machine = Machine::of(guard.path(), 1).await;
+    let machine = Machine::set_up(guard.path(), 1).await;
     let (calls, log) = (guard.path().join("calls"), guard.path().join("stderr"));
     let strace = ["strace", "-f", "-c", "-o", &calls.display().to_string()].map(Into::into);
 
-    let mut command = machine.started_by(&strace);
+    let mut command = machine.exec_start(&strace);
     command.stderr(fs::File::create(&log).unwrap());
     let mut child = command.spawn().unwrap();
     let (client, photos) = (machine.client(), "photos".parse().unwrap());
@@ -274,7 +284,7 @@ async fn the_unit_lets_a_node_make_every_system_call_that_it_makes() {
         client.create_sequence(&photos, &settings).await.is_ok()
     })
     .await;
-    for _ in 0..ENTRIES {
+    for _ in 0..SNAPSHOT_ENTRIES {
         client.lease(&photos, RangeCount::ONE).await.unwrap();
     }
     let snapshots = machine.data_dir().join("snapshots");
@@ -287,7 +297,7 @@ async fn the_unit_lets_a_node_make_every_system_call_that_it_makes() {
     let pid = i32::try_from(ready["pid"].as_i64().unwrap()).unwrap();
     kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
     assert!(
-        timeout(PATIENCE, child.wait())
+        timeout(WAIT_TIMEOUT, child.wait())
             .await
             .unwrap()
             .unwrap()

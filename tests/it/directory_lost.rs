@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::mounts::{SmallDisk, are_private};
-use crate::node::{Node, copy_tree, lease, serve, wait_until_ready};
+use crate::mounts::{SmallDisk, enter_private_mounts};
+use crate::node::{Node, copy_tree, lease_photos, serve_args, wait_until_ready};
 use crate::pages::run;
 
-async fn serving(data_dir: &Path) -> Node {
-    let node = Node::start(&data_dir.with_extension("log"), serve(data_dir));
+async fn start_ready_node(data_dir: &Path) -> Node {
+    let node = Node::start(&data_dir.with_extension("log"), serve_args(data_dir));
     wait_until_ready(data_dir).await;
     node
 }
@@ -63,7 +63,7 @@ async fn node_exits_when_its_directory_or_an_essential_file_is_deleted_or_replac
     ];
     let runs = cases.map(async |(name, damage)| {
         let root = tempfile::tempdir().unwrap();
-        let node = serving(&root.path().join("data")).await;
+        let node = start_ready_node(&root.path().join("data")).await;
 
         damage(&root.path().join(name));
 
@@ -76,12 +76,12 @@ async fn node_exits_when_its_directory_or_an_essential_file_is_deleted_or_replac
 async fn node_exits_when_its_current_snapshot_is_deleted() {
     let root = tempfile::tempdir().unwrap();
     let (old, restored) = (root.path().join("old"), root.path().join("restored"));
-    let _old = serving(&old).await;
+    let _old = start_ready_node(&old).await;
     let url = wait_until_ready(&old).await;
-    lease(std::slice::from_ref(&url)).await;
+    lease_photos(std::slice::from_ref(&url)).await;
     let script = "highwater backup b && highwater restore b --data-dir restored --no-advance --old-cluster-is-stopped";
     run(root.path(), &url, script);
-    let node = serving(&restored).await;
+    let node = start_ready_node(&restored).await;
     let mut snapshots = fs::read_dir(restored.join("snapshots")).unwrap();
     let snapshot = snapshots.next().unwrap().unwrap().path();
 
@@ -96,13 +96,13 @@ async fn node_exits_when_its_current_snapshot_is_deleted() {
 
 #[tokio::test]
 async fn node_exits_when_its_volume_is_unmounted() {
-    if !are_private("directory_lost::node_exits_when_its_volume_is_unmounted") {
+    if !enter_private_mounts("directory_lost::node_exits_when_its_volume_is_unmounted") {
         return;
     }
     let root = tempfile::tempdir().unwrap();
     let data_dir = root.path().join("data");
     SmallDisk::mount(&data_dir, 256);
-    let node = serving(&data_dir).await;
+    let node = start_ready_node(&data_dir).await;
 
     let unmounted = Command::new("umount").arg("--lazy").arg(&data_dir).status();
 

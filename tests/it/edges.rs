@@ -8,28 +8,28 @@ use highwater::{RangeCount, SequenceName};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::world::{self, PATIENCE, follower, send, three_nodes};
+use crate::world::{self, WAIT_TIMEOUT, follower_url, send, three_nodes};
 
 /// 2^53 − 1, and 2^64 − 1.
 const MAXIMA: [u64; 2] = [9_007_199_254_740_991, u64::MAX];
 
 // duckdb/duckdb#2692: every start at the end of the number space, every count over it.
 #[tokio::test]
-async fn the_last_value_is_granted_once_and_a_range_past_it_never() {
+async fn last_value_is_granted_once_and_never_exceeded() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
 
     let mut ends = JoinSet::new();
     for max_value in MAXIMA {
         for back in 0..3 {
             for count in [1, 2, 3, 10, max_value] {
-                let end = End {
+                let end = NearlyExhaustedSequence {
                     url: format!("{url}/v1/sequences/end.{max_value}.{back}.{count}"),
                     start: max_value - back,
                     max_value,
                 };
-                ends.spawn(async move { end.granted_exactly(count).await });
+                ends.spawn(async move { end.assert_grants_up_to_max(count).await });
             }
         }
     }
@@ -38,14 +38,14 @@ async fn the_last_value_is_granted_once_and_a_range_past_it_never() {
 }
 
 /// A sequence that begins shortly before its last value.
-struct End {
+struct NearlyExhaustedSequence {
     url: String,
     start: u64,
     max_value: u64,
 }
 
-impl End {
-    async fn granted_exactly(self, count: u64) {
+impl NearlyExhaustedSequence {
+    async fn assert_grants_up_to_max(self, count: u64) {
         let settings = json!({
             "start": self.start.to_string(),
             "max_value": self.max_value.to_string(),
@@ -99,18 +99,21 @@ fn number(value: &Value) -> u64 {
 }
 
 /// A client of one node.
-fn client_of(cluster: &LocalCluster, node: usize) -> Client {
+fn single_node_client(cluster: &LocalCluster, node: usize) -> Client {
     let url = cluster.urls().remove(node);
     Client::builder().nodes([url]).build().unwrap()
 }
 
 // matrixorigin/matrixone#25911: inclusive bounds: nothing skipped, nothing shared, and no batch of none.
 #[tokio::test]
-async fn two_clients_that_alternate_leave_no_value_out_and_share_none() {
+async fn two_clients_get_no_gaps_or_duplicates() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    let sequence = world::sequence(&cluster, "p").await;
-    let clients = [client_of(&cluster, 0), client_of(&cluster, 1)];
+    let sequence = world::create_sequence(&cluster, "p").await;
+    let clients = [
+        single_node_client(&cluster, 0),
+        single_node_client(&cluster, 1),
+    ];
     let counts = [1, 2, 3, 7].into_iter().cycle();
 
     let mut next = 1;
@@ -126,7 +129,7 @@ async fn two_clients_that_alternate_leave_no_value_out_and_share_none() {
     let mut together = JoinSet::new();
     for client in clients {
         let (counts, sequence) = (counts.clone().take(40), sequence.clone());
-        together.spawn(async move { values_of(&client, &sequence, counts).await });
+        together.spawn(async move { lease_values(&client, &sequence, counts).await });
     }
     let values: Vec<u64> = together.join_all().await.into_iter().flatten().collect();
 
@@ -141,7 +144,7 @@ async fn two_clients_that_alternate_leave_no_value_out_and_share_none() {
 }
 
 /// All values of these leases, one after the other.
-async fn values_of(
+async fn lease_values(
     client: &Client,
     sequence: &SequenceName,
     counts: impl Iterator<Item = u32>,
@@ -157,10 +160,10 @@ async fn values_of(
 
 // yugabyte/yugabyte-db#26657: changed options take no value away.
 #[tokio::test]
-async fn an_altered_option_leaves_the_next_value_as_it_was() {
+async fn altering_settings_keeps_next_value() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let five = format!("{}/v1/sequences/five", follower(&mut cluster).await);
+    let five = format!("{}/v1/sequences/five", follower_url(&mut cluster).await);
     send("PUT", &five, r#"{"max_value":5}"#, &[]).await;
     let lease = async || {
         let answer = send(
@@ -198,7 +201,7 @@ async fn an_altered_option_leaves_the_next_value_as_it_was() {
 
 // Meituan-Dianping/Leaf#143: a small step and a crowd: all are served, or told to come again.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_clients_of_one_cold_name_are_served_or_told_to_come_again() {
+async fn burst_on_new_sequence_is_granted_or_retryable() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = LocalCluster::create(
         directory.path(),
@@ -208,13 +211,13 @@ async fn a_thousand_clients_of_one_cold_name_are_served_or_told_to_come_again() 
     .unwrap();
     cluster.serve_with(&["--auto-create"]);
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
 
     let mut crowd = JoinSet::new();
     for url in cluster.urls().into_iter().cycle().take(1_000) {
         let leases = format!("{url}/v1/sequences/cold/leases?timeout=30s");
-        crowd.spawn(lease_at_last(http.clone(), leases));
+        crowd.spawn(lease_with_retry(http.clone(), leases));
     }
     let values = crowd.join_all().await;
 
@@ -223,7 +226,7 @@ async fn a_thousand_clients_of_one_cold_name_are_served_or_told_to_come_again() 
 }
 
 /// Leases one value, and does as it is told where it is not served.
-async fn lease_at_last(http: reqwest::Client, leases: String) -> u64 {
+async fn lease_with_retry(http: reqwest::Client, leases: String) -> u64 {
     loop {
         let answer = http.post(&leases).send().await.unwrap();
         let status = answer.status().as_u16();

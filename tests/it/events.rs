@@ -4,8 +4,8 @@ use reqwest::Response;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::node::{Node, serve, wait_until_ready};
-use crate::world::{PATIENCE, three_nodes, wait_until_led_by_another};
+use crate::node::{Node, serve_args, wait_until_ready};
+use crate::world::{WAIT_TIMEOUT, three_nodes, wait_for_leader_change};
 
 /// A stream of events, and what of it was not read yet.
 struct Events {
@@ -40,7 +40,7 @@ impl Events {
                 // It only said that it is there.
                 continue;
             }
-            let more = timeout(PATIENCE, self.stream.chunk()).await;
+            let more = timeout(WAIT_TIMEOUT, self.stream.chunk()).await;
             let more = more.expect("something comes").unwrap()?;
             self.text.push_str(std::str::from_utf8(&more).unwrap());
         }
@@ -58,10 +58,10 @@ impl Events {
 }
 
 #[tokio::test]
-async fn a_node_tells_of_its_life_to_its_end_and_goes_on_where_a_client_was() {
+async fn stream_reports_lifecycle_and_resumes_from_last_event_id() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
-    let node = Node::start(&directory.path().join("log"), serve(&data_dir));
+    let node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
 
     let mut events = Events::open(&url, None).await;
@@ -85,10 +85,10 @@ async fn a_node_tells_of_its_life_to_its_end_and_goes_on_where_a_client_was() {
 }
 
 #[tokio::test]
-async fn a_member_that_dies_is_told_of_and_again_when_it_is_back() {
+async fn stream_reports_member_unreachable_then_reachable() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let gone = leader % 3 + 1;
     let mut events = Events::open(&cluster.url(leader).unwrap(), None).await;
 
@@ -100,15 +100,15 @@ async fn a_member_that_dies_is_told_of_and_again_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn every_node_tells_who_leads_next_and_who_is_no_member_any_more() {
+async fn stream_reports_new_leader_and_removed_member() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let gone = cluster.leader(PATIENCE).await.unwrap();
+    let gone = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let mut events = Events::open(&cluster.url(gone % 3 + 1).unwrap(), None).await;
     while events.until("leader").await.1["leader"] != gone {}
 
     cluster.kill(&[gone]).await.unwrap();
-    wait_until_led_by_another(&mut cluster, gone).await;
+    wait_for_leader_change(&mut cluster, gone).await;
 
     let (_, next) = events.until("leader").await;
     assert_ne!(next["leader"], gone);

@@ -4,47 +4,53 @@ use std::path::{Path, PathBuf};
 
 use tokio::process::Command;
 
-use crate::node::{Node, ended, serve, wait_until_ready};
+use crate::node::{Node, run_to_exit, serve_args, wait_until_ready};
 
 /// A built example: it is built with the tests, beside them.
-fn built(example: &str) -> PathBuf {
+fn example_path(example: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let profile = test.ancestors().nth(2).unwrap();
-    let built = profile.join("examples").join(example);
-    assert!(built.exists(), "cargo builds them where no target is named");
-    built
+    let example_path = profile.join("examples").join(example);
+    assert!(
+        example_path.exists(),
+        "cargo builds them where no target is named"
+    );
+    example_path
 }
 
 /// A node by itself.
 async fn node(directory: &Path, name: &str) -> (Node, String) {
     let data_dir = directory.join(name);
-    let node = Node::start(&directory.join(format!("{name}.log")), serve(&data_dir));
+    let node = Node::start(
+        &directory.join(format!("{name}.log")),
+        serve_args(&data_dir),
+    );
     (node, wait_until_ready(&data_dir).await)
 }
 
 /// What an example prints with these nodes.
-async fn story(example: &str, urls: &[&str]) -> String {
-    let mut command = Command::new(built(example));
+async fn run_example(example: &str, urls: &[&str]) -> String {
+    let mut command = Command::new(example_path(example));
     command
         .env("HIGHWATER_URL", urls.join(","))
         .kill_on_drop(true);
-    let said = ended(command).await;
+    let said = run_to_exit(command).await;
     let errors = String::from_utf8_lossy(&said.stderr);
     assert!(said.status.success(), "{example}: {errors}");
     String::from_utf8(said.stdout).unwrap()
 }
 
 #[tokio::test]
-async fn each_example_holds_and_tells_its_story() {
+async fn examples_succeed_with_expected_output() {
     let directory = tempfile::tempdir().unwrap();
     let (_node, url) = node(directory.path(), "one").await;
 
     assert_eq!(
-        story("worker", &[&url]).await,
+        run_example("worker", &[&url]).await,
         "1\n2\n3\nunused: [Range { first: 4, last: 100, increment: 1 }]\n"
     );
     assert_eq!(
-        story("photos", &[&url]).await,
+        run_example("photos", &[&url]).await,
         "with ids of the databases' own: UNIQUE constraint failed: photos.id\n\
          Europe stores 1 to 5\n\
          America stores 6 to 10\n\
@@ -54,7 +60,7 @@ async fn each_example_holds_and_tells_its_story() {
          all of them fit into one database\n"
     );
     assert_eq!(
-        story("replay", &[&url]).await,
+        run_example("replay", &[&url]).await,
         "A gets 1 to 3, uses 1 and dies\n\
          B gets 4 to 6 and uses 4\n\
          A's replacement gets 7 to 9 and uses them\n\
@@ -62,7 +68,7 @@ async fn each_example_holds_and_tells_its_story() {
          gaps: [2, 3]\n"
     );
     assert_eq!(
-        story("order", &[&url]).await,
+        run_example("order", &[&url]).await,
         "A leases 1 to 3, and pauses\n\
          B leases 4 to 6\n\
          B stores 4\n\
@@ -72,12 +78,12 @@ async fn each_example_holds_and_tells_its_story() {
 }
 
 #[tokio::test]
-async fn the_pair_of_ticket_servers_loses_order_and_one_sequence_above_both_has_it() {
+async fn odd_even_example_succeeds_with_expected_output() {
     let directory = tempfile::tempdir().unwrap();
     let (_odd, odd) = node(directory.path(), "odd").await;
     let (_even, even) = node(directory.path(), "even").await;
 
-    let told = story("odd_even", &[&odd, &even]).await;
+    let told = run_example("odd_even", &[&odd, &even]).await;
 
     assert_eq!(
         told,

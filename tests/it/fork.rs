@@ -19,8 +19,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::node::{Node, serve, wait_until_ready};
-use crate::world::{PATIENCE, POLL_INTERVAL};
+use crate::node::{Node, serve_args, wait_until_ready};
+use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// A node with the sequence `photos`, and a client with an open connection to it.
 struct Parent {
@@ -39,7 +39,7 @@ impl Parent {
         let (runtime, directory) = (runtime(), tempfile::tempdir().unwrap());
         let (node, client) = runtime.block_on(async {
             let data_dir = directory.path().join("data");
-            let node = Node::start(&directory.path().join("log"), serve(&data_dir));
+            let node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
             let url = wait_until_ready(&data_dir).await;
             // Two entries, so that each child also runs the cluster check.
             let client = Client::builder().nodes([&url, &url]);
@@ -77,7 +77,7 @@ struct Child {
 
 impl Child {
     fn wait_for_ids(self) -> Vec<u64> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let status = loop {
             if let Some(status) = fork::waitpid_nohang(self.pid).unwrap() {
                 break status;

@@ -7,7 +7,7 @@ use std::path::Path;
 use highwater::RangeCount;
 use highwater::chaos::{ClusterSize, HarnessError, LocalCluster};
 
-use crate::world::{self, PATIENCE, POLL_INTERVAL, send, three_nodes};
+use crate::world::{self, POLL_INTERVAL, WAIT_TIMEOUT, send, three_nodes};
 
 /// How many clusters are formed; `HIGHWATER_TEST_FORMATIONS` asks for more.
 const ROUNDS: u64 = 3;
@@ -26,7 +26,7 @@ async fn cluster_ids(cluster: &LocalCluster) -> BTreeSet<String> {
 
 // dgraph-io/dgraph#1828: one cluster, whoever is first.
 #[tokio::test]
-async fn three_empty_nodes_that_start_at_once_form_one_cluster() {
+async fn concurrently_started_nodes_form_one_cluster() {
     for _ in 0..world::rounds("HIGHWATER_TEST_FORMATIONS", ROUNDS) {
         let directory = tempfile::tempdir().unwrap();
         let cluster = three_nodes(directory.path()).await;
@@ -36,7 +36,7 @@ async fn three_empty_nodes_that_start_at_once_form_one_cluster() {
 }
 
 #[tokio::test]
-async fn a_cluster_forms_only_once_every_member_has_come() {
+async fn bootstrap_waits_for_all_members() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, world::program()).unwrap();
@@ -51,7 +51,7 @@ async fn a_cluster_forms_only_once_every_member_has_come() {
     let early = send("GET", &format!("{}/readyz", cluster.urls()[0]), "", &[]).await;
     cluster.kill(&[1]).await.unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
 
     assert_eq!(early.status, 503);
     assert_eq!(cluster_ids(&cluster).await.len(), 1);
@@ -59,17 +59,17 @@ async fn a_cluster_forms_only_once_every_member_has_come() {
 
 // databendlabs/openraft#2002, lni/dragonboat#256: amnesia is told by the incarnation, whoever starts first.
 #[tokio::test]
-async fn a_wiped_node_neither_votes_nor_forms_a_cluster_also_when_it_starts_first() {
+async fn wiped_node_exits_even_if_it_starts_first() {
     for wiped in [1, 3] {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = three_nodes(directory.path()).await;
-        let sequence = world::sequence(&cluster, "p").await;
+        let sequence = world::create_sequence(&cluster, "p").await;
         let before = world::client(&cluster)
             .lease(&sequence, RangeCount::ONE)
             .await
             .unwrap();
         let formed = cluster_ids(&cluster).await;
-        cluster.stop_all(PATIENCE).await.unwrap();
+        cluster.stop_all(WAIT_TIMEOUT).await.unwrap();
         fs::remove_dir_all(cluster.data_dir(wiped).unwrap()).unwrap();
 
         cluster.start(&[wiped]).unwrap();
@@ -123,7 +123,7 @@ async fn a_wiped_node_neither_votes_nor_forms_a_cluster_also_when_it_starts_firs
 /// Waits until the node has logged this.
 async fn wait_until_logged(directory: &Path, node: u64, text: &str) {
     let log = directory.join(format!("node-{node}.log"));
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     while !fs::read_to_string(&log).is_ok_and(|lines| lines.contains(text)) {
         assert!(
             std::time::Instant::now() < deadline,

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use highwater::chaos::ClaimedPort;
 use serde_json::Value;
 
-use crate::cli::{Said, highwater};
-use crate::node::{Node, ended, serve, started, wait_until_ready};
+use crate::cli::{CliOutput, highwater};
+use crate::node::{Node, highwater_command, run_to_exit, serve_args, wait_until_ready};
 
 /// What may be in a terminal's line.
 const COLUMNS: usize = 80;
@@ -35,7 +35,7 @@ fn assert_golden(name: &str, text: &str) {
 }
 
 /// The verbs below this one, as its help lists them.
-fn verbs(help: &str) -> Vec<String> {
+fn subcommands(help: &str) -> Vec<String> {
     let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let lines = lines.take_while(|line| !line.is_empty());
     // What goes on in the next line is further to the right.
@@ -48,12 +48,12 @@ fn verbs(help: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_help_of_every_verb_has_examples_and_fits_a_terminal() {
+fn help_matches_golden_has_examples_and_fits_80_columns() {
     let mut open = vec![Vec::new()];
     let mut files = BTreeSet::new();
     while let Some(verb) = open.pop() {
         let arguments: Vec<&str> = verb.iter().map(String::as_str).chain(["--help"]).collect();
-        let Said { exit, out, err } = highwater(&arguments);
+        let CliOutput { exit, out, err } = highwater(&arguments);
 
         assert_eq!((exit, err.as_str()), (0, ""), "{verb:?}");
         assert!(out.contains("\nExamples:\n  "), "{verb:?} has no examples");
@@ -68,7 +68,7 @@ fn the_help_of_every_verb_has_examples_and_fits_a_terminal() {
         assert_golden(&format!("help/{file}"), &out);
         files.insert(file);
         open.extend(
-            verbs(&out)
+            subcommands(&out)
                 .into_iter()
                 .map(|name| [&verb[..], &[name]].concat()),
         );
@@ -92,7 +92,7 @@ struct Shell {
 }
 
 /// What is measured, and only once a node runs for a while.
-const MEASURED: [&str; 8] = [
+const REMOVED_FIELDS: [&str; 8] = [
     "sync_ms",
     "uptime_seconds",
     "grants_per_second",
@@ -104,7 +104,7 @@ const MEASURED: [&str; 8] = [
 ];
 
 /// Fields of JSON whose numbers say nothing here.
-const COUNTED: [&str; 9] = [
+const MASKED_FIELDS: [&str; 9] = [
     "index",
     "match_index",
     "applied_index",
@@ -120,7 +120,7 @@ impl Shell {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = directory.path().join("data");
-        let node = Node::start(&directory.path().join("log"), serve(&data_dir));
+        let node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
         let url = wait_until_ready(&data_dir).await;
         let mut shell = Self {
             masks: Vec::new(),
@@ -147,14 +147,14 @@ impl Shell {
         shell
     }
 
-    async fn run(&self, words: &str) -> Said {
-        let mut command = started(words.split(' '));
+    async fn run(&self, words: &str) -> CliOutput {
+        let mut command = highwater_command(words.split(' '));
         command
             .current_dir(self.directory.path())
             .env("HIGHWATER_URL", &self.url)
             .env_remove("COLUMNS");
-        let output = ended(command).await;
-        Said {
+        let output = run_to_exit(command).await;
+        CliOutput {
             exit: output.status.code().unwrap(),
             out: String::from_utf8(output.stdout).unwrap(),
             err: String::from_utf8(output.stderr).unwrap(),
@@ -162,9 +162,9 @@ impl Shell {
     }
 
     /// Runs these commands, and adds to the transcript what they print and say. Lines of standard error begin with `! `.
-    async fn show(&mut self, commands: &[&str]) {
+    async fn record(&mut self, commands: &[&str]) {
         for words in commands {
-            let Said { exit, out, err } = self.run(words).await;
+            let CliOutput { exit, out, err } = self.run(words).await;
             let mut text = format!("$ highwater {words}\n{out}");
             for line in err.lines() {
                 text.push_str(&format!("! {line}\n"));
@@ -182,11 +182,11 @@ impl Shell {
         let mut text = masks.fold(text.to_owned(), |text, (value, mask)| {
             text.replace(value, mask)
         });
-        for field in COUNTED {
+        for field in MASKED_FIELDS {
             text = mask_digits(&text, &format!("\"{field}\":"));
         }
-        for field in MEASURED {
-            text = without(&text, &format!(",\"{field}\":"));
+        for field in REMOVED_FIELDS {
+            text = remove_field(&text, &format!(",\"{field}\":"));
         }
         text = mask_quoted(&text, "\"state_hash\":\"");
         let attempts = text.split(" attempts)").map(|before| {
@@ -202,7 +202,7 @@ impl Shell {
 }
 
 /// These go, with the number or null that follows each.
-fn without(text: &str, field: &str) -> String {
+fn remove_field(text: &str, field: &str) -> String {
     let mut parts = text.split(field);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |text, part| {
@@ -233,11 +233,11 @@ fn mask_quoted(text: &str, before: &str) -> String {
 }
 
 #[tokio::test]
-async fn what_the_verbs_for_sequences_print_reads_so() {
+async fn sequence_commands_match_golden() {
     let mut shell = Shell::start().await;
 
     shell
-        .show(&[
+        .record(&[
             "sequence list",
             "sequence create photos --max-value 100",
             "sequence create photos --max-value 100",
@@ -271,11 +271,11 @@ async fn what_the_verbs_for_sequences_print_reads_so() {
 }
 
 #[tokio::test]
-async fn what_the_verbs_for_the_cluster_print_reads_so() {
+async fn cluster_commands_match_golden() {
     let mut shell = Shell::start().await;
 
     shell
-        .show(&[
+        .record(&[
             "wait --ready",
             "wait --ready --json",
             "wait --ready --members 3 --timeout 1s",
@@ -297,7 +297,7 @@ async fn what_the_verbs_for_the_cluster_print_reads_so() {
 }
 
 #[tokio::test]
-async fn what_the_verbs_for_files_print_reads_so() {
+async fn file_commands_match_golden() {
     let mut shell = Shell::start().await;
     let write = |name: &str, text: &str| {
         fs::write(shell.directory.path().join(name), text).unwrap();
@@ -315,7 +315,7 @@ async fn what_the_verbs_for_files_print_reads_so() {
     write("twice.ndjson", &(lease("w1") + &lease("w2")));
 
     shell
-        .show(&[
+        .record(&[
             "sequence import marks.csv --dry-run",
             "sequence import marks.csv",
             "sequence import marks.csv --json",
@@ -340,7 +340,7 @@ async fn what_the_verbs_for_files_print_reads_so() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_reads_so() {
+async fn errors_match_golden() {
     let mut shell = Shell::start().await;
     let nobody = ClaimedPort::claim(1).unwrap().remove(0);
     let nobody = format!("http://{}", nobody.address());
@@ -351,7 +351,7 @@ async fn what_is_wrong_reads_so() {
         .push((nobody.clone(), "http://127.0.0.1:NOBODY"));
 
     shell
-        .show(&[
+        .record(&[
             &lease(""),
             &lease(" --json"),
             &wait,

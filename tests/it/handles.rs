@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
-use crate::node::{Node, serve, wait_until, wait_until_ready, with};
+use crate::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
 
 /// A node that requires tokens.
 struct Server {
@@ -34,7 +34,10 @@ impl Server {
     async fn start(directory: &Path, settings: Value) -> Self {
         let (data_dir, token) = (directory.join("data"), directory.join("admin.token"));
         let arguments = ["--admin-token-file", token.to_str().unwrap()];
-        let node = Node::start(&directory.join("log"), with(serve(&data_dir), &arguments));
+        let node = Node::start(
+            &directory.join("log"),
+            with_args(serve_args(&data_dir), &arguments),
+        );
         let url = wait_until_ready(&data_dir).await;
         let admin = builder(&url).token_file(token).build().unwrap();
         let (name, settings) = ("photos".parse().unwrap(), body(settings));

@@ -13,31 +13,32 @@ use highwater::{IMPORT_PARTS_MAX, NAME_LENGTH_MAX, RangeCount, SequenceName};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::cli::{Said, highwater, highwater_reading};
-use crate::node::{started, wait_until};
-use crate::terminal::shown;
+use crate::cli::{CliOutput, highwater, highwater_with_stdin};
+use crate::node::{highwater_command, wait_until};
+use crate::terminal::capture_terminal_output;
 use crate::world::{
-    PATIENCE, client, follower, send, three_nodes, wait_for_one_state, wait_until_led_by_another,
+    WAIT_TIMEOUT, client, follower_url, send, three_nodes, wait_for_convergence,
+    wait_for_leader_change,
 };
 
 /// As many names as a large migration has.
-const MANY: usize = 10_000;
+const LARGE_IMPORT: usize = 10_000;
 
 /// And in which of them a node is killed.
-const KILLED: usize = 4_000;
+const INTERRUPTED_IMPORT: usize = 4_000;
 
 /// Three nodes, and a directory for lists.
-struct World {
+struct Fixture {
     cluster: LocalCluster,
     directory: tempfile::TempDir,
     url: String,
 }
 
-impl World {
+impl Fixture {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = three_nodes(directory.path()).await;
-        let url = follower(&mut cluster).await;
+        let url = follower_url(&mut cluster).await;
         Self {
             cluster,
             directory,
@@ -52,7 +53,7 @@ impl World {
     }
 
     /// `highwater sequence` with this verb, a list and more.
-    fn run(&self, verb: &str, list: &Path, more: &[&str]) -> Said {
+    fn run(&self, verb: &str, list: &Path, more: &[&str]) -> CliOutput {
         let list = list.to_str().unwrap();
         let words = ["sequence", verb, list, "--url", &self.url];
         highwater(&[&words[..], more].concat())
@@ -70,22 +71,22 @@ impl World {
         shown.json()["high"].clone()
     }
 
-    async fn import(&self, body: &Value) -> crate::world::Answer {
+    async fn import(&self, body: &Value) -> crate::world::HttpResponse {
         let path = format!("{}/v1/sequences", self.url);
         send("POST", &path, &body.to_string(), &[]).await
     }
 }
 
 /// A CSV list of so many names, each with a mark of its own.
-fn many(count: usize) -> String {
+fn generate_csv(count: usize) -> String {
     let mut text = "sequence,at_least\n".to_owned();
     for number in 0..count {
-        writeln!(text, "{},{}", numbered(number), mark(number)).unwrap();
+        writeln!(text, "{},{}", sequence_name(number), mark(number)).unwrap();
     }
     text
 }
 
-fn numbered(number: usize) -> String {
+fn sequence_name(number: usize) -> String {
     format!("import.{number:05}")
 }
 
@@ -99,13 +100,13 @@ fn counts(report: &Value) -> [u64; 4] {
 }
 
 #[tokio::test]
-async fn ten_thousand_names_are_imported_in_one_command_and_again_without_a_change() {
-    let world = World::start().await;
-    let list = world.list("many.csv", &many(MANY));
+async fn large_import_succeeds_and_is_idempotent() {
+    let world = Fixture::start().await;
+    let list = world.list("many.csv", &generate_csv(LARGE_IMPORT));
 
     let dry = world.run("import", &list, &["--dry-run"]);
     let first = world.run("import", &list, &[]);
-    let before = wait_for_one_state(&world.url).await;
+    let before = wait_for_convergence(&world.url).await;
     let (exit, again) = world.json("import", &list);
     let (checked, report) = world.json("check", &list);
 
@@ -123,22 +124,26 @@ async fn ten_thousand_names_are_imported_in_one_command_and_again_without_a_chan
     assert_eq!(
         *line,
         json!({
-            "file": list.to_str(), "line": 10_001, "sequence": numbered(9_999), "result": "unchanged",
+            "file": list.to_str(), "line": 10_001, "sequence": sequence_name(9_999), "result": "unchanged",
             "changed": false, "previous": 10_999, "high": 10_999
         })
     );
     assert_eq!(report, json!({"checked": 10_000, "findings": []}));
-    assert_ne!(wait_for_one_state(&world.url).await, before, "time goes on");
+    assert_ne!(
+        wait_for_convergence(&world.url).await,
+        before,
+        "time goes on"
+    );
     let granted = client(&world.cluster)
-        .lease(&numbered(77).parse().unwrap(), RangeCount::ONE)
+        .lease(&sequence_name(77).parse().unwrap(), RangeCount::ONE)
         .await
         .unwrap();
     assert_eq!(granted.first(), mark(77) + 1);
 }
 
 #[tokio::test]
-async fn marks_go_forward_only_and_what_is_refused_is_told_by_its_line() {
-    let world = World::start().await;
+async fn marks_only_advance_and_rejections_name_their_line() {
+    let world = Fixture::start().await;
     let first = world.list(
         "first.csv",
         "sequence,at_least,start,increment,max_value\np,50,,,\nodd,501,1,2,\nwide,18446744073709551614,1,1,18446744073709551615\ngone,5,,,\nsmall,5,,,10\n",
@@ -205,8 +210,8 @@ async fn marks_go_forward_only_and_what_is_refused_is_told_by_its_line() {
 }
 
 #[tokio::test]
-async fn a_list_with_a_bad_line_is_not_sent_at_all() {
-    let world = World::start().await;
+async fn file_with_invalid_line_imports_nothing() {
+    let world = Fixture::start().await;
     let bad = world.list("bad.csv", "sequence,at_least\np,1\nq,x\nr/s,1\n");
     let said = world.run("import", &bad, &[]);
     let json = world.run("import", &bad, &["--json"]);
@@ -247,9 +252,9 @@ async fn a_list_with_a_bad_line_is_not_sent_at_all() {
 
 // What only the nodes judge is told by its line too, and what was accepted before stays.
 #[tokio::test]
-async fn what_only_the_nodes_refuse_is_told_with_its_line() {
-    let world = World::start().await;
-    let mut text = many(300)
+async fn server_side_rejection_names_its_line() {
+    let world = Fixture::start().await;
+    let mut text = generate_csv(300)
         .replace('\n', ",\n")
         .replace("at_least,", "at_least,cache");
     text.push_str("cached,5,4294967296\n");
@@ -264,14 +269,14 @@ async fn what_only_the_nodes_refuse_is_told_with_its_line() {
         list.display()
     );
     assert_eq!(said.err, line);
-    assert_eq!(world.high(&numbered(255)).await, json!(mark(255)));
+    assert_eq!(world.high(&sequence_name(255)).await, json!(mark(255)));
     // I5: of the list that was refused nothing was done.
-    assert_eq!(world.high(&numbered(256)).await, Value::Null);
+    assert_eq!(world.high(&sequence_name(256)).await, Value::Null);
 }
 
 #[tokio::test]
-async fn lists_come_in_each_form_from_several_files_and_standard_input() {
-    let world = World::start().await;
+async fn accepts_all_formats_multiple_files_and_stdin() {
+    let world = Fixture::start().await;
     // The two servers of a pair count one sequence: the higher one counts.
     let odd = world.list("odd.tsv", "sequence\tat_least\nphotos\t72157623227190423\n");
     let even = world.list(
@@ -282,7 +287,7 @@ async fn lists_come_in_each_form_from_several_files_and_standard_input() {
     let url = &world.url;
     let wide = "sequence,at_least,max_value\nphotos,0,18446744073709551615\n";
 
-    let made = highwater_reading(&["sequence", "import", "-", "--url", url], wide);
+    let made = highwater_with_stdin(&["sequence", "import", "-", "--url", url], wide);
     let pair = highwater(&[
         "sequence",
         "import",
@@ -291,7 +296,7 @@ async fn lists_come_in_each_form_from_several_files_and_standard_input() {
         "--url",
         url,
     ]);
-    let read = highwater_reading(&["sequence", "import", "-", "--url", url], lines);
+    let read = highwater_with_stdin(&["sequence", "import", "-", "--url", url], lines);
 
     assert_eq!((made.exit, pair.exit, read.exit), (0, 0, 0), "{}", pair.err);
     assert_eq!(pair.err, "");
@@ -302,8 +307,8 @@ async fn lists_come_in_each_form_from_several_files_and_standard_input() {
 }
 
 #[tokio::test]
-async fn a_check_lists_values_above_their_marks_and_ends_with_10() {
-    let world = World::start().await;
+async fn check_lists_values_above_marks_and_exits_10() {
+    let world = Fixture::start().await;
     let marks = world.list(
         "marks.csv",
         "sequence,at_least\na,50\nb,60\nwide,9007199254740993\nold,5\n",
@@ -377,9 +382,9 @@ async fn a_check_lists_values_above_their_marks_and_ends_with_10() {
 }
 
 /// An import of many names through this proxy, cut off by the death of the node behind it when some are imported.
-async fn import_and_kill(world: &mut World, more: &[String]) -> (PathBuf, Output) {
-    let list = world.list("many.csv", &many(KILLED));
-    let leader = world.cluster.leader(PATIENCE).await.unwrap();
+async fn import_and_kill(world: &mut Fixture, more: &[String]) -> (PathBuf, Output) {
+    let list = world.list("many.csv", &generate_csv(INTERRUPTED_IMPORT));
+    let leader = world.cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let at = usize::try_from(leader - 1).unwrap();
     let api = world.cluster.urls()[at].clone();
     let proxy = Proxy::start(api.trim_start_matches("http://").parse().unwrap())
@@ -391,8 +396,8 @@ async fn import_and_kill(world: &mut World, more: &[String]) -> (PathBuf, Output
     proxy.link().answers.set(throttle);
     let urls = [&[proxy.url()], more].concat().join(",");
     let words = ["sequence", "import", list.to_str().unwrap(), "--url", &urls];
-    let import = started(words).spawn().unwrap();
-    let some = format!("{}/v1/sequences/{}", world.url, numbered(300));
+    let import = highwater_command(words).spawn().unwrap();
+    let some = format!("{}/v1/sequences/{}", world.url, sequence_name(300));
     wait_until("some are imported", async || {
         send("GET", &some, "", &[]).await.status == 200
     })
@@ -401,15 +406,15 @@ async fn import_and_kill(world: &mut World, more: &[String]) -> (PathBuf, Output
     proxy.link().set(FlowFault::Hold);
     world.cluster.kill(&[leader]).await.unwrap();
     proxy.link().set(FlowFault::Cut);
-    wait_until_led_by_another(&mut world.cluster, leader).await;
+    wait_for_leader_change(&mut world.cluster, leader).await;
 
-    let ended = tokio::time::timeout(PATIENCE, import.wait_with_output());
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, import.wait_with_output());
     (list, ended.await.unwrap().unwrap())
 }
 
 #[tokio::test]
-async fn an_import_that_loses_its_node_says_how_far_it_came_and_is_finished_by_running_it_again() {
-    let mut world = World::start().await;
+async fn interrupted_import_reports_progress_and_completes_on_rerun() {
+    let mut world = Fixture::start().await;
 
     let (list, cut_off) = import_and_kill(&mut world, &[]).await;
     let (exit, again) = world.json("import", &list);
@@ -420,7 +425,7 @@ async fn an_import_that_loses_its_node_says_how_far_it_came_and_is_finished_by_r
     let line: usize = place.rsplit_once(':').unwrap().1.parse().unwrap();
     let done = line - 2;
     assert_eq!(done % IMPORT_PARTS_MAX, 0, "{said}");
-    assert!((256..KILLED).contains(&done), "{said}");
+    assert!((256..INTERRUPTED_IMPORT).contains(&done), "{said}");
     assert!(rest.contains(": the outcome is unknown"), "{said}");
     let stays = format!("run it again to finish: the {done} lines before are done and stay");
     assert!(rest.contains(&stays), "{said}");
@@ -435,8 +440,8 @@ async fn an_import_that_loses_its_node_says_how_far_it_came_and_is_finished_by_r
 }
 
 #[tokio::test]
-async fn an_import_that_knows_more_nodes_goes_on_when_one_is_killed() {
-    let mut world = World::start().await;
+async fn import_fails_over_to_another_node() {
+    let mut world = Fixture::start().await;
     let others = world.cluster.urls();
 
     let (list, ended) = import_and_kill(&mut world, &others).await;
@@ -449,9 +454,9 @@ async fn an_import_that_knows_more_nodes_goes_on_when_one_is_killed() {
 }
 
 #[tokio::test]
-async fn who_watches_an_import_is_told_how_far_it_is_and_nobody_else() {
-    let world = World::start().await;
-    let list = world.list("list.csv", &many(1_000));
+async fn progress_is_shown_only_on_terminal() {
+    let world = Fixture::start().await;
+    let list = world.list("list.csv", &generate_csv(1_000));
     let node = world.url.trim_start_matches("http://").parse().unwrap();
     let proxy = Proxy::start(node).await.unwrap();
     // Some seconds: a line a second tells.
@@ -465,7 +470,7 @@ async fn who_watches_an_import_is_told_how_far_it_is_and_nobody_else() {
     command.args(["sequence", "import", "--url", &proxy.url()]);
     command.arg(&list).env("TERM", "xterm");
 
-    let (said, status) = shown(command).await;
+    let (said, status) = capture_terminal_output(command).await;
     let unwatched = world.run("import", &list, &[]);
 
     assert!(status.success(), "{said}");
@@ -479,9 +484,11 @@ async fn who_watches_an_import_is_told_how_far_it_is_and_nobody_else() {
 
 // A creation and an advance by two commands would let a worker in between.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_up_to_its_mark_is_granted_while_a_sequence_is_imported() {
-    let world = World::start().await;
-    let names: Vec<SequenceName> = (0..40).map(|at| numbered(at).parse().unwrap()).collect();
+async fn concurrent_leases_start_above_imported_mark() {
+    let world = Fixture::start().await;
+    let names: Vec<SequenceName> = (0..40)
+        .map(|at| sequence_name(at).parse().unwrap())
+        .collect();
     let mut workers = JoinSet::new();
     for name in names.clone() {
         let client = client(&world.cluster);
@@ -514,8 +521,8 @@ async fn nothing_up_to_its_mark_is_granted_while_a_sequence_is_imported() {
 }
 
 #[tokio::test]
-async fn the_largest_import_is_one_request() {
-    let world = World::start().await;
+async fn request_size_limits_are_enforced() {
+    let world = Fixture::start().await;
     let longest = |number: usize| format!("{number:0>NAME_LENGTH_MAX$}");
     let all = u64::MAX.to_string();
     let part = |number| {
@@ -557,8 +564,8 @@ async fn the_largest_import_is_one_request() {
 }
 
 #[tokio::test]
-async fn an_import_that_is_not_understood_is_refused_whole_with_the_position() {
-    let world = World::start().await;
+async fn invalid_import_is_rejected_atomically_with_position() {
+    let world = Fixture::start().await;
     for (body, code, position, detail) in [
         (
             json!([{"sequence": "p", "at_least": 1}, {"sequence": "q"}]),
@@ -623,8 +630,8 @@ async fn an_import_that_is_not_understood_is_refused_whole_with_the_position() {
 
 // The client is told of a refusal of the whole which of its sequences is wrong.
 #[tokio::test]
-async fn the_library_imports_and_tells_what_is_wrong() {
-    let world = World::start().await;
+async fn rust_client_imports_and_reports_errors() {
+    let world = Fixture::start().await;
     let client = Client::builder().nodes([&world.url]).build().unwrap();
     let mut bodies = vec![ImportBody::new("p", 5), ImportBody::new("q", u64::MAX)];
 

@@ -7,10 +7,11 @@ use std::process::{Command, Output};
 use serde_json::{Value, json};
 
 use crate::node::{
-    Node, Refusal, assert_refused, assert_unchanged, cluster_file, lease, made, member, serve,
-    started, tree, trouble, wait_until, wait_until_ready, with,
+    ExpectedFailure, Node, assert_fails_with, assert_unchanged, cluster_file, highwater_command,
+    lease_photos, member_args, populated_data_dir, read_tree, runtime_failure, serve_args,
+    wait_until, wait_until_ready, with_args,
 };
-use crate::world::{PATIENCE, send, three_nodes, wait_until_all_have_the_log};
+use crate::world::{WAIT_TIMEOUT, send, three_nodes, wait_until_replicated};
 
 fn inspect(arguments: &[&str], data_dir: &Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_highwater"))
@@ -22,8 +23,8 @@ fn inspect(arguments: &[&str], data_dir: &Path) -> Output {
 }
 
 /// What `--json` tells, after the assertion that it ends as the verdict says and changes nothing.
-pub(crate) fn inspected(data_dir: &Path) -> Value {
-    let before = tree(data_dir);
+pub(crate) fn inspect_json(data_dir: &Path) -> Value {
+    let before = read_tree(data_dir);
     let output = inspect(&["--json"], data_dir);
     assert_unchanged(data_dir, &before);
     assert_eq!(String::from_utf8(output.stderr).unwrap(), "");
@@ -34,11 +35,11 @@ pub(crate) fn inspected(data_dir: &Path) -> Value {
 }
 
 #[tokio::test]
-async fn a_whole_directory_is_told_part_by_part() {
+async fn reports_every_part_of_intact_directory() {
     let guard = tempfile::tempdir().unwrap();
-    let data_dir = made(guard.path(), "data").await;
+    let data_dir = populated_data_dir(guard.path(), "data").await;
 
-    let told = inspected(&data_dir);
+    let told = inspect_json(&data_dir);
     let text = String::from_utf8(inspect(&[], &data_dir).stdout).unwrap();
 
     assert_eq!(told["verdict"], "starts");
@@ -92,12 +93,12 @@ async fn a_whole_directory_is_told_part_by_part() {
 }
 
 #[tokio::test]
-async fn the_marks_of_the_snapshot_are_fifty_for_people_and_all_for_programs() {
+async fn text_lists_50_sequences_and_json_lists_all() {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = guard.path().join("data");
     let settings = ["--auto-create", "--snapshot-entries", "100"];
     let log = guard.path().join("log");
-    let node = Node::start(&log, with(serve(&data_dir), &settings));
+    let node = Node::start(&log, with_args(serve_args(&data_dir), &settings));
     let url = wait_until_ready(&data_dir).await;
     let at = |path: &str| format!("{url}/v1/sequences/{path}");
     for (method, path, body) in [
@@ -123,7 +124,7 @@ async fn the_marks_of_the_snapshot_are_fifty_for_people_and_all_for_programs() {
     .await;
     assert!(node.terminate().await.success());
 
-    let told = inspected(&data_dir);
+    let told = inspect_json(&data_dir);
     let text = String::from_utf8(inspect(&[], &data_dir).stdout).unwrap();
 
     let marks = told["sequences"].as_array().unwrap();
@@ -150,20 +151,20 @@ async fn the_marks_of_the_snapshot_are_fifty_for_people_and_all_for_programs() {
 }
 
 #[tokio::test]
-async fn a_members_directory_is_whole_after_its_end_and_after_its_death() {
+async fn member_directory_is_intact_after_stop_and_kill() {
     let guard = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(guard.path()).await;
-    lease(&cluster.urls()).await;
+    lease_photos(&cluster.urls()).await;
     for last in ["its end", "its death"] {
         // Who is killed over a write may have more in its log than it has promised.
-        wait_until_all_have_the_log(&cluster.urls()[0]).await;
+        wait_until_replicated(&cluster.urls()[0]).await;
         match last {
-            "its end" => cluster.stop_all(PATIENCE).await.unwrap(),
+            "its end" => cluster.stop_all(WAIT_TIMEOUT).await.unwrap(),
             _ => cluster.kill(&[1, 2, 3]).await.unwrap(),
         }
 
         for node in 1..=3 {
-            let told = inspected(cluster.data_dir(node).unwrap());
+            let told = inspect_json(cluster.data_dir(node).unwrap());
             assert_eq!(told["verdict"], "starts", "{last}: {told}");
             assert_eq!(told["identity"]["node"], node);
             assert_eq!(told["identity"]["members"].as_array().unwrap().len(), 3);
@@ -174,18 +175,18 @@ async fn a_members_directory_is_whole_after_its_end_and_after_its_death() {
             );
         }
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
-        lease(&cluster.urls()).await;
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        lease_photos(&cluster.urls()).await;
     }
 }
 
 #[tokio::test]
-async fn a_refused_directory_is_told_with_the_line_that_its_start_ends_with() {
+async fn reports_same_error_as_failed_start() {
     let guard = tempfile::tempdir().unwrap();
-    let data_dir = made(guard.path(), "data").await;
+    let data_dir = populated_data_dir(guard.path(), "data").await;
     fs::write(data_dir.join("superblock"), [7; 8192]).unwrap();
 
-    let told = inspected(&data_dir);
+    let told = inspect_json(&data_dir);
     let text = String::from_utf8(inspect(&[], &data_dir).stdout).unwrap();
 
     assert_eq!(told["verdict"], "refused");
@@ -202,12 +203,16 @@ async fn a_refused_directory_is_told_with_the_line_that_its_start_ends_with() {
         text.contains("\nunreadable        superblock: as above\n"),
         "{text}"
     );
-    let refusal = trouble("directory_refused", reason.to_owned());
-    assert_refused(|more| started(with(serve(&data_dir), more)), &refusal).await;
+    let refusal = runtime_failure("directory_refused", reason.to_owned());
+    assert_fails_with(
+        |more| highwater_command(with_args(serve_args(&data_dir), more)),
+        &refusal,
+    )
+    .await;
 }
 
 #[tokio::test]
-async fn an_empty_and_an_unformed_directory_would_start() {
+async fn empty_and_unbootstrapped_directories_would_start() {
     let guard = tempfile::tempdir().unwrap();
     let empty = inspect(&[], guard.path());
     assert_eq!(empty.status.code(), Some(0));
@@ -221,10 +226,10 @@ async fn an_empty_and_an_unformed_directory_would_start() {
     let (data_dir, log) = (guard.path().join("data"), guard.path().join("log"));
     let file = guard.path().join("cluster.toml");
     let _ports = cluster_file(&file, &[1, 2, 3]);
-    let node = Node::start(&log, member(&file, 1, &data_dir));
-    node.wait_until_said("waiting for a member", 2).await;
+    let node = Node::start(&log, member_args(&file, 1, &data_dir));
+    node.wait_until_logged("waiting for a member", 2).await;
     node.kill().await;
-    let told = inspected(&data_dir);
+    let told = inspect_json(&data_dir);
     assert_eq!(told["verdict"], "starts");
     assert_eq!(told["identity"]["cluster"], Value::Null);
     let text = String::from_utf8(inspect(&[], &data_dir).stdout).unwrap();
@@ -235,11 +240,11 @@ async fn an_empty_and_an_unformed_directory_would_start() {
 }
 
 #[tokio::test]
-async fn what_is_no_data_directory_or_in_use_is_one_line() {
+async fn rejects_invalid_or_locked_directory() {
     let guard = tempfile::tempdir().unwrap();
     fs::write(guard.path().join("file"), "mine").unwrap();
     let data_dir = guard.path().join("data");
-    let node = Node::start(&guard.path().join("log"), serve(&data_dir));
+    let node = Node::start(&guard.path().join("log"), serve_args(&data_dir));
     wait_until_ready(&data_dir).await;
 
     for (path, exit, what) in [
@@ -261,13 +266,13 @@ async fn what_is_no_data_directory_or_in_use_is_one_line() {
         } else {
             guard.path().join(path)
         };
-        let refusal = Refusal {
+        let refusal = ExpectedFailure {
             exit,
             code: "not_inspected",
             line: format!("{} {what}", path.display()),
         };
-        assert_refused(
-            |more| started(with(vec!["inspect".into(), path.clone().into()], more)),
+        assert_fails_with(
+            |more| highwater_command(with_args(vec!["inspect".into(), path.clone().into()], more)),
             &refusal,
         )
         .await;
@@ -280,12 +285,12 @@ async fn what_is_no_data_directory_or_in_use_is_one_line() {
 #[tokio::test]
 async fn a_node_starts_while_its_directory_is_inspected() {
     let guard = tempfile::tempdir().unwrap();
-    let data_dir = made(guard.path(), "data").await;
+    let data_dir = populated_data_dir(guard.path(), "data").await;
     let held = fs::File::open(&data_dir).unwrap();
     held.try_lock_shared().unwrap();
     fs::remove_file(data_dir.join("ready.json")).unwrap();
 
-    let mut node = Node::start(&guard.path().join("log"), serve(&data_dir));
+    let mut node = Node::start(&guard.path().join("log"), serve_args(&data_dir));
     node.wait_until_opened(&data_dir).await;
     drop(held);
 

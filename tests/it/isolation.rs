@@ -5,12 +5,12 @@ use highwater::chaos::{ClusterSize, LocalCluster, Program};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::world::{Answer, PATIENCE, program, send};
+use crate::world::{HttpResponse, WAIT_TIMEOUT, program, send};
 
 const LEASES: &str = "/v1/sequences/p/leases";
 
 /// A cluster that requires tokens.
-struct Secured {
+struct SecuredCluster {
     nodes: LocalCluster,
     _directory: tempfile::TempDir,
     leader: Caller,
@@ -25,7 +25,7 @@ struct Caller {
     token: String,
 }
 
-impl Secured {
+impl SecuredCluster {
     /// A leader change would end the windows, so elections are slow.
     async fn start(size: ClusterSize) -> Self {
         Self::start_with(size, program(), "500").await
@@ -38,10 +38,10 @@ impl Secured {
         let path = file.to_str().unwrap();
         cluster.serve_with(&["--admin-token-file", path, "--heartbeat-ms", heartbeat_ms]);
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         let token = std::fs::read_to_string(&file).unwrap().trim().to_owned();
         cluster.show_token(&token.parse().unwrap()).unwrap();
-        let leader = cluster.leader(PATIENCE).await.unwrap();
+        let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
         let follower = cluster.ids().into_iter().find(|id| *id != leader);
         let [leader, follower] = [leader, follower.unwrap_or(leader)].map(|id| Caller {
             url: cluster.url(id).unwrap(),
@@ -58,7 +58,7 @@ impl Secured {
 
 impl Caller {
     /// Sends a request such as `POST /v1/leases`. An empty key is omitted.
-    async fn send(&self, request: &str, body: &str, key: &str) -> Answer {
+    async fn send(&self, request: &str, body: &str, key: &str) -> HttpResponse {
         let (method, path) = request.split_once(' ').unwrap();
         let token = format!("Authorization: Bearer {}", self.token);
         let key_header = format!("Idempotency-Key: {key}");
@@ -129,7 +129,7 @@ const SETTINGS: &str = r#"{"cache":1000,"max_value":1000,"max_lease":1500}"#;
 
 #[tokio::test]
 async fn rejected_and_no_op_requests_lose_no_values_of_a_window() {
-    let cluster = Secured::start(ClusterSize::Three).await;
+    let cluster = SecuredCluster::start(ClusterSize::Three).await;
     cluster.follower.create("p", SETTINGS).await;
     cluster
         .follower
@@ -152,7 +152,7 @@ async fn rejected_and_no_op_requests_lose_no_values_of_a_window() {
 
 #[tokio::test]
 async fn advance_and_import_below_the_free_values_keep_the_window() {
-    let cluster = Secured::start(ClusterSize::Three).await;
+    let cluster = SecuredCluster::start(ClusterSize::Three).await;
     cluster.follower.create("p", r#"{"cache":1000}"#).await;
     let mut last = cluster.follower.next("").await;
     let requests = [
@@ -180,7 +180,7 @@ async fn advance_and_import_below_the_free_values_keep_the_window() {
 
 #[tokio::test]
 async fn requests_of_a_revoked_or_limited_token_lose_no_values() {
-    let cluster = Secured::start(ClusterSize::One).await;
+    let cluster = SecuredCluster::start(ClusterSize::One).await;
     let admin = &cluster.leader;
     admin.create("p", SETTINGS).await;
     let limited = admin.worker("limited", json!({"lease_max": 5})).await;
@@ -202,7 +202,7 @@ async fn requests_of_a_revoked_or_limited_token_lose_no_values() {
 
 #[tokio::test]
 async fn contended_sequence_does_not_end_the_window_of_another_in_the_same_request() {
-    let cluster = Secured::start(ClusterSize::One).await;
+    let cluster = SecuredCluster::start(ClusterSize::One).await;
     let admin = &cluster.leader;
     admin.create("p", r#"{"cache":1000000}"#).await;
     // Two leases of `q` never fit into one window.
@@ -223,7 +223,7 @@ async fn contended_sequence_does_not_end_the_window_of_another_in_the_same_reque
 
 #[tokio::test]
 async fn token_with_a_small_quota_gets_keyed_leases_after_a_no_op_entry() {
-    let cluster = Secured::start(ClusterSize::One).await;
+    let cluster = SecuredCluster::start(ClusterSize::One).await;
     let admin = &cluster.leader;
     admin.create("p", r#"{"cache":1000000}"#).await;
     let worker = admin.worker("w", json!({"ids_per_second": 1})).await;
@@ -241,7 +241,7 @@ async fn token_with_a_small_quota_gets_keyed_leases_after_a_no_op_entry() {
 
 #[tokio::test]
 async fn quota_pays_for_the_windows_that_a_request_discards() {
-    let cluster = Secured::start(ClusterSize::One).await;
+    let cluster = SecuredCluster::start(ClusterSize::One).await;
     let admin = &cluster.leader;
     admin.create("p", r#"{"cache":1000,"max_lease":600}"#).await;
     admin
@@ -261,14 +261,14 @@ async fn quota_pays_for_the_windows_that_a_request_discards() {
 
 #[tokio::test]
 async fn retry_is_not_rejected_while_its_first_attempt_holds_the_last_values() {
-    let cluster = Secured::start(ClusterSize::Three).await;
+    let cluster = SecuredCluster::start(ClusterSize::Three).await;
     let (nodes, leader) = (&cluster.nodes, &cluster.leader);
     leader.create("p", r#"{"cache":100,"max_value":100}"#).await;
     leader.next("").await;
     let mut followers = nodes.ids();
     followers.retain(|id| nodes.url(*id).as_ref() != Some(&leader.url));
     for id in &followers {
-        nodes.freeze(*id, PATIENCE).await.unwrap();
+        nodes.freeze(*id, WAIT_TIMEOUT).await.unwrap();
     }
     let lease = async |timeout: &str| {
         let request = format!("POST {LEASES}?count=99&timeout={timeout}");
@@ -296,7 +296,7 @@ async fn retry_is_not_rejected_while_its_first_attempt_holds_the_last_values() {
 
 #[tokio::test]
 async fn concurrent_keyed_leases_share_the_last_window() {
-    let cluster = Secured::start(ClusterSize::One).await;
+    let cluster = SecuredCluster::start(ClusterSize::One).await;
     let node = &cluster.leader;
     for round in 0..10 {
         node.create(&format!("s{round}"), r#"{"cache":100,"max_value":100}"#)
@@ -316,7 +316,7 @@ async fn concurrent_keyed_leases_share_the_last_window() {
 #[tokio::test]
 async fn concurrent_keyed_leases_are_served_from_any_cache_size() {
     for cache in [1, 1_000_000] {
-        let cluster = Secured::start(ClusterSize::One).await;
+        let cluster = SecuredCluster::start(ClusterSize::One).await;
         cluster
             .leader
             .create("p", &json!({"cache": cache}).to_string())
@@ -363,7 +363,7 @@ fn with_slow_clock() -> Program {
 async fn token_that_floods_idempotency_keys_is_limited_and_others_are_served() {
     const RANGES: usize = 250;
     const SHARE: usize = 800_000;
-    let cluster = Secured::start_with(ClusterSize::One, with_slow_clock(), "10").await;
+    let cluster = SecuredCluster::start_with(ClusterSize::One, with_slow_clock(), "10").await;
     let admin = &cluster.leader;
     admin.create("p", "").await;
     let flooder = admin.worker("flooder", json!({})).await;

@@ -9,19 +9,21 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::node::{Node, lease, serve, serve_at, wait_until, wait_until_ready, with};
-use crate::restore::{backup_of, restored};
+use crate::node::{
+    Node, lease_photos, serve_args, start_on_ports, wait_until, wait_until_ready, with_args,
+};
+use crate::restore::{back_up_directory, run_restore};
 use crate::world::send;
 
 /// Answers with these bytes whoever has said something, and then keeps the connection.
-async fn answering(listener: TcpListener, bytes: Vec<u8>) {
+async fn serve_fixed_response(listener: TcpListener, bytes: Vec<u8>) {
     let mut open = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        open.spawn(answer(stream, bytes.clone()));
+        open.spawn(respond(stream, bytes.clone()));
     }
 }
 
-async fn answer(mut stream: TcpStream, bytes: Vec<u8>) -> io::Result<()> {
+async fn respond(mut stream: TcpStream, bytes: Vec<u8>) -> io::Result<()> {
     let mut read = [0; 4096];
     while 0 < stream.read(&mut read).await? {
         stream.write_all(&bytes).await?;
@@ -36,60 +38,60 @@ fn http(status: &str, body: &str) -> Vec<u8> {
 }
 
 /// The first frame of a node that speaks this peer protocol.
-fn of_protocol(version: u16) -> Vec<u8> {
+fn handshake_frame(version: u16) -> Vec<u8> {
     let body = [&b"highwatr"[..], &version.to_le_bytes(), &[0; 8]].concat();
     let length = u32::try_from(body.len()).unwrap().to_be_bytes();
     [&length[..], &body].concat()
 }
 
 /// A server of this machine that answers so, and where it listens.
-async fn server(servers: &mut JoinSet<()>, bytes: Vec<u8>) -> String {
+async fn start_stub(servers: &mut JoinSet<()>, bytes: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    servers.spawn(answering(listener, bytes));
+    servers.spawn(serve_fixed_response(listener, bytes));
     address
 }
 
 /// A node that is told to join this.
-fn joins(directory: &Path, name: &str, address: &str) -> Node {
-    let arguments = with(serve(&directory.join(name)), &["--join", address]);
+fn start_joiner(directory: &Path, name: &str, address: &str) -> Node {
+    let arguments = with_args(serve_args(&directory.join(name)), &["--join", address]);
     Node::start(&directory.join(format!("{name}.log")), arguments)
 }
 
 /// A cluster of one, where it is, and which it is.
-async fn alone(directory: &Path, name: &str) -> (Node, String, String) {
+async fn start_single_node(directory: &Path, name: &str) -> (Node, String, String) {
     let log = directory.join(format!("{name}.log"));
-    let node = Node::start(&log, serve(&directory.join(name)));
+    let node = Node::start(&log, serve_args(&directory.join(name)));
     let url = wait_until_ready(&directory.join(name)).await;
     let shown = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
     (node, url, shown.field("cluster"))
 }
 
 #[tokio::test]
-async fn a_node_that_is_to_join_what_is_no_cluster_says_what_is_there_instead() {
+async fn joiner_logs_why_target_is_not_a_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let mut servers = JoinSet::new();
-    let page = server(&mut servers, http("404 Not Found", "<html>")).await;
-    let mute = server(&mut servers, Vec::new()).await;
+    let page = start_stub(&mut servers, http("404 Not Found", "<html>")).await;
+    let mute = start_stub(&mut servers, Vec::new()).await;
     let ports = ClaimedPort::claim(2).unwrap();
-    let _other = serve_at(&ports, &path.join("other.log"), &path.join("other"));
+    let _other = start_on_ports(&ports, &path.join("other.log"), &path.join("other"));
     let peer = ports[1].address().to_string();
     wait_until_ready(&path.join("other")).await;
 
     let waiting = [
         (
-            joins(path, "page", &page),
+            start_joiner(path, "page", &page),
             "answered 404 in a way that no Highwater node does",
         ),
-        (joins(path, "mute", &mute), "gave no answer in time"),
-        (joins(path, "peer", &peer), "lost the connection ("),
+        (start_joiner(path, "mute", &mute), "gave no answer in time"),
+        (start_joiner(path, "peer", &peer), "lost the connection ("),
     ];
 
     for (node, expected) in &waiting {
         let line = "waiting for the cluster to admit this node";
-        node.wait_until_said(line, 1).await;
-        assert!(node.said().contains(expected), "{}", node.said());
+        node.wait_until_logged(line, 1).await;
+        assert!(node.log().contains(expected), "{}", node.log());
     }
     for (node, _) in waiting {
         assert!(node.terminate().await.success());
@@ -98,7 +100,7 @@ async fn a_node_that_is_to_join_what_is_no_cluster_says_what_is_there_instead() 
 
 // An id is given over HTTP, and by then nobody has seen the other's frames: the leader calls the node that it has admitted.
 #[tokio::test]
-async fn a_node_that_is_admitted_by_a_cluster_of_another_peer_protocol_says_so() {
+async fn joiner_logs_peer_protocol_mismatch() {
     let directory = tempfile::tempdir().unwrap();
     let mut servers = JoinSet::new();
     for (name, version) in [("older", 1), ("newer", 60_000)] {
@@ -110,8 +112,8 @@ async fn a_node_that_is_admitted_by_a_cluster_of_another_peer_protocol_says_so()
         });
         let cluster = format!("{:032x}", 7);
         let admitted = json!({ "id": 2, "cluster": cluster, "members": [member] });
-        let api = server(&mut servers, http("200 OK", &admitted.to_string())).await;
-        let node = joins(directory.path(), name, &api);
+        let api = start_stub(&mut servers, http("200 OK", &admitted.to_string())).await;
+        let node = start_joiner(directory.path(), name, &api);
         let ready = directory.path().join(name).join("ready.json");
         wait_until("it has its id", async || ready.exists()).await;
         let ready: Value = serde_json::from_slice(&fs::read(ready).unwrap()).unwrap();
@@ -119,12 +121,12 @@ async fn a_node_that_is_admitted_by_a_cluster_of_another_peer_protocol_says_so()
         let mut leader = TcpStream::connect(ready["peer"].as_str().unwrap())
             .await
             .unwrap();
-        leader.write_all(&of_protocol(version)).await.unwrap();
+        leader.write_all(&handshake_frame(version)).await.unwrap();
 
         let line = format!("it speaks peer protocol {version}, this node ");
-        node.wait_until_said(&line, 1).await;
+        node.wait_until_logged(&line, 1).await;
         let way_out = ": run the same version of highwater on both";
-        assert!(node.said().contains(way_out), "{}", node.said());
+        assert!(node.log().contains(way_out), "{}", node.log());
         assert!(node.terminate().await.success());
     }
 }
@@ -133,18 +135,18 @@ async fn a_node_that_is_admitted_by_a_cluster_of_another_peer_protocol_says_so()
 async fn member_restarts_and_warns_when_join_names_another_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let (_own, own_url, own) = alone(path, "own").await;
-    let (_other, other_url, _) = alone(path, "other").await;
-    let member = joins(path, "2", &own_url);
+    let (_own, own_url, own) = start_single_node(path, "own").await;
+    let (_other, other_url, _) = start_single_node(path, "other").await;
+    let member = start_joiner(path, "2", &own_url);
     wait_until_ready(&path.join("2")).await;
     assert!(member.terminate().await.success());
 
-    let member = joins(path, "2", &other_url);
+    let member = start_joiner(path, "2", &other_url);
 
     let warning = "--join names another cluster and is ignored";
-    member.wait_until_said(warning, 1).await;
+    member.wait_until_logged(warning, 1).await;
     let url = wait_until_ready(&path.join("2")).await;
-    assert_eq!(lease(&[url]).await.cluster(), own);
+    assert_eq!(lease_photos(&[url]).await.cluster(), own);
     assert!(member.terminate().await.success());
 }
 
@@ -152,17 +154,19 @@ async fn member_restarts_and_warns_when_join_names_another_cluster() {
 async fn old_member_exits_when_join_names_the_restored_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let (first, first_url, old) = alone(path, "first").await;
-    let member = joins(path, "2", &first_url);
+    let (first, first_url, old) = start_single_node(path, "first").await;
+    let member = start_joiner(path, "2", &first_url);
     wait_until_ready(&path.join("2")).await;
     assert!(member.terminate().await.success());
     assert!(first.terminate().await.success());
     let backup = path.join("backup");
-    backup_of(&path.join("first"), &backup);
-    restored(&backup, &path.join("restored"), &["--no-advance"]);
-    let (_restored, restored_url, new) = alone(path, "restored").await;
+    back_up_directory(&path.join("first"), &backup);
+    run_restore(&backup, &path.join("restored"), &["--no-advance"]);
+    let (_restored, restored_url, new) = start_single_node(path, "restored").await;
 
-    let error = joins(path, "2", &restored_url).wait_until_failed().await;
+    let error = start_joiner(path, "2", &restored_url)
+        .wait_until_failed()
+        .await;
 
     let expected = format!(
         "this directory belongs to cluster {old}, but the nodes given by --join belong to the restored cluster {new}"

@@ -3,15 +3,15 @@
 use highwater::chaos::LocalCluster;
 use serde_json::{Value, json};
 
-use crate::world::{self, Answer, PATIENCE, send, three_nodes, wait_for_one_state};
+use crate::world::{self, HttpResponse, WAIT_TIMEOUT, send, three_nodes, wait_for_convergence};
 
-async fn keyed(url: &str, path: &str, body: &str, key: &str) -> Answer {
+async fn post_with_key(url: &str, path: &str, body: &str, key: &str) -> HttpResponse {
     let header = format!("Idempotency-Key: {key}");
     send("POST", &format!("{url}{path}"), body, &[&header]).await
 }
 
 /// The same answer as before, and it says so.
-fn assert_replayed(again: &Answer, first: &Answer) {
+fn assert_replayed(again: &HttpResponse, first: &HttpResponse) {
     assert_eq!((again.status, &again.text), (first.status, &first.text));
     assert_eq!(again.headers["idempotency-replayed"], "true");
     assert!(!first.headers.contains_key("idempotency-replayed"));
@@ -32,20 +32,20 @@ const REQUESTS: [(&str, &str); 3] = [
 ];
 
 #[tokio::test]
-async fn a_request_repeated_with_its_key_at_another_node_gets_the_same_answer() {
+async fn retry_at_any_node_gets_same_response() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    world::sequence(&cluster, "p").await;
+    world::create_sequence(&cluster, "p").await;
     let urls = cluster.urls();
 
     let mut first = Vec::new();
     for (path, body) in REQUESTS {
-        first.push(keyed(&urls[0], path, body, "k").await);
+        first.push(post_with_key(&urls[0], path, body, "k").await);
     }
     let marks = high(&cluster).await;
     for url in &urls {
         for ((path, body), first) in REQUESTS.iter().zip(&first) {
-            assert_replayed(&keyed(url, path, body, "k").await, first);
+            assert_replayed(&post_with_key(url, path, body, "k").await, first);
         }
     }
 
@@ -60,14 +60,14 @@ async fn a_request_repeated_with_its_key_at_another_node_gets_the_same_answer() 
 }
 
 #[tokio::test]
-async fn another_request_under_a_used_key_is_refused_and_changes_nothing() {
+async fn reused_key_with_different_request_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    world::sequence(&cluster, "p").await;
+    world::create_sequence(&cluster, "p").await;
     let url = cluster.urls().remove(1);
-    keyed(&url, "/v1/sequences/p/leases", r#"{"count":7}"#, "k").await;
+    post_with_key(&url, "/v1/sequences/p/leases", r#"{"count":7}"#, "k").await;
 
-    let other = keyed(&url, "/v1/sequences/p/leases", r#"{"count":8}"#, "k").await;
+    let other = post_with_key(&url, "/v1/sequences/p/leases", r#"{"count":8}"#, "k").await;
 
     assert_eq!(
         (other.status, other.field("code").as_str()),
@@ -77,22 +77,24 @@ async fn another_request_under_a_used_key_is_refused_and_changes_nothing() {
     assert_eq!(other.field("retryable"), "false");
     assert_eq!(high(&cluster).await, 7);
     // One value, written in two ways, is one request.
-    let query = keyed(&url, "/v1/sequences/p/leases?count=7", "", "k").await;
+    let query = post_with_key(&url, "/v1/sequences/p/leases?count=7", "", "k").await;
     assert_eq!(query.headers["idempotency-replayed"], "true");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_request_sent_to_all_nodes_at_once_gets_one_range() {
+async fn concurrent_requests_with_same_key_get_one_range() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    world::sequence(&cluster, "p").await;
+    world::create_sequence(&cluster, "p").await;
 
     for round in 1..=20 {
         let key = format!("round {round}");
         let mut asked = tokio::task::JoinSet::new();
         for url in cluster.urls() {
             let key = key.clone();
-            asked.spawn(async move { keyed(&url, "/v1/sequences/p/leases", "", &key).await });
+            asked.spawn(
+                async move { post_with_key(&url, "/v1/sequences/p/leases", "", &key).await },
+            );
         }
         let answers = asked.join_all().await;
 
@@ -109,11 +111,11 @@ async fn one_request_sent_to_all_nodes_at_once_gets_one_range() {
 
 // I5: what is unknown is found out by sending it again.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_of_unknown_outcome_is_resolved_by_its_key() {
+async fn retry_with_key_resolves_unknown_outcome() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    world::sequence(&cluster, "p").await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    world::create_sequence(&cluster, "p").await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());
     let others: Vec<u64> = cluster
         .ids()
@@ -121,16 +123,16 @@ async fn a_request_of_unknown_outcome_is_resolved_by_its_key() {
         .filter(|id| *id != leader)
         .collect();
     for node in &others {
-        cluster.freeze(*node, PATIENCE).await.unwrap();
+        cluster.freeze(*node, WAIT_TIMEOUT).await.unwrap();
     }
     let path = "/v1/sequences/p/leases?timeout=100ms";
-    let lost = keyed(&url, path, "", "k").await;
+    let lost = post_with_key(&url, path, "", "k").await;
     for node in &others {
         cluster.thaw(*node).unwrap();
     }
-    cluster.all_ready(PATIENCE).await.unwrap();
-    let found = keyed(&cluster.urls()[0], "/v1/sequences/p/leases", "", "k").await;
-    let again = keyed(&cluster.urls()[1], "/v1/sequences/p/leases", "", "k").await;
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let found = post_with_key(&cluster.urls()[0], "/v1/sequences/p/leases", "", "k").await;
+    let again = post_with_key(&cluster.urls()[1], "/v1/sequences/p/leases", "", "k").await;
 
     assert_eq!(
         (lost.status, lost.field("outcome").as_str()),
@@ -147,29 +149,29 @@ async fn a_request_of_unknown_outcome_is_resolved_by_its_key() {
 
 // shaj13/raft#27, apache/iotdb#11045: what was answered is remembered across leaders, restarts and snapshots.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_outlives_leaders_a_restart_of_all_and_the_log() {
+async fn key_survives_failover_restart_and_log_purge() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    cluster.terminate_all(PATIENCE).await.unwrap();
+    cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
     cluster.serve_with(&["--snapshot-entries", "100"]);
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
-    world::sequence(&cluster, "p").await;
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    world::create_sequence(&cluster, "p").await;
     let mut first = Vec::new();
     for (path, body) in REQUESTS {
-        first.push(keyed(&cluster.urls()[0], path, body, "k").await);
+        first.push(post_with_key(&cluster.urls()[0], path, body, "k").await);
     }
     let check = async |cluster: &LocalCluster| {
         for url in cluster.urls() {
             for ((path, body), first) in REQUESTS.iter().zip(&first) {
-                assert_replayed(&keyed(&url, path, body, "k").await, first);
+                assert_replayed(&post_with_key(&url, path, body, "k").await, first);
             }
         }
         assert_eq!(high(cluster).await, 100);
     };
 
     // A node that is away while the log with the key in it goes gets a snapshot.
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let away = leader % 3 + 1;
     cluster.kill(&[away]).await.unwrap();
     let filler = format!("{}/v1/sequences/filler", cluster.urls_without(away)[0]);
@@ -183,19 +185,19 @@ async fn a_key_outlives_leaders_a_restart_of_all_and_the_log() {
         );
     }
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
-    wait_for_one_state(&cluster.urls()[0]).await;
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    wait_for_convergence(&cluster.urls()[0]).await;
     let log = std::fs::read_to_string(directory.path().join(format!("node-{away}.log"))).unwrap();
     assert!(log.contains("snapshot received"), "{log}");
     check(&cluster).await;
 
     cluster.kill(&[leader]).await.unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     check(&cluster).await;
 
     cluster.kill(&[1, 2, 3]).await.unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     check(&cluster).await;
 }

@@ -9,7 +9,7 @@ use highwater::chaos::ProcessUse;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use crate::world::{PATIENCE, POLL_INTERVAL, program, rounds};
+use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT, program, rounds};
 
 /// How many grants a history has; `HIGHWATER_TEST_VERIFY_GRANTS` asks for more.
 const GRANTS: u64 = 100_000;
@@ -83,7 +83,7 @@ fn write_history(path: &Path, grants: u64) -> std::io::Result<()> {
 }
 
 /// Waits until it has ended. Gives its peak of memory as it was seen last.
-async fn wait_until_ended(child: &mut Child, patience: Duration) -> u64 {
+async fn peak_memory_until_exit(child: &mut Child, patience: Duration) -> u64 {
     let pid = child.id().unwrap();
     let mut peak = 0;
     let ended = async {
@@ -100,7 +100,7 @@ async fn wait_until_ended(child: &mut Child, patience: Duration) -> u64 {
 }
 
 #[tokio::test]
-async fn a_history_is_judged_within_a_bound_of_memory_however_long_it_is() {
+async fn verify_checks_large_history_in_bounded_memory() {
     let grants = rounds("HIGHWATER_TEST_VERIFY_GRANTS", GRANTS);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("history.ndjson");
@@ -114,8 +114,8 @@ async fn a_history_is_judged_within_a_bound_of_memory_however_long_it_is() {
         .unwrap();
 
     // A minute, and a millisecond for each grant.
-    let patience = PATIENCE + Duration::from_millis(grants);
-    let peak = wait_until_ended(&mut verify, patience).await;
+    let patience = WAIT_TIMEOUT + Duration::from_millis(grants);
+    let peak = peak_memory_until_exit(&mut verify, patience).await;
 
     let status = verify.wait().await.unwrap();
     println!(

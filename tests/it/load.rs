@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::world::{PATIENCE, POLL_INTERVAL};
+use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// A running load.
 pub(crate) struct Load {
@@ -35,7 +35,7 @@ impl Load {
     ) -> Self {
         let path = directory.join("history.ndjson");
         let (recorder, lines) = Recorder::create(&path).unwrap();
-        lines.try_send(nothing_granted(sequence)).unwrap();
+        lines.try_send(initial_read(sequence)).unwrap();
         let progress = recorder.progress();
         let mut recording = JoinSet::new();
         recording.spawn(recorder.run());
@@ -65,7 +65,7 @@ impl Load {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(PATIENCE, grown).await.expect("grants go on");
+        timeout(WAIT_TIMEOUT, grown).await.expect("grants go on");
     }
 
     /// Ends the load. Nothing that was acknowledged may be missing, granted twice or out of order.
@@ -79,14 +79,14 @@ impl Load {
         last.read_finally().await.unwrap();
         drop((last, self.lines));
         self.recording.join_next().await.unwrap().unwrap().unwrap();
-        let report = judged(&self.path);
+        let report = check_history(&self.path);
         assert!(0 < report.grants);
         assert!(report.violations.is_empty(), "{report:#?}");
     }
 }
 
 /// What the harness knows of a sequence that it has just created.
-pub(crate) fn nothing_granted(sequence: &SequenceName) -> Line {
+pub(crate) fn initial_read(sequence: &SequenceName) -> Line {
     let now = monotonic_ns();
     Line {
         worker: "harness".to_owned(),
@@ -103,7 +103,7 @@ pub(crate) fn nothing_granted(sequence: &SequenceName) -> Line {
 }
 
 /// What the checker finds in this file.
-pub(crate) fn judged(path: &Path) -> Report {
+pub(crate) fn check_history(path: &Path) -> Report {
     let checker = Checker::new(GapRule::MustBeExplained).source(Source::file(path));
     checker.check().unwrap()
 }

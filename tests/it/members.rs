@@ -6,12 +6,12 @@ use highwater::RangeCount;
 use highwater::chaos::ClaimedPort;
 use serde_json::{Value, json};
 
-use crate::node::{Node, serve, wait_until_ready, with, words};
-use crate::pages::{assert_prints, follow, run};
-use crate::world::{PATIENCE, client, send, sequence, three_nodes};
+use crate::node::{Node, os_args, serve_args, wait_until_ready, with_args};
+use crate::pages::{assert_prints, run, run_page};
+use crate::world::{WAIT_TIMEOUT, client, create_sequence, send, three_nodes};
 
 #[tokio::test]
-async fn every_command_on_the_page_about_members_does_what_it_says() {
+async fn members_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let ports = ClaimedPort::claim(10).unwrap();
     let mut page = include_str!("../../docs/members.md").to_owned();
@@ -26,27 +26,27 @@ async fn every_command_on_the_page_about_members_does_what_it_says() {
     let urls = urls.join(",");
     let mut nodes = Vec::new();
 
-    follow(&page, directory.path(), &urls, &mut nodes).await;
+    run_page(&page, directory.path(), &urls, &mut nodes).await;
 
     assert_eq!(nodes.len(), 6, "the page has its nodes");
 }
 
 #[tokio::test]
-async fn a_node_that_joins_waits_for_a_cluster_that_does_not_answer() {
+async fn joiner_waits_for_unreachable_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let (first, second) = (directory.path().join("1"), directory.path().join("2"));
     let [api, peer] = <[_; 2]>::try_from(ClaimedPort::claim(2).unwrap()).unwrap();
     let api = api.address().to_string();
     let url = format!("http://{api}");
     let log = directory.path().join("2.log");
-    let joins = Node::start(&log, with(serve(&second), &["--join", &url]));
+    let joins = Node::start(&log, with_args(serve_args(&second), &["--join", &url]));
     joins
-        .wait_until_said("waiting for the cluster to admit this node", 1)
+        .wait_until_logged("waiting for the cluster to admit this node", 1)
         .await;
     assert!(!second.join("ready.json").exists());
 
     let peer = peer.address().to_string();
-    let first_arguments = words(&["serve", "--listen", &api, "--peer-listen", &peer]);
+    let first_arguments = os_args(&["serve", "--listen", &api, "--peer-listen", &peer]);
     let mut first_arguments = first_arguments;
     first_arguments.extend(["--data-dir".into(), first.clone().into()]);
     let _first = Node::start(&directory.path().join("1.log"), first_arguments);
@@ -62,7 +62,7 @@ async fn a_node_that_joins_waits_for_a_cluster_that_does_not_answer() {
     joins.kill().await;
     let again = Node::start(
         &log,
-        with(serve(&second), &["--join", "http://127.0.0.1:9"]),
+        with_args(serve_args(&second), &["--join", "http://127.0.0.1:9"]),
     );
     wait_until_ready(&second).await;
     drop(again);
@@ -70,23 +70,27 @@ async fn a_node_that_joins_waits_for_a_cluster_that_does_not_answer() {
 
 // databendlabs/openraft#2002: an empty disk under an old id.
 #[tokio::test]
-async fn a_wiped_node_is_refused_under_its_id_and_joins_under_a_new_one() {
+async fn wiped_node_is_rejected_and_rejoins_with_new_id() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let p = sequence(&cluster, "p").await;
+    let p = create_sequence(&cluster, "p").await;
     let urls = cluster.urls();
     cluster.kill(&[3]).await.unwrap();
     fs::remove_dir_all(cluster.data_dir(3).unwrap()).unwrap();
     cluster.start(&[3]).unwrap();
-    let died = cluster.all_ready(PATIENCE).await.unwrap_err().to_string();
+    let died = cluster
+        .all_ready(WAIT_TIMEOUT)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(died.contains("node 3 has lost its data"), "{died}");
 
     let new = directory.path().join("new");
     let peer = cluster.peer_address(3).unwrap().to_string();
     let api = urls[2].strip_prefix("http://").unwrap();
-    let mut arguments = words(&["serve", "--listen", api, "--peer-listen", &peer]);
+    let mut arguments = os_args(&["serve", "--listen", api, "--peer-listen", &peer]);
     arguments.extend(["--data-dir".into(), new.clone().into()]);
-    let arguments = with(arguments, &["--join", &urls[..2].join(",")]);
+    let arguments = with_args(arguments, &["--join", &urls[..2].join(",")]);
     let _new = Node::start(&directory.path().join("new.log"), arguments);
     wait_until_ready(&new).await;
     let replaced = client(&cluster).members().replace(3, 4).await;
@@ -100,7 +104,7 @@ async fn a_wiped_node_is_refused_under_its_id_and_joins_under_a_new_one() {
 }
 
 #[tokio::test]
-async fn what_is_no_node_and_no_member_is_refused_with_the_reason() {
+async fn invalid_membership_requests_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     let url = format!("{}/v1/cluster/members", cluster.urls()[0]);
@@ -162,10 +166,10 @@ async fn what_is_no_node_and_no_member_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_restored_cluster_grows_and_gives_ids_above_its_own() {
+async fn restored_cluster_accepts_new_member() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let old = Node::start(&path.join("old.log"), serve(&path.join("old")));
+    let old = Node::start(&path.join("old.log"), serve_args(&path.join("old")));
     let url = wait_until_ready(&path.join("old")).await;
     let created = send("PUT", &format!("{url}/v1/sequences/p"), "", &[]).await;
     assert_eq!(created.status, 201);
@@ -174,11 +178,11 @@ async fn a_restored_cluster_grows_and_gives_ids_above_its_own() {
     let restore = "highwater restore b --data-dir 1 --advance-by 100 --old-cluster-is-stopped";
     assert!(run(path, &url, restore).0.contains("101"));
 
-    let _first = Node::start(&path.join("1.log"), serve(&path.join("1")));
+    let _first = Node::start(&path.join("1.log"), serve_args(&path.join("1")));
     let url = wait_until_ready(&path.join("1")).await;
     let _second = Node::start(
         &path.join("2.log"),
-        with(serve(&path.join("2")), &["--join", &url]),
+        with_args(serve_args(&path.join("2")), &["--join", &url]),
     );
     wait_until_ready(&path.join("2")).await;
 
@@ -188,7 +192,7 @@ async fn a_restored_cluster_grows_and_gives_ids_above_its_own() {
 
 // Whoever is admitted becomes a learner first, also while a change waits for just that.
 #[tokio::test]
-async fn nodes_that_were_admitted_and_never_started_are_removed_at_once_and_leave_their_room() {
+async fn removing_never_started_node_frees_its_slot() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     let url = format!("{}/v1/cluster/members", cluster.urls()[0]);

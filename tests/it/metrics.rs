@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 
-use crate::node::{Node, serve, wait_until, wait_until_ready};
-use crate::world::{self, PATIENCE, follower, send, three_nodes};
+use crate::node::{Node, serve_args, wait_until, wait_until_ready};
+use crate::world::{self, WAIT_TIMEOUT, follower_url, send, three_nodes};
 
 const RESERVED: &str = "highwater_window_values_reserved_total";
 
@@ -32,7 +32,7 @@ async fn shown(url: &str) -> String {
     clippy::cast_sign_loss,
     reason = "a gauge is written with its point"
 )]
-async fn counted(url: &str, metric: &str) -> u64 {
+async fn metric_value(url: &str, metric: &str) -> u64 {
     let text = shown(url).await;
     let mut lines = text.lines().filter_map(|line| line.rsplit_once(' '));
     let found = lines.find(|(name, _)| *name == metric);
@@ -44,7 +44,7 @@ async fn counted(url: &str, metric: &str) -> u64 {
 }
 
 /// What a node lost, for whatever reasons.
-async fn lost_in_all(url: &str) -> u64 {
+async fn total_lost(url: &str) -> u64 {
     let text = shown(url).await;
     let lines = text.lines().filter_map(|line| line.rsplit_once(' '));
     let losses = lines.filter(|(name, _)| name.starts_with("highwater_window_values_lost_total{"));
@@ -53,8 +53,8 @@ async fn lost_in_all(url: &str) -> u64 {
 
 /// Waits until so many values were reserved: the next window is reserved while leases go on.
 async fn wait_until_reserved(url: &str, values: u64) {
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while counted(url, RESERVED).await != values {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+    while metric_value(url, RESERVED).await != values {
         assert!(std::time::Instant::now() < deadline, "{}", shown(url).await);
         tokio::time::sleep(world::POLL_INTERVAL).await;
     }
@@ -74,8 +74,8 @@ async fn lease(url: &str, count: u64) -> (u64, u64) {
 }
 
 /// Where to lease from `p`, which has windows of 1,000 values, and where they are granted.
-async fn cached(cluster: &mut LocalCluster) -> (String, String) {
-    let url = follower(cluster).await;
+async fn create_cached_sequence(cluster: &mut LocalCluster) -> (String, String) {
+    let url = follower_url(cluster).await;
     let created = send(
         "PUT",
         &format!("{url}/v1/sequences/p"),
@@ -84,7 +84,7 @@ async fn cached(cluster: &mut LocalCluster) -> (String, String) {
     )
     .await;
     assert_eq!(created.status, 201, "{}", created.text);
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     (url, cluster.url(leader).unwrap())
 }
 
@@ -100,7 +100,7 @@ fn names(text: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn every_node_exports_the_metrics_of_the_page_in_whatever_state_it_is() {
+async fn documented_metrics_are_exported_in_every_node_state() {
     let page = include_str!("../../docs/metrics.md");
     let words = page.lines().filter(|line| line.starts_with("| `"));
     let words = words.flat_map(|line| line.split('|').nth(1).unwrap().split('`'));
@@ -118,8 +118,8 @@ async fn every_node_exports_the_metrics_of_the_page_in_whatever_state_it_is() {
     };
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
-    let follower = follower(&mut cluster).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let follower = follower_url(&mut cluster).await;
 
     for url in [cluster.url(leader).unwrap(), follower] {
         assert_names(&shown(&url).await);
@@ -138,12 +138,12 @@ async fn every_node_exports_the_metrics_of_the_page_in_whatever_state_it_is() {
 }
 
 #[tokio::test]
-async fn what_is_asked_of_a_node_is_counted_there() {
+async fn requests_are_counted_on_receiving_node() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     // To open the session of its batches a node may have asked more than once.
-    let before = counted(&url, "highwater_batches_forwarded_total").await;
+    let before = metric_value(&url, "highwater_batches_forwarded_total").await;
     let small = r#"{"max_value":100}"#;
     send("PUT", &format!("{url}/v1/sequences/p"), small, &[]).await;
     let key = &["Idempotency-Key: k"];
@@ -161,22 +161,22 @@ async fn what_is_asked_of_a_node_is_counted_there() {
     .await;
     assert_eq!(too_many.status, 409);
 
-    assert_eq!(counted(&url, "highwater_grants_total").await, 3);
-    assert_eq!(counted(&url, "highwater_ids_total").await, 85);
-    assert_eq!(counted(&url, "highwater_replays_total").await, 1);
+    assert_eq!(metric_value(&url, "highwater_grants_total").await, 3);
+    assert_eq!(metric_value(&url, "highwater_ids_total").await, 85);
+    assert_eq!(metric_value(&url, "highwater_replays_total").await, 1);
     assert_eq!(
-        counted(&url, "highwater_refusals_total{code=\"exhausted\"}").await,
+        metric_value(&url, "highwater_refusals_total{code=\"exhausted\"}").await,
         1
     );
     assert_eq!(
-        counted(&url, "highwater_lease_duration_seconds_count").await,
+        metric_value(&url, "highwater_lease_duration_seconds_count").await,
         2
     );
     assert_eq!(
-        counted(&url, "highwater_sequence_remaining{sequence=\"p\"}").await,
+        metric_value(&url, "highwater_sequence_remaining{sequence=\"p\"}").await,
         15
     );
-    let forwarded = counted(&url, "highwater_batches_forwarded_total").await - before;
+    let forwarded = metric_value(&url, "highwater_batches_forwarded_total").await - before;
     assert!(5 <= forwarded, "one for each request: {forwarded}");
     let near = send("GET", &format!("{url}/v1/sequences?near_end=true"), "", &[]).await;
     assert_eq!(near.json()["sequences"][0]["sequence"], "p");
@@ -192,13 +192,13 @@ async fn what_is_asked_of_a_node_is_counted_there() {
 }
 
 #[tokio::test]
-async fn the_grant_log_tells_who_got_which_values() {
+async fn grant_log_records_client_and_range() {
     let directory = tempfile::tempdir().unwrap();
     let (data_dir, file) = (
         directory.path().join("data"),
         directory.path().join("grants"),
     );
-    let mut command = serve(&data_dir);
+    let mut command = serve_args(&data_dir);
     command.extend(["--grant-log".into(), file.clone().into()]);
     let node = Node::start(&directory.path().join("log"), command);
     let url = wait_until_ready(&data_dir).await;
@@ -239,10 +239,10 @@ async fn the_grant_log_tells_who_got_which_values() {
 }
 
 #[tokio::test]
-async fn a_request_keeps_its_clients_name_for_it() {
+async fn client_request_id_is_echoed_unless_too_long() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
-    let _node = Node::start(&directory.path().join("log"), serve(&data_dir));
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = format!("{}/v1/sequences/none", wait_until_ready(&data_dir).await);
 
     let named = send("GET", &url, "", &["X-Request-Id: import-3"]).await;
@@ -264,19 +264,22 @@ async fn a_request_keeps_its_clients_name_for_it() {
 }
 
 #[tokio::test]
-async fn every_value_that_was_reserved_is_granted_lost_or_can_still_be_granted() {
+async fn reserved_values_equal_granted_plus_lost() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let (url, leader) = cached(&mut cluster).await;
+    let (url, leader) = create_cached_sequence(&mut cluster).await;
     assert_eq!(lease(&leader, 10).await, (1, 10));
     assert_eq!(
-        (counted(&leader, RESERVED).await, lost_in_all(&leader).await),
+        (
+            metric_value(&leader, RESERVED).await,
+            total_lost(&leader).await
+        ),
         (1_000, 0)
     );
 
     // 11 to 1,000 end here.
     post(&url, "/v1/sequences/p/advance", &json!({"to": 20}), &[]).await;
-    assert_eq!(counted(&leader, &lost("command")).await, 990);
+    assert_eq!(metric_value(&leader, &lost("command")).await, 990);
 
     // So much of a window has the next one reserved.
     assert_eq!(lease(&leader, 600).await, (1_001, 1_600));
@@ -284,16 +287,16 @@ async fn every_value_that_was_reserved_is_granted_lost_or_can_still_be_granted()
     // 1,901 to 2,000 are below what is granted then.
     assert_eq!(lease(&leader, 300).await, (1_601, 1_900));
     assert_eq!(lease(&leader, 200).await, (2_001, 2_200));
-    assert_eq!(counted(&leader, &lost("remainder")).await, 100);
+    assert_eq!(metric_value(&leader, &lost("remainder")).await, 100);
 
     // Nobody leases from this node any more.
     post(&leader, "/v1/cluster/transfer-leader", &json!({}), &[]).await;
-    assert_eq!(counted(&leader, &lost("leadership")).await, 800);
+    assert_eq!(metric_value(&leader, &lost("leadership")).await, 800);
 
     let granted = 10 + 600 + 300 + 200;
     assert_eq!(
-        counted(&leader, RESERVED).await,
-        granted + lost_in_all(&leader).await
+        metric_value(&leader, RESERVED).await,
+        granted + total_lost(&leader).await
     );
     let shown = send("GET", &format!("{url}/v1/sequences/p"), "", &[]).await;
     assert_eq!(shown.json()["high"], 3_000, "all that was reserved");
@@ -303,25 +306,25 @@ async fn every_value_that_was_reserved_is_granted_lost_or_can_still_be_granted()
 async fn replayed_lease_loses_no_reserved_values() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let (_, leader) = cached(&mut cluster).await;
+    let (_, leader) = create_cached_sequence(&mut cluster).await;
     let key = &["Idempotency-Key: k"];
     let keyed = async || post(&leader, "/v1/sequences/p/leases", &json!({"count": 5}), key).await;
     let first = keyed().await;
 
     assert_eq!(keyed().await, first, "I4");
 
-    assert_eq!(counted(&leader, RESERVED).await, 1_000);
-    assert_eq!(counted(&leader, &lost("refused")).await, 0);
+    assert_eq!(metric_value(&leader, RESERVED).await, 1_000);
+    assert_eq!(metric_value(&leader, &lost("refused")).await, 0);
     post(&leader, "/v1/sequences/p/advance", &json!({"to": 20}), &[]).await;
-    assert_eq!(counted(&leader, &lost("command")).await, 995);
+    assert_eq!(metric_value(&leader, &lost("command")).await, 995);
 }
 
 #[tokio::test]
-async fn what_a_dead_leader_had_reserved_is_the_gap_that_it_left() {
+async fn killed_leaders_unused_window_becomes_uncounted_gap() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let (url, _) = cached(&mut cluster).await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let (url, _) = create_cached_sequence(&mut cluster).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let (_, highest) = lease(&url, 10).await;
 
     cluster.kill(&[leader]).await.unwrap();
@@ -331,12 +334,12 @@ async fn what_a_dead_leader_had_reserved_is_the_gap_that_it_left() {
     assert_eq!(left.json()["high"].as_u64().unwrap() - highest, 990);
     let (next, _) = lease(&url, 1).await;
     assert_eq!(next - highest - 1, 990);
-    let successor = cluster.leader(PATIENCE).await.unwrap();
+    let successor = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let successor = cluster.url(successor).unwrap();
     assert_eq!(
         (
-            counted(&successor, RESERVED).await,
-            lost_in_all(&successor).await
+            metric_value(&successor, RESERVED).await,
+            total_lost(&successor).await
         ),
         (1_000, 0)
     );

@@ -8,8 +8,8 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 use crate::databases::{Database, Writer, maria_db, postgres};
-use crate::node::{Node, ended, serve, wait_until_ready};
-use crate::pages::printing;
+use crate::node::{Node, run_to_exit, serve_args, wait_until_ready};
+use crate::pages::console_examples;
 use crate::world::rounds;
 
 const TICKETS: &str = "MySQL ticket table";
@@ -33,7 +33,7 @@ fn sections() -> BTreeMap<String, String> {
     let page = fs::read_to_string(page).unwrap();
     let sections = page.split("\n## ").filter_map(|section| {
         let (heading, text) = section.split_once('\n')?;
-        (!printing(text).is_empty()).then(|| (heading.to_owned(), text.to_owned()))
+        (!console_examples(text).is_empty()).then(|| (heading.to_owned(), text.to_owned()))
     });
     sections.collect()
 }
@@ -59,9 +59,9 @@ impl Recipe {
             fs::write(directory.path().join(name), sql).unwrap();
         }
         let data = directory.path().join("data");
-        let node = Node::start(&directory.path().join("node.log"), serve(&data));
+        let node = Node::start(&directory.path().join("node.log"), serve_args(&data));
         Self {
-            commands: printing(text),
+            commands: console_examples(text),
             clients: clients.to_owned(),
             url: wait_until_ready(&data).await,
             _node: node,
@@ -76,7 +76,7 @@ impl Recipe {
         let mut shell = Command::new("sh");
         shell.args(["-c", &script]).env("HIGHWATER_URL", &self.url);
         shell.current_dir(self.directory.path()).kill_on_drop(true);
-        let output = ended(shell).await;
+        let output = run_to_exit(shell).await;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() {
             Ok(text)

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use crate::cli::highwater;
 use crate::node::wait_until;
-use crate::preload::Faults;
+use crate::preload::FaultInjector;
 use crate::prometheus::{Prometheus, job};
-use crate::world::{self, PATIENCE, send};
+use crate::world::{self, WAIT_TIMEOUT, send};
 
 const ALERTS: &str = include_str!("../../cluster/deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../cluster/deploy/grafana/highwater.json");
@@ -67,7 +67,7 @@ fn create(directory: &Path, size: ClusterSize) -> LocalCluster {
 
 async fn start(cluster: &mut LocalCluster) {
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
 }
 
 async fn request(method: &str, url: &str, path: &str, body: Value) {
@@ -106,7 +106,10 @@ async fn every_dashboard_query_returns_a_number() {
     for (job, cluster, spare_voters) in [("three", &three, 1), ("one", &one, 0)] {
         // Rates need a scrape from before the traffic.
         wait_until_healthy(&prometheus, job).await;
-        let (client, sequence) = (world::client(cluster), world::sequence(cluster, "p").await);
+        let (client, sequence) = (
+            world::client(cluster),
+            world::create_sequence(cluster, "p").await,
+        );
         for _ in 0..110 {
             client.lease(&sequence, RangeCount::ONE).await.unwrap();
         }
@@ -136,7 +139,7 @@ async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
     })
     .await;
     request("PUT", &url, "sequences/p", json!({"max_value": 30})).await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.url(leader).unwrap();
     let mut followers = cluster.ids();
     followers.retain(|id| *id != leader);
@@ -181,7 +184,7 @@ async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
 }
 
 /// A single node's disk is nearly full, becomes slow and then hangs. One of its sequences has a burst.
-async fn fail_disk(prometheus: &Prometheus, mut cluster: LocalCluster, faults: &Faults) {
+async fn fail_disk(prometheus: &Prometheus, mut cluster: LocalCluster, faults: &FaultInjector) {
     let disk = rustix::fs::statvfs(cluster.directory()).unwrap();
     let floor_mib = (disk.f_bavail * disk.f_frsize / 8) >> 20;
     cluster.serve_with(&["--disk-free-mib-min", &floor_mib.min(1 << 20).to_string()]);
@@ -197,7 +200,7 @@ async fn fail_disk(prometheus: &Prometheus, mut cluster: LocalCluster, faults: &
 
     let idle = r#"count_over_time(highwater_sequence_ids_per_second{job="one"}[1h]) > 20"#;
     prometheus.wait_for(idle).await;
-    faults.plant(fault(DiskAction::Slow(200)));
+    faults.inject(fault(DiskAction::Slow(200)));
     for _ in 0..3 {
         request(
             "POST",
@@ -209,7 +212,7 @@ async fn fail_disk(prometheus: &Prometheus, mut cluster: LocalCluster, faults: &
     }
     prometheus.wait_for(&firing("one", "DiskSlow")).await;
 
-    faults.plant(fault(DiskAction::Hang));
+    faults.inject(fault(DiskAction::Hang));
     let lease = format!("{url}/v1/sequences/p/leases?timeout=1s");
     send("POST", &lease, "", &[]).await;
     prometheus.wait_for(&firing("one", "DiskStuck")).await;
@@ -217,7 +220,7 @@ async fn fail_disk(prometheus: &Prometheus, mut cluster: LocalCluster, faults: &
     let down = r#"up{job="one"} == 0"#;
     wait_until_firing(prometheus, down, "one", &["DiskStuck", "NoLeader"]).await;
 
-    faults.lift();
+    faults.clear();
     start(&mut cluster).await;
     wait_until_healthy(prometheus, "one").await;
 }
@@ -249,7 +252,7 @@ async fn every_alert_fires_and_critical_alerts_outlast_the_nodes() {
     let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let [first, second, third] = directories.each_ref().map(|directory| directory.path());
     let five = create(first, ClusterSize::Five);
-    let faults = Faults::new(second);
+    let faults = FaultInjector::new(second);
     let one = LocalCluster::create(second, ClusterSize::One, faults.program(&[])).unwrap();
     let (mut secured, secured_job) = secured_node(third);
     let mut rules = immediate_rules();

@@ -8,11 +8,11 @@ use std::process::Command;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 /// A running node writes on at the end of its database. Less than this much of it while a test looks at the file.
-const WRITTEN_MEANWHILE: u64 = 512 * 1024;
+const WRITE_MARGIN_BYTES: u64 = 512 * 1024;
 
 /// Whether this process has mounts of its own. One that has not runs the test of this name again in one that has,
 /// and is told `false` once it has passed there.
-pub(crate) fn are_private(test: &str) -> bool {
+pub(crate) fn enter_private_mounts(test: &str) -> bool {
     crate::namespaces::enter("--mount", test)
 }
 
@@ -47,7 +47,7 @@ impl SmallDisk {
         let mut file = File::options()
             .create(true)
             .append(true)
-            .open(self.foreign())
+            .open(self.filler_path())
             .unwrap();
         loop {
             let left = self.free().saturating_sub(leave);
@@ -65,11 +65,11 @@ impl SmallDisk {
 
     /// Fills it to the last byte, and takes from the database the place in its newest segment that it has not written
     /// to yet: with that it would go on for tens of thousands of leases.
-    pub(crate) fn fill_whole(&self) {
+    pub(crate) fn fill_completely(&self) {
         let path = self.path.join("sled/db");
         let bytes = fs::read(&path).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-        let keep = u64::try_from(used).unwrap() + WRITTEN_MEANWHILE;
+        let keep = u64::try_from(used).unwrap() + WRITE_MARGIN_BYTES;
         let length = u64::try_from(bytes.len()).unwrap();
         if keep < length {
             let file = File::options().write(true).open(&path).unwrap();
@@ -81,10 +81,10 @@ impl SmallDisk {
 
     /// Removes that file.
     pub(crate) fn clear(&self) {
-        fs::remove_file(self.foreign()).unwrap();
+        fs::remove_file(self.filler_path()).unwrap();
     }
 
-    fn foreign(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         self.path.join("foreign")
     }
 }

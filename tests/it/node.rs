@@ -16,23 +16,25 @@ use serde_json::Value;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::world::{PATIENCE, POLL_INTERVAL};
+use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// The binary with these arguments, without the settings of whoever runs the tests.
-pub(crate) fn started<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Command {
-    started_by(&[], arguments)
+pub(crate) fn highwater_command<S: AsRef<OsStr>>(
+    arguments: impl IntoIterator<Item = S>,
+) -> Command {
+    wrapped_command(&[], arguments)
 }
 
 /// The same, by another program: `wrapper highwater arguments`.
-pub(crate) fn started_by<S: AsRef<OsStr>>(
+pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
     wrapper: &[String],
     arguments: impl IntoIterator<Item = S>,
 ) -> Command {
     let binary = env!("CARGO_BIN_EXE_highwater").to_owned();
-    let words: Vec<&String> = wrapper.iter().chain([&binary]).collect();
-    let mut command = Command::new(words[0]);
+    let os_args: Vec<&String> = wrapper.iter().chain([&binary]).collect();
+    let mut command = Command::new(os_args[0]);
     command
-        .args(&words[1..])
+        .args(&os_args[1..])
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -47,7 +49,7 @@ pub(crate) fn started_by<S: AsRef<OsStr>>(
 }
 
 /// `serve` on free ports of its own.
-pub(crate) fn serve(data_dir: &Path) -> Vec<OsString> {
+pub(crate) fn serve_args(data_dir: &Path) -> Vec<OsString> {
     let mut arguments = ["serve", "--listen", "127.0.0.1:0"]
         .map(OsString::from)
         .to_vec();
@@ -57,18 +59,18 @@ pub(crate) fn serve(data_dir: &Path) -> Vec<OsString> {
 }
 
 /// Arguments, and more of them.
-pub(crate) fn with(mut arguments: Vec<OsString>, more: &[&str]) -> Vec<OsString> {
+pub(crate) fn with_args(mut arguments: Vec<OsString>, more: &[&str]) -> Vec<OsString> {
     arguments.extend(more.iter().map(Into::into));
     arguments
 }
 
-pub(crate) fn words(arguments: &[&str]) -> Vec<OsString> {
+pub(crate) fn os_args(arguments: &[&str]) -> Vec<OsString> {
     arguments.iter().map(Into::into).collect()
 }
 
 /// What a refused start says and ends with.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Refusal {
+pub(crate) struct ExpectedFailure {
     pub(crate) exit: i32,
     /// For programs.
     pub(crate) code: &'static str,
@@ -76,8 +78,8 @@ pub(crate) struct Refusal {
 }
 
 /// Exit code 1, with this line.
-pub(crate) fn trouble(code: &'static str, line: String) -> Refusal {
-    Refusal {
+pub(crate) fn runtime_failure(code: &'static str, line: String) -> ExpectedFailure {
+    ExpectedFailure {
         exit: 1,
         code,
         line,
@@ -85,25 +87,28 @@ pub(crate) fn trouble(code: &'static str, line: String) -> Refusal {
 }
 
 /// Exit code 2, with this line.
-pub(crate) fn misuse(code: &'static str, line: &str) -> Refusal {
-    Refusal {
+pub(crate) fn usage_failure(code: &'static str, line: &str) -> ExpectedFailure {
+    ExpectedFailure {
         exit: 2,
         code,
         line: line.to_owned(),
     }
 }
 
-pub(crate) async fn ended(mut command: Command) -> Output {
-    let output = timeout(PATIENCE, command.output()).await;
+pub(crate) async fn run_to_exit(mut command: Command) -> Output {
+    let output = timeout(WAIT_TIMEOUT, command.output()).await;
     output.expect("it ends by itself").unwrap()
 }
 
 /// Starts it for people and for programs: both are told the same, on one line and nowhere else.
-pub(crate) async fn assert_refused(command: impl Fn(&[&str]) -> Command, expected: &Refusal) {
-    let text = ended(command(&[])).await;
-    let json = ended(command(&["--json"])).await;
+pub(crate) async fn assert_fails_with(
+    command: impl Fn(&[&str]) -> Command,
+    expected: &ExpectedFailure,
+) {
+    let text = run_to_exit(command(&[])).await;
+    let json = run_to_exit(command(&["--json"])).await;
 
-    let Refusal { exit, code, line } = expected;
+    let ExpectedFailure { exit, code, line } = expected;
     let said = String::from_utf8(text.stderr).unwrap();
     assert_eq!(said, format!("highwater: {line}\n"));
     assert_eq!(text.status.code(), Some(*exit), "{said}");
@@ -119,7 +124,7 @@ pub(crate) async fn assert_refused(command: impl Fn(&[&str]) -> Command, expecte
 }
 
 /// Every name below a directory, with its permissions, and every byte. A link is its name and what it leads to.
-pub(crate) fn tree(path: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
+pub(crate) fn read_tree(path: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
     let mut found = BTreeMap::new();
     let mut open = vec![path.to_path_buf()];
     while let Some(at) = open.pop() {
@@ -147,7 +152,7 @@ pub(crate) fn tree(path: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
 /// Sees that below a directory everything is as it was.
 #[track_caller]
 pub(crate) fn assert_unchanged(path: &Path, before: &BTreeMap<PathBuf, (u32, Vec<u8>)>) {
-    let after = tree(path);
+    let after = read_tree(path);
     let names: BTreeSet<&PathBuf> = before.keys().chain(after.keys()).collect();
     let differ = |name: &&PathBuf| before.get(*name) != after.get(*name);
     let changed: Vec<&PathBuf> = names.into_iter().filter(differ).collect();
@@ -183,18 +188,18 @@ impl Node {
         arguments: impl IntoIterator<Item = S>,
     ) -> Self {
         let log = fs::File::create(stderr).unwrap();
-        let child = started(arguments).stderr(log).spawn().unwrap();
+        let child = highwater_command(arguments).stderr(log).spawn().unwrap();
         let stderr = stderr.to_path_buf();
         Self { child, stderr }
     }
 
-    pub(crate) fn said(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.stderr).unwrap()
     }
 
     /// Waits until it has written this so many times to standard error.
-    pub(crate) async fn wait_until_said(&self, text: &str, times: usize) {
-        wait_until(text, async || self.said().matches(text).count() == times).await;
+    pub(crate) async fn wait_until_logged(&self, text: &str, times: usize) {
+        wait_until(text, async || self.log().matches(text).count() == times).await;
     }
 
     /// Waits until it has this file or directory open.
@@ -202,7 +207,7 @@ impl Node {
         let files = format!("/proc/{}/fd", self.child.id().unwrap());
         wait_until("it is opened", async || {
             if let Some(status) = self.child.try_wait().unwrap() {
-                panic!("the node ended by itself, {status}: {}", self.said());
+                panic!("the node ended by itself, {status}: {}", self.log());
             }
             let mut files = fs::read_dir(&files).into_iter().flatten().flatten();
             files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == path))
@@ -212,26 +217,26 @@ impl Node {
 
     /// Waits until the node exits with code 1, and returns its log.
     pub(crate) async fn wait_until_failed(mut self) -> String {
-        let Ok(status) = timeout(PATIENCE, self.child.wait()).await else {
-            panic!("the node keeps running: {}", self.said());
+        let Ok(status) = timeout(WAIT_TIMEOUT, self.child.wait()).await else {
+            panic!("the node keeps running: {}", self.log());
         };
-        assert_eq!(status.unwrap().code(), Some(1), "{}", self.said());
-        self.said()
+        assert_eq!(status.unwrap().code(), Some(1), "{}", self.log());
+        self.log()
     }
 
     /// Tells it to end, and how it did.
     pub(crate) async fn terminate(self) -> ExitStatus {
-        self.end_by(Signal::TERM).await
+        self.stop_with(Signal::TERM).await
     }
 
     /// The same, by this signal.
-    pub(crate) async fn end_by(mut self, signal: Signal) -> ExitStatus {
+    pub(crate) async fn stop_with(mut self, signal: Signal) -> ExitStatus {
         let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, signal).unwrap();
-        let Ok(ended) = timeout(PATIENCE, self.child.wait()).await else {
-            panic!("{signal:?} does not end the node: {}", self.said());
+        let Ok(run_to_exit) = timeout(WAIT_TIMEOUT, self.child.wait()).await else {
+            panic!("{signal:?} does not end the node: {}", self.log());
         };
-        ended.unwrap()
+        run_to_exit.unwrap()
     }
 
     /// Kills it, as by kill -9.
@@ -242,7 +247,7 @@ impl Node {
 
 /// Waits until it holds.
 pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     while !holds().await {
         assert!(std::time::Instant::now() < deadline, "in vain: {what}");
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -268,7 +273,7 @@ pub(crate) async fn wait_until_ready(data_dir: &Path) -> String {
 }
 
 /// Grants three values of `photos`.
-pub(crate) async fn lease(urls: &[String]) -> Grant {
+pub(crate) async fn lease_photos(urls: &[String]) -> Grant {
     let client = Client::builder().nodes(urls).build().unwrap();
     let name = "photos".parse().unwrap();
     client
@@ -279,21 +284,21 @@ pub(crate) async fn lease(urls: &[String]) -> Grant {
 }
 
 /// A directory that a node has served from.
-pub(crate) async fn made(directory: &Path, name: &str) -> PathBuf {
+pub(crate) async fn populated_data_dir(directory: &Path, name: &str) -> PathBuf {
     let data_dir = directory.join(name);
-    let node = Node::start(&directory.join("made.log"), serve(&data_dir));
-    lease(&[wait_until_ready(&data_dir).await]).await;
+    let node = Node::start(&directory.join("made.log"), serve_args(&data_dir));
+    lease_photos(&[wait_until_ready(&data_dir).await]).await;
     assert!(node.terminate().await.success());
     data_dir
 }
 
 /// A node at the addresses of these ports.
-pub(crate) fn serve_at(ports: &[ClaimedPort], log: &Path, data_dir: &Path) -> Node {
+pub(crate) fn start_on_ports(ports: &[ClaimedPort], log: &Path, data_dir: &Path) -> Node {
     let (api, peer) = (
         ports[0].address().to_string(),
         ports[1].address().to_string(),
     );
-    let mut arguments = words(&[
+    let mut arguments = os_args(&[
         "serve",
         "--listen",
         &api,
@@ -321,8 +326,8 @@ pub(crate) fn cluster_file(path: &Path, ids: &[u64]) -> Vec<ClaimedPort> {
 }
 
 /// `serve` as a member of that cluster.
-pub(crate) fn member(file: &Path, node: u64, data_dir: &Path) -> Vec<OsString> {
-    let mut arguments = words(&["serve", "--node", &node.to_string(), "--cluster"]);
+pub(crate) fn member_args(file: &Path, node: u64, data_dir: &Path) -> Vec<OsString> {
+    let mut arguments = os_args(&["serve", "--node", &node.to_string(), "--cluster"]);
     arguments.extend([file.into(), "--data-dir".into(), data_dir.into()]);
     arguments
 }

@@ -6,14 +6,14 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use crate::node::{Node, serve, wait_until_ready};
-use crate::world::{Answer, send};
+use crate::node::{Node, serve_args, wait_until_ready};
+use crate::world::{HttpResponse, send};
 
 static DOCUMENT: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(include_str!("../../docs/openapi.json")).unwrap());
 
 /// What a reference in the document stands for.
-fn resolved(value: &'static Value) -> &'static Value {
+fn resolve_ref(value: &'static Value) -> &'static Value {
     match value["$ref"].as_str() {
         Some(reference) => DOCUMENT.pointer(&reference[1..]).unwrap(),
         None => value,
@@ -21,7 +21,7 @@ fn resolved(value: &'static Value) -> &'static Value {
 }
 
 /// Whether the document's path, which has `{name}` for anything, is this one.
-fn is_of(template: &str, path: &str) -> bool {
+fn matches_template(template: &str, path: &str) -> bool {
     let (mut template, mut path) = (template.split('/'), path.split('/'));
     loop {
         match (template.next(), path.next()) {
@@ -33,7 +33,7 @@ fn is_of(template: &str, path: &str) -> bool {
 }
 
 /// Sees that the document has this answer of a node for this request, if it has the request.
-pub(crate) fn assert_described(method: &str, url: &str, answer: &Answer) {
+pub(crate) fn assert_described(method: &str, url: &str, answer: &HttpResponse) {
     // An agent has a few of these paths too, and does not sign.
     if !answer.headers.contains_key("highwater-node") {
         return;
@@ -44,7 +44,7 @@ pub(crate) fn assert_described(method: &str, url: &str, answer: &Answer) {
     let path = &path[path.find('/').unwrap_or(path.len())..];
     let path = path.split('?').next().unwrap();
     let mut paths = DOCUMENT["paths"].as_object().unwrap().iter();
-    let operations = paths.find(|(template, _)| is_of(template, path));
+    let operations = paths.find(|(template, _)| matches_template(template, path));
     let method = method.to_ascii_lowercase();
     let Some(operation) = operations.and_then(|(_, operations)| operations.get(&method)) else {
         return;
@@ -60,7 +60,7 @@ pub(crate) fn assert_described(method: &str, url: &str, answer: &Answer) {
         return;
     }
     let status = answer.status;
-    let response = resolved(&operation["responses"][status.to_string()]);
+    let response = resolve_ref(&operation["responses"][status.to_string()]);
     let content = &response["content"][media];
     let codes = &content["schema"]["properties"]["code"]["enum"];
     let is_described = match codes.as_array() {
@@ -75,10 +75,10 @@ pub(crate) fn assert_described(method: &str, url: &str, answer: &Answer) {
 }
 
 #[tokio::test]
-async fn every_request_has_the_options_that_are_described_and_no_others() {
+async fn query_parameters_match_document() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
-    let _node = Node::start(&directory.path().join("log"), serve(&data_dir));
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
 
     for (path, operations) in DOCUMENT["paths"].as_object().unwrap() {
@@ -88,7 +88,7 @@ async fn every_request_has_the_options_that_are_described_and_no_others() {
                 continue;
             }
             let parameters = operation["parameters"].as_array().unwrap();
-            let options = parameters.iter().map(resolved);
+            let options = parameters.iter().map(resolve_ref);
             let options = options.filter(|parameter| parameter["in"] == "query");
             let described: BTreeSet<_> = options
                 .map(|option| option["name"].as_str().unwrap().to_owned())
@@ -110,10 +110,10 @@ async fn every_request_has_the_options_that_are_described_and_no_others() {
 }
 
 #[tokio::test]
-async fn a_node_describes_its_api_as_the_command_does() {
+async fn served_and_printed_documents_match_checked_in_one() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
-    let _node = Node::start(&directory.path().join("log"), serve(&data_dir));
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
 
     let served = send("GET", &format!("{url}/openapi.json"), "", &[]).await;

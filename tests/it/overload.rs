@@ -12,16 +12,16 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::node::{ended, serve};
-use crate::world::{self, PATIENCE, send, three_nodes, three_nodes_of};
+use crate::node::{run_to_exit, serve_args};
+use crate::world::{self, WAIT_TIMEOUT, send, three_nodes, three_nodes_with};
 
 /// Requests beyond the batcher's queue of 4,096, which all wait for a quorum.
-const CROWD: usize = 5_500;
+const BURST_SIZE: usize = 5_500;
 /// What a node may grow by with a connection and a request of each of them.
-const CROWD_MEMORY_MAX: u64 = 192 * 1024 * 1024;
+const BURST_MEMORY_MAX: u64 = 192 * 1024 * 1024;
 
 /// A crowd of connections needs as many open files.
-fn allow_open_files() {
+fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -31,7 +31,7 @@ fn allow_open_files() {
 }
 
 /// The program under test, allowed to open so many files.
-fn program_with_files(files: u32) -> Program {
+fn program_with_file_limit(files: u32) -> Program {
     let script = format!(
         "ulimit -n {files}; exec {} \"$@\"",
         env!("CARGO_BIN_EXE_highwater")
@@ -67,12 +67,12 @@ async fn high(cluster: &LocalCluster, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crowd_beyond_the_queue_is_refused_before_memory_grows_and_nothing_refused_was_applied() {
-    allow_open_files();
+async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
+    raise_open_file_limit();
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    world::sequence(&cluster, "p").await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    world::create_sequence(&cluster, "p").await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let pid = cluster.pid(leader).unwrap();
     let others: Vec<u64> = cluster
         .ids()
@@ -81,13 +81,13 @@ async fn a_crowd_beyond_the_queue_is_refused_before_memory_grows_and_nothing_ref
         .collect();
     let url = url(&cluster, leader);
     cluster.kill(&others).await.unwrap();
-    world::wait_until_it_says(&url, 503, "no leader\n").await;
+    world::wait_for_readyz(&url, 503, "no leader\n").await;
     let before = ProcessUse::of(pid).unwrap();
 
     // The first ones are a batch each, so that all others wait in the queue.
     let lease = "/v1/sequences/p/leases?timeout=60s";
     let mut crowd = Vec::new();
-    for number in 0..CROWD {
+    for number in 0..BURST_SIZE {
         let mut connection = Connection::open(&url).await.unwrap();
         if number < 10 {
             connection.ask("GET", "/livez", "").await.unwrap();
@@ -108,14 +108,17 @@ async fn a_crowd_beyond_the_queue_is_refused_before_memory_grows_and_nothing_ref
         assert_overloaded(&answer);
     }
     let during = ProcessUse::of(pid).unwrap();
-    assert!(1_000 <= refused, "only {refused} of {CROWD} were refused");
     assert!(
-        during.memory < before.memory + CROWD_MEMORY_MAX,
+        1_000 <= refused,
+        "only {refused} of {BURST_SIZE} were refused"
+    );
+    assert!(
+        during.memory < before.memory + BURST_MEMORY_MAX,
         "from {before:?} to {during:?}"
     );
 
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     while waiting.join_next().await.is_some() {}
     let (mut granted, mut unknown) = (Vec::new(), 0);
     while let Ok(answer) = answers.try_recv() {
@@ -152,12 +155,12 @@ fn assert_overloaded(answer: &RawAnswer) {
 
 // A stranger's connections, thousands of them, at the ports for workers and for peers.
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_and_half_open_connections_keep_neither_workers_nor_peers_out() {
-    allow_open_files();
+async fn idle_connections_do_not_block_workers_or_peers() {
+    raise_open_file_limit();
     let directory = tempfile::tempdir().unwrap();
     // With 640 files a node has room for 128 API connections.
-    let mut cluster = three_nodes_of(directory.path(), program_with_files(640)).await;
-    world::sequence(&cluster, "p").await;
+    let mut cluster = three_nodes_with(directory.path(), program_with_file_limit(640)).await;
+    world::create_sequence(&cluster, "p").await;
     let mut strangers = Vec::new();
     for id in cluster.ids() {
         let api = url(&cluster, id);
@@ -174,7 +177,7 @@ async fn idle_and_half_open_connections_keep_neither_workers_nor_peers_out() {
                 // comes at the same moment may take its place before it has said anything.
                 let whole = b"GET /livez HTTP/1.1\r\nhost: n\r\n\r\n";
                 stream.write_all(whole).await.ok();
-                let answered = timeout(PATIENCE, stream.read(&mut [0; 512])).await;
+                let answered = timeout(WAIT_TIMEOUT, stream.read(&mut [0; 512])).await;
                 answered.expect("idle ones make room").ok();
             }
             strangers.push(stream);
@@ -191,29 +194,29 @@ async fn idle_and_half_open_connections_keep_neither_workers_nor_peers_out() {
         client.lease(&sequence, RangeCount::ONE).await.unwrap();
     }
     let oldest = &mut strangers[0];
-    let end = timeout(PATIENCE, oldest.read_to_end(&mut Vec::new())).await;
+    let end = timeout(WAIT_TIMEOUT, oldest.read_to_end(&mut Vec::new())).await;
     // An error where it was closed with something unread.
     drop(end.expect("the oldest is closed"));
     // Its peers reach a node that restarts, and it reaches them.
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     cluster.kill(&[leader]).await.unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
 
     let high = high(&cluster, "p").await;
     assert_eq!(high, 30);
     // Nor do they keep a node from ending in good order.
-    let ended = cluster.terminate_all(PATIENCE).await.unwrap();
+    let ended = cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
     assert!(ended.iter().all(ExitStatus::success), "{ended:?}");
     drop(strangers);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_bodies_beyond_their_budget_are_refused_unread_and_leases_go_on() {
-    allow_open_files();
+async fn bodies_over_budget_are_rejected_while_leases_continue() {
+    raise_open_file_limit();
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    world::sequence(&cluster, "p").await;
+    world::create_sequence(&cluster, "p").await;
     let url = url(&cluster, 1);
     let address = url.strip_prefix("http://").unwrap();
     let head = "POST /v1/sequences/p/leases HTTP/1.1\r\nhost: n\r\ncontent-length: 65536\r\n\r\n";
@@ -229,7 +232,7 @@ async fn large_bodies_beyond_their_budget_are_refused_unread_and_leases_go_on() 
             String::from_utf8_lossy(&answer[..read]).into_owned()
         });
     }
-    let first = timeout(PATIENCE, answered.join_next()).await.unwrap();
+    let first = timeout(WAIT_TIMEOUT, answered.join_next()).await.unwrap();
     let lease = world::client(&cluster)
         .lease(&"p".parse().unwrap(), RangeCount::ONE)
         .await;
@@ -244,18 +247,18 @@ async fn large_bodies_beyond_their_budget_are_refused_unread_and_leases_go_on() 
 }
 
 #[tokio::test]
-async fn a_node_that_may_open_too_few_files_says_so_before_anything_is_made() {
+async fn low_open_file_limit_fails_startup() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    let program = program_with_files(500);
+    let program = program_with_file_limit(500);
 
     let mut command = tokio::process::Command::new(program.path);
     command
         .args(program.arguments)
-        .args(serve(&data))
+        .args(serve_args(&data))
         .stdin(Stdio::null())
         .kill_on_drop(true);
-    let ended = ended(command).await;
+    let ended = run_to_exit(command).await;
 
     assert_eq!(ended.status.code(), Some(1));
     let said = String::from_utf8(ended.stderr).unwrap();

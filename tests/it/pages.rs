@@ -7,8 +7,8 @@ use std::time::Instant;
 use highwater::chaos::{ClusterSize, LocalCluster};
 use tokio::time::{sleep, timeout};
 
-use crate::node::{Node, lease, serve, wait_until_ready, with, words};
-use crate::world::{self, PATIENCE, POLL_INTERVAL, three_nodes};
+use crate::node::{Node, lease_photos, os_args, serve_args, wait_until_ready, with_args};
+use crate::world::{self, POLL_INTERVAL, WAIT_TIMEOUT, three_nodes};
 
 /// A command and what it prints.
 #[derive(Debug, PartialEq)]
@@ -69,10 +69,10 @@ fn examples(page: &str) -> Vec<Example> {
 }
 
 /// The commands of a page that print something and end, and what they print.
-pub(crate) fn printing(page: &str) -> Vec<(String, String)> {
+pub(crate) fn console_examples(page: &str) -> Vec<(String, String)> {
     let examples = examples(page).into_iter();
-    let printing = examples.filter_map(|example| Some((example.command, example.output?)));
-    printing.collect()
+    let console_examples = examples.filter_map(|example| Some((example.command, example.output?)));
+    console_examples.collect()
 }
 
 /// Runs it as a shell does, in this directory and at these nodes. Gives what it printed, and what it said.
@@ -96,7 +96,7 @@ pub(crate) fn assert_prints(directory: &Path, url: &str, command: &str, output: 
 
 /// Waits until a command that only shows something prints this. What changes something is run once.
 async fn wait_until_printed(directory: &Path, (command, output): (&str, &str), urls: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let only_shows = ["member list", "cluster status"]
         .iter()
         .any(|verb| command.contains(verb));
@@ -113,13 +113,13 @@ async fn wait_until_printed(directory: &Path, (command, output): (&str, &str), u
 
 /// Runs the commands of a page in this directory, at these nodes. What it starts is added to the nodes, each with its data
 /// directory.
-pub(crate) async fn follow(
+pub(crate) async fn run_page(
     page: &str,
     directory: &Path,
     urls: &str,
     nodes: &mut Vec<(PathBuf, Node)>,
 ) {
-    for (command, output) in printing(page) {
+    for (command, output) in console_examples(page) {
         let Some(arguments) = command.strip_suffix(" &") else {
             wait_until_printed(directory, (&command, &output), urls).await;
             if command.starts_with("kill ") {
@@ -127,7 +127,7 @@ pub(crate) async fn follow(
                     let path = path.strip_prefix(directory).unwrap();
                     command.contains(&format!("{}/ready.json", path.display()))
                 };
-                wait_until_ended(nodes, killed).await;
+                wait_until_exited(nodes, killed).await;
             }
             continue;
         };
@@ -138,32 +138,32 @@ pub(crate) async fn follow(
         let at = arguments.iter().position(|word| *word == "--data-dir");
         let data_dir = PathBuf::from(arguments[at.unwrap() + 1]);
         let log = directory.join(format!("{}.log", nodes.len()));
-        nodes.push((data_dir.clone(), Node::start(&log, words(&arguments))));
+        nodes.push((data_dir.clone(), Node::start(&log, os_args(&arguments))));
         wait_until_ready(&data_dir).await;
     }
 }
 
 /// As whoever follows the page: what was told to end has ended before the next command.
-async fn wait_until_ended(nodes: &mut [(PathBuf, Node)], told: impl Fn(&Path) -> bool) {
-    for (_, node) in nodes.iter_mut().filter(|(path, _)| told(path)) {
-        let ended = timeout(PATIENCE, node.child.wait()).await;
+async fn wait_until_exited(nodes: &mut [(PathBuf, Node)], is_selected: impl Fn(&Path) -> bool) {
+    for (_, node) in nodes.iter_mut().filter(|(path, _)| is_selected(path)) {
+        let ended = timeout(WAIT_TIMEOUT, node.child.wait()).await;
         ended.expect("it ends").unwrap();
     }
 }
 
 #[tokio::test]
-async fn every_example_of_the_readme_prints_what_it_says() {
+async fn readme_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, world::program()).unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(0);
 
-    let printing = printing(include_str!("../../README.md"));
+    let console_examples = console_examples(include_str!("../../README.md"));
 
-    assert!(6 <= printing.len(), "the page has its examples");
-    for (command, output) in printing {
+    assert!(6 <= console_examples.len(), "the page has its examples");
+    for (command, output) in console_examples {
         let command = command.replace("http://127.0.0.1:7101", &url);
         assert_prints(directory.path(), &url, &command, &output);
     }
@@ -179,7 +179,7 @@ fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn the_programs_of_the_readme_are_those_that_tests_run() {
+fn readme_programs_match_tested_examples() {
     let readme = include_str!("../../README.md");
     let clients = include_str!("../../docs/clients.md");
     let example = include_str!("../../examples/worker.rs");
@@ -191,26 +191,26 @@ fn the_programs_of_the_readme_are_those_that_tests_run() {
 }
 
 #[tokio::test]
-async fn every_command_of_the_page_about_chaos_does_what_it_says() {
+async fn chaos_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     let urls = cluster.urls();
 
-    let printing = printing(include_str!("../../docs/chaos.md"));
+    let console_examples = console_examples(include_str!("../../docs/chaos.md"));
 
-    assert_eq!(printing.len(), 3, "the page has its commands");
-    for (command, output) in printing {
+    assert_eq!(console_examples.len(), 3, "the page has its commands");
+    for (command, output) in console_examples {
         let command = command.replace("http://127.0.0.1:7101", &urls.join(","));
         assert_prints(directory.path(), &urls.join(","), &command, &output);
     }
 }
 
 #[tokio::test]
-async fn every_command_of_the_restore_drill_does_what_the_page_says() {
+async fn restore_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let mut cluster = three_nodes(path).await;
-    lease(&cluster.urls()).await;
+    lease_photos(&cluster.urls()).await;
     let mut url = cluster.urls().remove(0);
     // What the page calls it.
     std::fs::create_dir(path.join("data")).unwrap();
@@ -234,7 +234,7 @@ async fn every_command_of_the_restore_drill_does_what_the_page_says() {
                     "highwater serve --data-dir ./restored --require-init"
                 );
                 let data_dir = path.join("restored");
-                let arguments = with(serve(&data_dir), &["--require-init"]);
+                let arguments = with_args(serve_args(&data_dir), &["--require-init"]);
                 served = Some(Node::start(&path.join("restored.log"), arguments));
                 url = wait_until_ready(&data_dir).await;
             }
@@ -245,28 +245,28 @@ async fn every_command_of_the_restore_drill_does_what_the_page_says() {
 }
 
 #[tokio::test]
-async fn every_example_of_the_page_about_load_prints_what_it_says() {
+async fn load_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
-    let _node = Node::start(&directory.path().join("log"), serve(&data_dir));
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
 
-    let printing = printing(include_str!("../../docs/load.md"));
+    let console_examples = console_examples(include_str!("../../docs/load.md"));
 
-    assert_eq!(printing.len(), 2, "the page has its examples");
-    for (command, output) in printing {
+    assert_eq!(console_examples.len(), 2, "the page has its examples");
+    for (command, output) in console_examples {
         assert_prints(directory.path(), &url, &command, &output);
     }
 }
 
 #[test]
-fn every_example_of_verifying_prints_what_it_says() {
+fn verifying_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
 
-    let printing = printing(include_str!("../../docs/verifying.md"));
+    let console_examples = console_examples(include_str!("../../docs/verifying.md"));
 
-    assert!(6 <= printing.len(), "the page has its examples");
-    for (command, output) in printing {
+    assert!(6 <= console_examples.len(), "the page has its examples");
+    for (command, output) in console_examples {
         assert_prints(directory.path(), "", &command, &output);
     }
 }

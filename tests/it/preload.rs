@@ -4,17 +4,17 @@ use std::path::{Path, PathBuf};
 
 use highwater::chaos::{DiskFault, FaultyDisk, Program, compile_faults};
 
-use crate::world::{PATIENCE, POLL_INTERVAL};
+use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// One disk under all nodes of a directory.
 #[derive(Debug)]
-pub(crate) struct Faults {
+pub(crate) struct FaultInjector {
     directory: PathBuf,
     library: PathBuf,
     disk: FaultyDisk,
 }
 
-impl Faults {
+impl FaultInjector {
     /// For nodes whose data is in this directory.
     pub(crate) fn new(directory: &Path) -> Self {
         Self {
@@ -50,12 +50,12 @@ impl Faults {
     }
 
     /// From now on the disk has this fault.
-    pub(crate) fn plant(&self, fault: DiskFault<'_>) {
+    pub(crate) fn inject(&self, fault: DiskFault<'_>) {
         self.disk.plant(fault).unwrap();
     }
 
     /// The disk is whole again, and what hung goes on.
-    pub(crate) fn lift(&self) {
+    pub(crate) fn clear(&self) {
         self.disk.lift().unwrap();
     }
 
@@ -66,7 +66,7 @@ impl Faults {
 
     /// Waits until the fault was met.
     pub(crate) async fn wait_until_hit(&self) {
-        let deadline = std::time::Instant::now() + PATIENCE;
+        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
         while !self.is_hit() {
             assert!(
                 std::time::Instant::now() < deadline,

@@ -8,7 +8,7 @@ use highwater::chaos::{ClaimedPort, LocalCluster};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
-use crate::world::PATIENCE;
+use crate::world::WAIT_TIMEOUT;
 
 /// Queries cost more than the other conditions that tests poll.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -67,7 +67,7 @@ impl Prometheus {
 
     /// Waits until a query returns a finite number, and returns it.
     pub(crate) async fn wait_for(&self, query: &str) -> f64 {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let series = self.query(query).await;
             let values = series.iter().filter_map(|one| one["value"][1].as_str());

@@ -18,11 +18,12 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::Agent;
 use crate::cli::highwater;
 use crate::node::{
-    Node, assert_refused, misuse, serve, started, wait_until, wait_until_ready, with, words,
+    Node, assert_fails_with, highwater_command, os_args, serve_args, usage_failure, wait_until,
+    wait_until_ready, with_args,
 };
-use crate::pages::{assert_prints, printing};
+use crate::pages::{assert_prints, console_examples};
 use crate::python::python;
-use crate::world::{PATIENCE, program, send};
+use crate::world::{WAIT_TIMEOUT, program, send};
 
 /// Certificates in a directory, made as the page on security makes them.
 struct Certificates {
@@ -34,19 +35,19 @@ impl Certificates {
         let certificates = Self {
             directory: directory.to_owned(),
         };
-        certificates.make(&["ca"]);
-        certificates.make_node();
+        certificates.run_cert(&["ca"]);
+        certificates.issue_node_cert();
         certificates
     }
 
-    fn make(&self, arguments: &[&str]) {
+    fn run_cert(&self, arguments: &[&str]) {
         let directory = self.directory.to_str().unwrap();
         let made = highwater(&[&["cert"], arguments, &["--force", "--dir", directory]].concat());
         assert_eq!(made.exit, 0, "{}", made.err);
     }
 
-    fn make_node(&self) {
-        self.make(&["node", "127.0.0.1", "--name", "node"]);
+    fn issue_node_cert(&self) {
+        self.run_cert(&["node", "127.0.0.1", "--name", "node"]);
     }
 
     fn path(&self, name: &str) -> String {
@@ -54,13 +55,13 @@ impl Certificates {
     }
 
     /// What workers are served with.
-    fn api(&self) -> Vec<String> {
+    fn api_flags(&self) -> Vec<String> {
         let (certificate, key) = (self.path("node.crt"), self.path("node.key"));
         vec!["--tls-cert".into(), certificate, "--tls-key".into(), key]
     }
 
     /// What the nodes know one another by.
-    fn peers(&self) -> Vec<String> {
+    fn peer_flags(&self) -> Vec<String> {
         let files = [("cert", "node.crt"), ("key", "node.key"), ("ca", "ca.crt")];
         let flags = files.map(|(flag, name)| [format!("--peer-tls-{flag}"), self.path(name)]);
         flags.concat()
@@ -80,7 +81,7 @@ pub(crate) fn write_secret(path: &Path, lines: &[&str]) -> Vec<String> {
 }
 
 /// Three nodes that are called over TLS, and know one another by this.
-struct World {
+struct SecuredCluster {
     cluster: LocalCluster,
     certificates: Certificates,
     directory: tempfile::TempDir,
@@ -90,7 +91,7 @@ fn p() -> SequenceName {
     "p".parse().unwrap()
 }
 
-impl World {
+impl SecuredCluster {
     async fn new(peers: impl FnOnce(&Certificates) -> Vec<String>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let certificates = Certificates::new(&directory.path().join("certs"));
@@ -98,11 +99,11 @@ impl World {
         let mut cluster = cluster.unwrap();
         let authorities = certificates.path("ca.crt");
         cluster.call_over_tls(authorities.as_ref()).unwrap();
-        let settings = [certificates.api(), peers(&certificates)].concat();
+        let settings = [certificates.api_flags(), peers(&certificates)].concat();
         let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
         cluster.serve_with(&settings);
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         let world = Self {
             cluster,
             certificates,
@@ -149,7 +150,7 @@ impl World {
     }
 
     /// Waits until each node has said so this often that it uses what is new.
-    async fn wait_until_renewed(&self, times: usize) {
+    async fn wait_until_reloaded(&self, times: usize) {
         wait_until("the nodes use what is new", async || {
             let renewed = |node| {
                 self.log(node)
@@ -162,11 +163,11 @@ impl World {
     }
 
     /// Restarts the nodes one after another, each of which then has new connections only.
-    async fn restart_each(&mut self) {
+    async fn rolling_restart(&mut self) {
         for node in 1..=3 {
-            self.cluster.terminate(&[node], PATIENCE).await.unwrap();
+            self.cluster.terminate(&[node], WAIT_TIMEOUT).await.unwrap();
             self.cluster.start(&[node]).unwrap();
-            self.cluster.all_ready(PATIENCE).await.unwrap();
+            self.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         }
     }
 }
@@ -174,19 +175,19 @@ impl World {
 fn client(urls: Vec<String>, authorities: &str) -> Client {
     let nodes = Client::builder().nodes(urls).ca_certificate(authorities);
     // On a busy machine an election takes its time, and that is no error.
-    nodes.deadline(PATIENCE).build().unwrap()
+    nodes.deadline(WAIT_TIMEOUT).build().unwrap()
 }
 
 /// A leader is killed under a lone worker, who sees nothing of it but time.
-async fn loses_its_leader_and_goes_on(mut world: World) {
+async fn assert_survives_leader_loss(mut world: SecuredCluster) {
     assert_eq!(world.lease(3).await, 3);
-    let leader = world.cluster.leader(PATIENCE).await.unwrap();
+    let leader = world.cluster.leader(WAIT_TIMEOUT).await.unwrap();
 
     world.cluster.kill(&[leader]).await.unwrap();
 
     assert_eq!(world.lease(4).await, 7);
     world.cluster.start_all().unwrap();
-    world.cluster.all_ready(PATIENCE).await.unwrap();
+    world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     assert_eq!(world.lease(1).await, 8);
     // The leader may not have found the restarted one yet.
     wait_until("each member says that it is protected", async || {
@@ -198,15 +199,15 @@ async fn loses_its_leader_and_goes_on(mut world: World) {
 }
 
 #[tokio::test]
-async fn a_cluster_with_certificates_loses_its_leader_and_goes_on() {
-    loses_its_leader_and_goes_on(World::new(Certificates::peers).await).await;
+async fn mutual_tls_cluster_survives_leader_loss() {
+    assert_survives_leader_loss(SecuredCluster::new(Certificates::peer_flags).await).await;
 }
 
 #[tokio::test]
-async fn a_cluster_with_a_secret_loses_its_leader_and_goes_on() {
+async fn shared_secret_cluster_survives_leader_loss() {
     let secret =
         |certificates: &Certificates| write_secret(&certificates.directory.join("secret"), &["s"]);
-    loses_its_leader_and_goes_on(World::new(secret).await).await;
+    assert_survives_leader_loss(SecuredCluster::new(secret).await).await;
 }
 
 /// Leases over a new connection each time, until it is told to stop. Any error ends the test.
@@ -217,7 +218,7 @@ struct Load {
 }
 
 impl Load {
-    fn start(world: &World) -> Self {
+    fn start(world: &SecuredCluster) -> Self {
         let (leases, stop) = (Arc::<AtomicU64>::default(), CancellationToken::new());
         let mut workers = JoinSet::new();
         for _ in 0..2 {
@@ -242,7 +243,7 @@ impl Load {
     }
 
     /// How many leases there were: as many as values, because no answer was lost.
-    async fn end(mut self, world: &World) {
+    async fn stop_and_verify(mut self, world: &SecuredCluster) {
         self.stop.cancel();
         while let Some(ended) = self.workers.join_next().await {
             ended.unwrap();
@@ -254,55 +255,55 @@ impl Load {
 }
 
 #[tokio::test]
-async fn certificates_and_their_authority_are_replaced_under_load_without_an_error() {
-    let mut world = World::new(Certificates::peers).await;
+async fn certificates_and_ca_rotate_under_load_without_errors() {
+    let mut world = SecuredCluster::new(Certificates::peer_flags).await;
     let load = Load::start(&world);
     let certificates = &world.certificates;
     let file = certificates.path("ca.crt");
     let old = fs::read_to_string(&file).unwrap();
 
     // What is read is always whole.
-    let believe = |text: &str| {
+    let trust = |text: &str| {
         let new = format!("{file}.new");
         fs::write(&new, text).unwrap();
         fs::rename(&new, &file).unwrap();
     };
     let other = Certificates::new(&world.directory.path().join("other"));
     let new = fs::read_to_string(other.path("ca.crt")).unwrap();
-    believe(&format!("{old}{new}"));
-    world.wait_until_renewed(1).await;
+    trust(&format!("{old}{new}"));
+    world.wait_until_reloaded(1).await;
     for name in ["node.crt", "node.key"] {
         fs::rename(other.path(name), certificates.path(name)).unwrap();
     }
     // Both listeners have it.
-    world.wait_until_renewed(3).await;
-    believe(&new);
-    world.wait_until_renewed(4).await;
-    world.restart_each().await;
+    world.wait_until_reloaded(3).await;
+    trust(&new);
+    world.wait_until_reloaded(4).await;
+    world.rolling_restart().await;
 
-    load.end(&world).await;
+    load.stop_and_verify(&world).await;
 }
 
 #[tokio::test]
-async fn a_cluster_secret_is_replaced_under_load_without_an_error() {
+async fn cluster_secret_rotates_under_load_without_errors() {
     let secret =
         |certificates: &Certificates| write_secret(&certificates.directory.join("secret"), &["a"]);
-    let mut world = World::new(secret).await;
+    let mut world = SecuredCluster::new(secret).await;
     let file = world.certificates.directory.join("secret");
     let load = Load::start(&world);
 
     write_secret(&file, &["a", "b"]);
-    world.wait_until_renewed(1).await;
+    world.wait_until_reloaded(1).await;
     write_secret(&file, &["b"]);
-    world.wait_until_renewed(2).await;
-    world.restart_each().await;
+    world.wait_until_reloaded(2).await;
+    world.rolling_restart().await;
 
-    load.end(&world).await;
+    load.stop_and_verify(&world).await;
 }
 
 #[tokio::test]
-async fn a_stranger_at_the_peer_port_changes_neither_term_nor_state() {
-    let mut world = World::new(Certificates::peers).await;
+async fn unauthenticated_peer_changes_neither_term_nor_state() {
+    let mut world = SecuredCluster::new(Certificates::peer_flags).await;
     world.lease(5).await;
     // It has all that a node had, but for what shows that it is one.
     world.cluster.kill(&[3]).await.unwrap();
@@ -316,17 +317,17 @@ async fn a_stranger_at_the_peer_port_changes_neither_term_nor_state() {
     for (name, shown) in [
         ("plain", Vec::new()),
         ("secret", write_secret(&path.join("secret"), &["s"])),
-        ("other", other.peers()),
+        ("other", other.peer_flags()),
     ] {
         let log = path.join(format!("{name}.log"));
-        let arguments = words(&["serve", "--node", "3", "--heartbeat-ms", "10", "--cluster"]);
+        let arguments = os_args(&["serve", "--node", "3", "--heartbeat-ms", "10", "--cluster"]);
         let mut arguments = arguments;
         arguments.push(cluster_file.clone().into());
         arguments.extend(["--data-dir".into(), data_dir.clone().into()]);
         arguments.extend(shown.iter().map(Into::into));
         let stranger = Node::start(&log, arguments);
         wait_until("both others refuse it", async || {
-            2 <= stranger.said().matches("peer unreachable").count()
+            2 <= stranger.log().matches("peer unreachable").count()
         })
         .await;
         stranger.kill().await;
@@ -336,18 +337,18 @@ async fn a_stranger_at_the_peer_port_changes_neither_term_nor_state() {
 
     assert!(world.log(1).contains("peer refused"));
     world.cluster.start(&[3]).unwrap();
-    world.cluster.all_ready(PATIENCE).await.unwrap();
+    world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     assert_eq!(world.lease(1).await, 7);
 }
 
 #[tokio::test]
-async fn a_key_or_secret_that_others_may_read_is_refused_with_one_line() {
+async fn world_readable_key_or_secret_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let certificates = Certificates::new(directory.path());
     let secret = write_secret(&directory.path().join("secret"), &["s"]);
     for (file, arguments) in [
-        ("node.key", certificates.api()),
-        ("node.key", certificates.peers()),
+        ("node.key", certificates.api_flags()),
+        ("node.key", certificates.peer_flags()),
         ("secret", secret),
     ] {
         let path = certificates.path(file);
@@ -355,21 +356,26 @@ async fn a_key_or_secret_that_others_may_read_is_refused_with_one_line() {
         fs::set_permissions(&path, readable).unwrap();
         let data_dir = directory.path().join("data");
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        let refusal = misuse(
+        let refusal = usage_failure(
             "not_protected",
             &format!(
                 "{path} is secret, and others than its owner may read it (mode 644): chmod 600 {path}"
             ),
         );
 
-        let command = |more: &[&str]| started(with(with(serve(&data_dir), &arguments), more));
-        assert_refused(command, &refusal).await;
+        let command = |more: &[&str]| {
+            highwater_command(with_args(
+                with_args(serve_args(&data_dir), &arguments),
+                more,
+            ))
+        };
+        assert_fails_with(command, &refusal).await;
         assert!(!data_dir.exists());
     }
 }
 
 #[tokio::test]
-async fn every_command_of_the_page_on_security_about_tls_and_peers_does_what_it_says() {
+async fn security_page_tls_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let ports = ClaimedPort::claim(8).unwrap();
     let at = |index: usize| ports[index].address().to_string();
@@ -385,7 +391,7 @@ async fn every_command_of_the_page_on_security_about_tls_and_peers_does_what_it_
     fs::write(directory.path().join("cluster.toml"), cluster).unwrap();
     let mut nodes = Vec::new();
 
-    for (command, output) in printing(page) {
+    for (command, output) in console_examples(page) {
         let command = command.replace("127.0.0.1:7101", &at(6));
         let Some(arguments) = command.strip_suffix(" &") else {
             assert_prints(directory.path(), &at(0), &command, &output);
@@ -396,7 +402,7 @@ async fn every_command_of_the_page_on_security_about_tls_and_peers_does_what_it_
             // The page goes on with another cluster.
             nodes.clear();
         }
-        let mut node = started(arguments.split(' '));
+        let mut node = highwater_command(arguments.split(' '));
         if !arguments.contains("--cluster ") {
             node.args(["--listen", &at(6), "--peer-listen", &at(7)]);
         }
@@ -412,8 +418,8 @@ async fn every_command_of_the_page_on_security_about_tls_and_peers_does_what_it_
 }
 
 #[tokio::test]
-async fn every_client_takes_values_over_tls_and_only_from_those_it_believes() {
-    let world = World::new(Certificates::peers).await;
+async fn clients_lease_over_tls_and_cli_rejects_untrusted_ca() {
+    let world = SecuredCluster::new(Certificates::peer_flags).await;
     let (urls, file) = (
         world.cluster.urls().join(","),
         world.certificates.path("ca.crt"),
@@ -426,7 +432,7 @@ async fn every_client_takes_values_over_tls_and_only_from_those_it_believes() {
     let script = "import highwater\nprint(highwater.Client().lease('p', 2).first)\n\
         try: highwater.Client(ca_file='none.crt')\nexcept OSError: print('refused')";
     let mut python = python(world.directory.path(), &urls, &["-c", script]);
-    let said = ended_with(python.env("HIGHWATER_CA_CERT", &file)).await;
+    let said = combined_output(python.env("HIGHWATER_CA_CERT", &file)).await;
     let arguments = ["--listen", "127.0.0.1:0", "--ca-cert", &file];
     let agent = Agent::start(&world.cluster.urls(), &arguments).await;
     let next = format!("{}/v1/sequences/p/next", agent.address);
@@ -444,15 +450,15 @@ async fn every_client_takes_values_over_tls_and_only_from_those_it_believes() {
     assert_eq!(said, "3\nrefused\n");
 }
 
-async fn ended_with(command: &mut Command) -> String {
-    let output = timeout(PATIENCE, command.output()).await;
+async fn combined_output(command: &mut Command) -> String {
+    let output = timeout(WAIT_TIMEOUT, command.output()).await;
     let output = output.expect("it ends by itself").unwrap();
     let said = String::from_utf8(output.stdout).unwrap();
     format!("{said}{}", String::from_utf8(output.stderr).unwrap())
 }
 
 #[test]
-fn certificates_are_for_machines_and_replaced_only_at_a_word() {
+fn cert_rejects_overwrite_url_and_mismatched_ca_key() {
     let directory = tempfile::tempdir().unwrap();
     let certificates = Certificates::new(directory.path());
     let place = certificates.path("");
@@ -479,17 +485,17 @@ fn certificates_are_for_machines_and_replaced_only_at_a_word() {
 }
 
 #[tokio::test]
-async fn a_node_that_nothing_protects_says_so_in_its_log_and_to_whoever_asks() {
+async fn insecure_node_warns_in_log_and_status() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
     let arguments = ["serve", "--insecure", "--listen", "0.0.0.0:0"];
-    let mut arguments = with(words(&arguments), &["--peer-listen", "127.0.0.1:0"]);
+    let mut arguments = with_args(os_args(&arguments), &["--peer-listen", "127.0.0.1:0"]);
     arguments.extend(["--data-dir".into(), data_dir.clone().into()]);
 
     let node = Node::start(&directory.path().join("log"), arguments);
     let url = wait_until_ready(&data_dir).await;
 
-    assert!(node.said().contains("this node is insecure"));
+    assert!(node.log().contains("this node is insecure"));
     let shown = highwater(&["cluster", "status", "--json", "--url", &url]);
     assert!(shown.out.contains("\"insecure\":true"), "{}", shown.out);
     let shown = highwater(&["cluster", "status", "--url", &url]);

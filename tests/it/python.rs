@@ -7,8 +7,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::node::ended;
-use crate::world::{PATIENCE, program, rounds, sequence, three_nodes};
+use crate::node::run_to_exit;
+use crate::world::{WAIT_TIMEOUT, create_sequence, program, rounds, three_nodes};
 
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
 
@@ -23,14 +23,14 @@ pub(crate) fn python(directory: &Path, urls: &str, arguments: &[&str]) -> Comman
 }
 
 #[tokio::test]
-async fn the_python_client_passes_its_tests_against_faults_and_a_cluster() {
+async fn python_client_test_suite_passes() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
 
     let arguments = ["-m", "unittest", "-v"];
     let mut tests = python(Path::new(CLIENT), "", &arguments);
     tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
-    let said = ended(tests).await;
+    let said = run_to_exit(tests).await;
 
     let report = String::from_utf8_lossy(&said.stderr);
     assert!(said.status.success(), "{report}");
@@ -38,29 +38,35 @@ async fn the_python_client_passes_its_tests_against_faults_and_a_cluster() {
 }
 
 #[tokio::test]
-async fn threads_of_python_see_no_error_no_duplicate_and_no_gap_when_leaders_are_killed() {
+async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    sequence(&cluster, "photos").await;
+    create_sequence(&cluster, "photos").await;
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/python_workers.py");
     let mut workers = python(directory.path(), &cluster.urls().join(","), &[script]);
     workers.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut workers = workers.spawn().unwrap();
     let (mut stdin, stdout) = (workers.stdin.take().unwrap(), workers.stdout.take());
     let mut lines = BufReader::new(stdout.unwrap()).lines();
-    let line = timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap();
+    let line = timeout(WAIT_TIMEOUT, lines.next_line())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(line.as_deref(), Some("begun"));
 
     for _ in 0..rounds("HIGHWATER_TEST_PYTHON_KILLS", 1) {
-        let leader = cluster.leader(PATIENCE).await.unwrap();
+        let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
         cluster.kill(&[leader]).await.unwrap();
-        cluster.leader(PATIENCE).await.unwrap();
+        cluster.leader(WAIT_TIMEOUT).await.unwrap();
         cluster.start(&[leader]).unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     }
     stdin.write_all(b"stop\n").await.unwrap();
 
-    let line = timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap();
+    let line = timeout(WAIT_TIMEOUT, lines.next_line())
+        .await
+        .unwrap()
+        .unwrap();
     let taken: u64 = line.expect("it says how many").parse().unwrap();
     assert!(workers.wait().await.unwrap().success());
     assert!(100 < taken, "{taken} ids");
@@ -72,7 +78,7 @@ async fn assert_passes(tests: &str) {
     let mut command = python(Path::new(directory), "", &["-m", "unittest", "-v", tests]);
     command.env("HIGHWATER_TEST_PROGRAM", program().path);
 
-    let output = ended(command).await;
+    let output = run_to_exit(command).await;
 
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}");

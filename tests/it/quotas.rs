@@ -3,17 +3,23 @@
 use highwater::TokenSecret;
 use serde_json::json;
 
-use crate::node::{Node, serve, wait_until_ready, with};
-use crate::world::{Answer, send};
+use crate::node::{Node, serve_args, wait_until_ready, with_args};
+use crate::world::{HttpResponse, send};
 
-async fn asked(url: &str, method: &str, path: &str, body: &str, token: &str) -> Answer {
+async fn send_with_token(
+    url: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+    token: &str,
+) -> HttpResponse {
     let header = format!("Authorization: Bearer {token}");
     send(method, &format!("{url}{path}"), body, &[&header]).await
 }
 
 /// Why it was refused for its quota, and whether to try it again.
 #[track_caller]
-fn exceeded(answer: &Answer) -> (String, bool) {
+fn quota_error(answer: &HttpResponse) -> (String, bool) {
     assert_eq!(answer.status, 429, "{}", answer.text);
     let told = ["code", "outcome"].map(|field| answer.field(field));
     assert_eq!(told, ["quota", "not_applied"]);
@@ -23,19 +29,25 @@ fn exceeded(answer: &Answer) -> (String, bool) {
 }
 
 #[tokio::test]
-async fn beyond_a_tokens_limits_and_a_prefixs_quota_nothing_is_granted_and_others_go_on() {
+async fn token_and_prefix_quotas_reject_only_excess_leases() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
     let file = directory.path().join("admin.token");
     let quota = "photos* ids_per_second=1 lease_max=40";
     let file = file.to_str().unwrap();
     let more = ["--admin-token-file", file, "--quota", quota];
-    let _node = Node::start(&directory.path().join("log"), with(serve(&data_dir), &more));
+    let _node = Node::start(
+        &directory.path().join("log"),
+        with_args(serve_args(&data_dir), &more),
+    );
     let url = wait_until_ready(&data_dir).await;
     let admin = std::fs::read_to_string(file).unwrap().trim().to_owned();
     for name in ["photos.1", "photos.2", "albums"] {
         let path = format!("/v1/sequences/{name}");
-        assert_eq!(asked(&url, "PUT", &path, "", &admin).await.status, 201);
+        assert_eq!(
+            send_with_token(&url, "PUT", &path, "", &admin).await.status,
+            201
+        );
     }
     let worker = TokenSecret::generate();
     let body = json!({
@@ -43,11 +55,11 @@ async fn beyond_a_tokens_limits_and_a_prefixs_quota_nothing_is_granted_and_other
         "scopes": ["lease:albums"],
         "limits": {"requests_per_second": 1, "lease_max": 10},
     });
-    let made = asked(&url, "PUT", "/v1/tokens/w", &body.to_string(), &admin).await;
+    let made = send_with_token(&url, "PUT", "/v1/tokens/w", &body.to_string(), &admin).await;
     assert_eq!(made.status, 200, "{}", made.text);
     let lease = async |name: &str, count: u32, token: &str| {
         let path = format!("/v1/sequences/{name}/leases?count={count}");
-        asked(&url, "POST", &path, "", token).await
+        send_with_token(&url, "POST", &path, "", token).await
     };
 
     let too_large = lease("albums", 11, worker.reveal()).await;
@@ -64,12 +76,12 @@ async fn beyond_a_tokens_limits_and_a_prefixs_quota_nothing_is_granted_and_other
             format!("a lease of {count} values is too large here: lease at most {most} at once");
         (text, false)
     };
-    assert_eq!(exceeded(&too_large), lease_at_most(11, 10));
+    assert_eq!(quota_error(&too_large), lease_at_most(11, 10));
     let text = "more than 1 requests a second".to_owned();
-    assert_eq!(exceeded(&too_often), (text, true));
+    assert_eq!(quota_error(&too_often), (text, true));
     assert_eq!((others.status, &*others.field("first")), (201, "1"), "I5");
-    assert_eq!(exceeded(&of_prefix[0]), lease_at_most(41, 40));
+    assert_eq!(quota_error(&of_prefix[0]), lease_at_most(41, 40));
     assert_eq!(of_prefix[1].field("first"), "1", "I5");
     let text = "more than 1 values a second".to_owned();
-    assert_eq!(exceeded(&of_prefix[2]), (text, true));
+    assert_eq!(quota_error(&of_prefix[2]), (text, true));
 }

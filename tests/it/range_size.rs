@@ -12,7 +12,7 @@ const RANGE_MAX: u64 = 1_000_000;
 const VALUES: u64 = (1 << 53) - 1;
 
 /// With a comma after each three digits.
-fn grouped(number: u64) -> String {
+fn format_thousands(number: u64) -> String {
     let digits = number.to_string();
     let places = digits.len();
     let separated = digits.chars().enumerate().map(|(place, digit)| {
@@ -27,19 +27,19 @@ fn row(rate: u64) -> String {
     let range = (rate * SECONDS).clamp(RANGE_MIN, RANGE_MAX);
     let lost = 2 * range;
     let cells = [
-        grouped(rate),
-        grouped(range),
+        format_thousands(rate),
+        format_thousands(range),
         format!("{} s", range / rate),
         format!("{:.1}", WORKERS as f64 * rate as f64 / range as f64),
-        grouped(lost),
-        grouped(WORKERS * lost),
-        grouped(VALUES / (WORKERS * lost)),
+        format_thousands(lost),
+        format_thousands(WORKERS * lost),
+        format_thousands(VALUES / (WORKERS * lost)),
     ];
     format!("| {} |\n", cells.join(" | "))
 }
 
 #[test]
-fn the_table_of_ranges_is_computed_from_the_rules_above_it() {
+fn range_size_table_matches_documented_rules() {
     let head = "\n| ids/s of a worker | its range | outage covered | requests/s of 64 workers | lost if one dies, at most | if all 64 die at once | \
                 how often they may |\n|---|---|---|---|---|---|---|\n";
     let rows: String = [1, 10, 100, 1_000, 10_000, 100_000, 1_000_000]

@@ -6,8 +6,8 @@ use highwater::chaos::LocalCluster;
 use serde_json::Value;
 
 use crate::openapi::assert_described;
-use crate::raw::{Then, exchange};
-use crate::world::{follower, send, three_nodes, wait_for_one_state};
+use crate::raw::{AfterSend, exchange};
+use crate::world::{follower_url, send, three_nodes, wait_for_convergence};
 
 /// A request, byte for byte.
 #[derive(Debug)]
@@ -46,14 +46,19 @@ impl Request {
     }
 
     /// The row of the table.
-    pub(crate) fn is(self, status: u16, code: &'static str, detail: impl Into<String>) -> Refusal {
-        Refusal {
+    pub(crate) fn expect_error(
+        self,
+        status: u16,
+        code: &'static str,
+        detail: impl Into<String>,
+    ) -> RejectionCase {
+        RejectionCase {
             request: self,
             status,
             code,
             detail: detail.into(),
             position: None,
-            then: Then::Wait,
+            then: AfterSend::Wait,
         }
     }
 
@@ -65,18 +70,18 @@ impl Request {
 
 /// A request and how it is refused.
 #[derive(Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct RejectionCase {
     request: Request,
     status: u16,
     code: &'static str,
     detail: String,
     position: Option<u32>,
-    then: Then,
+    then: AfterSend,
 }
 
-impl Refusal {
+impl RejectionCase {
     /// It is about this lease of a list; the detail says so first.
-    pub(crate) fn at(self, position: u32) -> Self {
+    pub(crate) fn at_position(self, position: u32) -> Self {
         Self {
             position: Some(position),
             detail: format!("at position {position}: {}", self.detail),
@@ -85,9 +90,9 @@ impl Refusal {
     }
 
     /// The client closes after its last byte.
-    pub(crate) fn cut_off(self) -> Self {
+    pub(crate) fn half_close(self) -> Self {
         Self {
-            then: Then::Close,
+            then: AfterSend::Close,
             ..self
         }
     }
@@ -122,19 +127,19 @@ impl Refusal {
 
 /// A cluster that is asked for what it must refuse, by way of a follower: what holds there holds at the leader too.
 #[derive(Debug)]
-pub(crate) struct Subject {
+pub(crate) struct RejectionFixture {
     _cluster: LocalCluster,
     pub(crate) url: String,
     directory: tempfile::TempDir,
 }
 
-impl Subject {
+impl RejectionFixture {
     /// Three nodes with three sequences: `small` of ten values, of which two are granted, at most four at once; `big`,
     /// which begins above the exact doubles; and `gone`, which is retired with five values granted.
     pub(crate) async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = three_nodes(directory.path()).await;
-        let url = follower(&mut cluster).await;
+        let url = follower_url(&mut cluster).await;
         for (method, path, body) in [
             ("PUT", "gone", ""),
             ("POST", "gone/leases", r#"{"count":5}"#),
@@ -158,20 +163,20 @@ impl Subject {
     }
 
     /// Sees that each is refused before it reaches the log: nothing at all is different on any node.
-    pub(crate) async fn refuses(&self, rows: &[Refusal]) {
-        let before = self.state().await;
+    pub(crate) async fn assert_rejects_before_log(&self, rows: &[RejectionCase]) {
+        let before = self.state_hash().await;
         let files = self.files();
 
         for row in rows {
             row.check(&self.url).await;
         }
 
-        assert_eq!(self.state().await, before, "I5: the state hash");
+        assert_eq!(self.state_hash().await, before, "I5: the state hash");
         assert_eq!(self.files(), files);
     }
 
     /// Sees that each is refused by the table: no sequence is different, and no node from the others.
-    pub(crate) async fn refuses_in_log_order(&self, rows: &[Refusal]) {
+    pub(crate) async fn assert_state_machine_rejects(&self, rows: &[RejectionCase]) {
         let before = self.sequences().await;
 
         for row in rows {
@@ -179,12 +184,12 @@ impl Subject {
         }
 
         assert_eq!(self.sequences().await, before, "I5: the sequences");
-        self.state().await;
+        self.state_hash().await;
     }
 
     /// The state hash that all nodes have.
-    pub(crate) async fn state(&self) -> String {
-        wait_for_one_state(&self.url).await
+    pub(crate) async fn state_hash(&self) -> String {
+        wait_for_convergence(&self.url).await
     }
 
     /// All sequences, as a read shows them, but for what follows from the time.

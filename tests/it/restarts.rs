@@ -6,22 +6,22 @@ use highwater::chaos::{ClusterSize, LocalCluster};
 use highwater::client::{Client, ClientError, Consistency, Grant};
 use highwater::{RangeCount, SequenceName};
 
-use crate::world::{self, PATIENCE, rounds, three_nodes, wait_for_one_state};
+use crate::world::{self, WAIT_TIMEOUT, rounds, three_nodes, wait_for_convergence};
 
 /// A lease that was granted at last.
-struct Granted {
+struct RetriedLease {
     grant: Grant,
     /// How many values others of its kind may have taken, whose answers were lost.
     lost: u64,
 }
 
 /// Leases until it is granted, however often the leader is lost meanwhile.
-async fn wait_for_grant(client: &Client, sequence: &SequenceName, count: u32) -> Granted {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_for_grant(client: &Client, sequence: &SequenceName, count: u32) -> RetriedLease {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut lost = 0;
     loop {
         match client.lease(sequence, RangeCount::constant(count)).await {
-            Ok(grant) => return Granted { grant, lost },
+            Ok(grant) => return RetriedLease { grant, lost },
             Err(ClientError::Unknown { .. }) => lost += u64::from(count),
             Err(ClientError::Unavailable { .. }) => {}
             Err(refused @ (ClientError::Refused { .. } | ClientError::Fenced { .. })) => {
@@ -34,21 +34,21 @@ async fn wait_for_grant(client: &Client, sequence: &SequenceName, count: u32) ->
 
 // pingcap/tidb#5264: a restart costs no value.
 #[tokio::test]
-async fn a_kill_of_all_nodes_leaves_no_gap_where_nothing_was_in_flight() {
+async fn idle_cluster_crash_leaves_no_gap() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let sequence = world::sequence(&cluster, "p").await;
+    let sequence = world::create_sequence(&cluster, "p").await;
     let first = wait_for_grant(&world::client(&cluster), &sequence, 3).await;
     let mut high = first.grant.last();
 
     for round in 1..=rounds("HIGHWATER_TEST_KILLS", 20) {
         cluster.kill(&[1, 2, 3]).await.unwrap();
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
 
         // A client without connections to the nodes that are gone.
         let client = world::client(&cluster);
-        let Granted { grant, lost } = wait_for_grant(&client, &sequence, 1).await;
+        let RetriedLease { grant, lost } = wait_for_grant(&client, &sequence, 1).await;
 
         assert!(
             high < grant.first() && grant.first() <= high + 1 + lost,
@@ -61,23 +61,23 @@ async fn a_kill_of_all_nodes_leaves_no_gap_where_nothing_was_in_flight() {
 
 // clockworklabs/SpacetimeDB#158: a clean stop forgets nothing, whatever the cluster's size.
 #[tokio::test]
-async fn a_sequence_goes_on_after_a_clean_stop_of_one_or_three_nodes() {
+async fn sequence_continues_after_graceful_shutdown() {
     for size in [ClusterSize::One, ClusterSize::Three] {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = LocalCluster::create(directory.path(), size, world::program()).unwrap();
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
-        let sequence = world::sequence(&cluster, "p").await;
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        let sequence = world::create_sequence(&cluster, "p").await;
         let client = world::client(&cluster);
         let mut high = wait_for_grant(&client, &sequence, 10).await.grant.last();
 
         for _ in 0..2 {
-            let ended = cluster.terminate_all(PATIENCE).await.unwrap();
+            let ended = cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
             assert!(ended.iter().all(|status| status.success()), "{ended:?}");
             cluster.start_all().unwrap();
-            cluster.all_ready(PATIENCE).await.unwrap();
+            cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
 
-            let Granted { grant, lost } = wait_for_grant(&client, &sequence, 10).await;
+            let RetriedLease { grant, lost } = wait_for_grant(&client, &sequence, 10).await;
 
             assert!(
                 high < grant.first() && grant.first() <= high + 1 + lost,
@@ -91,11 +91,11 @@ async fn a_sequence_goes_on_after_a_clean_stop_of_one_or_three_nodes() {
 
 // shaj13/raft#27: nothing is applied twice. nats-io/nats-server#3284: a name without traffic keeps its value.
 #[tokio::test]
-async fn rolling_restarts_apply_nothing_twice_and_an_idle_name_keeps_its_value() {
+async fn rolling_restarts_apply_nothing_twice_and_keep_idle_marks() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let busy = world::sequence(&cluster, "busy").await;
-    let idle = world::sequence(&cluster, "idle").await;
+    let busy = world::create_sequence(&cluster, "busy").await;
+    let idle = world::create_sequence(&cluster, "idle").await;
     let client = world::client(&cluster);
     let before = wait_for_grant(&client, &idle, 7).await;
     let rounds = rounds("HIGHWATER_TEST_RESTARTS", 2);
@@ -107,13 +107,13 @@ async fn rolling_restarts_apply_nothing_twice_and_an_idle_name_keeps_its_value()
         for node in cluster.ids() {
             // One after the other, now by its end and now by a kill.
             if round % 2 == 0 {
-                let ended = cluster.terminate(&[node], PATIENCE).await.unwrap();
+                let ended = cluster.terminate(&[node], WAIT_TIMEOUT).await.unwrap();
                 assert!(ended.iter().all(|status| status.success()), "{ended:?}");
             } else {
                 cluster.kill(&[node]).await.unwrap();
             }
             cluster.start(&[node]).unwrap();
-            cluster.all_ready(PATIENCE).await.unwrap();
+            cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         }
         for count in counts {
             let granted = wait_for_grant(&client, &busy, *count).await;
@@ -123,7 +123,7 @@ async fn rolling_restarts_apply_nothing_twice_and_an_idle_name_keeps_its_value()
     }
 
     assert_eq!(sum, 500_500);
-    wait_for_one_state(&cluster.urls()[0]).await;
+    wait_for_convergence(&cluster.urls()[0]).await;
     for url in cluster.urls() {
         let node = Client::builder().nodes([url]).build().unwrap();
         for consistency in [Consistency::Local, Consistency::Linearizable] {
@@ -135,7 +135,7 @@ async fn rolling_restarts_apply_nothing_twice_and_an_idle_name_keeps_its_value()
             );
         }
     }
-    let Granted { grant, lost } = wait_for_grant(&client, &idle, 1).await;
+    let RetriedLease { grant, lost } = wait_for_grant(&client, &idle, 1).await;
     let next = before.grant.last() + 1;
     assert!(
         next <= grant.first() && grant.first() <= next + lost,

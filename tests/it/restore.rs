@@ -8,12 +8,13 @@ use highwater::client::{Client, ClientError, FenceReason, Grant};
 use highwater::{RangeCount, SequenceName};
 use serde_json::Value;
 
-use crate::backup::backed_up;
-use crate::cli::{Said, highwater};
-use crate::inspect::inspected;
+use crate::backup::take_backup;
+use crate::cli::{CliOutput, highwater};
+use crate::inspect::inspect_json;
 use crate::node::{
-    Node, assert_refused, assert_unchanged, copy_tree, lease, made, member, misuse, serve,
-    serve_at, started, tree, trouble, wait_until, wait_until_ready, words,
+    Node, assert_fails_with, assert_unchanged, copy_tree, highwater_command, lease_photos,
+    member_args, os_args, populated_data_dir, read_tree, runtime_failure, serve_args,
+    start_on_ports, usage_failure, wait_until, wait_until_ready,
 };
 use crate::world::{send, three_nodes};
 
@@ -22,7 +23,7 @@ fn photos() -> SequenceName {
 }
 
 /// Restores, with these choices.
-pub(crate) fn restored(file: &Path, data_dir: &Path, choices: &[&str]) -> Said {
+pub(crate) fn run_restore(file: &Path, data_dir: &Path, choices: &[&str]) -> CliOutput {
     let mut arguments = vec!["restore", file.to_str().unwrap(), "--data-dir"];
     arguments.extend([data_dir.to_str().unwrap(), "--old-cluster-is-stopped"]);
     arguments.extend(choices);
@@ -30,13 +31,13 @@ pub(crate) fn restored(file: &Path, data_dir: &Path, choices: &[&str]) -> Said {
 }
 
 /// The same, which succeeds.
-fn make(file: &Path, data_dir: &Path, choices: &[&str]) {
-    let said = restored(file, data_dir, choices);
+fn assert_restores(file: &Path, data_dir: &Path, choices: &[&str]) {
+    let said = run_restore(file, data_dir, choices);
     assert_eq!(said.exit, 0, "{}", said.err);
 }
 
 /// A backup of a stopped node's directory.
-pub(crate) fn backup_of(data_dir: &Path, file: &Path) {
+pub(crate) fn back_up_directory(data_dir: &Path, file: &Path) {
     let (file, from) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
     let said = highwater(&["backup", file, "--from-dir", from]);
     assert_eq!(said.exit, 0, "{}", said.err);
@@ -44,13 +45,12 @@ pub(crate) fn backup_of(data_dir: &Path, file: &Path) {
 
 // pingcap/tidb#69781
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_restored_before_somebody_says_how_far_to_raise_and_that_the_old_cluster_is_stopped()
- {
+async fn restore_requires_advance_and_stop_confirmation() {
     let guard = tempfile::tempdir().unwrap();
-    let data_dir = made(guard.path(), "data").await;
+    let data_dir = populated_data_dir(guard.path(), "data").await;
     let file = guard.path().join("photos.backup");
-    backup_of(&data_dir, &file);
-    let cluster = inspected(&data_dir)["identity"]["cluster"].clone();
+    back_up_directory(&data_dir, &file);
+    let cluster = inspect_json(&data_dir)["identity"]["cluster"].clone();
     let target = guard.path().join("restored");
     let restore = |choices: &[&str]| {
         let arguments = ["restore", file.to_str().unwrap(), "--data-dir"];
@@ -105,11 +105,11 @@ async fn nothing_is_restored_before_somebody_says_how_far_to_raise_and_that_the_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_restored_so_is_told_and_makes_nothing() {
+async fn invalid_restore_arguments_create_nothing() {
     let guard = tempfile::tempdir().unwrap();
-    let data_dir = made(guard.path(), "data").await;
+    let data_dir = populated_data_dir(guard.path(), "data").await;
     let file = guard.path().join("photos.backup");
-    backup_of(&data_dir, &file);
+    back_up_directory(&data_dir, &file);
     let csv = guard.path().join("floors.csv");
     fs::write(&csv, "photos,9\nphotos\n").unwrap();
     let csv = csv.to_str().unwrap();
@@ -148,24 +148,24 @@ async fn what_cannot_be_restored_so_is_told_and_makes_nothing() {
         ),
     ] {
         let command = |more: &[&str]| {
-            let mut arguments = words(&["restore", "--old-cluster-is-stopped", "--data-dir"]);
+            let mut arguments = os_args(&["restore", "--old-cluster-is-stopped", "--data-dir"]);
             arguments.extend([target.clone().into(), file.clone().into()]);
-            arguments.extend(words(choices).into_iter().chain(words(more)));
-            started(arguments)
+            arguments.extend(os_args(choices).into_iter().chain(os_args(more)));
+            highwater_command(arguments)
         };
-        let refusal = crate::node::Refusal { exit, code, line };
-        assert_refused(command, &refusal).await;
+        let refusal = crate::node::ExpectedFailure { exit, code, line };
+        assert_fails_with(command, &refusal).await;
         assert!(!target.exists(), "{choices:?}");
     }
 
-    let before = tree(&data_dir);
-    let onto_a_node = restored(&file, &data_dir, &["--no-advance"]);
+    let before = read_tree(&data_dir);
+    let onto_a_node = run_restore(&file, &data_dir, &["--no-advance"]);
     assert_eq!(onto_a_node.exit, 4, "{}", onto_a_node.err);
     assert_unchanged(&data_dir, &before);
 }
 
 /// Each of them leases, or says why it does not take what was granted.
-async fn ask(client: &Client) -> Result<Grant, FenceReason> {
+async fn lease_or_fence_reason(client: &Client) -> Result<Grant, FenceReason> {
     match client.lease(&photos(), RangeCount::constant(10)).await {
         Ok(grant) => Ok(grant),
         Err(ClientError::Fenced { reason, .. }) => Err(reason),
@@ -175,13 +175,13 @@ async fn ask(client: &Client) -> Result<Grant, FenceReason> {
 
 // yugabyte/yugabyte-db#16137: who leased from the old cluster is not taken in by what a restore has forgotten.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_knew_the_old_cluster_refuses_a_past_that_comes_back() {
+async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     let guard = tempfile::tempdir().unwrap();
     let at = |name: &str| guard.path().join(name);
     let ports = ClaimedPort::claim(2).unwrap();
     let url = format!("http://{}", ports[0].address());
     let start = async |name: &str| {
-        let node = serve_at(&ports, &at("log"), &at(name));
+        let node = start_on_ports(&ports, &at("log"), &at(name));
         assert_eq!(wait_until_ready(&at(name)).await, url);
         node
     };
@@ -190,25 +190,25 @@ async fn a_client_that_knew_the_old_cluster_refuses_a_past_that_comes_back() {
 
     // The old cluster grants after the backup.
     let node = start("old").await;
-    lease(std::slice::from_ref(&url)).await;
-    backed_up(&url, &file);
-    let known = ask(&client).await.unwrap();
+    lease_photos(std::slice::from_ref(&url)).await;
+    take_backup(&url, &file);
+    let known = lease_or_fence_reason(&client).await.unwrap();
     assert_eq!((known.first(), known.epoch()), (4, 1));
     assert!(node.terminate().await.success());
 
     // Restored without an advance, a cluster grants it once more: 4 to 13.
-    make(&file, &at("too-low"), &["--no-advance"]);
+    assert_restores(&file, &at("too-low"), &["--no-advance"]);
     let node = start("too-low").await;
     assert_eq!(
-        ask(&client).await.unwrap_err(),
+        lease_or_fence_reason(&client).await.unwrap_err(),
         FenceReason::NotAbove { highest: 13 }
     );
     assert!(node.terminate().await.success());
 
     // With the floor that this client knows, it goes on.
-    make(&file, &at("restored"), &["--floor", "photos=13"]);
+    assert_restores(&file, &at("restored"), &["--floor", "photos=13"]);
     let node = start("restored").await;
-    let next = ask(&client).await.unwrap();
+    let next = lease_or_fence_reason(&client).await.unwrap();
     assert_eq!(next.first(), 14);
     assert_ne!(next.cluster(), known.cluster());
     let seen = next.epoch();
@@ -218,7 +218,7 @@ async fn a_client_that_knew_the_old_cluster_refuses_a_past_that_comes_back() {
     // The old one runs again.
     let node = start("old").await;
     assert_eq!(
-        ask(&client).await.unwrap_err(),
+        lease_or_fence_reason(&client).await.unwrap_err(),
         FenceReason::OldEpoch { seen }
     );
     assert!(node.terminate().await.success());
@@ -226,19 +226,19 @@ async fn a_client_that_knew_the_old_cluster_refuses_a_past_that_comes_back() {
     // A client of the old epoch is not taken in by a new cluster either.
     let other = Client::builder().nodes([&url]).build().unwrap();
     let node = start("old").await;
-    let old = ask(&other).await.unwrap();
+    let old = lease_or_fence_reason(&other).await.unwrap();
     assert!(node.terminate().await.success());
     let _node = start("new").await;
-    lease(std::slice::from_ref(&url)).await;
+    lease_photos(std::slice::from_ref(&url)).await;
     let seen = old.cluster().to_owned();
     assert_eq!(
-        ask(&other).await.unwrap_err(),
+        lease_or_fence_reason(&other).await.unwrap_err(),
         FenceReason::OtherCluster { seen }
     );
 }
 
 /// What a cluster did before its backup.
-const OLD_LIFE: &[&[&str]] = &[
+const SETUP_COMMANDS: &[&[&str]] = &[
     &["sequence", "create", "photos"],
     &["lease", "photos", "100"],
     &[
@@ -267,17 +267,17 @@ const OLD_LIFE: &[&[&str]] = &[
 
 // etcd-io/etcd#6361: what is restored is a cluster of its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_cluster_has_the_settings_and_grants_above_what_was_named_for_each() {
+async fn restore_keeps_settings_and_applies_advance_and_floors() {
     let guard = tempfile::tempdir().unwrap();
     let at = |name: &str| guard.path().join(name);
-    let node = Node::start(&at("log"), serve(&at("old")));
+    let node = Node::start(&at("log"), serve_args(&at("old")));
     let url = wait_until_ready(&at("old")).await;
-    for arguments in OLD_LIFE {
+    for arguments in SETUP_COMMANDS {
         let said = highwater(&[arguments, &["--url", &url][..]].concat());
         assert_eq!(said.exit, 0, "{arguments:?}: {}", said.err);
     }
     let file = at("all.backup");
-    backed_up(&url, &file);
+    take_backup(&url, &file);
     assert!(node.terminate().await.success());
     fs::write(at("floors.csv"), "photos,500\neven,7\n").unwrap();
 
@@ -290,7 +290,7 @@ async fn a_restored_cluster_has_the_settings_and_grants_above_what_was_named_for
         "--floor",
         "photos=400",
     ];
-    let said = restored(&file, &at("new"), &choices);
+    let said = run_restore(&file, &at("new"), &choices);
 
     assert_eq!(said.exit, 0, "{}", said.err);
     let (table, last) = said.out.split_once("\n\n").unwrap();
@@ -311,7 +311,7 @@ async fn a_restored_cluster_has_the_settings_and_grants_above_what_was_named_for
         last.contains("\nrestored as cluster ") && last.contains(&serves),
         "{last}"
     );
-    let _node = Node::start(&at("log"), serve(&at("new")));
+    let _node = Node::start(&at("log"), serve_args(&at("new")));
     let url = wait_until_ready(&at("new")).await;
     let show = |arguments: &[&str]| highwater(&[arguments, &["--url", &url]].concat());
     assert_eq!(show(&["lease", "even", "2"]).out, "18 20\n");
@@ -329,30 +329,30 @@ async fn a_restored_cluster_has_the_settings_and_grants_above_what_was_named_for
 
 // Whatever a kill leaves is refused, or is all of it: at the next start and at the next restore.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_that_is_killed_leaves_a_directory_that_is_refused_or_whole() {
+async fn killed_restore_leaves_complete_or_rejected_directory() {
     let guard = tempfile::tempdir().unwrap();
-    let data_dir = made(guard.path(), "data").await;
+    let data_dir = populated_data_dir(guard.path(), "data").await;
     let file = guard.path().join("photos.backup");
-    backup_of(&data_dir, &file);
+    back_up_directory(&data_dir, &file);
     for (round, part) in ["", "snapshots", "sled", "sled/db", "superblock", "identity"]
         .into_iter()
         .enumerate()
     {
         let target = guard.path().join(format!("restored-{round}"));
-        let mut arguments = words(&["restore", "--old-cluster-is-stopped", "--no-advance"]);
+        let mut arguments = os_args(&["restore", "--old-cluster-is-stopped", "--no-advance"]);
         arguments.extend([
             file.clone().into(),
             "--data-dir".into(),
             target.clone().into(),
         ]);
-        let mut process = started(arguments).spawn().unwrap();
+        let mut process = highwater_command(arguments).spawn().unwrap();
         wait_until(part, async || target.join(part).exists()).await;
         process.kill().await.unwrap();
 
         let told = if fs::read_dir(&target).unwrap().next().is_none() {
             continue;
         } else {
-            inspected(&target)
+            inspect_json(&target)
         };
 
         if target.join("identity").exists() {
@@ -364,15 +364,16 @@ async fn a_restore_that_is_killed_leaves_a_directory_that_is_refused_or_whole() 
             line.contains("identity is missing beside a store"),
             "{line}"
         );
-        let command = |more: &[&str]| started(serve(&target).into_iter().chain(words(more)));
-        assert_refused(command, &trouble("directory_refused", line)).await;
-        let again = restored(&file, &target, &["--no-advance"]);
+        let command =
+            |more: &[&str]| highwater_command(serve_args(&target).into_iter().chain(os_args(more)));
+        assert_fails_with(command, &runtime_failure("directory_refused", line)).await;
+        let again = run_restore(&file, &target, &["--no-advance"]);
         assert_eq!(again.exit, 4, "{}", again.err);
     }
 }
 
 /// A cluster file of nodes at these ports, API and peer each.
-fn file_of(path: &Path, ports: &[&[ClaimedPort]]) {
+fn write_cluster_file(path: &Path, ports: &[&[ClaimedPort]]) {
     let mut text = "[cluster]\nname = \"local\"\n".to_owned();
     for (id, ports) in (1..).zip(ports) {
         let (api, peer) = (ports[0].address(), ports[1].address());
@@ -384,58 +385,58 @@ fn file_of(path: &Path, ports: &[&[ClaimedPort]]) {
 }
 
 /// Three directories, restored from three backups that a node gave while it served.
-async fn restored_from_three_backups(directory: &Path) -> Vec<PathBuf> {
+async fn restore_three_backups(directory: &Path) -> Vec<PathBuf> {
     let at = |name: String| directory.join(name);
-    let node = Node::start(&at("old.log".to_owned()), serve(&at("old".to_owned())));
+    let node = Node::start(&at("old.log".to_owned()), serve_args(&at("old".to_owned())));
     let url = wait_until_ready(&at("old".to_owned())).await;
-    let mut restored = Vec::new();
+    let mut run_restore = Vec::new();
     for number in 1..=3 {
-        lease(std::slice::from_ref(&url)).await;
+        lease_photos(std::slice::from_ref(&url)).await;
         let (file, target) = (
             at(format!("{number}.backup")),
             at(format!("restored-{number}")),
         );
-        backed_up(&url, &file);
-        make(&file, &target, &["--advance-by", "10"]);
-        restored.push(target);
+        take_backup(&url, &file);
+        assert_restores(&file, &target, &["--advance-by", "10"]);
+        run_restore.push(target);
     }
     assert!(node.terminate().await.success());
-    restored
+    run_restore
 }
 
 // camunda/camunda#14509, etcd-io/etcd#9096: members that were restored from backups of different moments are no cluster.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_were_restored_each_by_itself_refuse_one_another_and_say_why() {
+async fn separately_restored_nodes_do_not_form_one_cluster() {
     let guard = tempfile::tempdir().unwrap();
     let at = |name: &str| guard.path().join(name);
-    let directories = restored_from_three_backups(guard.path()).await;
+    let directories = restore_three_backups(guard.path()).await;
     let ports = ClaimedPort::claim(6).unwrap();
     let ports: Vec<&[ClaimedPort]> = ports.chunks(2).collect();
-    file_of(&at("cluster.toml"), &ports);
+    write_cluster_file(&at("cluster.toml"), &ports);
     let clusters: Vec<Value> = directories
         .iter()
-        .map(|directory| inspected(directory)["identity"]["cluster"].clone())
+        .map(|directory| inspect_json(directory)["identity"]["cluster"].clone())
         .collect();
     assert!(clusters[0] != clusters[1] && clusters[1] != clusters[2]);
 
     // As members of the cluster that they were: each is the first of its own.
     for (id, directory) in (2..).zip(&directories[1..]) {
         let command = |more: &[&str]| {
-            let arguments = member(&at("cluster.toml"), id, directory);
-            started(arguments.into_iter().chain(words(more)))
+            let arguments = member_args(&at("cluster.toml"), id, directory);
+            highwater_command(arguments.into_iter().chain(os_args(more)))
         };
         let line = format!(
             "this directory belongs to node 1, not to node {id}: start it as before, with --node 1 or --join, or give node {id} its own directory"
         );
-        assert_refused(command, &trouble("cluster_refused", line)).await;
+        assert_fails_with(command, &runtime_failure("cluster_refused", line)).await;
     }
 
     // As what they are, each is a cluster by itself, whatever file it is given.
-    file_of(&at("other.toml"), &[ports[1], ports[0], ports[2]]);
+    write_cluster_file(&at("other.toml"), &[ports[1], ports[0], ports[2]]);
     let mut nodes = Vec::new();
     let mut urls = Vec::new();
     for (place, file) in ["cluster.toml", "other.toml"].into_iter().enumerate() {
-        let arguments = member(&at(file), 1, &directories[place]);
+        let arguments = member_args(&at(file), 1, &directories[place]);
         nodes.push(Node::start(&at(&format!("log-{place}")), arguments));
         let url = wait_until_ready(&directories[place]).await;
         let shown = send("GET", &format!("{url}/v1/cluster"), "", &[])
@@ -445,7 +446,7 @@ async fn members_that_were_restored_each_by_itself_refuse_one_another_and_say_wh
         assert_eq!(shown["members"].as_array().unwrap().len(), 1, "{shown:#}");
         // Its file promises more than there is.
         let alone = "no member of this cluster, which serves without: 2, 3; have each join";
-        nodes[place].wait_until_said(alone, 1).await;
+        nodes[place].wait_until_logged(alone, 1).await;
         urls.push(url);
     }
     // A client rejects a node list with both.
@@ -458,12 +459,12 @@ async fn members_that_were_restored_each_by_itself_refuse_one_another_and_say_wh
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_a_cluster_whose_quorum_is_lost_the_best_directory_becomes_the_next_cluster() {
+async fn most_recent_directory_restores_cluster_after_quorum_loss() {
     let guard = tempfile::tempdir().unwrap();
     let at = |name: &str| guard.path().join(name);
     fs::create_dir(at("cluster")).unwrap();
     let mut cluster = three_nodes(&at("cluster")).await;
-    let grant = lease(&cluster.urls()).await;
+    let grant = lease_photos(&cluster.urls()).await;
     let client = Client::builder().nodes(cluster.urls()).build().unwrap();
     for _ in 0..20 {
         client
@@ -480,54 +481,54 @@ async fn of_a_cluster_whose_quorum_is_lost_the_best_directory_becomes_the_next_c
     // The one whose log goes furthest, as `inspect` shows it.
     let best = survivors
         .max_by_key(|survivor| {
-            let last = inspected(survivor)["log"]["last"].clone();
+            let last = inspect_json(survivor)["log"]["last"].clone();
             (last["term"].as_u64(), last["index"].as_u64())
         })
         .unwrap();
-    let before = tree(&best);
+    let before = read_tree(&best);
     let file = at("last.backup");
 
-    backup_of(&best, &file);
-    make(&file, &at("restored"), &["--no-advance"]);
+    back_up_directory(&best, &file);
+    assert_restores(&file, &at("restored"), &["--no-advance"]);
 
     assert_unchanged(&best, &before);
-    let _node = Node::start(&at("log"), serve(&at("restored")));
+    let _node = Node::start(&at("log"), serve_args(&at("restored")));
     let url = wait_until_ready(&at("restored")).await;
-    let next = lease(&[url]).await;
+    let next = lease_photos(&[url]).await;
     assert_eq!(next.first(), grant.last() + 20 * 7 + 1);
     assert_ne!(next.cluster(), grant.cluster());
 }
 
 // pingcap/tidb#69485: what runs goes on from its own marks, whatever somebody restores.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_restored_into_the_directory_of_a_node_that_runs() {
+async fn restore_rejects_directory_in_use() {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = guard.path().join("data");
-    let _node = Node::start(&guard.path().join("log"), serve(&data_dir));
+    let _node = Node::start(&guard.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
-    let first = lease(std::slice::from_ref(&url)).await;
+    let first = lease_photos(std::slice::from_ref(&url)).await;
     let file = guard.path().join("photos.backup");
-    backed_up(&url, &file);
+    take_backup(&url, &file);
 
-    let refused = restored(&file, &data_dir, &["--no-advance"]);
+    let refused = run_restore(&file, &data_dir, &["--no-advance"]);
 
     assert_eq!(refused.exit, 1);
     let in_use = format!("{} is in use by another process", data_dir.display());
     assert!(refused.err.contains(&in_use), "{}", refused.err);
-    assert_eq!(lease(&[url]).await.first(), first.last() + 1);
+    assert_eq!(lease_photos(&[url]).await.first(), first.last() + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_a_node_runs_on_or_that_holds_nothing_gives_no_backup() {
+async fn offline_backup_rejects_in_use_or_empty_directory() {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = guard.path().join("data");
-    let _node = Node::start(&guard.path().join("log"), serve(&data_dir));
+    let _node = Node::start(&guard.path().join("log"), serve_args(&data_dir));
     wait_until_ready(&data_dir).await;
     let file = guard.path().join("a.backup");
     let command = |from: &Path, more: &[&str]| {
-        let mut arguments = words(&["backup", "--from-dir"]);
+        let mut arguments = os_args(&["backup", "--from-dir"]);
         arguments.extend([from.into(), file.clone().into()]);
-        started(arguments.into_iter().chain(words(more)))
+        highwater_command(arguments.into_iter().chain(os_args(more)))
     };
     let empty = guard.path().join("empty");
     fs::create_dir(&empty).unwrap();
@@ -536,18 +537,18 @@ async fn a_directory_that_a_node_runs_on_or_that_holds_nothing_gives_no_backup()
         "{} is in use by another process: stop it, or choose another data directory",
         data_dir.display()
     );
-    assert_refused(
+    assert_fails_with(
         |more| command(&data_dir, more),
-        &trouble("not_inspected", in_use),
+        &runtime_failure("not_inspected", in_use),
     )
     .await;
     let nothing = format!(
         "{} is not a data directory: nothing was ever stored in it",
         empty.display()
     );
-    assert_refused(
+    assert_fails_with(
         |more| command(&empty, more),
-        &misuse("not_inspected", &nothing),
+        &usage_failure("not_inspected", &nothing),
     )
     .await;
     assert!(!file.exists());

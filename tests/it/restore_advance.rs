@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use crate::backup::backed_up;
-use crate::cli::{Said, highwater};
-use crate::node::{Node, serve, wait_until, wait_until_ready, with};
-use crate::restore::restored;
-use crate::world::{send, wait_for_one_state};
+use crate::backup::take_backup;
+use crate::cli::{CliOutput, highwater};
+use crate::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
+use crate::restore::run_restore;
+use crate::world::{send, wait_for_convergence};
 
 const MILLION: [&str; 2] = ["--advance-by", "1000000"];
 
@@ -22,7 +22,7 @@ struct Drill {
 
 impl Drill {
     /// Starts a node, runs these commands and takes a backup.
-    async fn backed_up_after(commands: &[&str]) -> Self {
+    async fn with_backup_after(commands: &[&str]) -> Self {
         let mut drill = Self {
             directory: tempfile::tempdir().unwrap(),
             node: None,
@@ -43,7 +43,7 @@ impl Drill {
     }
 
     async fn start(&mut self) {
-        let arguments = with(serve(&self.path("data")), &["--auto-create"]);
+        let arguments = with_args(serve_args(&self.path("data")), &["--auto-create"]);
         self.node = Some(Node::start(&self.path("log"), arguments));
         self.url = wait_until_ready(&self.path("data")).await;
     }
@@ -55,20 +55,20 @@ impl Drill {
     }
 
     fn back_up(&self) {
-        backed_up(&self.url, &self.path("backup"));
+        take_backup(&self.url, &self.path("backup"));
     }
 
-    async fn restore(&mut self, choices: &[&str]) -> Said {
+    async fn restore(&mut self, choices: &[&str]) -> CliOutput {
         self.stop().await;
         let backup = self.path("backup");
         self.restores += 1;
-        let said = restored(&backup, &self.path("data"), choices);
+        let said = run_restore(&backup, &self.path("data"), choices);
         assert_eq!(said.exit, 0, "{}", said.err);
         self.start().await;
         said
     }
 
-    fn try_run(&self, command: &str) -> Said {
+    fn try_run(&self, command: &str) -> CliOutput {
         let arguments: Vec<&str> = command.split(' ').chain(["--url", &self.url]).collect();
         highwater(&arguments)
     }
@@ -91,7 +91,7 @@ impl Drill {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn advance_and_floor_are_not_cut_at_the_max_value_of_the_backup() {
-    let mut drill = Drill::backed_up_after(&[
+    let mut drill = Drill::with_backup_after(&[
         "sequence create advanced --max-value 100",
         "lease advanced 90",
         "sequence create floored --max-value 100",
@@ -113,7 +113,7 @@ async fn advance_and_floor_are_not_cut_at_the_max_value_of_the_backup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn advance_counts_from_start_if_the_mark_is_below_it() {
-    let mut drill = Drill::backed_up_after(&[
+    let mut drill = Drill::with_backup_after(&[
         "lease moved 5",
         "sequence retire moved",
         "sequence create moved --start 5000001",
@@ -127,7 +127,7 @@ async fn advance_counts_from_start_if_the_mark_is_below_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sequence_recreated_with_other_settings_is_advanced_from_its_new_start() {
-    let mut drill = Drill::backed_up_after(&["lease moved 5"]).await;
+    let mut drill = Drill::with_backup_after(&["lease moved 5"]).await;
 
     drill.restore(&MILLION).await;
     drill.run("sequence retire moved");
@@ -138,7 +138,7 @@ async fn sequence_recreated_with_other_settings_is_advanced_from_its_new_start()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_way_to_create_a_sequence_applies_the_advance_until_the_restore_is_finished() {
-    let mut drill = Drill::backed_up_after(&[]).await;
+    let mut drill = Drill::with_backup_after(&[]).await;
     drill.restore(&MILLION).await;
     let marks = json!([{"sequence": "imported", "at_least": 7}]);
 
@@ -170,7 +170,7 @@ async fn every_way_to_create_a_sequence_applies_the_advance_until_the_restore_is
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_import_is_advanced_once_from_its_own_mark() {
-    let mut drill = Drill::backed_up_after(&["lease known"]).await;
+    let mut drill = Drill::with_backup_after(&["lease known"]).await;
     drill.restore(&MILLION).await;
     let url = format!("{}/v1/sequences", drill.url);
     let marks = json!([
@@ -191,7 +191,7 @@ async fn repeated_import_is_advanced_once_from_its_own_mark() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn widening_after_a_suggested_advance_skips_a_percentage_of_the_new_range() {
-    let mut drill = Drill::backed_up_after(&["sequence create tickets --max-value 1000"]).await;
+    let mut drill = Drill::with_backup_after(&["sequence create tickets --max-value 1000"]).await;
     drill.restore(&["--advance-suggested"]).await;
 
     for _ in 0..2 {
@@ -203,18 +203,18 @@ async fn widening_after_a_suggested_advance_skips_a_percentage_of_the_new_range(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_advance_survives_a_restart_a_join_and_further_restores() {
-    let mut drill = Drill::backed_up_after(&[]).await;
+    let mut drill = Drill::with_backup_after(&[]).await;
     drill
         .restore(&["--advance-by", "100", "--floor", "floored=5000"])
         .await;
 
     drill.stop().await;
     drill.start().await;
-    let joins = with(serve(&drill.path("joined")), &["--join", &drill.url]);
+    let joins = with_args(serve_args(&drill.path("joined")), &["--join", &drill.url]);
     let joined = Node::start(&drill.path("joined.log"), joins);
     wait_until_ready(&drill.path("joined")).await;
     assert_eq!(drill.next("first"), 101);
-    wait_for_one_state(&drill.url).await;
+    wait_for_convergence(&drill.url).await;
     joined.kill().await;
 
     drill.back_up();
@@ -236,7 +236,7 @@ async fn pending_advance_survives_a_restart_a_join_and_further_restores() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn floor_of_an_unknown_name_is_reported_and_applies_when_the_name_is_created() {
-    let mut drill = Drill::backed_up_after(&["lease photos"]).await;
+    let mut drill = Drill::with_backup_after(&["lease photos"]).await;
 
     let floors = [
         "--floor",
@@ -282,7 +282,7 @@ async fn floor_of_an_unknown_name_is_reported_and_applies_when_the_name_is_creat
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_names_every_sequence_that_it_exhausts() {
-    let mut drill = Drill::backed_up_after(&["lease large"]).await;
+    let mut drill = Drill::with_backup_after(&["lease large"]).await;
     let names: Vec<String> = (100..160).map(|number| format!("s{number}")).collect();
     for name in &names {
         let url = format!("{}/v1/sequences/{name}", drill.url);
@@ -296,7 +296,7 @@ async fn restore_names_every_sequence_that_it_exhausts() {
     drill.back_up();
 
     let text = drill.restore(&MILLION).await;
-    let json = restored(
+    let json = run_restore(
         &backup,
         &drill.path("json"),
         &[&MILLION[..], &["--json"]].concat(),
@@ -310,7 +310,7 @@ async fn restore_names_every_sequence_that_it_exhausts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn suggested_advance_skips_a_share_of_each_sequence() {
-    let mut drill = Drill::backed_up_after(&[
+    let mut drill = Drill::with_backup_after(&[
         "sequence create photos",
         "sequence create even --start 2 --increment 2 --max-value 2000",
         "sequence create full --max-value 1000",
@@ -338,7 +338,7 @@ async fn suggested_advance_skips_a_share_of_each_sequence() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_with_all_sequences_known_keeps_the_feature_level() {
-    let mut drill = Drill::backed_up_after(&["lease photos"]).await;
+    let mut drill = Drill::with_backup_after(&["lease photos"]).await;
 
     drill
         .restore(&["--advance-by", "100", "--all-sequences-known"])

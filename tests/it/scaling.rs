@@ -6,8 +6,8 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::node::{Node, serve, wait_until, wait_until_ready};
-use crate::pages::{assert_prints, printing};
+use crate::node::{Node, serve_args, wait_until, wait_until_ready};
+use crate::pages::{assert_prints, console_examples};
 use crate::world::send;
 
 const PAGE: &str = include_str!("../../docs/scaling-out.md");
@@ -15,7 +15,10 @@ const PAGE: &str = include_str!("../../docs/scaling-out.md");
 /// A cluster of one node, and where it serves.
 async fn cluster(directory: &Path, name: &str) -> (Node, String) {
     let data_dir = directory.join(name);
-    let node = Node::start(&directory.join(format!("{name}.log")), serve(&data_dir));
+    let node = Node::start(
+        &directory.join(format!("{name}.log")),
+        serve_args(&data_dir),
+    );
     (node, wait_until_ready(&data_dir).await)
 }
 
@@ -26,8 +29,7 @@ fn range(printed: &str) -> Option<(u64, u64)> {
 }
 
 #[tokio::test]
-async fn every_command_of_the_page_about_scaling_out_prints_what_it_says_and_no_value_comes_twice()
-{
+async fn scaling_out_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let (_one, one_url) = cluster(directory.path(), "one").await;
     let (_other, other_url) = cluster(directory.path(), "other").await;
@@ -36,7 +38,7 @@ async fn every_command_of_the_page_about_scaling_out_prints_what_it_says_and_no_
         text.replace("http://127.0.0.1:7111", &other_url)
     };
 
-    let printing = printing(PAGE);
+    let printing = console_examples(PAGE);
 
     assert_eq!(printing.len(), 13, "the page has its commands");
     let mut highest = 0;
@@ -52,7 +54,7 @@ async fn every_command_of_the_page_about_scaling_out_prints_what_it_says_and_no_
 }
 
 /// Leases one value after another from the cluster that the table names, until so many came from the second.
-async fn lease_through(mut table: watch::Receiver<String>, second: String) -> Vec<u64> {
+async fn lease_via_routing_table(mut table: watch::Receiver<String>, second: String) -> Vec<u64> {
     let mut values = Vec::new();
     let mut of_second = 0;
     while of_second < 20 {
@@ -70,7 +72,7 @@ async fn lease_through(mut table: watch::Receiver<String>, second: String) -> Ve
 }
 
 #[tokio::test]
-async fn a_sequence_that_moves_under_load_is_granted_once_and_in_order() {
+async fn moving_sequence_under_load_keeps_uniqueness_and_order() {
     for cache in [0, 50] {
         let directory = tempfile::tempdir().unwrap();
         let (_first, first_url) = cluster(directory.path(), "first").await;
@@ -81,7 +83,7 @@ async fn a_sequence_that_moves_under_load_is_granted_once_and_in_order() {
         let (table, seen) = watch::channel(first_url.clone());
         let mut workers = JoinSet::new();
         for _ in 0..4 {
-            workers.spawn(lease_through(seen.clone(), second_url.clone()));
+            workers.spawn(lease_via_routing_table(seen.clone(), second_url.clone()));
         }
         wait_until("it is leased from", async || {
             let shown = send("GET", &sequence, "", &[]).await;

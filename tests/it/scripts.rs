@@ -29,7 +29,7 @@ fn script(directory: &Path, arguments: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn a_local_cluster_goes_up_survives_a_kill_and_goes_down() {
+async fn cluster_script_starts_kills_restarts_and_stops_nodes() {
     let directory = tempfile::tempdir().unwrap();
     // Only for its file and free ports: the script starts the nodes.
     let cluster =
@@ -39,7 +39,7 @@ async fn a_local_cluster_goes_up_survives_a_kill_and_goes_down() {
 
     script(directory.path(), &["up"]);
     script(directory.path(), &["up"]);
-    let sequence = world::sequence(&cluster, "p").await;
+    let sequence = world::create_sequence(&cluster, "p").await;
     let client = world::client(&cluster);
     let before = client.lease(&sequence, RangeCount::ONE).await.unwrap();
     script(directory.path(), &["kill", "1"]);

@@ -9,7 +9,9 @@ use highwater::chaos::ClaimedPort;
 use memchr::memmem;
 use tokio::process::Command;
 
-use crate::node::{Node, cluster_file, ended, member, started, tree, wait_until};
+use crate::node::{
+    Node, cluster_file, highwater_command, member_args, read_tree, run_to_exit, wait_until,
+};
 use crate::protected::write_secret;
 
 /// The files that hold something that must not be read anywhere else.
@@ -28,11 +30,11 @@ struct Secrets(BTreeMap<&'static str, Vec<String>>);
 impl Secrets {
     fn read(keys: &Path) -> Self {
         let read = |name| fs::read_to_string(keys.join(name)).unwrap();
-        Self(SECRETS.map(|name| (name, spellings(&read(name)))).into())
+        Self(SECRETS.map(|name| (name, encodings(&read(name)))).into())
     }
 
     /// Those of which anything can be read in these bytes.
-    fn shown(&self, bytes: &[u8]) -> Vec<&'static str> {
+    fn leaked_in(&self, bytes: &[u8]) -> Vec<&'static str> {
         let is_shown = |text: &String| memmem::find(bytes, text.as_bytes()).is_some();
         let shown = self
             .0
@@ -42,7 +44,7 @@ impl Secrets {
     }
 }
 
-fn spellings(secret: &str) -> Vec<String> {
+fn encodings(secret: &str) -> Vec<String> {
     // What stands around a key is no secret.
     let lines = secret.lines().filter(|line| !line.starts_with("-----"));
     let both = lines.flat_map(|line| {
@@ -56,7 +58,7 @@ fn spellings(secret: &str) -> Vec<String> {
 struct Operator {
     url: String,
     keys: PathBuf,
-    heard: Vec<(String, Vec<u8>)>,
+    outputs: Vec<(String, Vec<u8>)>,
     /// The nodes' as long as this lives.
     _ports: Vec<ClaimedPort>,
 }
@@ -64,30 +66,30 @@ struct Operator {
 impl Operator {
     /// Runs the program with the token in this file, and gives its exit code.
     async fn run(&mut self, token: &str, arguments: &[&str]) -> Option<i32> {
-        let mut command = started(arguments);
+        let mut command = highwater_command(arguments);
         command
             .env("HIGHWATER_URL", &self.url)
             .env("HIGHWATER_CA_CERT", self.keys.join("ca.crt"))
             .env("HIGHWATER_TOKEN_FILE", self.keys.join(token))
             .current_dir(&self.keys);
-        let output = ended(command).await;
+        let output = run_to_exit(command).await;
         let heard = [output.stdout, output.stderr].concat();
-        self.heard.push((arguments.join(" "), heard));
+        self.outputs.push((arguments.join(" "), heard));
         output.status.code()
     }
 
     /// Asks a node as any program does, with this token, and gives the first line of its answer.
-    async fn ask(&mut self, token: &str, method: &str, path: &str) -> String {
+    async fn request(&mut self, token: &str, method: &str, path: &str) -> String {
         let mut command = Command::new("curl");
         command
             .args(["-sS", "-i", "--cacert", "ca.crt", "-X", method, "-H"])
             .arg(format!("Authorization: Bearer {token}"))
             .arg(format!("{}{path}", self.url))
             .current_dir(&self.keys);
-        let answer = ended(command).await.stdout;
+        let answer = run_to_exit(command).await.stdout;
         let text = String::from_utf8_lossy(&answer);
         let status = text.lines().next().unwrap_or_default().to_owned();
-        self.heard.push((method.to_owned(), answer));
+        self.outputs.push((method.to_owned(), answer));
         status
     }
 }
@@ -101,7 +103,7 @@ async fn start(root: &Path) -> ([Node; 3], Operator) {
     let mut operator = Operator {
         url: format!("https://{}", ports[0].address()),
         keys: keys.clone(),
-        heard: Vec::new(),
+        outputs: Vec::new(),
         _ports: ports,
     };
     let node = ["cert", "node", "127.0.0.1", "--name", "node"];
@@ -111,7 +113,8 @@ async fn start(root: &Path) -> ([Node; 3], Operator) {
     write_secret(&keys.join("cluster.secret"), &["k7"]);
     let nodes = [1, 2, 3].map(|id| {
         let stderr = root.join(format!("{id}.log"));
-        let mut command = started(member(&file, id, &root.join(format!("data{id}"))));
+        let mut command =
+            highwater_command(member_args(&file, id, &root.join(format!("data{id}"))));
         command
             .env("HIGHWATER_LOG", "trace")
             .env("HIGHWATER_AUDIT_LOG", root.join(format!("{id}.audit")))
@@ -127,7 +130,7 @@ async fn start(root: &Path) -> ([Node; 3], Operator) {
 }
 
 /// Sees that nobody but its user may read a node's directory, or a secret.
-fn assert_nobody_elses(root: &Path) {
+fn assert_owner_only(root: &Path) {
     let keys = SECRETS.map(|name| root.join("keys").join(name));
     let logs = [1, 2, 3].map(|id| root.join(format!("{id}.audit")));
     let data = [1, 2, 3].map(|id| root.join(format!("data{id}")));
@@ -161,21 +164,21 @@ async fn operate(operator: &mut Operator) {
 }
 
 /// The beginning of each file that a node reads again: what it says of that does not repeat it.
-async fn cut(operator: &Operator, node: &Node) {
+async fn trigger_reload_errors(operator: &Operator, node: &Node) {
     let files = ["node.key", "cluster.secret"].map(|name| operator.keys.join(name));
     let whole = files.each_ref().map(|path| fs::read(path).unwrap());
     for (path, bytes) in files.iter().zip(&whole) {
         fs::write(path, &bytes[..bytes.len() / 4]).unwrap();
     }
     let told = "certificate or secret stays as it was";
-    node.wait_until_said(told, files.len()).await;
+    node.wait_until_logged(told, files.len()).await;
     for (path, bytes) in files.iter().zip(&whole) {
         fs::write(path, bytes).unwrap();
     }
 }
 
 #[tokio::test]
-async fn no_secret_is_in_anything_that_a_cluster_writes_whatever_goes_wrong() {
+async fn secrets_do_not_leak_into_output_or_files() {
     let guard = tempfile::tempdir().unwrap();
     let (nodes, mut operator) = start(guard.path()).await;
     let ready = ["wait", "--ready", "--members", "3"];
@@ -189,12 +192,14 @@ async fn no_secret_is_in_anything_that_a_cluster_writes_whatever_goes_wrong() {
     // Where somebody writes a secret into a path, it is in the answer to him at most.
     let admin = fs::read_to_string(operator.keys.join("admin.token")).unwrap();
     let token = format!("/v1/tokens/{}", admin.trim());
-    let metrics = operator.ask(admin.trim(), "GET", "/metrics").await;
-    let refused = operator.ask("x", "DELETE", &token).await;
-    cut(&operator, &nodes[0]).await;
+    let metrics = operator.request(admin.trim(), "GET", "/metrics").await;
+    let refused = operator.request("x", "DELETE", &token).await;
+    trigger_reload_errors(&operator, &nodes[0]).await;
     for node in &nodes {
         let path = format!("/proc/{}/cmdline", node.child.id().unwrap());
-        operator.heard.push((path.clone(), fs::read(path).unwrap()));
+        operator
+            .outputs
+            .push((path.clone(), fs::read(path).unwrap()));
     }
     for node in nodes {
         assert!(node.terminate().await.success());
@@ -202,13 +207,13 @@ async fn no_secret_is_in_anything_that_a_cluster_writes_whatever_goes_wrong() {
 
     assert_eq!(metrics, "HTTP/1.1 200 OK");
     assert_eq!(refused, "HTTP/1.1 401 Unauthorized");
-    assert_nobody_elses(guard.path());
-    let files = tree(guard.path())
+    assert_owner_only(guard.path());
+    let files = read_tree(guard.path())
         .into_iter()
         .map(|(path, (_, bytes))| (path, bytes));
     let (kept, written): (Vec<_>, Vec<_>) =
         files.partition(|(path, _)| path.starts_with(&operator.keys));
-    let found = kept.iter().map(|(_, bytes)| secrets.shown(bytes).len());
+    let found = kept.iter().map(|(_, bytes)| secrets.leaked_in(bytes).len());
     assert_eq!(
         found.sum::<usize>(),
         SECRETS.len(),
@@ -217,15 +222,15 @@ async fn no_secret_is_in_anything_that_a_cluster_writes_whatever_goes_wrong() {
     let written = written
         .into_iter()
         .map(|(path, bytes)| (path.display().to_string(), bytes));
-    for (what, bytes) in written.chain(operator.heard) {
-        assert_eq!(secrets.shown(&bytes), [""; 0], "{what}");
+    for (what, bytes) in written.chain(operator.outputs) {
+        assert_eq!(secrets.leaked_in(&bytes), [""; 0], "{what}");
     }
 }
 
 #[test]
-fn a_secret_is_found_by_any_of_its_lines_and_as_a_list_of_bytes() {
+fn leak_check_finds_single_lines_and_byte_lists() {
     let key = "-----BEGIN PRIVATE KEY-----\nMIGHAgEA\nOhRANCAA\n-----END PRIVATE KEY-----\n";
-    let secrets = Secrets(BTreeMap::from([("key", spellings(key))]));
+    let secrets = Secrets(BTreeMap::from([("key", encodings(key))]));
     let list = format!("Files {{ key: {:?} }}", key.as_bytes());
     for (written, is_found) in [
         ("\0\u{1}MIGHAgEA\0", true),
@@ -234,7 +239,7 @@ fn a_secret_is_found_by_any_of_its_lines_and_as_a_list_of_bytes() {
         ("-----BEGIN PRIVATE KEY-----", false),
         ("MIGHAgE OhRANCA", false),
     ] {
-        let shown = secrets.shown(written.as_bytes());
+        let shown = secrets.leaked_in(written.as_bytes());
         assert_eq!(!shown.is_empty(), is_found, "{written}");
     }
 }

@@ -5,8 +5,8 @@ use std::ops::Range;
 use serde_json::{Value, json};
 
 use crate::cli::highwater;
-use crate::node::{Node, serve, wait_until_ready, with};
-use crate::world::{Answer, send};
+use crate::node::{Node, serve_args, wait_until_ready, with_args};
+use crate::world::{HttpResponse, send};
 
 /// The table size at which auto-create raises the feature level.
 const LARGE: u32 = 100_000;
@@ -49,13 +49,13 @@ impl Server {
             assert!(node.terminate().await.success());
         }
         let (data, admin) = (self.directory.path().join("data"), self.path("admin"));
-        let arguments = with(
-            serve(&data),
+        let arguments = with_args(
+            serve_args(&data),
             &["--auto-create", "--admin-token-file", &admin],
         );
         self.node = Some(Node::start(
             self.path("log").as_ref(),
-            with(arguments, options),
+            with_args(arguments, options),
         ));
         self.url = wait_until_ready(&data).await;
     }
@@ -67,7 +67,7 @@ impl Server {
         said.out
     }
 
-    async fn request(&self, token: &str, method: &str, path: &str, body: &str) -> Answer {
+    async fn request(&self, token: &str, method: &str, path: &str, body: &str) -> HttpResponse {
         let secret = std::fs::read_to_string(self.path(token)).unwrap();
         let header = format!("Authorization: Bearer {}", secret.trim());
         send(
@@ -80,7 +80,7 @@ impl Server {
     }
 
     /// Leases from the sequences with these numbers as names.
-    async fn lease(&self, token: &str, names: Range<u32>) -> Answer {
+    async fn lease(&self, token: &str, names: Range<u32>) -> HttpResponse {
         let parts: Value = names
             .map(|name| json!({"sequence": name.to_string()}))
             .collect();

@@ -6,21 +6,21 @@ use std::path::Path;
 
 use tokio::process::Command;
 
-use crate::node::{Node, ended, serve, started, wait_until_ready, words};
+use crate::node::{Node, highwater_command, os_args, run_to_exit, serve_args, wait_until_ready};
 use crate::world::send;
 
 /// Where a switch stands, and how.
 #[derive(Debug, Clone, Copy, Default)]
-struct Told {
+struct OptionSources {
     flag: Option<&'static str>,
     environment: Option<(&'static str, &'static str)>,
     file: Option<&'static str>,
 }
 
-impl Told {
+impl OptionSources {
     /// A node that is told so.
-    fn node(self, scratch: &Path, arguments: Vec<OsString>) -> Command {
-        let mut command = started(arguments);
+    fn command(self, scratch: &Path, arguments: Vec<OsString>) -> Command {
+        let mut command = highwater_command(arguments);
         command.args(self.flag).envs(self.environment);
         if let Some(text) = self.file {
             let file = scratch.join("settings.toml");
@@ -32,40 +32,40 @@ impl Told {
 }
 
 /// Every way to tell a switch, and whether it is on then.
-fn ways(
+fn precedence_cases(
     [flag, on, off]: [&'static str; 3],
     variable: &'static str,
     [file_on, file_off]: [&'static str; 2],
-) -> [(Told, bool); 10] {
-    let told = |flag, environment: Option<&'static str>, file| Told {
+) -> [(OptionSources, bool); 10] {
+    let sources = |flag, environment: Option<&'static str>, file| OptionSources {
         flag,
         environment: environment.map(|value| (variable, value)),
         file,
     };
     [
-        (told(None, None, None), false),
-        (told(Some(flag), None, None), true),
-        (told(None, Some("true"), None), true),
-        (told(None, Some("false"), None), false),
-        (told(None, None, Some(file_on)), true),
-        (told(None, None, Some(file_off)), false),
-        (told(None, Some("false"), Some(file_on)), false),
-        (told(None, Some("true"), Some(file_off)), true),
-        (told(Some(on), Some("false"), Some(file_off)), true),
-        (told(Some(off), Some("true"), Some(file_on)), false),
+        (sources(None, None, None), false),
+        (sources(Some(flag), None, None), true),
+        (sources(None, Some("true"), None), true),
+        (sources(None, Some("false"), None), false),
+        (sources(None, None, Some(file_on)), true),
+        (sources(None, None, Some(file_off)), false),
+        (sources(None, Some("false"), Some(file_on)), false),
+        (sources(None, Some("true"), Some(file_off)), true),
+        (sources(Some(on), Some("false"), Some(file_off)), true),
+        (sources(Some(off), Some("true"), Some(file_on)), false),
     ]
 }
 
 #[tokio::test]
-async fn a_lease_creates_where_flag_environment_or_file_say_so_and_the_first_of_them_counts() {
-    for (told, creates) in ways(
+async fn auto_create_follows_config_precedence() {
+    for (sources, creates) in precedence_cases(
         ["--auto-create", "--auto-create=true", "--auto-create=false"],
         "HIGHWATER_AUTO_CREATE",
         ["auto_create = true", "auto_create = false"],
     ) {
         let guard = tempfile::tempdir().unwrap();
         let (data_dir, stderr) = (guard.path().join("data"), guard.path().join("log"));
-        let mut command = told.node(guard.path(), serve(&data_dir));
+        let mut command = sources.command(guard.path(), serve_args(&data_dir));
         command.stderr(fs::File::create(&stderr).unwrap());
         let child = command.spawn().unwrap();
         let node = Node { child, stderr };
@@ -77,15 +77,15 @@ async fn a_lease_creates_where_flag_environment_or_file_say_so_and_the_first_of_
 
         let status = if creates { 201 } else { 404 };
         for answer in [one, several] {
-            assert_eq!(answer.status, status, "{told:?}: {}", answer.text);
+            assert_eq!(answer.status, status, "{sources:?}: {}", answer.text);
         }
         node.kill().await;
     }
 }
 
 #[tokio::test]
-async fn strangers_are_listened_to_where_the_first_of_flag_environment_and_file_says_so() {
-    for (told, insecure) in ways(
+async fn insecure_follows_config_precedence() {
+    for (sources, insecure) in precedence_cases(
         ["--insecure", "--insecure=true", "--insecure=false"],
         "HIGHWATER_INSECURE",
         ["insecure = true", "insecure = false"],
@@ -93,10 +93,10 @@ async fn strangers_are_listened_to_where_the_first_of_flag_environment_and_file_
         let guard = tempfile::tempdir().unwrap();
         // An address of no machine: nothing ever listens there.
         let arguments = ["serve", "--listen", "192.0.2.1:7101", "--data-dir"];
-        let mut arguments = words(&arguments);
+        let mut arguments = os_args(&arguments);
         arguments.push(guard.path().join("data").into());
 
-        let output = ended(told.node(guard.path(), arguments)).await;
+        let output = run_to_exit(sources.command(guard.path(), arguments)).await;
 
         let said = String::from_utf8(output.stderr).unwrap();
         let (exit, text) = if insecure {
@@ -104,7 +104,7 @@ async fn strangers_are_listened_to_where_the_first_of_flag_environment_and_file_
         } else {
             (2, "is not loopback, and nothing protects it")
         };
-        assert_eq!(output.status.code(), Some(exit), "{told:?}: {said}");
-        assert!(said.contains(text), "{told:?}: {said}");
+        assert_eq!(output.status.code(), Some(exit), "{sources:?}: {said}");
+        assert!(said.contains(text), "{sources:?}: {said}");
     }
 }

@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::cli::highwater;
-use crate::node::{Node, serve, started, wait_until, wait_until_ready};
-use crate::terminal::shown;
-use crate::world::{PATIENCE, program};
+use crate::node::{Node, highwater_command, serve_args, wait_until, wait_until_ready};
+use crate::terminal::capture_terminal_output;
+use crate::world::{WAIT_TIMEOUT, program};
 
 #[tokio::test]
-async fn ids_are_given_one_a_line_and_a_call_is_one_lease() {
+async fn next_prints_one_id_per_line_from_one_lease() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
-    let _node = Node::start(&directory.path().join("log"), serve(&data_dir));
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
     let run = |words: &str| {
         let words: Vec<&str> = words.split(' ').chain(["--url", &url]).collect();
@@ -64,7 +64,7 @@ fn bash(script: &str, url: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_wait_ends_when_the_cluster_is_ready_and_says_what_is_missing_where_it_is_not() {
+async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
@@ -79,14 +79,14 @@ async fn a_wait_ends_when_the_cluster_is_ready_and_says_what_is_missing_where_it
     })
     .await;
     let alone = highwater(&[&alone[..], &["--timeout", "1s"]].concat());
-    let mut waiting = started(["wait", "--ready", "--members", "3", "--url", &urls]);
+    let mut waiting = highwater_command(["wait", "--ready", "--members", "3", "--url", &urls]);
     let waiting = waiting.spawn().unwrap();
     cluster.start(&[2, 3]).unwrap();
-    let waited = timeout(PATIENCE, waiting.wait_with_output()).await;
+    let waited = timeout(WAIT_TIMEOUT, waiting.wait_with_output()).await;
     let waited = waited.expect("it ends by itself").unwrap();
     let json = wait(&["--members", "3", "--json"]);
     cluster.kill(&[3]).await.unwrap();
-    cluster.leader(PATIENCE).await.unwrap();
+    cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let majority = wait(&[]);
     let three = wait(&["--members", "3", "--timeout", "300ms"]);
     let three_json = wait(&["--members", "3", "--timeout", "300ms", "--json"]);
@@ -131,7 +131,7 @@ async fn a_wait_ends_when_the_cluster_is_ready_and_says_what_is_missing_where_it
 }
 
 #[test]
-fn a_wait_has_to_be_told_for_what() {
+fn wait_requires_a_condition() {
     let said = highwater(&["wait"]);
 
     assert_eq!(said.exit, 2);
@@ -139,7 +139,7 @@ fn a_wait_has_to_be_told_for_what() {
 }
 
 /// The words that bash offers for the last of these.
-fn completed(words: &str) -> Vec<String> {
+fn completions(words: &str) -> Vec<String> {
     let count = words.split(' ').count() - 1;
     let last = words.rsplit(' ').next().unwrap();
     let before = words.rsplit(' ').nth(1).unwrap();
@@ -152,15 +152,15 @@ fn completed(words: &str) -> Vec<String> {
 }
 
 #[test]
-fn bash_completes_verbs_and_flags() {
-    assert_eq!(completed("highwater le"), ["lease"]);
-    assert_eq!(completed("highwater sequence ad"), ["advance"]);
-    assert_eq!(completed("highwater wait --re"), ["--ready"]);
-    assert_eq!(completed("highwater completions zs"), ["zsh"]);
+fn bash_completes_subcommands_and_flags() {
+    assert_eq!(completions("highwater le"), ["lease"]);
+    assert_eq!(completions("highwater sequence ad"), ["advance"]);
+    assert_eq!(completions("highwater wait --re"), ["--ready"]);
+    assert_eq!(completions("highwater completions zs"), ["zsh"]);
 }
 
 #[test]
-fn every_shell_has_its_completions_also_as_json() {
+fn completions_are_printed_as_script_or_json() {
     for (shell, begins) in [
         ("bash", "_highwater() {"),
         ("zsh", "#compdef highwater"),
@@ -181,7 +181,7 @@ fn every_shell_has_its_completions_also_as_json() {
 }
 
 /// What a terminal shows of these commands, one after another.
-pub(crate) async fn on_a_terminal(commands: &[&str], environment: &[(&str, &str)]) -> String {
+pub(crate) async fn run_on_terminal(commands: &[&str], environment: &[(&str, &str)]) -> String {
     let binary = env!("CARGO_BIN_EXE_highwater");
     let commands = commands.iter().map(|words| format!("{binary} {words}"));
     let mut shell = Command::new("sh");
@@ -190,19 +190,19 @@ pub(crate) async fn on_a_terminal(commands: &[&str], environment: &[(&str, &str)
         .env_remove("NO_COLOR")
         .env("TERM", "xterm")
         .envs(environment.iter().copied());
-    shown(shell).await.0
+    capture_terminal_output(shell).await.0
 }
 
 #[tokio::test]
-async fn only_a_terminal_that_is_not_told_otherwise_is_shown_colours() {
+async fn color_is_used_only_on_terminal_unless_disabled() {
     let port = ClaimedPort::claim(1).unwrap().remove(0);
     let url = format!("http://{}", port.address());
 
     let lease = format!("lease photos --timeout 50ms --url {url}");
     let commands = [&lease, "lease --help"];
-    let coloured = on_a_terminal(&commands, &[]).await;
-    let no_color = on_a_terminal(&commands, &[("NO_COLOR", "1")]).await;
-    let dumb = on_a_terminal(&commands, &[("TERM", "dumb"), ("CI", "true")]).await;
+    let coloured = run_on_terminal(&commands, &[]).await;
+    let no_color = run_on_terminal(&commands, &[("NO_COLOR", "1")]).await;
+    let dumb = run_on_terminal(&commands, &[("TERM", "dumb"), ("CI", "true")]).await;
     let piped = highwater(&["lease", "photos", "--timeout", "50ms", "--url", &url]);
 
     assert!(
@@ -219,15 +219,15 @@ async fn only_a_terminal_that_is_not_told_otherwise_is_shown_colours() {
 }
 
 #[tokio::test]
-async fn a_terminal_is_told_what_is_waited_for_over_the_line_of_before() {
+async fn wait_updates_status_line_on_terminal() {
     let port = ClaimedPort::claim(1).unwrap().remove(0);
     let wait = format!(
         "wait --ready --timeout 300ms --url http://{}",
         port.address()
     );
 
-    let watched = on_a_terminal(&[&wait], &[]).await;
-    let dumb = on_a_terminal(&[&wait], &[("TERM", "dumb")]).await;
+    let watched = run_on_terminal(&[&wait], &[]).await;
+    let dumb = run_on_terminal(&[&wait], &[("TERM", "dumb")]).await;
     let piped = highwater(&wait.split(' ').collect::<Vec<_>>());
 
     let line = format!(
@@ -248,7 +248,7 @@ async fn a_terminal_is_told_what_is_waited_for_over_the_line_of_before() {
 }
 
 #[tokio::test]
-async fn who_watches_a_history_being_judged_is_told_how_far_it_is() {
+async fn verify_shows_progress_on_terminal() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("history.ndjson");
     let line = |number: u64| {
@@ -261,7 +261,7 @@ async fn who_watches_a_history_being_judged_is_told_how_far_it_is() {
     };
     std::fs::write(&file, (1..=20_500).map(line).collect::<String>()).unwrap();
 
-    let watched = on_a_terminal(&[&format!("verify {}", file.display())], &[]).await;
+    let watched = run_on_terminal(&[&format!("verify {}", file.display())], &[]).await;
 
     let begins = "\r10000 lines\x1b[K\r20000 lines\x1b[K\r\x1b[Kholds\r\n";
     assert!(watched.starts_with(begins), "{watched:?}");

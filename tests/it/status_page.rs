@@ -8,22 +8,22 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::browser::Page;
-use crate::world::{self, PATIENCE, program, sequence};
+use crate::world::{self, WAIT_TIMEOUT, create_sequence, program};
 
 /// Three nodes with these settings. A browser beside them takes much of a small machine, so they have more patience with one another.
-async fn started(directory: &Path, settings: &[&str]) -> LocalCluster {
+async fn start_cluster(directory: &Path, settings: &[&str]) -> LocalCluster {
     let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program()).unwrap();
     cluster.serve_with(&[settings, &["--heartbeat-ms", "200"]].concat());
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     cluster
 }
 
 #[tokio::test]
-async fn an_operator_sees_who_leads_what_changes_and_goes_on_when_the_node_dies() {
+async fn page_shows_live_state_and_fails_over() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = started(directory.path(), &[]).await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let mut cluster = start_cluster(directory.path(), &[]).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let own = leader % 3 + 1;
     let mut page = Page::open(&cluster.url(own).unwrap()).await;
 
@@ -44,7 +44,7 @@ async fn an_operator_sees_who_leads_what_changes_and_goes_on_when_the_node_dies(
     );
 
     // What others do is seen here.
-    let albums = sequence(&cluster, "albums").await;
+    let albums = create_sequence(&cluster, "albums").await;
     page.wait_for("#sequences", |text| text.contains("albums"))
         .await;
     let client = world::client(&cluster);
@@ -72,12 +72,12 @@ async fn an_operator_sees_who_leads_what_changes_and_goes_on_when_the_node_dies(
         text.contains(&format!("{leads} does not answer"))
     })
     .await;
-    assert_eq!(page.complaints, [Value::Null; 0]);
-    assert_strict(&mut page).await;
+    assert_eq!(page.errors, [Value::Null; 0]);
+    assert_csp_enforced(&mut page).await;
 
     // Its own node dies: another member's page is there instead.
     cluster.start(&[leader]).unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     page.wait_for("#loss .answer", |text| text == "Yes, one")
         .await;
     cluster.kill(&[own]).await.unwrap();
@@ -90,11 +90,11 @@ async fn an_operator_sees_who_leads_what_changes_and_goes_on_when_the_node_dies(
 }
 
 #[tokio::test]
-async fn a_cluster_with_tokens_shows_nothing_before_one_is_given_and_the_tab_keeps_it() {
+async fn page_requires_token_and_keeps_it_only_in_tab() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("admin.token");
     let asks_for_tokens = ["--admin-token-file", file.to_str().unwrap()];
-    let cluster = started(directory.path(), &asks_for_tokens).await;
+    let cluster = start_cluster(directory.path(), &asks_for_tokens).await;
     let token = std::fs::read_to_string(&file).unwrap();
 
     let mut page = Page::open(&cluster.urls()[0]).await;
@@ -116,11 +116,11 @@ async fn a_cluster_with_tokens_shows_nothing_before_one_is_given_and_the_tab_kee
 }
 
 /// What the page did not come with does not run there, and whoever looks for complaints hears of it.
-async fn assert_strict(page: &mut Page) {
+async fn assert_csp_enforced(page: &mut Page) {
     let script = "const script = document.createElement('script'); script.textContent = 'ran = 1'; \
         document.body.append(script); document.body.setAttribute('style', 'color: red'); typeof ran";
 
     assert_eq!(page.run(script).await, "undefined");
     page.run("0").await;
-    assert_eq!(page.complaints.len(), 2, "{:?}", page.complaints);
+    assert_eq!(page.errors.len(), 2, "{:?}", page.errors);
 }

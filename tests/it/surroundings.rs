@@ -13,31 +13,32 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::inspect::inspected;
+use crate::inspect::inspect_json;
 use crate::node::{
-    Node, Refusal, assert_refused, assert_unchanged, cluster_file, copy_tree, ended, lease, made,
-    member, misuse, serve, started, started_by, tree, trouble, wait_until, wait_until_ready, with,
-    words,
+    ExpectedFailure, Node, assert_fails_with, assert_unchanged, cluster_file, copy_tree,
+    highwater_command, lease_photos, member_args, os_args, populated_data_dir, read_tree,
+    run_to_exit, runtime_failure, serve_args, usage_failure, wait_until, wait_until_ready,
+    with_args, wrapped_command,
 };
-use crate::world::{PATIENCE, send, three_nodes, wait_until_one_ends};
+use crate::world::{WAIT_TIMEOUT, send, three_nodes, wait_for_node_exit};
 
-const WAY_OUT: &str =
+const RECOVERY_HINT: &str =
     "put the whole directory back as it last was, or replace the node by a new one";
 
 // --- the data directory
 
 #[tokio::test]
-async fn a_missing_directory_is_made_with_all_above_it() {
+async fn missing_directory_is_created_with_parents() {
     let directory = tempfile::tempdir().unwrap();
 
-    let data_dir = made(directory.path(), "some/where/else").await;
+    let data_dir = populated_data_dir(directory.path(), "some/where/else").await;
 
     assert!(data_dir.join("identity").is_file());
 }
 
 // spacejam/sled#823: an operator's mistake is told by name, and is no panic.
 #[tokio::test]
-async fn what_is_no_directory_is_refused_by_name() {
+async fn non_directory_path_is_rejected() {
     let guard = tempfile::tempdir().unwrap();
     let (file, link) = (guard.path().join("file"), guard.path().join("link"));
     fs::write(&file, "mine").unwrap();
@@ -46,7 +47,7 @@ async fn what_is_no_directory_is_refused_by_name() {
     fs::write(&two_lines, "mine").unwrap();
     let target = guard.path().join("not-mounted");
     symlink(&target, &link).unwrap();
-    let before = tree(guard.path());
+    let before = read_tree(guard.path());
 
     let no_directory = |path: &Path| {
         let path = path.display().to_string().replace('\n', " ");
@@ -64,8 +65,12 @@ async fn what_is_no_directory_is_refused_by_name() {
         (link.clone(), leads_nowhere.clone()),
         (link.join("below/it"), leads_nowhere),
     ] {
-        let refusal = trouble("directory_refused", line);
-        assert_refused(|more| started(with(serve(&data_dir), more)), &refusal).await;
+        let refusal = runtime_failure("directory_refused", line);
+        assert_fails_with(
+            |more| highwater_command(with_args(serve_args(&data_dir), more)),
+            &refusal,
+        )
+        .await;
         assert_unchanged(guard.path(), &before);
     }
 }
@@ -81,9 +86,9 @@ fn without_capabilities() -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_the_nodes_user_may_not_use_is_refused_by_name() {
+async fn permission_error_names_the_path() {
     let guard = tempfile::tempdir().unwrap();
-    let whole = made(guard.path(), "whole").await;
+    let whole = populated_data_dir(guard.path(), "whole").await;
     let user = "give it to the user that runs this node: Permission denied (os error 13)";
 
     // What of a copy may not be used, by which permissions, with which data directory, and what is said of which path.
@@ -105,20 +110,20 @@ async fn what_the_nodes_user_may_not_use_is_refused_by_name() {
     ] {
         let copy = tempfile::tempdir().unwrap();
         copy_tree(&whole, &copy.path().join("data"));
-        let before = tree(copy.path());
+        let before = read_tree(copy.path());
         let restricted = copy.path().join(restricted);
         let allowed = fs::metadata(&restricted).unwrap().permissions();
         fs::set_permissions(&restricted, Permissions::from_mode(mode)).unwrap();
 
         let path = copy.path().join(refused);
-        let refusal = trouble(
+        let refusal = runtime_failure(
             "directory_refused",
             format!("cannot {what} {}: {user}", path.display()),
         );
-        let arguments = serve(&copy.path().join(data_dir));
+        let arguments = serve_args(&copy.path().join(data_dir));
         let wrapper = without_capabilities();
-        assert_refused(
-            |more| started_by(&wrapper, with(arguments.clone(), more)),
+        assert_fails_with(
+            |more| wrapped_command(&wrapper, with_args(arguments.clone(), more)),
             &refusal,
         )
         .await;
@@ -155,10 +160,10 @@ fn on_read_only_disk(directory: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_read_only_disk_is_refused_by_name() {
+async fn read_only_file_system_is_rejected() {
     let guard = tempfile::tempdir().unwrap();
-    let data_dir = made(guard.path(), "data").await;
-    let before = tree(guard.path());
+    let data_dir = populated_data_dir(guard.path(), "data").await;
+    let before = read_tree(guard.path());
     let advice = "mount its disk for writing, or choose another data directory: Read-only file system (os error 30)";
 
     for (data_dir, what) in [
@@ -166,19 +171,20 @@ async fn a_read_only_disk_is_refused_by_name() {
         (guard.path().join("new/data"), "create the data directory"),
     ] {
         let line = format!("cannot {what} {}: {advice}", data_dir.display());
-        let refusal = trouble("directory_refused", line);
+        let refusal = runtime_failure("directory_refused", line);
         let wrapper = on_read_only_disk(guard.path());
-        let command = |more: &[&str]| started_by(&wrapper, with(serve(&data_dir), more));
-        assert_refused(command, &refusal).await;
+        let command =
+            |more: &[&str]| wrapped_command(&wrapper, with_args(serve_args(&data_dir), more));
+        assert_fails_with(command, &refusal).await;
         assert_unchanged(guard.path(), &before);
     }
 }
 
 #[tokio::test]
-async fn a_directory_of_another_node_or_cluster_is_refused_and_left_alone() {
+async fn directory_of_other_node_or_cluster_is_rejected_unchanged() {
     let guard = tempfile::tempdir().unwrap();
-    let own = made(guard.path(), "own").await;
-    let other = made(guard.path(), "other").await;
+    let own = populated_data_dir(guard.path(), "own").await;
+    let other = populated_data_dir(guard.path(), "other").await;
     let file = guard.path().join("cluster.toml");
     let _ports = cluster_file(&file, &[1, 2, 3]);
     let mixed = guard.path().join("mixed");
@@ -186,11 +192,11 @@ async fn a_directory_of_another_node_or_cluster_is_refused_and_left_alone() {
     fs::copy(other.join("superblock"), mixed.join("superblock")).unwrap();
     // The store of one directory beside the identity of another, which is in no cluster yet.
     let unformed = guard.path().join("unformed");
-    let node = Node::start(&guard.path().join("log"), member(&file, 1, &unformed));
-    node.wait_until_said("waiting for a member", 2).await;
+    let node = Node::start(&guard.path().join("log"), member_args(&file, 1, &unformed));
+    node.wait_until_logged("waiting for a member", 2).await;
     node.kill().await;
     let incarnation_of = |dir: &Path| {
-        let identity = &inspected(dir)["identity"];
+        let identity = &inspect_json(dir)["identity"];
         identity["incarnation"].as_str().unwrap().to_owned()
     };
     let new = incarnation_of(&unformed);
@@ -198,7 +204,7 @@ async fn a_directory_of_another_node_or_cluster_is_refused_and_left_alone() {
     copy_tree(&own, &unformed);
     fs::write(unformed.join("identity"), identity).unwrap();
     let cluster_of = |dir: &Path| {
-        inspected(dir)["identity"]["cluster"]
+        inspect_json(dir)["identity"]["cluster"]
             .as_str()
             .unwrap()
             .to_owned()
@@ -208,43 +214,43 @@ async fn a_directory_of_another_node_or_cluster_is_refused_and_left_alone() {
     let unformed_superblock = unformed.join("superblock");
     for (arguments, data_dir, code, line) in [
         (
-            member(&file, 2, &own),
+            member_args(&file, 2, &own),
             &own,
             "cluster_refused",
             "this directory belongs to node 1, not to node 2: start it as before, with --node 1 or --join, or give node 2 its own directory"
                 .to_owned(),
         ),
         (
-            serve(&mixed),
+            serve_args(&mixed),
             &mixed,
             "directory_refused",
             format!(
-                "{} belongs to another cluster ({}) than the identity file beside it ({}): {WAY_OUT}",
+                "{} belongs to another cluster ({}) than the identity file beside it ({}): {RECOVERY_HINT}",
                 superblock.display(),
                 cluster_of(&other),
                 cluster_of(&own)
             ),
         ),
         (
-            serve(&unformed),
+            serve_args(&unformed),
             &unformed,
             "directory_refused",
             format!(
-                "{} belongs to another incarnation ({}) than the identity file beside it ({new}): {WAY_OUT}",
+                "{} belongs to another incarnation ({}) than the identity file beside it ({new}): {RECOVERY_HINT}",
                 unformed_superblock.display(),
                 incarnation_of(&own)
             ),
         ),
     ] {
-        let before = tree(data_dir);
-        let refusal = trouble(code, line);
-        assert_refused(|more| started(with(arguments.clone(), more)), &refusal).await;
+        let before = read_tree(data_dir);
+        let refusal = runtime_failure(code, line);
+        assert_fails_with(|more| highwater_command(with_args(arguments.clone(), more)), &refusal).await;
         assert_unchanged(data_dir, &before);
     }
 }
 
 /// The same frame, in the version after its own: the last byte of its mark raised, and the checksum made right.
-fn raised(frame: &[u8], mark_length: usize) -> Vec<u8> {
+fn with_next_version(frame: &[u8], mark_length: usize) -> Vec<u8> {
     let (mark, rest) = frame.split_at(mark_length);
     let mut mark = mark.to_vec();
     *mark.last_mut().unwrap() += 1;
@@ -270,9 +276,9 @@ fn contents(database: &sled::Db) -> Vec<(sled::IVec, sled::IVec)> {
 
 // databendlabs/databend#19794: an older version never touches what a newer one wrote.
 #[tokio::test]
-async fn a_directory_of_a_newer_format_is_refused_and_left_alone() {
+async fn newer_format_is_rejected_unchanged() {
     let guard = tempfile::tempdir().unwrap();
-    let whole = made(guard.path(), "whole").await;
+    let whole = populated_data_dir(guard.path(), "whole").await;
 
     for newer in ["identity", "superblock", "log", "meta"] {
         let data_dir = guard.path().join(newer);
@@ -286,26 +292,30 @@ async fn a_directory_of_a_newer_format_is_refused_and_left_alone() {
             let database = database(&data_dir);
             let tree = database.open_tree(newer).unwrap();
             let (key, value) = tree.last().unwrap().unwrap();
-            tree.insert(key, raised(&value, 1)).unwrap();
+            tree.insert(key, with_next_version(&value, 1)).unwrap();
             database.flush().unwrap();
             before = contents(&database);
         } else {
             let bytes = fs::read(&file).unwrap();
             let (frame, rest) = bytes.split_at(bytes.len().min(4096));
-            fs::write(&file, [&raised(frame, 8), rest].concat()).unwrap();
+            fs::write(&file, [&with_next_version(frame, 8), rest].concat()).unwrap();
         }
-        let files = tree(&data_dir);
+        let files = read_tree(&data_dir);
 
         let line = format!(
-            "{} was written by a later version: start that version, or {WAY_OUT}",
+            "{} was written by a later version: start that version, or {RECOVERY_HINT}",
             file.display()
         );
-        let refusal = trouble("directory_refused", line);
-        assert_refused(|more| started(with(serve(&data_dir), more)), &refusal).await;
+        let refusal = runtime_failure("directory_refused", line);
+        assert_fails_with(
+            |more| highwater_command(with_args(serve_args(&data_dir), more)),
+            &refusal,
+        )
+        .await;
 
         // sled notes for itself that it was opened.
         let outside = |(path, _): &(PathBuf, _)| !file.is_dir() || !path.starts_with(&file);
-        let after = tree(&data_dir);
+        let after = read_tree(&data_dir);
         assert!(
             after
                 .into_iter()
@@ -319,32 +329,36 @@ async fn a_directory_of_a_newer_format_is_refused_and_left_alone() {
 }
 
 #[tokio::test]
-async fn a_directory_in_use_is_refused_and_its_node_goes_on() {
+async fn directory_in_use_is_rejected_and_its_node_unaffected() {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = guard.path().join("data");
-    let node = Node::start(&guard.path().join("log"), serve(&data_dir));
+    let node = Node::start(&guard.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
-    let before = lease(std::slice::from_ref(&url)).await;
+    let before = lease_photos(std::slice::from_ref(&url)).await;
 
     let line = format!(
         "{} is in use by another process: stop it, or choose another data directory",
         data_dir.display()
     );
-    let refusal = trouble("directory_refused", line);
-    assert_refused(|more| started(with(serve(&data_dir), more)), &refusal).await;
+    let refusal = runtime_failure("directory_refused", line);
+    assert_fails_with(
+        |more| highwater_command(with_args(serve_args(&data_dir), more)),
+        &refusal,
+    )
+    .await;
 
     assert_eq!(wait_until_ready(&data_dir).await, url);
-    assert_eq!(lease(&[url]).await.first(), before.last() + 1);
+    assert_eq!(lease_photos(&[url]).await.first(), before.last() + 1);
     assert!(node.terminate().await.success());
 }
 
 #[tokio::test]
-async fn a_directory_of_another_cluster_is_refused_by_those_of_the_cluster_file() {
+async fn foreign_directory_is_rejected_when_peers_are_running() {
     let guard = tempfile::tempdir().unwrap();
-    let foreign = made(guard.path(), "foreign").await;
+    let foreign = populated_data_dir(guard.path(), "foreign").await;
     let mut cluster = three_nodes(guard.path()).await;
-    lease(&cluster.urls()).await;
-    let own = inspected(&foreign)["identity"]["cluster"]
+    lease_photos(&cluster.urls()).await;
+    let own = inspect_json(&foreign)["identity"]["cluster"]
         .as_str()
         .unwrap()
         .to_owned();
@@ -354,7 +368,7 @@ async fn a_directory_of_another_cluster_is_refused_by_those_of_the_cluster_file(
     let data_dir = cluster.data_dir(1).unwrap().to_path_buf();
     fs::remove_dir_all(&data_dir).unwrap();
     copy_tree(&foreign, &data_dir);
-    let before = tree(&data_dir);
+    let before = read_tree(&data_dir);
     let log = guard.path().join("node-1.log");
     fs::write(&log, "").unwrap();
 
@@ -380,17 +394,17 @@ async fn a_directory_of_another_cluster_is_refused_by_those_of_the_cluster_file(
     );
     assert_unchanged(&data_dir, &before);
     // Two of three go on.
-    lease(&cluster.urls()[1..]).await;
+    lease_photos(&cluster.urls()[1..]).await;
 }
 
 #[tokio::test]
-async fn a_directory_of_another_cluster_is_refused_also_where_the_others_come_later() {
+async fn foreign_directory_is_rejected_when_peers_start_later() {
     let guard = tempfile::tempdir().unwrap();
-    let foreign = made(guard.path(), "foreign").await;
+    let foreign = populated_data_dir(guard.path(), "foreign").await;
     fs::remove_file(foreign.join("ready.json")).unwrap();
     let mut cluster = three_nodes(guard.path()).await;
-    lease(&cluster.urls()).await;
-    cluster.stop_all(PATIENCE).await.unwrap();
+    lease_photos(&cluster.urls()).await;
+    cluster.stop_all(WAIT_TIMEOUT).await.unwrap();
     let data_dir = cluster.data_dir(1).unwrap().to_path_buf();
     fs::remove_dir_all(&data_dir).unwrap();
     copy_tree(&foreign, &data_dir);
@@ -399,12 +413,12 @@ async fn a_directory_of_another_cluster_is_refused_also_where_the_others_come_la
     cluster.start(&[1]).unwrap();
     wait_until_ready(&data_dir).await;
     cluster.start(&[2, 3]).unwrap();
-    let ended = wait_until_one_ends(&mut cluster).await;
+    let ended = wait_for_node_exit(&mut cluster).await;
 
     assert_eq!((ended.node, ended.code), (1, Some(1)), "{ended:?}");
     let line = "but the nodes in the cluster file to cluster";
     assert!(ended.last_line.contains(line), "{ended:?}");
-    lease(&cluster.urls()[1..]).await;
+    lease_photos(&cluster.urls()[1..]).await;
 }
 
 async fn wait_until_died(cluster: &mut LocalCluster) -> HarnessError {
@@ -419,7 +433,7 @@ async fn wait_until_died(cluster: &mut LocalCluster) -> HarnessError {
 
 /// What a crash between the adoption of the formation record and the first promise leaves: the identity, which does not
 /// say yet that a store was made.
-fn back_to_adoption(data_dir: &Path) {
+fn reset_to_bootstrap_record(data_dir: &Path) {
     let identity = fs::read(data_dir.join("identity")).unwrap();
     fs::remove_dir_all(data_dir).unwrap();
     fs::create_dir(data_dir).unwrap();
@@ -441,13 +455,12 @@ fn back_to_adoption(data_dir: &Path) {
 
 // dgraph-io/dgraph#1828: a cluster that cannot finish forming says so, and how it can begin again.
 #[tokio::test]
-async fn members_that_wait_for_one_that_lost_its_disk_before_the_first_grant_are_told_the_way_out()
-{
+async fn bootstrap_blocked_by_wiped_member_logs_recovery_steps() {
     let guard = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(guard.path()).await;
-    cluster.stop_all(PATIENCE).await.unwrap();
+    cluster.stop_all(WAIT_TIMEOUT).await.unwrap();
     for node in [1, 2] {
-        back_to_adoption(cluster.data_dir(node).unwrap());
+        reset_to_bootstrap_record(cluster.data_dir(node).unwrap());
     }
     fs::remove_dir_all(cluster.data_dir(3).unwrap()).unwrap();
     for node in 1..=3 {
@@ -469,20 +482,20 @@ async fn members_that_wait_for_one_that_lost_its_disk_before_the_first_grant_are
     );
 
     // The way out is one.
-    cluster.stop_all(PATIENCE).await.unwrap();
+    cluster.stop_all(WAIT_TIMEOUT).await.unwrap();
     for node in 1..=3 {
         fs::remove_dir_all(cluster.data_dir(node).unwrap()).unwrap();
     }
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
-    lease(&cluster.urls()).await;
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    lease_photos(&cluster.urls()).await;
 }
 
 // --- addresses
 
 // opentdf/platform#1460, devsu/condor-framework#35: the process ends, and names the address and which port it is.
 #[tokio::test]
-async fn a_port_that_is_taken_is_refused_before_anything_is_made() {
+async fn port_in_use_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
@@ -491,20 +504,24 @@ async fn a_port_that_is_taken_is_refused_before_anything_is_made() {
         ("API", "--listen", "--peer-listen"),
         ("peer", "--peer-listen", "--listen"),
     ] {
-        let mut arguments = words(&["serve", flag, &address, other, "127.0.0.1:0", "--data-dir"]);
+        let mut arguments = os_args(&["serve", flag, &address, other, "127.0.0.1:0", "--data-dir"]);
         arguments.push(guard.path().join("data").into());
         let line = format!(
             "{what} address {address} cannot be listened on: stop what listens there, or choose another by {flag} or \
              in the cluster file: Address already in use (os error 98)"
         );
-        let refusal = trouble("cannot_listen", line);
-        assert_refused(|more| started(with(arguments.clone(), more)), &refusal).await;
+        let refusal = runtime_failure("cannot_listen", line);
+        assert_fails_with(
+            |more| highwater_command(with_args(arguments.clone(), more)),
+            &refusal,
+        )
+        .await;
         assert_eq!(fs::read_dir(guard.path()).unwrap().count(), 0);
     }
 }
 
 #[tokio::test]
-async fn an_address_that_cannot_be_had_is_refused_before_anything_is_made() {
+async fn unusable_address_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();
     // By strace, because a system may let everybody listen below 1024.
     let denied = "strace -f -qq -e trace=bind -e inject=bind:error=EACCES -o /dev/null";
@@ -536,21 +553,21 @@ async fn an_address_that_cannot_be_had_is_refused_before_anything_is_made() {
             "address no-such-host.invalid:7201 does not resolve: correct its host, or make this machine know it: ",
         ),
     ] {
-        let mut arguments = words(&["serve", "--insecure", "--listen", "127.0.0.1:0"]);
-        arguments.extend(words(&["--peer-listen", address, "--data-dir"]));
+        let mut arguments = os_args(&["serve", "--insecure", "--listen", "127.0.0.1:0"]);
+        arguments.extend(os_args(&["--peer-listen", address, "--data-dir"]));
         arguments.push(guard.path().join("data").into());
         let mut line = line.to_owned();
         if exit == 2 {
             // What the resolver says differs from machine to machine.
-            let output = ended(started(arguments.clone())).await;
+            let output = run_to_exit(highwater_command(arguments.clone())).await;
             let said = String::from_utf8(output.stderr).unwrap();
             assert!(said.starts_with(&format!("highwater: {line}")), "{said}");
             line = said.trim_end().trim_start_matches("highwater: ").to_owned();
         }
 
-        let refusal = Refusal { exit, code, line };
-        assert_refused(
-            |more| started_by(wrapper, with(arguments.clone(), more)),
+        let refusal = ExpectedFailure { exit, code, line };
+        assert_fails_with(
+            |more| wrapped_command(wrapper, with_args(arguments.clone(), more)),
             &refusal,
         )
         .await;
@@ -562,7 +579,7 @@ async fn an_address_that_cannot_be_had_is_refused_before_anything_is_made() {
 
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
-async fn a_cluster_file_that_cannot_be_used_is_refused_before_anything_is_made() {
+async fn invalid_cluster_file_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();
     let file = guard.path().join("cluster.toml");
     let path = file.display();
@@ -633,24 +650,25 @@ async fn a_cluster_file_that_cannot_be_used_is_refused_before_anything_is_made()
         if let Some(text) = &text {
             fs::write(&file, text).unwrap();
         }
-        let before = tree(guard.path());
+        let before = read_tree(guard.path());
 
-        let refusal = misuse("invalid_config", &line);
+        let refusal = usage_failure("invalid_config", &line);
         let command = |more: &[&str]| {
-            let mut command = started(with(words(&["serve", "--node", "1"]), more));
+            let mut command =
+                highwater_command(with_args(os_args(&["serve", "--node", "1"]), more));
             command
                 .arg("--cluster")
                 .arg(&file)
                 .current_dir(guard.path());
             command
         };
-        assert_refused(command, &refusal).await;
+        assert_fails_with(command, &refusal).await;
         assert_unchanged(guard.path(), &before);
     }
 }
 
 #[tokio::test]
-async fn flags_and_settings_that_contradict_are_refused_before_anything_is_made() {
+async fn invalid_configuration_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();
     let both = "--cluster and --node go together: give both or neither (--help tells more)";
     fs::write(
@@ -712,15 +730,16 @@ async fn flags_and_settings_that_contradict_are_refused_before_anything_is_made(
             "settings.toml: line 2: invalid type: integer `7101`, expected a string (--help tells more)",
         ),
     ] {
-        let before = tree(guard.path());
+        let before = read_tree(guard.path());
 
-        let refusal = misuse(code, line);
+        let refusal = usage_failure(code, line);
         let command = |more: &[&str]| {
-            let mut command = started(with(with(words(&["serve"]), arguments), more));
+            let mut command =
+                highwater_command(with_args(with_args(os_args(&["serve"]), arguments), more));
             command.current_dir(guard.path()).envs(environment);
             command
         };
-        assert_refused(command, &refusal).await;
+        assert_fails_with(command, &refusal).await;
         assert_unchanged(guard.path(), &before);
     }
 }
@@ -728,7 +747,7 @@ async fn flags_and_settings_that_contradict_are_refused_before_anything_is_made(
 // --- what a node lives with
 
 #[tokio::test]
-async fn an_even_number_of_nodes_is_served_with_one_warning_and_an_odd_one_with_none() {
+async fn only_even_cluster_size_logs_warning() {
     for (nodes, warning) in [
         (1_u64, None),
         (
@@ -747,7 +766,7 @@ async fn an_even_number_of_nodes_is_served_with_one_warning_and_an_odd_one_with_
         let running: Vec<Node> = (1..=nodes)
             .map(|node| {
                 let log = guard.path().join(format!("{node}.log"));
-                Node::start(&log, member(&file, node, &data_dir(node)))
+                Node::start(&log, member_args(&file, node, &data_dir(node)))
             })
             .collect();
 
@@ -755,10 +774,10 @@ async fn an_even_number_of_nodes_is_served_with_one_warning_and_an_odd_one_with_
         for node in 1..=nodes {
             urls.push(wait_until_ready(&data_dir(node)).await);
         }
-        lease(&urls).await;
+        lease_photos(&urls).await;
 
         for node in running {
-            let said = node.said();
+            let said = node.log();
             assert_eq!(
                 said.matches("even number of nodes").count(),
                 usize::from(warning.is_some()),
@@ -772,40 +791,40 @@ async fn an_even_number_of_nodes_is_served_with_one_warning_and_an_odd_one_with_
 
 // scylladb/scylladb#16682: a wait for others ends when it is told to.
 #[tokio::test]
-async fn a_node_that_waits_for_the_others_ends_when_it_is_told() {
+async fn bootstrapping_node_exits_0_on_sigterm_and_sigint() {
     for signal in [Signal::TERM, Signal::INT] {
         let guard = tempfile::tempdir().unwrap();
         let file = guard.path().join("cluster.toml");
         let _ports = cluster_file(&file, &[1, 2, 3]);
         let node = Node::start(
             &guard.path().join("log"),
-            member(&file, 1, &guard.path().join("1")),
+            member_args(&file, 1, &guard.path().join("1")),
         );
-        node.wait_until_said("waiting for a member to form the cluster", 2)
+        node.wait_until_logged("waiting for a member to form the cluster", 2)
             .await;
 
-        assert_eq!(node.end_by(signal).await.code(), Some(0), "{signal:?}");
+        assert_eq!(node.stop_with(signal).await.code(), Some(0), "{signal:?}");
     }
 }
 
 #[tokio::test]
-async fn a_node_that_serves_ends_well_by_either_signal() {
+async fn serving_node_exits_0_on_sigterm_and_sigint() {
     for signal in [Signal::TERM, Signal::INT] {
         let guard = tempfile::tempdir().unwrap();
         let data_dir = guard.path().join("data");
-        let node = Node::start(&guard.path().join("log"), serve(&data_dir));
-        lease(&[wait_until_ready(&data_dir).await]).await;
+        let node = Node::start(&guard.path().join("log"), serve_args(&data_dir));
+        lease_photos(&[wait_until_ready(&data_dir).await]).await;
 
-        assert_eq!(node.end_by(signal).await.code(), Some(0), "{signal:?}");
+        assert_eq!(node.stop_with(signal).await.code(), Some(0), "{signal:?}");
     }
 }
 
 // What is still open is waited for, but not by somebody in a hurry.
 #[tokio::test]
-async fn a_second_signal_ends_a_node_that_waits_for_its_open_requests() {
+async fn second_signal_skips_draining() {
     let guard = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(guard.path()).await;
-    lease(&cluster.urls()).await;
+    lease_photos(&cluster.urls()).await;
     cluster.kill(&[2, 3]).await.unwrap();
     let pid = Pid::from_raw(cluster.pid(1).unwrap().try_into().unwrap()).unwrap();
     let address = cluster.urls()[0].replace("http://", "");
@@ -827,26 +846,26 @@ async fn a_second_signal_ends_a_node_that_waits_for_its_open_requests() {
     .await;
     kill_process(pid, Signal::TERM).unwrap();
     let mut rest = Vec::new();
-    let ended = timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+    let ended = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut rest)).await;
 
     // However the connection ends, no answer came.
     drop(ended.expect("the node closes the connection"));
     let rest = String::from_utf8_lossy(&rest);
     assert!(!rest.contains("HTTP/1.1"), "it was waited for: {rest}");
-    let ended = wait_until_one_ends(&mut cluster).await;
+    let ended = wait_for_node_exit(&mut cluster).await;
     assert_eq!((ended.node, ended.code), (1, Some(0)), "{ended:?}");
 }
 
 #[tokio::test]
-async fn ready_json_tells_where_a_node_listens_and_which_process_it_is() {
+async fn ready_json_has_node_id_pid_and_addresses() {
     let guard = tempfile::tempdir().unwrap();
     let file = guard.path().join("cluster.toml");
     let _ports = cluster_file(&file, &[7]);
     let (alone, of_seven) = (guard.path().join("alone"), guard.path().join("seven"));
 
     for (data_dir, arguments, id) in [
-        (&alone, serve(&alone), 1),
-        (&of_seven, member(&file, 7, &of_seven), 7),
+        (&alone, serve_args(&alone), 1),
+        (&of_seven, member_args(&file, 7, &of_seven), 7),
     ] {
         let node = Node::start(&guard.path().join("log"), arguments);
         let url = wait_until_ready(data_dir).await;
@@ -866,7 +885,7 @@ async fn ready_json_tells_where_a_node_listens_and_which_process_it_is() {
 }
 
 #[tokio::test]
-async fn a_node_whose_standard_error_cannot_be_written_serves_and_ends_well() {
+async fn node_serves_and_exits_0_with_unwritable_stderr() {
     let reader_gone = || {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -876,14 +895,14 @@ async fn a_node_whose_standard_error_cannot_be_written_serves_and_ends_well() {
     for stderr in [&reader_gone as &dyn Fn() -> Stdio, &disk_full] {
         let guard = tempfile::tempdir().unwrap();
         let data_dir = guard.path().join("data");
-        let mut command = started(serve(&data_dir));
+        let mut command = highwater_command(serve_args(&data_dir));
         command.env("HIGHWATER_LOG", "debug").stderr(stderr());
         let node = Node {
             child: command.spawn().unwrap(),
             stderr: guard.path().join("nowhere"),
         };
 
-        lease(&[wait_until_ready(&data_dir).await]).await;
+        lease_photos(&[wait_until_ready(&data_dir).await]).await;
 
         assert_eq!(node.terminate().await.code(), Some(0));
     }

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use highwater::RangeCount;
 use highwater::chaos::Program;
 
-use crate::world::{self, three_nodes_of};
+use crate::world::{self, three_nodes_with};
 
 const LEASES: usize = 20;
 
@@ -20,11 +20,11 @@ fn now() -> f64 {
 }
 
 /// A sync: when it began and when it had succeeded.
-type Sync = (f64, f64);
+type SyncInterval = (f64, f64);
 
 /// The syncs of one node. A line is `[pid] seconds fdatasync(fd) = 0 <seconds>`, or cut in two where another
 /// thread's call comes between.
-fn syncs(trace: &str) -> Vec<Sync> {
+fn syncs(trace: &str) -> Vec<SyncInterval> {
     let mut begun = std::collections::BTreeMap::new();
     let mut found = Vec::new();
     for line in trace.lines() {
@@ -48,7 +48,7 @@ fn syncs(trace: &str) -> Vec<Sync> {
     found
 }
 
-fn traces(directory: &Path) -> Vec<Vec<Sync>> {
+fn traces(directory: &Path) -> Vec<Vec<SyncInterval>> {
     let files = fs::read_dir(directory)
         .unwrap()
         .map(|entry| entry.unwrap().path());
@@ -59,7 +59,7 @@ fn traces(directory: &Path) -> Vec<Vec<Sync>> {
 }
 
 #[test]
-fn a_trace_is_read_whole_and_in_parts() {
+fn parses_complete_and_split_strace_lines() {
     let trace = "\
         7 100.5 fdatasync(9) = 0 <0.25>\n\
         7 101.0 fdatasync(9 <unfinished ...>\n\
@@ -71,7 +71,7 @@ fn a_trace_is_read_whole_and_in_parts() {
 
 // spacejam/sled#1452: sled's flush is no sync.
 #[tokio::test]
-async fn a_quorum_has_synced_before_each_grant_is_answered() {
+async fn quorum_fsyncs_before_each_grant_is_acknowledged() {
     let directory = tempfile::tempdir().unwrap();
     let trace = directory.path().join("trace");
     let script = format!(
@@ -83,8 +83,8 @@ async fn a_quorum_has_synced_before_each_grant_is_answered() {
         path: "/bin/sh".into(),
         arguments: ["-c", &script, "sh"].map(Into::into).to_vec(),
     };
-    let cluster = three_nodes_of(directory.path(), program).await;
-    let sequence = world::sequence(&cluster, "p").await;
+    let cluster = three_nodes_with(directory.path(), program).await;
+    let sequence = world::create_sequence(&cluster, "p").await;
     let client = world::client(&cluster);
 
     let mut windows = Vec::new();
@@ -98,7 +98,7 @@ async fn a_quorum_has_synced_before_each_grant_is_answered() {
     let nodes = traces(directory.path());
     assert_eq!(nodes.len(), 3);
     for (sent, received) in windows {
-        let within = |syncs: &&Vec<Sync>| {
+        let within = |syncs: &&Vec<SyncInterval>| {
             syncs
                 .iter()
                 .any(|(from, to)| sent <= *from && *to <= received)

@@ -10,13 +10,13 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::world::PATIENCE;
+use crate::world::WAIT_TIMEOUT;
 
 /// All that the command shows on a terminal of its own, and how it ends.
 ///
 /// `script` would do, but for a busy machine: of a command that has ended it reads no more than comes within some
 /// milliseconds.
-pub(crate) async fn shown(mut command: Command) -> (String, ExitStatus) {
+pub(crate) async fn capture_terminal_output(mut command: Command) -> (String, ExitStatus) {
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
     let screen = openpt(flags).unwrap();
     grantpt(&screen).unwrap();
@@ -36,6 +36,6 @@ pub(crate) async fn shown(mut command: Command) -> (String, ExitStatus) {
         File::from(screen).read_to_end(&mut bytes).ok();
         (String::from_utf8(bytes).unwrap(), child.wait().unwrap())
     });
-    let read = timeout(PATIENCE, read).await;
+    let read = timeout(WAIT_TIMEOUT, read).await;
     read.expect("it ends by itself").unwrap()
 }

@@ -7,10 +7,10 @@ use highwater::chaos::{ClusterSize, FlowFault, LocalCluster};
 use highwater::{RangeCount, TokenSecret};
 use serde_json::{Value, json};
 
-use crate::cli::{Said, highwater};
-use crate::node::{Node, serve, wait_until, wait_until_ready, with};
-use crate::pages::{assert_prints, printing};
-use crate::world::{Answer, PATIENCE, POLL_INTERVAL, program, send};
+use crate::cli::{CliOutput, highwater};
+use crate::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
+use crate::pages::{assert_prints, console_examples};
+use crate::world::{HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, program, send};
 
 /// Every route, as a token for leases of `p` sees it: a method, a path that has everything, and a body that would be served.
 /// A route that is missing here, or needs something else, fails the test below.
@@ -85,24 +85,24 @@ const ROUTES: [(&str, &str, &str, &str); 32] = [
 ];
 
 /// Three nodes that ask for tokens, and the admin's.
-struct Guarded {
+struct AuthCluster {
     cluster: LocalCluster,
     directory: tempfile::TempDir,
     admin: String,
 }
 
-impl Guarded {
+impl AuthCluster {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program());
-        Self::of(directory, cluster.unwrap()).await
+        Self::start_from(directory, cluster.unwrap()).await
     }
 
-    async fn of(directory: tempfile::TempDir, mut cluster: LocalCluster) -> Self {
+    async fn start_from(directory: tempfile::TempDir, mut cluster: LocalCluster) -> Self {
         let file = directory.path().join("admin.token");
         cluster.serve_with(&["--admin-token-file", file.to_str().unwrap()]);
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         let admin = std::fs::read_to_string(&file).unwrap().trim().to_owned();
         cluster.show_token(&admin.parse().unwrap()).unwrap();
         let guarded = Self {
@@ -110,31 +110,37 @@ impl Guarded {
             directory,
             admin,
         };
-        let made = guarded.ask(0, "PUT", "/v1/sequences/p", "").await;
+        let made = guarded.admin_request(0, "PUT", "/v1/sequences/p", "").await;
         assert_eq!(made.status, 201, "{}", made.text);
         guarded
     }
 
     /// Asks a node as the admin.
-    async fn ask(&self, node: usize, method: &str, path: &str, body: &str) -> Answer {
+    async fn admin_request(
+        &self,
+        node: usize,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> HttpResponse {
         let url = format!("{}{path}", self.cluster.urls()[node]);
-        asked(&url, method, body, &self.admin).await
+        send_with_token(&url, method, body, &self.admin).await
     }
 
     /// Makes a token, and returns its text.
-    async fn token(&self, name: &str, scopes: &[&str], expires: Option<u64>) -> String {
+    async fn create_token(&self, name: &str, scopes: &[&str], expires: Option<u64>) -> String {
         let secret = TokenSecret::generate();
         let body = json!({"hash": hash(&secret), "scopes": scopes, "expires_in_seconds": expires});
         let path = format!("/v1/tokens/{name}");
-        let made = self.ask(0, "PUT", &path, &body.to_string()).await;
+        let made = self.admin_request(0, "PUT", &path, &body.to_string()).await;
         assert_eq!(made.status, 200, "{}", made.text);
         assert_eq!(made.json()["unconfirmed"], Value::Null);
         secret.reveal().to_owned()
     }
 
-    async fn revoke(&self, node: usize, name: &str) -> Answer {
+    async fn revoke(&self, node: usize, name: &str) -> HttpResponse {
         let revoked = self
-            .ask(node, "DELETE", &format!("/v1/tokens/{name}"), "")
+            .admin_request(node, "DELETE", &format!("/v1/tokens/{name}"), "")
             .await;
         assert_eq!(revoked.status, 200, "{}", revoked.text);
         revoked
@@ -142,16 +148,16 @@ impl Guarded {
 
     /// The node, counted from 0, that does not lead, and the one that does.
     async fn follower_and_leader(&mut self) -> (usize, usize) {
-        let leader = self.cluster.leader(PATIENCE).await.unwrap();
+        let leader = self.cluster.leader(WAIT_TIMEOUT).await.unwrap();
         let leader = usize::try_from(leader - 1).unwrap();
         ((leader + 1) % 3, leader)
     }
 
     /// What all nodes hold, once it is the same: the term, the number of entries and the hash.
-    async fn wait_for_one_state(&self) -> (Value, Value, Value) {
-        let deadline = std::time::Instant::now() + PATIENCE;
+    async fn wait_for_convergence(&self) -> (Value, Value, Value) {
+        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
         loop {
-            let shown = self.ask(0, "GET", "/v1/cluster", "").await.json();
+            let shown = self.admin_request(0, "GET", "/v1/cluster", "").await.json();
             let members = shown["members"].as_array().unwrap();
             let state = |member: &Value| {
                 let applied = member["applied_index"].clone();
@@ -171,16 +177,16 @@ fn hash(secret: &TokenSecret) -> String {
     blake3::hash(secret.reveal().as_bytes()).to_string()
 }
 
-async fn asked(url: &str, method: &str, body: &str, token: &str) -> Answer {
+async fn send_with_token(url: &str, method: &str, body: &str, token: &str) -> HttpResponse {
     let header = format!("Authorization: Bearer {token}");
     send(method, url, body, &[&header]).await
 }
 
 /// The routes as the source has them: what each needs, its method and its path.
-fn routes_of_the_source() -> Vec<(String, String, String)> {
+fn routes_in_source() -> Vec<(String, String, String)> {
     let source = include_str!("../../src/server/api/routes.rs");
     let rows = source.lines().map(str::trim);
-    let rows = rows.filter_map(|line| line.strip_prefix("route(Need::"));
+    let rows = rows.filter_map(|line| line.strip_prefix("route(Permission::"));
     let parts = rows.map(|row| {
         let parts: Vec<&str> = row.split(", ").collect();
         let path = parts[2].trim_matches('"').to_owned();
@@ -190,17 +196,17 @@ fn routes_of_the_source() -> Vec<(String, String, String)> {
 }
 
 #[test]
-fn every_route_has_a_rule_that_is_expected_here() {
+fn route_permissions_match_expected_table() {
     let expected =
         ROUTES.map(|(need, method, path, _)| (need.to_owned(), method.to_owned(), path.to_owned()));
 
-    assert_eq!(routes_of_the_source(), expected);
+    assert_eq!(routes_in_source(), expected);
     let source = include_str!("../../src/server/api/routes.rs");
     assert_eq!(source.matches(".route(").count(), 1, "there is one way in");
 }
 
 /// What says nothing of who asks, or not what it has to.
-fn nobody(admin: &str, revoked: &str, expired: &str) -> [String; 11] {
+fn unauthenticated(admin: &str, revoked: &str, expired: &str) -> [String; 11] {
     let bearer = |token: &str| format!("Authorization: Bearer {token}");
     let cut = &admin[..52];
     [
@@ -219,18 +225,20 @@ fn nobody(admin: &str, revoked: &str, expired: &str) -> [String; 11] {
 }
 
 #[tokio::test]
-async fn every_route_refuses_every_credential_that_is_not_enough_and_nothing_changes() {
-    let mut guarded = Guarded::start().await;
+async fn every_route_rejects_insufficient_credentials() {
+    let mut guarded = AuthCluster::start().await;
     let (follower, _) = guarded.follower_and_leader().await;
     let url = guarded.cluster.urls().remove(follower);
-    let expired = guarded.token("expired", &["admin"], Some(0)).await;
-    let revoked = guarded.token("revoked", &["admin"], None).await;
+    let expired = guarded.create_token("expired", &["admin"], Some(0)).await;
+    let revoked = guarded.create_token("revoked", &["admin"], None).await;
     guarded.revoke(0, "revoked").await;
-    let narrow = guarded.token("narrow", &["lease:other*"], None).await;
-    let reads = guarded.token("reads", &["read"], None).await;
+    let narrow = guarded
+        .create_token("narrow", &["lease:other*"], None)
+        .await;
+    let reads = guarded.create_token("reads", &["read"], None).await;
     let bearer = |token: &str| format!("Authorization: Bearer {token}");
-    let nobody = nobody(&guarded.admin, &revoked, &expired);
-    let before = guarded.wait_for_one_state().await;
+    let unauthenticated = unauthenticated(&guarded.admin, &revoked, &expired);
+    let before = guarded.wait_for_convergence().await;
 
     for (need, method, path, body) in ROUTES {
         let path = path.replace("{name}", "p").replace("{id}", "2");
@@ -242,7 +250,7 @@ async fn every_route_refuses_every_credential_that_is_not_enough_and_nothing_cha
                 .collect();
             send(method, &format!("{url}{path}"), body, &headers).await
         };
-        for header in &nobody {
+        for header in &unauthenticated {
             let answer = ask(header).await;
             if need == "Nothing" || need == "Page" {
                 assert_eq!(answer.status, 200, "{path}");
@@ -280,20 +288,20 @@ async fn every_route_refuses_every_credential_that_is_not_enough_and_nothing_cha
         assert_eq!(answer.status, 401, "{method} {path}");
     }
 
-    assert_eq!(guarded.wait_for_one_state().await, before, "I5");
+    assert_eq!(guarded.wait_for_convergence().await, before, "I5");
 }
 
 #[tokio::test]
-async fn a_token_is_good_for_its_scopes_at_every_node_as_soon_as_it_is_made() {
-    let guarded = Guarded::start().await;
+async fn new_token_is_valid_for_its_scopes_on_every_node() {
+    let guarded = AuthCluster::start().await;
     let urls = guarded.cluster.urls();
 
     for round in 0..10 {
         let name = format!("w{round}");
-        let token = guarded.token(&name, &["lease:p*"], None).await;
+        let token = guarded.create_token(&name, &["lease:p*"], None).await;
         for url in &urls {
             let ask = async |method, path, body| {
-                asked(&format!("{url}{path}"), method, body, &token)
+                send_with_token(&format!("{url}{path}"), method, body, &token)
                     .await
                     .status
             };
@@ -313,20 +321,25 @@ async fn a_token_is_good_for_its_scopes_at_every_node_as_soon_as_it_is_made() {
 }
 
 #[tokio::test]
-async fn once_a_revocation_is_answered_no_node_takes_the_token() {
-    let mut guarded = Guarded::start().await;
+async fn acknowledged_revocation_applies_on_every_node() {
+    let mut guarded = AuthCluster::start().await;
     let urls = guarded.cluster.urls();
     let cached = guarded
-        .ask(0, "PUT", "/v1/sequences/p.cached", r#"{"cache":1000}"#)
+        .admin_request(0, "PUT", "/v1/sequences/p.cached", r#"{"cache":1000}"#)
         .await;
     assert_eq!(cached.status, 201, "{}", cached.text);
     let (follower, leader) = guarded.follower_and_leader().await;
 
     for round in 0..20 {
         let name = format!("w{round}");
-        let token = guarded.token(&name, &["lease:p*", "read"], None).await;
+        let token = guarded
+            .create_token(&name, &["lease:p*", "read"], None)
+            .await;
         let leases = format!("{}/v1/sequences/p/leases", urls[follower]);
-        assert_eq!(asked(&leases, "POST", "", &token).await.status, 201);
+        assert_eq!(
+            send_with_token(&leases, "POST", "", &token).await.status,
+            201
+        );
 
         guarded.revoke(leader, &name).await;
 
@@ -338,7 +351,7 @@ async fn once_a_revocation_is_answered_no_node_takes_the_token() {
         ] {
             for node in [follower, 3 - follower - leader, leader] {
                 let url = format!("{}{path}", urls[node]);
-                let answer = asked(&url, method, "", &token).await;
+                let answer = send_with_token(&url, method, "", &token).await;
                 assert_eq!(answer.status, 401, "round {round}, {path}: {}", answer.text);
             }
         }
@@ -346,11 +359,11 @@ async fn once_a_revocation_is_answered_no_node_takes_the_token() {
 }
 
 #[tokio::test]
-async fn a_revocation_is_answered_once_a_node_that_is_late_knows() {
+async fn revocation_waits_for_lagging_node() {
     let directory = tempfile::tempdir().unwrap();
     let (path, size) = (directory.path(), ClusterSize::Three);
     let cluster = LocalCluster::create_with_network(path, size, program()).await;
-    let mut guarded = Guarded::of(directory, cluster.unwrap()).await;
+    let mut guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
     let (late, leader) = guarded.follower_and_leader().await;
     let urls = guarded.cluster.urls();
     let network = guarded.cluster.network().unwrap();
@@ -362,10 +375,18 @@ async fn a_revocation_is_answered_once_a_node_that_is_late_knows() {
         let (name, secret) = (format!("w{round}"), TokenSecret::generate());
         let body = json!({"hash": hash(&secret), "scopes": ["read"]}).to_string();
         let path = format!("/v1/tokens/{name}");
-        assert_eq!(guarded.ask(leader, "PUT", &path, &body).await.status, 200);
+        assert_eq!(
+            guarded
+                .admin_request(leader, "PUT", &path, &body)
+                .await
+                .status,
+            200
+        );
         let status = async |node: usize| {
             let local = format!("{}/v1/sequences/p?consistency=local", urls[node]);
-            asked(&local, "GET", "", secret.reveal()).await.status
+            send_with_token(&local, "GET", "", secret.reveal())
+                .await
+                .status
         };
         wait_until("it knows the token", async || status(late).await == 200).await;
         network.set_to(u64::try_from(late + 1).unwrap(), FlowFault::Hold);
@@ -390,12 +411,12 @@ async fn a_revocation_is_answered_once_a_node_that_is_late_knows() {
 
 // What such a node holds is old. Whoever it asks for a lease, or for a proof, knows better.
 #[tokio::test]
-async fn a_node_that_was_cut_off_during_a_revocation_gets_nothing_for_the_token() {
+async fn partitioned_node_grants_nothing_to_revoked_token() {
     let directory = tempfile::tempdir().unwrap();
     let (path, size) = (directory.path(), ClusterSize::Three);
     let cluster = LocalCluster::create_with_network(path, size, program()).await;
-    let mut guarded = Guarded::of(directory, cluster.unwrap()).await;
-    let token = guarded.token("w", &["admin"], None).await;
+    let mut guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
+    let token = guarded.create_token("w", &["admin"], None).await;
     let (follower, leader) = guarded.follower_and_leader().await;
     let url = guarded.cluster.urls().remove(follower);
     let id = u64::try_from(follower + 1).unwrap();
@@ -408,18 +429,18 @@ async fn a_node_that_was_cut_off_during_a_revocation_gets_nothing_for_the_token(
     network.split(&[&[id], &others]);
 
     let revoked = guarded.revoke(leader, "w").await;
-    let before = asked(&local, "GET", "", &token).await;
+    let before = send_with_token(&local, "GET", "", &token).await;
     let heals = async {
         // The others are sent by then, and wait.
         for _ in 0..10 {
-            asked(&local, "GET", "", &token).await;
+            send_with_token(&local, "GET", "", &token).await;
         }
         network.heal();
     };
     let (leased, advanced, shown, ()) = tokio::join!(
-        asked(&lease, "POST", "", &token),
-        asked(&advance, "POST", r#"{"to":99}"#, &token),
-        asked(&read, "GET", "", &token),
+        send_with_token(&lease, "POST", "", &token),
+        send_with_token(&advance, "POST", r#"{"to":99}"#, &token),
+        send_with_token(&read, "GET", "", &token),
         heals,
     );
 
@@ -428,13 +449,15 @@ async fn a_node_that_was_cut_off_during_a_revocation_gets_nothing_for_the_token(
     for answer in [leased, advanced, shown] {
         assert_eq!(answer.status, 401, "{}", answer.text);
     }
-    let high = guarded.ask(leader, "GET", "/v1/sequences/p", "").await;
+    let high = guarded
+        .admin_request(leader, "GET", "/v1/sequences/p", "")
+        .await;
     assert_eq!(high.json()["high"], Value::Null);
 }
 
 #[tokio::test]
-async fn tokens_survive_kills_and_a_node_that_lost_the_log_learns_them() {
-    let mut guarded = Guarded::start().await;
+async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
+    let mut guarded = AuthCluster::start().await;
     let file = guarded.directory.path().join("admin.token");
     let settings = [
         "--admin-token-file",
@@ -444,48 +467,50 @@ async fn tokens_survive_kills_and_a_node_that_lost_the_log_learns_them() {
     ];
     guarded.cluster.serve_with(&settings);
     // The first needs all of them, because each has to know of tokens.
-    let first = guarded.token("first", &["lease:p"], None).await;
+    let first = guarded.create_token("first", &["lease:p"], None).await;
     let (follower, _) = guarded.follower_and_leader().await;
     let id = u64::try_from(follower + 1).unwrap();
     guarded.cluster.kill(&guarded.cluster.ids()).await.unwrap();
     let others: Vec<u64> = (1..=3).filter(|other| *other != id).collect();
     guarded.cluster.start(&others).unwrap();
     let other = usize::try_from(others[0] - 1).unwrap();
-    wait_until_served(&guarded, other).await;
+    wait_until_node_ready(&guarded, other).await;
 
     // More entries than are kept for who is away.
     let secret = TokenSecret::generate();
     let body = json!({"hash": hash(&secret), "scopes": ["lease:p"]}).to_string();
-    let made = guarded.ask(other, "PUT", "/v1/tokens/w", &body).await;
+    let made = guarded
+        .admin_request(other, "PUT", "/v1/tokens/w", &body)
+        .await;
     assert_eq!(
         (made.status, &made.json()["unconfirmed"]),
         (200, &json!([id]))
     );
     for _ in 0..1_300 {
         let leased = guarded
-            .ask(other, "POST", "/v1/sequences/p/leases", "")
+            .admin_request(other, "POST", "/v1/sequences/p/leases", "")
             .await;
         assert_eq!(leased.status, 201, "{}", leased.text);
     }
     guarded.cluster.start(&[id]).unwrap();
-    guarded.cluster.all_ready(PATIENCE).await.unwrap();
-    guarded.wait_for_one_state().await;
+    guarded.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    guarded.wait_for_convergence().await;
     guarded.cluster.kill(&guarded.cluster.ids()).await.unwrap();
     guarded.cluster.start_all().unwrap();
-    guarded.cluster.all_ready(PATIENCE).await.unwrap();
+    guarded.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
 
     for url in guarded.cluster.urls() {
         let url = format!("{url}/v1/sequences/p/leases");
         for token in [&first, secret.reveal()] {
-            let leased = asked(&url, "POST", "", token).await;
+            let leased = send_with_token(&url, "POST", "", token).await;
             assert_eq!(leased.status, 201, "{}", leased.text);
         }
     }
 }
 
 /// Waits until a node serves, while others are away.
-async fn wait_until_served(guarded: &Guarded, node: usize) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+async fn wait_until_node_ready(guarded: &AuthCluster, node: usize) {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     let url = format!("{}/readyz", guarded.cluster.urls()[node]);
     let is_ready = async || {
         let answer = reqwest::get(&url).await;
@@ -498,10 +523,10 @@ async fn wait_until_served(guarded: &Guarded, node: usize) {
 }
 
 #[tokio::test]
-async fn a_request_key_is_its_tokens_own_also_after_a_rotation() {
-    let guarded = Guarded::start().await;
-    let first = guarded.token("first", &["lease:*"], None).await;
-    let second = guarded.token("second", &["lease:*"], None).await;
+async fn idempotency_keys_are_per_token_and_survive_rotation() {
+    let guarded = AuthCluster::start().await;
+    let first = guarded.create_token("first", &["lease:*"], None).await;
+    let second = guarded.create_token("second", &["lease:*"], None).await;
     let url = format!("{}/v1/sequences/p/leases", guarded.cluster.urls()[1]);
     let lease = async |token: &str| {
         let bearer = format!("Authorization: Bearer {token}");
@@ -512,7 +537,9 @@ async fn a_request_key_is_its_tokens_own_also_after_a_rotation() {
 
     let secret = TokenSecret::generate();
     let body = json!({"hash": hash(&secret), "overlap_seconds": 60}).to_string();
-    let rotated = guarded.ask(0, "PUT", "/v1/tokens/first", &body).await;
+    let rotated = guarded
+        .admin_request(0, "PUT", "/v1/tokens/first", &body)
+        .await;
 
     assert_eq!(rotated.status, 200, "{}", rotated.text);
     assert_eq!(lease(secret.reveal()).await, 1);
@@ -520,13 +547,13 @@ async fn a_request_key_is_its_tokens_own_also_after_a_rotation() {
 }
 
 #[tokio::test]
-async fn whoever_had_a_token_once_asks_for_one_for_ever_also_where_no_file_is_given() {
-    let mut bare = Guarded::start().await;
+async fn first_token_enables_authentication_permanently() {
+    let mut bare = AuthCluster::start().await;
     // The last node is told nothing of tokens.
     bare.cluster.serve_with(&[]);
     bare.cluster.kill(&[3]).await.unwrap();
     bare.cluster.start(&[3]).unwrap();
-    bare.cluster.all_ready(PATIENCE).await.unwrap();
+    bare.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let lease = format!("{}/v1/sequences/p/leases", bare.cluster.urls()[2]);
     let open = send("POST", &lease, "", &[]).await;
     let secret = TokenSecret::generate();
@@ -534,7 +561,7 @@ async fn whoever_had_a_token_once_asks_for_one_for_ever_also_where_no_file_is_gi
     let token = format!("{}/v1/tokens/w", bare.cluster.urls()[2]);
     let by_nobody = send("PUT", &token, &body, &[]).await;
 
-    bare.token("w", &["lease:*"], None).await;
+    bare.create_token("w", &["lease:*"], None).await;
     let asked_for = send("POST", &lease, "", &[]).await;
     bare.revoke(0, "w").await;
     let still = send("POST", &lease, "", &[]).await;
@@ -548,8 +575,8 @@ async fn whoever_had_a_token_once_asks_for_one_for_ever_also_where_no_file_is_gi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_notice_nothing_of_rotations_under_them() {
-    let guarded = Guarded::start().await;
+async fn rotation_under_load_causes_no_client_errors() {
+    let guarded = AuthCluster::start().await;
     let file = guarded.directory.path().join("worker.token");
     let admin = guarded.directory.path().join("admin.token");
     let urls = guarded.cluster.urls().join(",");
@@ -562,7 +589,7 @@ async fn workers_notice_nothing_of_rotations_under_them() {
         let run = tokio::task::spawn_blocking(move || {
             highwater(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
         });
-        let Said { exit, out, err } = run.await.unwrap();
+        let CliOutput { exit, out, err } = run.await.unwrap();
         assert_eq!((exit, err.as_str()), (0, ""), "{out}");
         assert!(!out.contains("hwt_"), "{out}");
     };
@@ -588,7 +615,7 @@ async fn workers_notice_nothing_of_rotations_under_them() {
         let old = std::fs::read_to_string(&file).unwrap();
         token(&["rotate", "worker", "--overlap", "1s"]).await;
         // Then the workers have read their file again.
-        wait_until_refused(&guarded, old.trim()).await;
+        wait_until_rejected(&guarded, old.trim()).await;
     }
     stop.send(true).unwrap();
 
@@ -596,18 +623,18 @@ async fn workers_notice_nothing_of_rotations_under_them() {
     assert!(leases.iter().all(|leases| 10 < *leases), "{leases:?}");
 }
 
-async fn wait_until_refused(guarded: &Guarded, token: &str) {
+async fn wait_until_rejected(guarded: &AuthCluster, token: &str) {
     let url = format!("{}/v1/cluster/members", guarded.cluster.urls()[0]);
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while asked(&url, "GET", "", token).await.status != 401 {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+    while send_with_token(&url, "GET", "", token).await.status != 401 {
         assert!(std::time::Instant::now() < deadline);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 #[tokio::test]
-async fn a_secret_is_shown_once_to_whoever_made_it_and_is_in_no_log_and_no_file() {
-    let guarded = Guarded::start().await;
+async fn secret_is_printed_once_and_never_stored() {
+    let guarded = AuthCluster::start().await;
     let admin: PathBuf = guarded.directory.path().join("admin.token");
     let urls = guarded.cluster.urls().join(",");
     let connect = ["--url", &urls, "--token-file", admin.to_str().unwrap()];
@@ -647,7 +674,7 @@ async fn a_secret_is_shown_once_to_whoever_made_it_and_is_in_no_log_and_no_file(
 }
 
 #[test]
-fn the_first_admins_token_is_made_without_a_node_and_nothing_is_written_over() {
+fn token_generate_works_offline_and_never_overwrites() {
     use std::os::unix::fs::PermissionsExt as _;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("admin.token");
@@ -668,17 +695,19 @@ fn the_first_admins_token_is_made_without_a_node_and_nothing_is_written_over() {
 }
 
 #[tokio::test]
-async fn every_command_on_the_page_about_security_does_what_it_says() {
+async fn security_page_token_examples_print_documented_output() {
     // What follows is about nodes of its own.
     let page = include_str!("../../docs/security.md");
     let (page, _) = page.split_once("\n## TLS\n").unwrap();
-    let mut printing = printing(page).into_iter();
+    let mut printing = console_examples(page).into_iter();
     let directory = tempfile::tempdir().unwrap();
     let (generate, output) = printing.next().unwrap();
     assert_prints(directory.path(), "", &generate, &output);
     let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program());
-    let guarded = Guarded::of(directory, cluster.unwrap()).await;
-    let made = guarded.ask(0, "PUT", "/v1/sequences/photos", "").await;
+    let guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
+    let made = guarded
+        .admin_request(0, "PUT", "/v1/sequences/photos", "")
+        .await;
     assert_eq!(made.status, 201, "{}", made.text);
 
     assert!(4 <= printing.len(), "the page has its commands");
@@ -689,12 +718,12 @@ async fn every_command_on_the_page_about_security_does_what_it_says() {
 }
 
 #[tokio::test]
-async fn the_audit_log_names_the_token_and_never_shows_it() {
+async fn audit_log_has_token_name_but_not_secret() {
     let guard = tempfile::tempdir().unwrap();
     let path = |name: &str| guard.path().join(name).to_str().unwrap().to_owned();
     let (admin, audit, data_dir) = (path("admin.token"), path("audit"), path("data"));
     let more = ["--admin-token-file", &admin, "--audit-log", &audit];
-    let arguments = with(serve(data_dir.as_ref()), &more);
+    let arguments = with_args(serve_args(data_dir.as_ref()), &more);
     let node = Node::start(&guard.path().join("log"), arguments);
     let url = wait_until_ready(data_dir.as_ref()).await;
     let admin = std::fs::read_to_string(admin).unwrap().trim().to_owned();
@@ -702,11 +731,15 @@ async fn the_audit_log_names_the_token_and_never_shows_it() {
     let body = json!({"hash": hash(&secret), "scopes": ["read"], "expires_in_seconds": 60});
     let body = body.to_string();
 
-    let made = asked(&format!("{url}/v1/tokens/w"), "PUT", &body, &admin).await;
-    let denied = asked(&format!("{url}/v1/sequences/p"), "PUT", "", secret.reveal()).await;
-    let nobody = send("PUT", &format!("{url}/v1/sequences/p"), "", &[]).await;
+    let made = send_with_token(&format!("{url}/v1/tokens/w"), "PUT", &body, &admin).await;
+    let denied =
+        send_with_token(&format!("{url}/v1/sequences/p"), "PUT", "", secret.reveal()).await;
+    let unauthenticated = send("PUT", &format!("{url}/v1/sequences/p"), "", &[]).await;
 
-    assert_eq!([made.status, denied.status, nobody.status], [200, 403, 401]);
+    assert_eq!(
+        [made.status, denied.status, unauthenticated.status],
+        [200, 403, 401]
+    );
     assert!(node.terminate().await.success());
     let text = std::fs::read_to_string(audit).unwrap();
     assert!(!text.contains("hwt_"), "{text}");
@@ -731,17 +764,20 @@ async fn the_audit_log_names_the_token_and_never_shows_it() {
 }
 
 #[tokio::test]
-async fn every_node_hears_when_a_token_was_used_last() {
-    let guarded = Guarded::start().await;
-    let token = guarded.token("w", &["lease:p"], None).await;
+async fn last_used_time_propagates_to_other_nodes() {
+    let guarded = AuthCluster::start().await;
+    let token = guarded.create_token("w", &["lease:p"], None).await;
     let lease = format!("{}/v1/sequences/p/leases", guarded.cluster.urls()[0]);
     let used_at = async |node| {
-        let shown = guarded.ask(node, "GET", "/v1/tokens/w", "").await;
+        let shown = guarded.admin_request(node, "GET", "/v1/tokens/w", "").await;
         shown.json()["last_used_at"].as_u64()
     };
     assert_eq!(used_at(1).await, None);
 
-    assert_eq!(asked(&lease, "POST", "", &token).await.status, 201);
+    assert_eq!(
+        send_with_token(&lease, "POST", "", &token).await.status,
+        201
+    );
 
     let at_once = used_at(0).await;
     assert!(at_once.is_some());
@@ -749,9 +785,9 @@ async fn every_node_hears_when_a_token_was_used_last() {
 }
 
 #[tokio::test]
-async fn a_restored_cluster_knows_the_tokens_of_its_backup() {
-    let guarded = Guarded::start().await;
-    let token = guarded.token("w", &["lease:p"], None).await;
+async fn restored_cluster_keeps_tokens() {
+    let guarded = AuthCluster::start().await;
+    let token = guarded.create_token("w", &["lease:p"], None).await;
     let path = |name: &str| {
         guarded
             .directory
@@ -772,27 +808,35 @@ async fn a_restored_cluster_knows_the_tokens_of_its_backup() {
     // Without the admin's file: who may do what is in the directory.
     let _node = Node::start(
         &guarded.directory.path().join("log"),
-        serve(data_dir.as_ref()),
+        serve_args(data_dir.as_ref()),
     );
     let url = wait_until_ready(data_dir.as_ref()).await;
 
     let lease = format!("{url}/v1/sequences/p/leases");
-    assert_eq!(asked(&lease, "POST", "", &token).await.status, 201);
+    assert_eq!(
+        send_with_token(&lease, "POST", "", &token).await.status,
+        201
+    );
     assert_eq!(send("POST", &lease, "", &[]).await.status, 401);
 }
 
 #[tokio::test]
-async fn a_node_joins_with_the_file_of_the_others() {
-    let guarded = Guarded::start().await;
+async fn node_joins_with_shared_admin_token_file() {
+    let guarded = AuthCluster::start().await;
     let admin = guarded.directory.path().join("admin.token");
     let data_dir = guarded.directory.path().join("joins");
     let url = &guarded.cluster.urls()[0];
     let more = ["--join", url, "--admin-token-file", admin.to_str().unwrap()];
-    let arguments = with(serve(&data_dir), &more);
+    let arguments = with_args(serve_args(&data_dir), &more);
 
     let _node = Node::start(&guarded.directory.path().join("joins.log"), arguments);
 
     let url = wait_until_ready(&data_dir).await;
     let lease = format!("{url}/v1/sequences/p/leases");
-    assert_eq!(asked(&lease, "POST", "", &guarded.admin).await.status, 201);
+    assert_eq!(
+        send_with_token(&lease, "POST", "", &guarded.admin)
+            .await
+            .status,
+        201
+    );
 }

@@ -7,13 +7,13 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::world::{sequence, three_nodes};
+use crate::world::{create_sequence, three_nodes};
 use terminal::Terminal;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 
 #[tokio::test]
-async fn a_terminal_shows_what_changes_until_q_puts_it_back() {
+async fn shows_live_changes_and_restores_terminal_on_quit() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let top = format!(
@@ -54,11 +54,11 @@ async fn a_terminal_shows_what_changes_until_q_puts_it_back() {
 }
 
 #[tokio::test]
-async fn programs_get_an_object_a_look_for_as_long_as_they_read() {
+async fn json_prints_one_object_per_refresh_until_pipe_closes() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     for name in ["albums", "photos"] {
-        sequence(&cluster, name).await;
+        create_sequence(&cluster, name).await;
     }
     let top = format!(
         "{PROGRAM} top --json --prefix ph --interval 100ms --url {}",

@@ -4,39 +4,39 @@ use std::path::Path;
 
 use highwater::chaos::Program;
 
-use crate::world::{self, PATIENCE, follower, send, three_nodes_of};
+use crate::world::{self, WAIT_TIMEOUT, follower_url, send, three_nodes_with};
 
-const RECORDED: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-const NOT_RECORDED: &str = "0af7651916cd43dd8448eb211c80319c";
+const SAMPLED: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const NOT_SAMPLED: &str = "0af7651916cd43dd8448eb211c80319c";
 
 #[tokio::test]
-async fn a_recorded_request_is_told_of_by_the_node_that_was_asked_and_by_the_leader() {
+async fn sampled_request_is_logged_by_receiving_node_and_leader() {
     let directory = tempfile::tempdir().unwrap();
-    let program = logging("traces");
-    let mut cluster = three_nodes_of(directory.path(), program).await;
-    world::sequence(&cluster, "p").await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+    let program = program_with_debug_log("traces");
+    let mut cluster = three_nodes_with(directory.path(), program).await;
+    world::create_sequence(&cluster, "p").await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let asked = leader % 3 + 1;
-    let url = format!("{}/v1/sequences/p/leases", follower(&mut cluster).await);
+    let url = format!("{}/v1/sequences/p/leases", follower_url(&mut cluster).await);
 
     let mut index = 0;
-    for (trace, flags) in [(NOT_RECORDED, "00"), (RECORDED, "01")] {
+    for (trace, flags) in [(NOT_SAMPLED, "00"), (SAMPLED, "01")] {
         let header = format!("traceparent: 00-{trace}-00f067aa0ba902b7-{flags}");
         let answer = send("POST", &url, "{}", &[&header]).await;
         assert_eq!(answer.status, 201, "{}", answer.text);
         index = answer.json()["index"].as_u64().unwrap();
     }
 
-    let [at_asked] = &told(directory.path(), asked)[..] else {
-        panic!("{:?}", told(directory.path(), asked));
+    let [at_asked] = &trace_lines(directory.path(), asked)[..] else {
+        panic!("{:?}", trace_lines(directory.path(), asked));
     };
     assert!(at_asked.contains("request answered"), "{at_asked}");
     let request = "request=\"POST /v1/sequences/p/leases\" status=201 ";
     assert!(at_asked.contains(request), "{at_asked}");
-    let [at_leader] = &told(directory.path(), leader)[..] else {
-        panic!("{:?}", told(directory.path(), leader));
+    let [at_leader] = &trace_lines(directory.path(), leader)[..] else {
+        panic!("{:?}", trace_lines(directory.path(), leader));
     };
-    let committed = format!("entry committed trace_id={RECORDED} ");
+    let committed = format!("entry committed trace_id={SAMPLED} ");
     assert!(at_leader.contains(&committed), "{at_leader}");
     assert!(
         at_leader.contains(&format!(" index={index} ")),
@@ -54,22 +54,22 @@ async fn a_recorded_request_is_told_of_by_the_node_that_was_asked_and_by_the_lea
 }
 
 #[tokio::test]
-async fn a_request_that_was_not_served_is_found_in_the_log_by_its_clients_name_for_it() {
+async fn failed_request_is_logged_with_client_request_id() {
     let directory = tempfile::tempdir().unwrap();
-    let program = logging("highwater::server::api");
-    let mut cluster = three_nodes_of(directory.path(), program).await;
+    let program = program_with_debug_log("highwater::server::api");
+    let mut cluster = three_nodes_with(directory.path(), program).await;
     let url = format!("{}/v1/sequences/p?timeout=50ms", cluster.urls()[0]);
     cluster.kill(&[2, 3]).await.unwrap();
 
-    let answer = send("GET", &url, "", &[&format!("X-Request-Id: {RECORDED}")]).await;
+    let answer = send("GET", &url, "", &[&format!("X-Request-Id: {SAMPLED}")]).await;
 
     assert_eq!(answer.status, 503, "{}", answer.text);
-    let told = told(directory.path(), 1).concat();
-    assert!(told.contains("request not served"), "{told}");
+    let trace_lines = trace_lines(directory.path(), 1).concat();
+    assert!(trace_lines.contains("request not served"), "{trace_lines}");
 }
 
 /// The program, which logs each request of this target.
-fn logging(target: &str) -> Program {
+fn program_with_debug_log(target: &str) -> Program {
     Program {
         path: "env".into(),
         arguments: vec![
@@ -80,9 +80,9 @@ fn logging(target: &str) -> Program {
 }
 
 /// What the node's log has of either trace.
-fn told(directory: &Path, node: u64) -> Vec<String> {
+fn trace_lines(directory: &Path, node: u64) -> Vec<String> {
     let log = std::fs::read_to_string(directory.join(format!("node-{node}.log"))).unwrap();
     let lines = log.lines();
-    let lines = lines.filter(|line| line.contains(RECORDED) || line.contains(NOT_RECORDED));
+    let lines = lines.filter(|line| line.contains(SAMPLED) || line.contains(NOT_SAMPLED));
     lines.map(str::to_owned).collect()
 }

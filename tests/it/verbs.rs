@@ -7,11 +7,13 @@ use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 
 use crate::node::wait_until;
-use crate::world::{Answer, PATIENCE, follower, program, send, three_nodes, wait_for_one_state};
+use crate::world::{
+    HttpResponse, WAIT_TIMEOUT, follower_url, program, send, three_nodes, wait_for_convergence,
+};
 
 /// It is refused like this, and says that nothing happened.
 #[track_caller]
-fn refused(answer: &Answer, status: u16, code: &str, detail: &str) {
+fn assert_rejected(answer: &HttpResponse, status: u16, code: &str, detail: &str) {
     assert_eq!(
         (answer.status, answer.field("code").as_str()),
         (status, code),
@@ -22,7 +24,7 @@ fn refused(answer: &Answer, status: u16, code: &str, detail: &str) {
     assert_eq!(answer.field("outcome"), "not_applied");
 }
 
-fn names(answer: &Answer) -> Vec<String> {
+fn names(answer: &HttpResponse) -> Vec<String> {
     let body = answer.json();
     let sequences = body["sequences"].as_array().unwrap();
     let name = |sequence: &Value| sequence["sequence"].as_str().unwrap().to_owned();
@@ -30,10 +32,10 @@ fn names(answer: &Answer) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn sequences_are_listed_page_by_page_in_the_order_of_their_names() {
+async fn list_is_sorted_and_paginated() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let list = format!("{url}/v1/sequences");
     let empty = send("GET", &list, "", &[]).await;
     let numbered: Vec<String> = (0..101).map(|number| format!("n{number:03}")).collect();
@@ -83,10 +85,10 @@ async fn sequences_are_listed_page_by_page_in_the_order_of_their_names() {
 }
 
 #[tokio::test]
-async fn a_query_that_is_not_understood_names_what_is() {
+async fn invalid_query_error_names_the_parameter() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
 
     for (method, query, reason) in [
         ("GET", "?limit=0", "limit: \"0\" is not 1 to 1000"),
@@ -131,10 +133,10 @@ async fn a_query_that_is_not_understood_names_what_is() {
         let answer = send(method, &format!("{url}/v1/sequences{query}"), "", &[]).await;
 
         let detail = format!("the query is not understood: {reason}");
-        refused(&answer, 400, "invalid_query", &detail);
+        assert_rejected(&answer, 400, "invalid_query", &detail);
     }
     let several = send("POST", &format!("{url}/v1/leases?dry_run=true"), "[]", &[]).await;
-    refused(
+    assert_rejected(
         &several,
         400,
         "invalid_query",
@@ -143,7 +145,7 @@ async fn a_query_that_is_not_understood_names_what_is() {
 }
 
 /// Of a sequence that starts at 10 and has come to 17: body, status, code, detail.
-const ALTERATIONS: &[(&str, u16, &str, &str)] = &[
+const INVALID_ALTERATIONS: &[(&str, u16, &str, &str)] = &[
     (
         r#"{"max_value":16}"#,
         409,
@@ -225,10 +227,10 @@ const ALTERATIONS: &[(&str, u16, &str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn a_sequence_is_altered_but_never_below_what_is_granted() {
+async fn alter_changes_settings_but_not_below_mark() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let photos = format!("{url}/v1/sequences/photos");
     let wide = format!("{url}/v1/sequences/wide");
     send("PUT", &photos, r#"{"start":10,"max_value":100}"#, &[]).await;
@@ -257,7 +259,7 @@ async fn a_sequence_is_altered_but_never_below_what_is_granted() {
         (&body["next"], &body["remaining"]),
         (&json!(null), &json!(0))
     );
-    refused(
+    assert_rejected(
         &full,
         409,
         "exhausted",
@@ -274,13 +276,13 @@ async fn a_sequence_is_altered_but_never_below_what_is_granted() {
     }
 
     let before = send("GET", &photos, "", &[]).await.json();
-    for (body, status, code, detail) in ALTERATIONS {
+    for (body, status, code, detail) in INVALID_ALTERATIONS {
         let answer = send("PATCH", &photos, body, &[]).await;
 
-        refused(&answer, *status, code, detail);
+        assert_rejected(&answer, *status, code, detail);
     }
     let narrow = send("PATCH", &wide, r#"{"max_value":9007199254740991}"#, &[]).await;
-    refused(
+    assert_rejected(
         &narrow,
         409,
         "immutable_setting",
@@ -293,7 +295,7 @@ async fn a_sequence_is_altered_but_never_below_what_is_granted() {
         &[],
     )
     .await;
-    refused(
+    assert_rejected(
         &unknown,
         404,
         "unknown_sequence",
@@ -303,10 +305,10 @@ async fn a_sequence_is_altered_but_never_below_what_is_granted() {
 }
 
 #[tokio::test]
-async fn a_retired_name_gives_nothing_until_it_is_created_again_above_its_mark() {
+async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let photos = format!("{url}/v1/sequences/photos");
     let leases = format!("{photos}/leases");
     send("PUT", &photos, "", &[]).await;
@@ -333,24 +335,24 @@ async fn a_retired_name_gives_nothing_until_it_is_created_again_above_its_mark()
         ("PATCH", "", r#"{"max_lease":7}"#),
     ] {
         let answer = send(method, &format!("{photos}{path}"), body, &[]).await;
-        refused(&answer, 410, "retired", text);
+        assert_rejected(&answer, 410, "retired", text);
     }
     let below = send("PUT", &photos, r#"{"max_value":9}"#, &[]).await;
-    refused(
+    assert_rejected(
         &below,
         409,
         "below_granted",
         "max_value 9 is below the high-water mark: use 10 or more",
     );
     let unknown = send("DELETE", &format!("{url}/v1/sequences/none"), "", &[]).await;
-    refused(
+    assert_rejected(
         &unknown,
         404,
         "unknown_sequence",
         "no such sequence: create it first",
     );
     let bodied = send("DELETE", &photos, "{}", &[]).await;
-    refused(
+    assert_rejected(
         &bodied,
         400,
         "invalid_body",
@@ -360,7 +362,7 @@ async fn a_retired_name_gives_nothing_until_it_is_created_again_above_its_mark()
     // Killed at once, a cluster knows which names are retired, and how far each has come.
     cluster.kill(&cluster.ids()).await.unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let created = send("PUT", &photos, r#"{"start":1,"increment":5}"#, &[]).await;
     let equal = send("PUT", &photos, r#"{"increment":5}"#, &[]).await;
     let other = send("PUT", &photos, "", &[]).await;
@@ -371,7 +373,7 @@ async fn a_retired_name_gives_nothing_until_it_is_created_again_above_its_mark()
         (&created.json()["retired"], &created.json()["high"]),
         (&json!(false), &json!(10))
     );
-    refused(
+    assert_rejected(
         &other,
         409,
         "sequence_exists",
@@ -381,10 +383,10 @@ async fn a_retired_name_gives_nothing_until_it_is_created_again_above_its_mark()
 }
 
 #[tokio::test]
-async fn several_leases_are_one_commit_and_all_granted_or_none() {
+async fn multi_lease_is_granted_in_one_commit() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let leases = format!("{url}/v1/leases");
     for (name, body) in [
         ("photos", r#"{"max_value":10}"#),
@@ -445,7 +447,7 @@ async fn several_leases_are_one_commit_and_all_granted_or_none() {
 }
 
 /// Body, position, status, code, detail.
-const LEASE_LISTS: &[(&str, Option<u32>, u16, &str, &str)] = &[
+const INVALID_LEASE_LISTS: &[(&str, Option<u32>, u16, &str, &str)] = &[
     (
         r#"[{"sequence":"photos"},{"sequence":"none"}]"#,
         Some(1),
@@ -514,10 +516,10 @@ const LEASE_LISTS: &[(&str, Option<u32>, u16, &str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn a_refused_list_of_leases_names_the_position_and_grants_nothing() {
+async fn rejected_multi_lease_names_position_and_grants_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let leases = format!("{url}/v1/leases");
     let sequence = |name: &str| format!("{url}/v1/sequences/{name}");
     send("PUT", &sequence("photos"), r#"{"max_value":3}"#, &[]).await;
@@ -526,10 +528,10 @@ async fn a_refused_list_of_leases_names_the_position_and_grants_nothing() {
 
     let list = format!("{url}/v1/sequences");
     let before = send("GET", &list, "", &[]).await.json();
-    for (body, position, status, code, detail) in LEASE_LISTS {
+    for (body, position, status, code, detail) in INVALID_LEASE_LISTS {
         let answer = send("POST", &leases, body, &[]).await;
 
-        refused(&answer, *status, code, detail);
+        assert_rejected(&answer, *status, code, detail);
         assert_eq!(
             answer.json()["position"],
             json!(position),
@@ -539,15 +541,15 @@ async fn a_refused_list_of_leases_names_the_position_and_grants_nothing() {
     }
     let many = format!("[{}]", vec![r#"{"sequence":"photos"}"#; 257].join(","));
     let many = send("POST", &leases, &many, &[]).await;
-    refused(&many, 400, "invalid_body", "257 leases are not 1 to 256");
+    assert_rejected(&many, 400, "invalid_body", "257 leases are not 1 to 256");
     assert_eq!(send("GET", &list, "", &[]).await.json(), before);
 }
 
 #[tokio::test]
-async fn a_dry_run_answers_what_would_be_and_changes_nothing() {
+async fn dry_run_previews_and_changes_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let photos = format!("{url}/v1/sequences/photos");
     send("PUT", &photos, "", &[]).await;
     send("POST", &format!("{photos}/leases?count=10"), "", &[]).await;
@@ -559,10 +561,10 @@ async fn a_dry_run_answers_what_would_be_and_changes_nothing() {
         ("POST", "/v1/sequences/photos/advance", r#"{"to":40}"#),
         ("DELETE", "/v1/sequences/photos", ""),
     ] {
-        let before = wait_for_one_state(&url).await;
+        let before = wait_for_convergence(&url).await;
 
         let dry = send(method, &format!("{url}{path}?dry_run=true"), body, &[]).await;
-        let after = wait_for_one_state(&url).await;
+        let after = wait_for_convergence(&url).await;
         let done = send(method, &format!("{url}{path}?dry_run=false"), body, &[]).await;
 
         assert_eq!(dry.status, 200, "{}", dry.text);
@@ -578,7 +580,7 @@ async fn a_dry_run_answers_what_would_be_and_changes_nothing() {
         &[],
     )
     .await;
-    refused(
+    assert_rejected(
         &refusal,
         409,
         "below_granted",
@@ -588,14 +590,14 @@ async fn a_dry_run_answers_what_would_be_and_changes_nothing() {
 
 // I6, I11: a node by itself can say what it knows, if it is asked for no more.
 #[tokio::test]
-async fn a_node_without_a_quorum_answers_only_local_reads() {
+async fn node_without_quorum_serves_only_local_reads() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
-    let url = follower(&mut cluster).await;
+    let url = follower_url(&mut cluster).await;
     let photos = format!("{url}/v1/sequences/photos");
     send("PUT", &photos, "", &[]).await;
     send("POST", &format!("{photos}/leases?count=3"), "", &[]).await;
-    wait_for_one_state(&url).await;
+    wait_for_convergence(&url).await;
     let urls = cluster.urls();
     let own = urls
         .iter()
@@ -612,7 +614,7 @@ async fn a_node_without_a_quorum_answers_only_local_reads() {
         assert_eq!(local.status, 200, "{}", local.text);
         for query in ["?timeout=200ms", "?timeout=200ms&consistency=linearizable"] {
             let proved = send("GET", &format!("{read}{query}"), "", &[]).await;
-            refused(&proved, 503, "no_leader", "no leader proved itself in time");
+            assert_rejected(&proved, 503, "no_leader", "no leader proved itself in time");
         }
     }
     let local = send("GET", &format!("{photos}?consistency=local"), "", &[]).await;
@@ -624,7 +626,7 @@ async fn a_node_without_a_quorum_answers_only_local_reads() {
         &[],
     )
     .await;
-    refused(&dry, 503, "no_leader", "no leader proved itself in time");
+    assert_rejected(&dry, 503, "no_leader", "no leader proved itself in time");
 
     // Started again by itself, it does not know what the others may have committed since.
     cluster.kill(&[own]).await.unwrap();
@@ -633,10 +635,10 @@ async fn a_node_without_a_quorum_answers_only_local_reads() {
     let text = "this node is starting: it has not caught up with the cluster yet";
     for read in [&photos, &list] {
         let local = send("GET", &format!("{read}?consistency=local"), "", &[]).await;
-        refused(&local, 503, "starting", text);
+        assert_rejected(&local, 503, "starting", text);
     }
     let lease = send("POST", &format!("{photos}/leases"), "", &[]).await;
-    refused(&lease, 503, "starting", text);
+    assert_rejected(&lease, 503, "starting", text);
 }
 
 /// Waits until the node has opened its store and runs: before that it answers nothing but `starting` to anybody.
@@ -651,14 +653,14 @@ async fn wait_until_up(url: &str) {
 }
 
 #[tokio::test]
-async fn where_it_is_told_to_a_node_creates_what_is_leased() {
+async fn auto_create_creates_sequence_on_first_granted_lease() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
     cluster.serve_with(&["--auto-create"]);
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
-    let url = follower(&mut cluster).await;
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let url = follower_url(&mut cluster).await;
     let photos = format!("{url}/v1/sequences/photos");
 
     let large = send("POST", &format!("{photos}/leases?count=1000001"), "", &[]).await;
@@ -673,7 +675,7 @@ async fn where_it_is_told_to_a_node_creates_what_is_leased() {
     .await;
     let shown = send("GET", &photos, "", &[]).await;
 
-    refused(
+    assert_rejected(
         &large,
         400,
         "invalid_count",
@@ -707,10 +709,10 @@ async fn where_it_is_told_to_a_node_creates_what_is_leased() {
     send("DELETE", &photos, "", &[]).await;
     let text = "the sequence is retired: create it again, and it continues above its mark";
     let retired = send("POST", &format!("{photos}/leases"), "", &[]).await;
-    refused(&retired, 410, "retired", text);
+    assert_rejected(&retired, 410, "retired", text);
     let several = r#"[{"sequence":"fresh"},{"sequence":"photos"}]"#;
     let several = send("POST", &format!("{url}/v1/leases"), several, &[]).await;
-    refused(&several, 410, "retired", &format!("at position 1: {text}"));
+    assert_rejected(&several, 410, "retired", &format!("at position 1: {text}"));
     let fresh = send("GET", &format!("{url}/v1/sequences/fresh"), "", &[]).await;
     assert_eq!(fresh.status, 404, "I5: what was refused created nothing");
 
@@ -718,8 +720,8 @@ async fn where_it_is_told_to_a_node_creates_what_is_leased() {
     let before = send("GET", &list, "", &[]).await;
     cluster.kill(&cluster.ids()).await.unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
-    wait_for_one_state(&url).await;
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    wait_for_convergence(&url).await;
     assert_eq!(
         send("GET", &list, "", &[]).await.json(),
         before.json(),
@@ -729,14 +731,14 @@ async fn where_it_is_told_to_a_node_creates_what_is_leased() {
 
 // Meituan-Dianping/Leaf#143: a crowd on one cold name, here one that nobody has created.
 #[tokio::test]
-async fn a_crowd_that_creates_one_sequence_by_leasing_it_shares_no_value() {
+async fn concurrent_auto_create_grants_no_duplicates() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
     cluster.serve_with(&["--auto-create"]);
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
-    cluster.leader(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    cluster.leader(WAIT_TIMEOUT).await.unwrap();
 
     let mut leases = tokio::task::JoinSet::new();
     for url in cluster.urls().into_iter().cycle().take(60) {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::openapi::assert_described;
 
 /// Longer than anything takes on a busy machine: what is late for it does not come.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often a condition is looked at again.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -27,33 +27,33 @@ pub(crate) fn program() -> Program {
 }
 
 /// How often a test does its work: this often, or as this variable says.
-pub(crate) fn rounds(variable: &str, otherwise: u64) -> u64 {
-    std::env::var(variable).map_or(otherwise, |text| text.parse().unwrap())
+pub(crate) fn rounds(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
 
 /// A cluster of three in this directory, ready.
 pub(crate) async fn three_nodes(directory: &Path) -> LocalCluster {
-    three_nodes_of(directory, program()).await
+    three_nodes_with(directory, program()).await
 }
 
 /// A cluster of three nodes that are started by this program.
-pub(crate) async fn three_nodes_of(directory: &Path, program: Program) -> LocalCluster {
+pub(crate) async fn three_nodes_with(directory: &Path, program: Program) -> LocalCluster {
     let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program).unwrap();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     cluster
 }
 
 /// A follower's URL: what holds there holds at the leader too, and takes the longer way.
-pub(crate) async fn follower(cluster: &mut LocalCluster) -> String {
-    let leader = cluster.leader(PATIENCE).await.unwrap();
+pub(crate) async fn follower_url(cluster: &mut LocalCluster) -> String {
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let at = usize::try_from(leader % 3).unwrap();
     cluster.urls().remove(at)
 }
 
 /// Waits until all nodes have applied the same entries, and returns the hash of the state that all of them hold then.
-pub(crate) async fn wait_for_one_state(url: &str) -> String {
-    let deadline = std::time::Instant::now() + PATIENCE;
+pub(crate) async fn wait_for_convergence(url: &str) -> String {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         let body = send("GET", &format!("{url}/v1/cluster"), "", &[])
             .await
@@ -82,7 +82,7 @@ pub(crate) fn client(cluster: &LocalCluster) -> Client {
 }
 
 /// The sequence of this name, created with the defaults.
-pub(crate) async fn sequence(cluster: &LocalCluster, name: &str) -> SequenceName {
+pub(crate) async fn create_sequence(cluster: &LocalCluster, name: &str) -> SequenceName {
     let name: SequenceName = name.parse().unwrap();
     client(cluster)
         .create_sequence(&name, &CreateBody::default())
@@ -93,13 +93,13 @@ pub(crate) async fn sequence(cluster: &LocalCluster, name: &str) -> SequenceName
 
 /// An answer as curl would show it.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     pub(crate) headers: reqwest::header::HeaderMap,
     pub(crate) text: String,
 }
 
-impl Answer {
+impl HttpResponse {
     /// The body as JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|error| panic!("{error}: {}", self.text))
@@ -115,10 +115,10 @@ impl Answer {
 }
 
 /// Sends a request with a body and headers, each `name: value`.
-pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) -> Answer {
+pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) -> HttpResponse {
     let http = reqwest::Client::builder()
         .no_proxy()
-        .timeout(PATIENCE)
+        .timeout(WAIT_TIMEOUT)
         .build()
         .unwrap();
     let mut request = http
@@ -129,7 +129,7 @@ pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) 
         request = request.header(name, value);
     }
     let answer = request.send().await.unwrap();
-    let answer = Answer {
+    let answer = HttpResponse {
         status: answer.status().as_u16(),
         headers: answer.headers().clone(),
         text: answer.text().await.unwrap(),
@@ -139,8 +139,8 @@ pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) 
 }
 
 /// Waits until a node says this of its readiness.
-pub(crate) async fn wait_until_it_says(url: &str, status: u16, text: &str) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+pub(crate) async fn wait_for_readyz(url: &str, status: u16, text: &str) {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         let said = send("GET", &format!("{url}/readyz"), "", &[]).await;
         if (said.status, said.text.as_str()) == (status, text) {
@@ -156,8 +156,8 @@ pub(crate) async fn wait_until_it_says(url: &str, status: u16, text: &str) {
 }
 
 /// Waits until the last entry is on every disk: a grant needs two of three.
-pub(crate) async fn wait_until_all_have_the_log(url: &str) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+pub(crate) async fn wait_until_replicated(url: &str) {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         let shown = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
         let members = shown.json()["members"].clone();
@@ -171,9 +171,9 @@ pub(crate) async fn wait_until_all_have_the_log(url: &str) {
 }
 
 /// Waits until another node leads than this one.
-pub(crate) async fn wait_until_led_by_another(cluster: &mut LocalCluster, node: u64) {
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while cluster.leader(PATIENCE).await.unwrap() == node {
+pub(crate) async fn wait_for_leader_change(cluster: &mut LocalCluster, node: u64) {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+    while cluster.leader(WAIT_TIMEOUT).await.unwrap() == node {
         assert!(std::time::Instant::now() < deadline, "node {node} leads on");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -181,15 +181,15 @@ pub(crate) async fn wait_until_led_by_another(cluster: &mut LocalCluster, node: 
 
 /// A node that ended by itself.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct NodeExit {
     pub(crate) node: u64,
     pub(crate) code: Option<i32>,
     pub(crate) last_line: String,
 }
 
 /// Waits until a node has ended by itself.
-pub(crate) async fn wait_until_one_ends(cluster: &mut LocalCluster) -> Ended {
-    let deadline = std::time::Instant::now() + PATIENCE;
+pub(crate) async fn wait_for_node_exit(cluster: &mut LocalCluster) -> NodeExit {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         match cluster.check_alive() {
             Ok(()) => {}
@@ -199,7 +199,7 @@ pub(crate) async fn wait_until_one_ends(cluster: &mut LocalCluster) -> Ended {
                 last_line,
                 ..
             }) => {
-                return Ended {
+                return NodeExit {
                     node,
                     code: status.code(),
                     last_line,

@@ -2,7 +2,7 @@
 
 mod owed;
 
-pub(crate) use owed::Owed;
+pub(crate) use owed::ExpectedState;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A node process. It is killed when it is dropped.
 #[derive(Debug)]
-pub(crate) struct LoneNode {
+pub(crate) struct SingleNode {
     child: Child,
     data_dir: PathBuf,
     log: PathBuf,
@@ -31,17 +31,17 @@ pub(crate) struct LoneNode {
 
 /// What became of a start.
 #[derive(Debug)]
-pub(crate) enum Started {
-    Serving(LoneNode),
+pub(crate) enum StartOutcome {
+    Serving(SingleNode),
     /// It ended by itself with exit code 1 and this one line.
     Refused(String),
     /// It ended in another way, which no node may: what it said.
-    Broke(String),
+    Crashed(String),
     /// It did neither.
     Hung(String),
 }
 
-impl LoneNode {
+impl SingleNode {
     /// Starts the built binary; `log` is where it logs to, not in the data directory.
     pub(crate) fn spawn(data_dir: &Path, log: &Path, environment: &[(&str, &Path)]) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
@@ -74,29 +74,29 @@ impl LoneNode {
     /// Waits until it serves, which it must.
     pub(crate) async fn wait_until_serving(self) -> Self {
         match self.wait_until_started().await {
-            Started::Serving(node) => node,
+            StartOutcome::Serving(node) => node,
             other => panic!("the node does not serve: {other:?}"),
         }
     }
 
     /// Waits until it serves or has ended.
-    pub(crate) async fn wait_until_started(mut self) -> Started {
+    pub(crate) async fn wait_until_started(mut self) -> StartOutcome {
         let http = http();
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
             if let Some(status) = self.child.try_wait().unwrap() {
-                return self.ended(status);
+                return self.classify_exit(status);
             }
             if let Some(api) = self.address() {
                 let answer = http.get(format!("http://{api}/readyz")).send().await;
                 if answer.is_ok_and(|answer| answer.status().is_success()) {
                     self.api = format!("http://{api}");
-                    return Started::Serving(self);
+                    return StartOutcome::Serving(self);
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Started::Hung(self.said())
+        StartOutcome::Hung(self.output())
     }
 
     /// Where it listens, by `ready.json`, which may still be that of an earlier process.
@@ -106,16 +106,16 @@ impl LoneNode {
         (ready["pid"] == self.child.id()).then(|| ready["api"].as_str().unwrap().to_owned())
     }
 
-    fn ended(&self, status: ExitStatus) -> Started {
-        let said = self.said();
+    fn classify_exit(&self, status: ExitStatus) -> StartOutcome {
+        let said = self.output();
         match refusal(status.code(), &said) {
-            Some(line) => Started::Refused(line.to_owned()),
-            None => Started::Broke(format!("{status}: {said}")),
+            Some(line) => StartOutcome::Refused(line.to_owned()),
+            None => StartOutcome::Crashed(format!("{status}: {said}")),
         }
     }
 
     /// What it logged so far.
-    pub(crate) fn said(&self) -> String {
+    pub(crate) fn output(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap()).into_owned()
     }
 
@@ -125,7 +125,7 @@ impl LoneNode {
     }
 
     /// Waits for its end after a signal that ends it.
-    pub(crate) async fn wait_until_ended(&mut self) -> ExitStatus {
+    pub(crate) async fn wait_for_exit(&mut self) -> ExitStatus {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
@@ -137,7 +137,7 @@ impl LoneNode {
     }
 }
 
-impl Drop for LoneNode {
+impl Drop for SingleNode {
     fn drop(&mut self) {
         // It may have ended already.
         drop(self.child.kill());
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_line_with_exit_code_1_is_a_refusal() {
+    fn refusal_requires_one_error_line_and_exit_code_1() {
         let logged = "2026-01-01T00:00:00.000000Z  INFO highwater::server: stopping\n";
         let line = "highwater: DIR/sled is missing: put it back";
         let panicked = "highwater: internal error, the process ends: page 7; please report this";

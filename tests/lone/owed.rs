@@ -9,7 +9,7 @@ use super::http;
 
 /// What was acknowledged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Owed {
+pub(crate) struct ExpectedState {
     /// For each sequence: the mark acknowledged last, up to the one that was asked for last.
     pub(crate) marks: BTreeMap<String, RangeInclusive<u64>>,
     /// The greatest term in which something was granted.
@@ -18,7 +18,7 @@ pub(crate) struct Owed {
     pub(crate) index: u64,
 }
 
-impl Owed {
+impl ExpectedState {
     /// Asks the node at this URL for all of it, and for one more value of each sequence.
     ///
     /// # Errors

@@ -22,9 +22,9 @@ use crate::replay::Verdict;
 use crate::trace::{Event, Trace};
 use crate::workers::Workers;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a leader that has work and no followers may take to append it.
-const APPEND_PATIENCE: Duration = Duration::from_millis(200);
+const APPEND_TIMEOUT: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How often the leader is killed and comes back.
 const LEADERS_KILLED: u64 = 3;
@@ -44,17 +44,17 @@ pub(crate) struct RecordedCluster {
 impl RecordedCluster {
     /// Records three nodes in an empty directory. Leaders are killed under load, so that logs are truncated; at the
     /// end all are.
-    pub(crate) async fn make(scratch: &Path) -> Self {
+    pub(crate) async fn record(scratch: &Path) -> Self {
         let directory = scratch.join("cluster");
         fs::create_dir(&directory).unwrap();
-        let program = recorded(scratch, &directory);
+        let program = recorded_program(scratch, &directory);
         let mut cluster = LocalCluster::create(&directory, ClusterSize::Three, program).unwrap();
         cluster.start_all().unwrap();
-        cluster.all_ready(PATIENCE).await.unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         let workers = Workers::start(&cluster.urls(), History::default(), 0);
         for _ in 0..LEADERS_KILLED {
             workers.wait_until_grown(ENTRIES).await;
-            let leader = cluster.leader(PATIENCE).await.unwrap();
+            let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
             let mut followers = cluster.ids();
             followers.retain(|id| *id != leader);
             kill(&mut cluster, &followers).await;
@@ -63,7 +63,7 @@ impl RecordedCluster {
             cluster.start(&followers).unwrap();
             workers.wait_until_grown(ENTRIES).await;
             cluster.start(&[leader]).unwrap();
-            cluster.all_ready(PATIENCE).await.unwrap();
+            cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         }
         workers.wait_until_grown(ENTRIES).await;
         let all = cluster.ids();
@@ -90,18 +90,18 @@ impl RecordedCluster {
             let file_system = *FileSystem::ALL.choose(random).unwrap();
             let loss = Loss::ALL[random.random_range(0..Loss::ALL.len())];
             let mut disk = Disk::new(trace, file_system, omission);
-            disk.go_to(trace.records.partition_point(|record| record.at_ns < at_ns));
+            disk.replay_until(trace.records.partition_point(|record| record.at_ns < at_ns));
             self.replace(id, &Image::of(&disk, loss, random));
         }
         self.cluster.start_all().unwrap();
-        let verdict = match self.cluster.all_ready(PATIENCE).await {
+        let verdict = match self.cluster.all_ready(WAIT_TIMEOUT).await {
             Err(error) => Verdict::Refused(error.to_string()),
             Ok(()) => {
-                let owed = self.history.owed_at(at_ns);
+                let owed = self.history.expected_at(at_ns);
                 let url = self.cluster.urls().choose(random).unwrap().clone();
                 match owed.check(&url).await {
-                    Ok(()) => Verdict::Right,
-                    Err(wrong) => Verdict::Wrong(wrong),
+                    Ok(()) => Verdict::Recovered,
+                    Err(wrong) => Verdict::WrongState(wrong),
                 }
             }
         };
@@ -133,7 +133,7 @@ impl RecordedCluster {
 }
 
 /// The binary, recorded for as long as the recorder is there, each node in a trace of its own.
-fn recorded(scratch: &Path, directory: &Path) -> Program {
+fn recorded_program(scratch: &Path, directory: &Path) -> Program {
     let recorder = Recorder::build(scratch);
     let library = recorder.library.display();
     let script = format!(
@@ -192,7 +192,7 @@ fn process(cluster: &LocalCluster, id: u64) -> Pid {
 /// Waits until the node has done something more to its disk. It may have done so already.
 async fn wait_for_an_append(trace: &Path) {
     let length = || fs::metadata(trace).unwrap().len();
-    let (before, deadline) = (length(), Instant::now() + APPEND_PATIENCE);
+    let (before, deadline) = (length(), Instant::now() + APPEND_TIMEOUT);
     while length() == before && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -201,7 +201,7 @@ async fn wait_for_an_append(trace: &Path) {
 /// Waits until the process is nothing but an exit status.
 async fn wait_until_killed(pid: Pid) {
     let status = format!("/proc/{}/stat", pid.as_raw_nonzero());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !fs::read_to_string(&status)
         .unwrap_or_default()
         .contains(") Z ")

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_content_is_what_a_vector_of_bytes_would_be() {
+    fn content_behaves_like_a_byte_vector() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let mut random = StdRng::seed_from_u64(7);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_takes_whole_blocks_and_parts() {
+    fn copy_handles_whole_and_partial_blocks() {
         let source = Content::of(&[9; 10_000]);
         let mut target = Content::of(&[1; 100]);
 

@@ -108,17 +108,17 @@ impl Names {
 
 /// What an open descriptor stands for.
 #[derive(Debug, Clone)]
-enum Opened {
+enum OpenTarget {
     File(FileId),
     Directory(Name),
 }
 
 /// A sync that has begun.
 #[derive(Debug, Clone)]
-struct BegunSync {
+struct PendingSync {
     begun: Moment,
     kind: SyncKind,
-    of: Opened,
+    of: OpenTarget,
 }
 
 /// The disk at one moment of a trace.
@@ -134,8 +134,8 @@ pub(crate) struct Disk<'t> {
     live: Names,
     pub(crate) durable: Names,
     pub(crate) pending_names: Vec<(Moment, NameChange)>,
-    opened: BTreeMap<Inode, Opened>,
-    syncs: BTreeMap<SyncNumber, BegunSync>,
+    opened: BTreeMap<Inode, OpenTarget>,
+    syncs: BTreeMap<SyncNumber, PendingSync>,
 }
 
 impl<'t> Disk<'t> {
@@ -190,7 +190,7 @@ impl<'t> Disk<'t> {
     }
 
     /// Goes on to the moment before the record at `until`.
-    pub(crate) fn go_to(&mut self, until: Moment) {
+    pub(crate) fn replay_until(&mut self, until: Moment) {
         while self.next < until {
             self.step(self.next);
             self.next += 1;
@@ -199,7 +199,7 @@ impl<'t> Disk<'t> {
 
     fn step(&mut self, now: Moment) {
         let event = self.trace.records[now].event.clone();
-        self.phase.see(&event);
+        self.phase.observe(&event);
         match event {
             Event::Start => {
                 self.opened.clear();
@@ -207,9 +207,9 @@ impl<'t> Disk<'t> {
             }
             Event::Open { inode, name } => {
                 if let Some(file) = self.live.files.get(&name) {
-                    self.opened.insert(inode, Opened::File(*file));
+                    self.opened.insert(inode, OpenTarget::File(*file));
                 } else if self.live.directories.contains(&name) {
-                    self.opened.insert(inode, Opened::Directory(name));
+                    self.opened.insert(inode, OpenTarget::Directory(name));
                 } else {
                     // It was there before and is only read: a write or a sync would not find it.
                     self.opened.remove(&inode);
@@ -217,7 +217,7 @@ impl<'t> Disk<'t> {
             }
             Event::Create { inode, name } => {
                 let file = self.new_file(Content::default());
-                self.opened.insert(inode, Opened::File(file));
+                self.opened.insert(inode, OpenTarget::File(file));
                 self.change_name(now, NameChange::Create { name, file });
             }
             Event::MakeDirectory { name } => {
@@ -243,9 +243,9 @@ impl<'t> Disk<'t> {
                 let of = self.opened[&inode].clone();
                 let name = self.name_of(&of);
                 let omitted = self.omission.omits(&name, &self.phase);
-                self.phase.see_sync(&name);
+                self.phase.observe_sync(&name);
                 if !omitted {
-                    let begun = BegunSync {
+                    let begun = PendingSync {
                         begun: now,
                         kind,
                         of,
@@ -267,7 +267,7 @@ impl<'t> Disk<'t> {
     }
 
     fn change_file(&mut self, now: Moment, inode: Inode, change: Change) {
-        let Opened::File(file) = self.opened[&inode] else {
+        let OpenTarget::File(file) = self.opened[&inode] else {
             panic!("a directory is written");
         };
         let file = self.files.get_mut(&file).unwrap();
@@ -275,10 +275,10 @@ impl<'t> Disk<'t> {
     }
 
     /// The sync succeeded.
-    fn finish(&mut self, sync: &BegunSync) {
+    fn finish(&mut self, sync: &PendingSync) {
         let commits = match &sync.of {
-            Opened::File(id) => self.finish_file(*id, sync),
-            Opened::Directory(directory) => {
+            OpenTarget::File(id) => self.finish_file(*id, sync),
+            OpenTarget::Directory(directory) => {
                 let mut pending = self.pending_names.iter();
                 pending.any(|(_, change)| parent(change.name()) == directory)
             }
@@ -286,7 +286,7 @@ impl<'t> Disk<'t> {
         let (journal, trace_names) = (self.file_system == FileSystem::Journal, &sync.of);
         let durable = &mut self.durable;
         self.pending_names.retain(|(moment, change)| {
-            let in_directory = matches!(trace_names, Opened::Directory(directory) if parent(change.name()) == directory);
+            let in_directory = matches!(trace_names, OpenTarget::Directory(directory) if parent(change.name()) == directory);
             let covered = *moment < sync.begun && (in_directory || (journal && commits));
             if covered {
                 durable.apply(change);
@@ -296,7 +296,7 @@ impl<'t> Disk<'t> {
     }
 
     /// Makes a file's changes durable, and tells whether the journal had to be committed for it.
-    fn finish_file(&mut self, id: FileId, sync: &BegunSync) -> bool {
+    fn finish_file(&mut self, id: FileId, sync: &PendingSync) -> bool {
         let trace = self.trace;
         let is_new =
             |change: &NameChange| matches!(change, NameChange::Create { file, .. } if *file == id);
@@ -317,10 +317,10 @@ impl<'t> Disk<'t> {
     }
 
     /// The name of what is synced, as a process sees it.
-    fn name_of(&self, opened: &Opened) -> Name {
+    fn name_of(&self, opened: &OpenTarget) -> Name {
         match opened {
-            Opened::Directory(name) => name.clone(),
-            Opened::File(file) => {
+            OpenTarget::Directory(name) => name.clone(),
+            OpenTarget::File(file) => {
                 let mut names = self.live.files.iter();
                 let found = names.find(|(_, other)| *other == file);
                 found.map(|(name, _)| name.clone()).unwrap_or_default()
@@ -391,14 +391,14 @@ mod tests {
     ) -> (Vec<u8>, Vec<Name>) {
         let trace = trace(b"data", events);
         let mut disk = Disk::new(&trace, file_system, omission);
-        disk.go_to(trace.records.len());
+        disk.replay_until(trace.records.len());
         let content = &disk.file(FileId(0)).durable;
         let names = disk.durable.files.keys().cloned().collect();
         (content.read(0..content.length()), names)
     }
 
     #[test]
-    fn what_was_written_before_a_sync_began_is_durable_once_it_succeeded() {
+    fn completed_fsync_persists_only_earlier_writes() {
         let full = SyncKind::Full;
         let bare = |events| durable(FileSystem::Bare, Omission::Nothing, events).0;
 
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_is_left_out_does_nothing() {
+    fn omitted_fsync_persists_nothing() {
         let events = vec![create(), write(), begin(FILE, 1, SyncKind::Full), end(1)];
 
         let (bytes, _) = durable(FileSystem::Bare, Omission::Everything, events);
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_durable_by_its_directory_or_by_a_journal_that_had_to_be_committed() {
+    fn name_is_durable_after_directory_fsync_or_journal_commit() {
         let of_file = |kind| vec![create(), write(), begin(FILE, 1, kind), end(1)];
         let of_directory = [vec![create()], sync_directory(1).to_vec()].concat();
         let other = Inode(3);
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_sync_that_lengthens_nothing_commits_no_journal() {
+    fn fdatasync_without_length_change_commits_no_journal() {
         let mut events = vec![create(), write(), begin(FILE, 1, SyncKind::Data), end(1)];
         let renamed = Event::Rename {
             from: "a".to_owned(),

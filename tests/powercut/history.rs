@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::lone::Owed;
+use crate::lone::ExpectedState;
 
 /// Nanoseconds of CLOCK_MONOTONIC.
 pub(crate) fn now_ns() -> u64 {
@@ -22,14 +22,14 @@ pub(crate) fn now_ns() -> u64 {
 pub(crate) struct Step {
     pub(crate) sent_ns: u64,
     /// The highest mark that it and those before it can lead to, 0 before the first grant.
-    pub(crate) high_asked: u64,
+    pub(crate) high_max: u64,
     /// What the answer said, `None` where there was none.
-    pub(crate) answer: Option<Answer>,
+    pub(crate) answer: Option<Response>,
 }
 
 /// The answer to a request that was acknowledged.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) received_ns: u64,
     /// The value or mark that it told of.
     pub(crate) high: u64,
@@ -50,13 +50,13 @@ impl History {
     /// A cut lies before a record of the trace, and `at_ns` is that record's time, taken before it happened. An answer
     /// that was received earlier was given when the disk had done at most what stands before the cut, so everything
     /// it acknowledged has to follow from that. A request that was sent later is not on the disk.
-    pub(crate) fn owed_at(&self, at_ns: u64) -> Owed {
-        let mut owed = Owed::default();
+    pub(crate) fn expected_at(&self, at_ns: u64) -> ExpectedState {
+        let mut owed = ExpectedState::default();
         for (sequence, steps) in &self.steps {
             let mut acknowledged = None;
             let mut asked = 0;
             for step in steps.iter().filter(|step| step.sent_ns < at_ns) {
-                asked = asked.max(step.high_asked);
+                asked = asked.max(step.high_max);
                 if let Some(answer) = &step.answer
                     && answer.received_ns < at_ns
                 {
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     fn step(sent_ns: u64, high: u64, received_ns: Option<u64>) -> Step {
-        let answer = received_ns.map(|received_ns| Answer {
+        let answer = received_ns.map(|received_ns| Response {
             received_ns,
             high,
             term: Some(received_ns / 10),
@@ -98,13 +98,13 @@ mod tests {
         });
         Step {
             sent_ns,
-            high_asked: high,
+            high_max: high,
             answer,
         }
     }
 
     #[test]
-    fn a_disk_owes_what_was_acknowledged_and_may_have_what_was_asked() {
+    fn expected_mark_ranges_from_acknowledged_to_requested() {
         let steps = vec![
             step(10, 0, Some(20)),
             step(30, 7, Some(40)),
@@ -123,7 +123,7 @@ mod tests {
             (60, Some(7..=9), 4),
             (90, Some(8..=9), 8),
         ] {
-            let owed = history.owed_at(at_ns);
+            let owed = history.expected_at(at_ns);
 
             assert_eq!(owed.marks.get("s").cloned(), mark, "at {at_ns}");
             assert_eq!(owed.term, term, "at {at_ns}");

@@ -157,7 +157,7 @@ struct Survival<'a> {
 }
 
 /// How much of one change survives.
-enum Survives {
+enum SurvivingPart {
     Whole,
     Nothing,
     /// The first bytes.
@@ -204,9 +204,9 @@ impl<'a> Survival<'a> {
         let survives = self.survives(moment);
         let Change::Write { offset, bytes } = change else {
             let whole = match survives {
-                Survives::Whole => true,
-                Survives::Nothing => false,
-                Survives::Torn | Survives::Blocks(_) => self.random.random_bool(0.5),
+                SurvivingPart::Whole => true,
+                SurvivingPart::Nothing => false,
+                SurvivingPart::Torn | SurvivingPart::Blocks(_) => self.random.random_bool(0.5),
             };
             if whole {
                 kept.truncate(live.length());
@@ -215,13 +215,13 @@ impl<'a> Survival<'a> {
         };
         let end = offset + bytes.len() as u64;
         match survives {
-            Survives::Nothing => {}
-            Survives::Whole => copy_blocks(kept, live, *offset..end, SECTOR, || true),
-            Survives::Torn => {
+            SurvivingPart::Nothing => {}
+            SurvivingPart::Whole => copy_blocks(kept, live, *offset..end, SECTOR, || true),
+            SurvivingPart::Torn => {
                 let torn = self.random.random_range(*offset..=end);
                 kept.write(*offset, &live.read(*offset..torn));
             }
-            Survives::Blocks(size) => {
+            SurvivingPart::Blocks(size) => {
                 let (chance, random) = (self.chance, &mut *self.random);
                 copy_blocks(kept, live, *offset..end, size, || {
                     random.random_bool(chance)
@@ -230,22 +230,22 @@ impl<'a> Survival<'a> {
         }
     }
 
-    fn survives(&mut self, moment: Moment) -> Survives {
+    fn survives(&mut self, moment: Moment) -> SurvivingPart {
         let kept = match self.loss {
             Loss::All => false,
             Loss::Nothing => true,
-            Loss::Tail if moment == self.pivot => return Survives::Torn,
+            Loss::Tail if moment == self.pivot => return SurvivingPart::Torn,
             Loss::Tail => moment < self.pivot,
             Loss::Head => self.pivot <= moment,
             Loss::One => moment != self.pivot,
             Loss::Scattered => self.random.random_bool(self.chance),
-            Loss::Pages => return Survives::Blocks(PAGE),
-            Loss::Sectors => return Survives::Blocks(SECTOR),
+            Loss::Pages => return SurvivingPart::Blocks(PAGE),
+            Loss::Sectors => return SurvivingPart::Blocks(SECTOR),
         };
         if kept {
-            Survives::Whole
+            SurvivingPart::Whole
         } else {
-            Survives::Nothing
+            SurvivingPart::Nothing
         }
     }
 
@@ -335,7 +335,7 @@ mod tests {
     fn images(loss: Loss) -> BTreeSet<Vec<u8>> {
         let trace = overwritten();
         let mut disk = Disk::new(&trace, FileSystem::Journal, Omission::Nothing);
-        disk.go_to(trace.records.len());
+        disk.replay_until(trace.records.len());
         let mut random = StdRng::seed_from_u64(1);
         let image = |_| {
             let image = Image::of(&disk, loss, &mut random);
@@ -349,13 +349,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_durable_is_lost_wholly_or_not_at_all() {
+    fn pending_changes_are_all_lost_or_all_kept() {
         assert_eq!(images(Loss::All), BTreeSet::from([all(1)]));
         assert_eq!(images(Loss::Nothing), BTreeSet::from([all(3)]));
     }
 
     #[test]
-    fn changes_are_lost_from_either_end_and_one_by_one() {
+    fn changes_are_lost_from_head_tail_or_individually() {
         assert_eq!(images(Loss::Head), BTreeSet::from([all(3)]));
         assert_eq!(images(Loss::One), BTreeSet::from([all(2), all(3)]));
         assert_eq!(
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_torn_at_blocks() {
+    fn writes_tear_at_block_boundaries() {
         for (loss, size) in [(Loss::Pages, 4096), (Loss::Sectors, 512)] {
             let images = images(loss);
 
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_the_directory_that_it_makes() {
+    fn image_round_trips_through_a_directory() {
         let scratch = tempfile::tempdir().unwrap();
         let root = scratch.path().join("root");
         let directories = ["", "d", "d/e"].map(str::to_owned).into();

@@ -2,21 +2,21 @@
 
 use std::path::Path;
 
-use crate::lone::{LoneNode, Owed, Started};
+use crate::lone::{ExpectedState, SingleNode, StartOutcome};
 use crate::omission::DATA;
 use crate::replay::Verdict;
 
 /// Starts the node on an image and asks it for what it owes.
-pub(crate) async fn judge(root: &Path, owed: &Owed) -> Verdict {
+pub(crate) async fn check_recovery(root: &Path, owed: &ExpectedState) -> Verdict {
     let log = root.with_extension("log");
-    let node = LoneNode::spawn(&root.join(DATA), &log, &[]);
+    let node = SingleNode::spawn(&root.join(DATA), &log, &[]);
     match node.wait_until_started().await {
-        Started::Serving(node) => match owed.check(&node.api).await {
-            Ok(()) => Verdict::Right,
-            Err(wrong) => Verdict::Wrong(wrong),
+        StartOutcome::Serving(node) => match owed.check(&node.api).await {
+            Ok(()) => Verdict::Recovered,
+            Err(wrong) => Verdict::WrongState(wrong),
         },
-        Started::Refused(line) => Verdict::Refused(line),
-        Started::Broke(said) => Verdict::Broke(said),
-        Started::Hung(said) => Verdict::Hung(said),
+        StartOutcome::Refused(line) => Verdict::Refused(line),
+        StartOutcome::Crashed(said) => Verdict::Crashed(said),
+        StartOutcome::Hung(said) => Verdict::Hung(said),
     }
 }

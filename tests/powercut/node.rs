@@ -6,7 +6,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::history::History;
-use crate::lone::LoneNode;
+use crate::lone::SingleNode;
 use crate::omission::DATA;
 use crate::trace::Trace;
 use crate::workers::Workers;
@@ -16,15 +16,15 @@ pub(crate) const KILL_BETWEEN_EFFECTS: Signal = Signal::USR2;
 
 /// One life of the recorded node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Life {
+pub(crate) struct NodeRun {
     /// It ends under load once its log is so much longer.
     pub(crate) entries: u64,
-    pub(crate) end: End,
+    pub(crate) end: StopMode,
 }
 
 /// How a life ends.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum End {
+pub(crate) enum StopMode {
     /// As by kill -9.
     Kill,
     /// By SIGTERM.
@@ -84,22 +84,22 @@ pub(crate) struct Recording {
 
 impl Recording {
     /// Records a node below `root`, which may hold what an earlier one left with the workers of `history`.
-    pub(crate) async fn make(root: &Path, history: History, lives: &[Life]) -> Self {
+    pub(crate) async fn record(root: &Path, history: History, lives: &[NodeRun]) -> Self {
         let scratch = tempfile::tempdir_in(root.parent().unwrap()).unwrap();
         let recorder = Recorder::build(scratch.path());
         let log = scratch.path().join("log");
         let mut history = history;
         for (seed, life) in (0..).zip(lives) {
-            let node = LoneNode::spawn(&root.join(DATA), &log, &recorder.environment(root));
+            let node = SingleNode::spawn(&root.join(DATA), &log, &recorder.environment(root));
             let mut node = node.wait_until_serving().await;
             let workers = Workers::start(&[node.api.clone()], history, seed);
             workers.wait_until_grown(life.entries).await;
             node.signal(match life.end {
-                End::Kill => KILL_BETWEEN_EFFECTS,
-                End::Terminate => Signal::TERM,
+                StopMode::Kill => KILL_BETWEEN_EFFECTS,
+                StopMode::Terminate => Signal::TERM,
             });
             history = workers.stop().await;
-            node.wait_until_ended().await;
+            node.wait_for_exit().await;
         }
         Self {
             trace: recorder.trace(root),
@@ -118,7 +118,7 @@ mod tests {
     const CHILD: &str = "HIGHWATER_TEST_WRITEV";
 
     #[test]
-    fn a_process_that_does_what_cannot_be_recorded_ends() {
+    fn recorder_aborts_on_unsupported_call() {
         if let Some(root) = std::env::var_os(CHILD) {
             let mut file = File::create(Path::new(&root).join("file")).unwrap();
             drop(file.write_vectored(&[IoSlice::new(b"a"), IoSlice::new(b"b")]));
@@ -132,7 +132,7 @@ mod tests {
         let ended = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "node::tests::a_process_that_does_what_cannot_be_recorded_ends",
+                "node::tests::recorder_aborts_on_unsupported_call",
             ])
             .arg("--nocapture")
             .env(CHILD, &root)

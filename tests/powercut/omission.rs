@@ -39,7 +39,7 @@ impl Default for Phase {
 }
 
 impl Phase {
-    pub(crate) fn see(&mut self, event: &Event) {
+    pub(crate) fn observe(&mut self, event: &Event) {
         match event {
             Event::Start => {
                 self.lives += 1;
@@ -48,7 +48,7 @@ impl Phase {
                 }
             }
             // A database is opened once the superblock is there.
-            Event::Rename { to, .. } if *to == below("superblock") => {
+            Event::Rename { to, .. } if *to == data_path("superblock") => {
                 self.store_made = true;
                 self.open();
             }
@@ -62,13 +62,13 @@ impl Phase {
     }
 
     /// A sync of this file or directory began. An opening ends with those of `blobs` and of the directory around it.
-    pub(crate) fn see_sync(&mut self, name: &Name) {
+    pub(crate) fn observe_sync(&mut self, name: &Name) {
         if self.activity != Activity::Opening {
             return;
         }
-        if *name == below("sled/blobs") {
+        if *name == data_path("sled/blobs") {
             self.blobs_synced = true;
-        } else if *name == below("sled") && self.blobs_synced {
+        } else if *name == data_path("sled") && self.blobs_synced {
             self.activity = Activity::Running;
         }
     }
@@ -103,8 +103,8 @@ pub(crate) enum Omission {
 impl Omission {
     /// Whether a sync of this file or directory did nothing.
     pub(crate) fn omits(self, name: &Name, phase: &Phase) -> bool {
-        let is = |other: &str| *name == below(other);
-        let is_of_sled = is("sled") || name.starts_with(&below("sled/"));
+        let is = |other: &str| *name == data_path(other);
+        let is_of_sled = is("sled") || name.starts_with(&data_path("sled/"));
         let opens = phase.activity != Activity::Running;
         match self {
             Self::Nothing => false,
@@ -126,6 +126,6 @@ impl Omission {
 }
 
 /// A name in the data directory.
-pub(crate) fn below(name: &str) -> Name {
+pub(crate) fn data_path(name: &str) -> Name {
     format!("{DATA}/{name}")
 }

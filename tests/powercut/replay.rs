@@ -14,28 +14,28 @@ use crate::omission::Omission;
 use crate::trace::Trace;
 
 /// How many images are judged at once. A start mostly waits.
-const JUDGES: usize = 4;
+const CONCURRENT_CHECKS: usize = 4;
 
 /// What became of an image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
-    Right,
+    Recovered,
     /// It opens, and something acknowledged is gone, or something is there that nobody asked for.
-    Wrong(String),
+    WrongState(String),
     /// It is refused, with this line.
     Refused(String),
     /// It ended in a panic, or in another way than by a refusal.
-    Broke(String),
+    Crashed(String),
     Hung(String),
 }
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Right => f.write_str("right"),
-            Self::Wrong(what) => write!(f, "wrong: {what}"),
+            Self::Recovered => f.write_str("right"),
+            Self::WrongState(what) => write!(f, "wrong: {what}"),
             Self::Refused(line) => write!(f, "refused: {line}"),
-            Self::Broke(said) => write!(f, "broke: {said}"),
+            Self::Crashed(said) => write!(f, "broke: {said}"),
             Self::Hung(said) => write!(f, "hung: {said}"),
         }
     }
@@ -112,7 +112,7 @@ impl Replay<'_> {
         let mut tally = Tally::default();
         let mut judges = JoinSet::new();
         for cut in cuts {
-            disk.go_to(*cut);
+            disk.replay_until(*cut);
             let loss = *Loss::ALL.choose(random).unwrap();
             let image = Image::of(&disk, loss, random);
             let directory = tempfile::tempdir_in(self.scratch).unwrap();
@@ -131,7 +131,7 @@ impl Replay<'_> {
                     image,
                 }
             });
-            if judges.len() == JUDGES {
+            if judges.len() == CONCURRENT_CHECKS {
                 tally.count(judges.join_next().await.unwrap().unwrap());
             }
         }
@@ -145,7 +145,7 @@ impl Replay<'_> {
 impl Tally {
     fn count(&mut self, judged: Fault) {
         self.images += 1;
-        if judged.verdict != Verdict::Right {
+        if judged.verdict != Verdict::Recovered {
             self.faults.push(judged);
         }
     }

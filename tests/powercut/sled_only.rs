@@ -32,7 +32,7 @@ const KEPT_BYTES: usize = 2 * SEGMENT_BYTES;
 const MARKS: u64 = 100;
 const COLD: u64 = 200;
 const COLD_BYTES: usize = 500;
-const LIVES: usize = 3;
+const RUNS: usize = 3;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 const WORK: &str = "HIGHWATER_TEST_SLED_WORK";
@@ -41,7 +41,7 @@ const BROKEN: &str = "HIGHWATER_TEST_SLED_BROKEN";
 
 /// Which of the sync rules is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Broken {
+pub(crate) enum BrokenRule {
     None,
     /// Rule 1: between two syncs there is little against a segment.
     Changes,
@@ -51,7 +51,7 @@ pub(crate) enum Broken {
     Unfinished,
 }
 
-impl Broken {
+impl BrokenRule {
     const ALL: [Self; 4] = [Self::None, Self::Changes, Self::Values, Self::Unfinished];
 
     /// The most bytes between two syncs.
@@ -94,12 +94,12 @@ pub(crate) struct SledRecording {
 
 impl SledRecording {
     /// Records a process that breaks a rule.
-    pub(crate) fn make(scratch: &Path, broken: Broken) -> Self {
+    pub(crate) fn record(scratch: &Path, broken: BrokenRule) -> Self {
         let root = scratch.join("root");
         fs::create_dir(&root).unwrap();
         let recorder = Recorder::build(scratch);
         let notes = scratch.join("notes");
-        for _ in 0..LIVES {
+        for _ in 0..RUNS {
             let status = process(broken)
                 .env(WORK, &root)
                 .env("HIGHWATER_TEST_SLED_NOTES", &notes)
@@ -119,8 +119,8 @@ impl SledRecording {
     }
 
     /// What a disk owes whose power is cut then; nothing before the store was made.
-    pub(crate) fn owed_at(&self, at_ns: u64) -> Option<Range<u64>> {
-        self.notes.owed_at(at_ns)
+    pub(crate) fn expected_at(&self, at_ns: u64) -> Option<Range<u64>> {
+        self.notes.expected_at(at_ns)
     }
 }
 
@@ -138,18 +138,22 @@ impl Notes {
         Self(text.lines().map(note).collect())
     }
 
-    fn owed_at(&self, at_ns: u64) -> Option<Range<u64>> {
+    fn expected_at(&self, at_ns: u64) -> Option<Range<u64>> {
         let noted = self.0.iter().rev().find(|(noted_ns, _)| *noted_ns < at_ns);
         noted.map(|(_, owed)| owed.clone())
     }
 }
 
 /// Opens an image in a process of its own and compares it with what it owes.
-pub(crate) async fn judge(root: PathBuf, broken: Broken, owed: Option<Range<u64>>) -> Verdict {
+pub(crate) async fn check_recovery(
+    root: PathBuf,
+    broken: BrokenRule,
+    owed: Option<Range<u64>>,
+) -> Verdict {
     let Some(owed) = owed else {
-        return Verdict::Right;
+        return Verdict::Recovered;
     };
-    let opened = tokio::task::spawn_blocking(move || open_apart(&root, broken));
+    let opened = tokio::task::spawn_blocking(move || open_in_child(&root, broken));
     let found = match opened.await.unwrap() {
         Ok(found) => found,
         Err(verdict) => return verdict,
@@ -157,21 +161,21 @@ pub(crate) async fn judge(root: PathBuf, broken: Broken, owed: Option<Range<u64>
     let has_all = found.records.start <= owed.start && owed.end <= found.records.end;
     let has_marks = owed.end <= found.marks_end;
     if (has_all && has_marks) || owed.is_empty() {
-        Verdict::Right
+        Verdict::Recovered
     } else {
-        Verdict::Wrong(format!("it has {found:?} and owes {owed:?}"))
+        Verdict::WrongState(format!("it has {found:?} and owes {owed:?}"))
     }
 }
 
 /// What is in a store.
 #[derive(Debug, PartialEq, Eq)]
-struct Found {
+struct StoreContents {
     records: Range<u64>,
     /// The marks of all records below this one are there.
     marks_end: u64,
 }
 
-impl Found {
+impl StoreContents {
     fn write(&self, path: &Path) {
         let Range { start, end } = self.records;
         fs::write(path, format!("found {start} {end} {}", self.marks_end)).unwrap();
@@ -187,7 +191,7 @@ impl Found {
     }
 }
 
-fn open_apart(root: &Path, broken: Broken) -> Result<Found, Verdict> {
+fn open_in_child(root: &Path, broken: BrokenRule) -> Result<StoreContents, Verdict> {
     let (out, err) = (root.with_extension("out"), root.with_extension("err"));
     let mut child = process(broken)
         .env(CHECK, root)
@@ -197,18 +201,18 @@ fn open_apart(root: &Path, broken: Broken) -> Result<Found, Verdict> {
         .spawn()
         .unwrap();
     let deadline = Instant::now() + OPEN_TIMEOUT;
-    let status = wait_until_ended(&mut child, deadline);
+    let status = wait_for_exit(&mut child, deadline);
     let said = fs::read_to_string(err).unwrap();
     let Some(status) = status else {
         return Err(Verdict::Hung(said));
     };
     let Ok(found) = fs::read_to_string(out) else {
-        return Err(Verdict::Broke(format!("{status}: {said}")));
+        return Err(Verdict::Crashed(format!("{status}: {said}")));
     };
-    Found::parse(&found).ok_or(Verdict::Refused(found))
+    StoreContents::parse(&found).ok_or(Verdict::Refused(found))
 }
 
-fn wait_until_ended(
+fn wait_for_exit(
     child: &mut std::process::Child,
     deadline: Instant,
 ) -> Option<std::process::ExitStatus> {
@@ -226,10 +230,10 @@ fn wait_until_ended(
 }
 
 /// This binary, running the test below.
-fn process(broken: Broken) -> Command {
+fn process(broken: BrokenRule) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
-        .args(["--exact", "sled_only::a_process_works_on_sled_or_opens_it"])
+        .args(["--exact", "sled_only::child_process_entry_point"])
         .arg("--nocapture")
         .env("RUST_BACKTRACE", "0")
         .env(BROKEN, format!("{broken:?}"));
@@ -238,11 +242,11 @@ fn process(broken: Broken) -> Command {
 
 /// Not a test by itself: what the processes of the others do.
 #[test]
-fn a_process_works_on_sled_or_opens_it() {
+fn child_process_entry_point() {
     let Ok(broken) = std::env::var(BROKEN) else {
         return;
     };
-    let mut all = Broken::ALL.into_iter();
+    let mut all = BrokenRule::ALL.into_iter();
     let broken = all.find(|one| format!("{one:?}") == broken).unwrap();
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     if let Some(root) = variable(WORK) {
@@ -254,7 +258,7 @@ fn a_process_works_on_sled_or_opens_it() {
     }
     if let Some(root) = variable(CHECK) {
         let out = variable("HIGHWATER_TEST_SLED_FOUND").unwrap();
-        match Store::open(&root.join(DATA), broken).and_then(|store| store.found(broken)) {
+        match Store::open(&root.join(DATA), broken).and_then(|store| store.contents(broken)) {
             Ok(found) => found.write(&out),
             Err(error) => fs::write(out, error.to_string()).unwrap(),
         }
@@ -271,8 +275,8 @@ struct Store {
 
 impl Store {
     /// Opens as the store does.
-    fn open(path: &Path, broken: Broken) -> sled::Result<Self> {
-        if path.exists() && broken != Broken::Unfinished {
+    fn open(path: &Path, broken: BrokenRule) -> sled::Result<Self> {
+        if path.exists() && broken != BrokenRule::Unfinished {
             remove_unfinished(path);
         }
         let db = sled::Config::new()
@@ -303,7 +307,7 @@ impl Store {
     }
 
     /// What is there; it has to be whole and without a hole.
-    fn found(&self, broken: Broken) -> sled::Result<Found> {
+    fn contents(&self, broken: BrokenRule) -> sled::Result<StoreContents> {
         let mut records: Option<Range<u64>> = None;
         for record in &self.log {
             let (key, value) = record?;
@@ -325,7 +329,7 @@ impl Store {
             let cold = self.cold.iter().collect::<sled::Result<Vec<_>>>()?;
             assert_eq!(cold.len() as u64, COLD, "cold keys");
         }
-        Ok(Found { records, marks_end })
+        Ok(StoreContents { records, marks_end })
     }
 }
 
@@ -351,7 +355,7 @@ fn remove_unfinished(path: &Path) {
 }
 
 /// Appends groups of records, each record with a mark, and removes the oldest.
-fn work(path: &Path, broken: Broken, notes: &Path) {
+fn work(path: &Path, broken: BrokenRule, notes: &Path) {
     let mut worker = Worker::start(Store::open(path, broken).unwrap(), broken, notes);
     let mut written = 0;
     while written < broken.written_bytes() {
@@ -362,7 +366,7 @@ fn work(path: &Path, broken: Broken, notes: &Path) {
 
 struct Worker {
     store: Store,
-    broken: Broken,
+    broken: BrokenRule,
     notes: File,
     there: Range<u64>,
     /// The end of the records that are durable.
@@ -376,8 +380,8 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(store: Store, broken: Broken, notes: &Path) -> Self {
-        let there = store.found(broken).unwrap().records;
+    fn start(store: Store, broken: BrokenRule, notes: &Path) -> Self {
+        let there = store.contents(broken).unwrap().records;
         let mut worker = Self {
             notes: OpenOptions::new()
                 .create(true)
@@ -412,7 +416,7 @@ impl Worker {
             bytes += size(self.broken, index);
             self.there.end += 1;
         }
-        self.make_room(bytes);
+        self.sync_if_needed(bytes);
         self.store.log.apply_batch(log).unwrap();
         self.store.marks.apply_batch(marks).unwrap();
         self.flush(bytes);
@@ -430,7 +434,7 @@ impl Worker {
                 bytes += size(self.broken, self.there.start);
                 self.there.start += 1;
             }
-            self.make_room(bytes);
+            self.sync_if_needed(bytes);
             // From now on they may be gone.
             self.note();
             self.store.log.apply_batch(log).unwrap();
@@ -440,7 +444,7 @@ impl Worker {
     }
 
     /// Syncs where further changes would be too many.
-    fn make_room(&mut self, bytes: usize) {
+    fn sync_if_needed(&mut self, bytes: usize) {
         if self.broken.changes_bytes() < self.unsynced + bytes {
             self.store.sync();
             self.unsynced = 0;
@@ -462,6 +466,6 @@ impl Worker {
     }
 }
 
-fn size(broken: Broken, index: u64) -> usize {
+fn size(broken: BrokenRule, index: u64) -> usize {
     2 * RECORD_BYTES + broken.value_bytes(index)
 }

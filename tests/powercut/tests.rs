@@ -8,11 +8,11 @@ use crate::cuts::cuts;
 use crate::disk::{Disk, FileSystem};
 use crate::history::History;
 use crate::image::{Image, Loss};
-use crate::judge::judge;
-use crate::node::{End, Life, Recording};
+use crate::judge::check_recovery;
+use crate::node::{NodeRun, Recording, StopMode};
 use crate::omission::Omission;
 use crate::replay::{Replay, Tally, Verdict, scratch};
-use crate::sled_only::{self, Broken, SledRecording};
+use crate::sled_only::{self, BrokenRule, SledRecording};
 
 /// How many power cuts; `HIGHWATER_TEST_POWER_CUTS` asks for more, and then for a longer recording too.
 const POWER_CUTS: usize = 50;
@@ -21,9 +21,9 @@ const CLUSTER_POWER_CUTS: usize = 5;
 /// As many as are worth a longer recording.
 const POWER_CUTS_MANY: usize = 500;
 /// A fault that is there has to show within so many.
-const POWER_CUTS_TO_A_FAULT: usize = 600;
+const POWER_CUTS_TO_DETECT: usize = 600;
 /// How many of them at a time, on each file system in turn.
-const POWER_CUTS_PER_TURN: usize = 10;
+const POWER_CUTS_PER_BATCH: usize = 10;
 
 fn power_cuts() -> usize {
     asked("POWER_CUTS").unwrap_or(POWER_CUTS)
@@ -34,22 +34,22 @@ fn asked(name: &str) -> Option<usize> {
     Some(asked.parse().unwrap())
 }
 
-fn life(entries: u64, end: End) -> Life {
-    Life { entries, end }
+fn life(entries: u64, end: StopMode) -> NodeRun {
+    NodeRun { entries, end }
 }
 
 /// Lives with a snapshot and a purge in them: openraft makes one every 10,000 entries.
-fn lives() -> Vec<Life> {
+fn lives() -> Vec<NodeRun> {
     let (first, then) = if power_cuts() < POWER_CUTS_MANY {
         (10_200, 100)
     } else {
         (10_400, 10_300)
     };
     vec![
-        life(first, End::Kill),
-        life(then, End::Terminate),
-        life(then, End::Kill),
-        life(50, End::Kill),
+        life(first, StopMode::Kill),
+        life(then, StopMode::Terminate),
+        life(then, StopMode::Kill),
+        life(50, StopMode::Kill),
     ]
 }
 
@@ -62,17 +62,17 @@ fn seeded() -> StdRng {
 }
 
 /// A recorded node, and where its images are made.
-struct Recorded {
+struct RecordedNode {
     recording: Recording,
     scratch: tempfile::TempDir,
 }
 
-impl Recorded {
-    async fn make(lives: &[Life]) -> Self {
+impl RecordedNode {
+    async fn record(lives: &[NodeRun]) -> Self {
         let scratch = scratch();
         let root = scratch.path().join("root");
         std::fs::create_dir(&root).unwrap();
-        let recording = Recording::make(&root, History::default(), lives).await;
+        let recording = Recording::record(&root, History::default(), lives).await;
         Self { recording, scratch }
     }
 
@@ -88,8 +88,8 @@ impl Recorded {
         for file_system in FileSystem::ALL {
             let cuts = cuts(replay.trace, wanted / FileSystem::ALL.len(), random);
             let judged = replay.run(file_system, &cuts, random, |root, at_ns| {
-                let owed = self.recording.history.owed_at(at_ns);
-                async move { judge(&root, &owed).await }
+                let owed = self.recording.history.expected_at(at_ns);
+                async move { check_recovery(&root, &owed).await }
             });
             tally.add(judged.await);
         }
@@ -110,15 +110,15 @@ fn assert_no_fault(tally: &Tally) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trace_tells_all_that_the_node_did_to_its_disk() {
-    for end in [End::Kill, End::Terminate] {
-        let lives = [life(60, End::Kill), life(40, end)];
+async fn replayed_trace_matches_the_real_directory() {
+    for end in [StopMode::Kill, StopMode::Terminate] {
+        let lives = [life(60, StopMode::Kill), life(40, end)];
 
-        let recorded = Recorded::make(&lives).await;
+        let recorded = RecordedNode::record(&lives).await;
 
         let trace = &recorded.recording.trace;
         let mut disk = Disk::new(trace, FileSystem::Journal, Omission::Nothing);
-        disk.go_to(trace.records.len());
+        disk.replay_until(trace.records.len());
         let told = Image::of(&disk, Loss::Nothing, &mut seeded());
         let real = Image::read(&recorded.scratch.path().join("root"));
         let differ = real.differences(&told);
@@ -127,20 +127,20 @@ async fn a_trace_tells_all_that_the_node_did_to_its_disk() {
 }
 
 /// What the database says, or is found to lack, after it lost what it was given.
-const DATABASE_LACKS: [&str; 4] = [
+const DATA_LOSS_ERRORS: [&str; 4] = [
     "sled does not open",
     "the log ends at",
     "the log is purged to",
     "the log record at",
 ];
 /// What a node shows that has become another.
-const FORMED_ANEW: [&str; 2] = ["it leads in term", "404"];
+const NEW_CLUSTER_ERRORS: [&str; 2] = ["it leads in term", "404"];
 
 /// Syncs left out, and what a node that misses one says or shows.
-fn needed() -> Vec<(Omission, Vec<&'static str>)> {
+fn omission_symptoms() -> Vec<(Omission, Vec<&'static str>)> {
     vec![
         (Omission::Everything, vec![""]),
-        (Omission::Database, DATABASE_LACKS.to_vec()),
+        (Omission::Database, DATA_LOSS_ERRORS.to_vec()),
         (
             Omission::Slots,
             vec![
@@ -154,14 +154,14 @@ fn needed() -> Vec<(Omission, Vec<&'static str>)> {
         (Omission::Configuration, vec!["sled does not open"]),
         (
             Omission::FirstOpening,
-            [&DATABASE_LACKS[..], &["conf is missing", "db is missing"]].concat(),
+            [&DATA_LOSS_ERRORS[..], &["conf is missing", "db is missing"]].concat(),
         ),
-        (Omission::LaterOpenings, DATABASE_LACKS.to_vec()),
-        (Omission::Root, FORMED_ANEW.to_vec()),
+        (Omission::LaterOpenings, DATA_LOSS_ERRORS.to_vec()),
+        (Omission::Root, NEW_CLUSTER_ERRORS.to_vec()),
         (
             Omission::DataDirectory,
             [
-                &FORMED_ANEW[..],
+                &NEW_CLUSTER_ERRORS[..],
                 &["is missing", "holds a vote or a log", "belongs to another"],
             ]
             .concat(),
@@ -181,8 +181,8 @@ fn needed() -> Vec<(Omission, Vec<&'static str>)> {
 // etcd-io/etcd#14370: a cluster of one node lost what it had acknowledged. spacejam/sled#1533, spacejam/sled#1527: a
 // crash left a store that did not open.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_power_cut_takes_what_was_acknowledged_and_no_sync_can_be_left_out() {
-    let recorded = Recorded::make(&lives()).await;
+async fn acknowledged_state_survives_power_cuts_and_every_fsync_is_needed() {
+    let recorded = RecordedNode::record(&lives()).await;
     let mut random = seeded();
 
     let tally = recorded
@@ -190,12 +190,12 @@ async fn no_power_cut_takes_what_was_acknowledged_and_no_sync_can_be_left_out() 
         .await;
     assert_no_fault(&tally);
 
-    for (omission, expected) in needed() {
+    for (omission, expected) in omission_symptoms() {
         let mut tally = Tally::default();
-        while tally.faults.is_empty() && tally.images < POWER_CUTS_TO_A_FAULT {
+        while tally.faults.is_empty() && tally.images < POWER_CUTS_TO_DETECT {
             tally.add(
                 recorded
-                    .cut(POWER_CUTS_PER_TURN, omission, &mut random)
+                    .cut(POWER_CUTS_PER_BATCH, omission, &mut random)
                     .await,
             );
         }
@@ -216,8 +216,8 @@ async fn no_power_cut_takes_what_was_acknowledged_and_no_sync_can_be_left_out() 
 
 // spacejam/sled#1533: always opens, also where the recovery from one crash ends in the next.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_second_power_cut_during_the_recovery_from_a_first_takes_what_was_acknowledged() {
-    let first = Recorded::make(&[life(300, End::Kill), life(50, End::Kill)]).await;
+async fn acknowledged_state_survives_power_cut_during_recovery() {
+    let first = RecordedNode::record(&[life(300, StopMode::Kill), life(50, StopMode::Kill)]).await;
     let mut random = seeded();
     let images = (power_cuts() / 15).max(3);
     let mut tally = Tally::default();
@@ -226,14 +226,14 @@ async fn no_second_power_cut_during_the_recovery_from_a_first_takes_what_was_ack
     for cut in cuts(trace, images, &mut random) {
         let file_system = FileSystem::ALL[random.random_range(0..FileSystem::ALL.len())];
         let mut disk = Disk::new(trace, file_system, Omission::Nothing);
-        disk.go_to(cut);
+        disk.replay_until(cut);
         let loss = Loss::ALL[random.random_range(0..Loss::ALL.len())];
         let image = Image::of(&disk, loss, &mut random);
         let scratch = scratch();
         let root = scratch.path().join("root");
         image.write(&root);
         let history = first.recording.history.known_at(trace.time_before(cut));
-        let again = Recording::make(&root, history, &[life(20, End::Kill)]).await;
+        let again = Recording::record(&root, history, &[life(20, StopMode::Kill)]).await;
         let replay = Replay {
             trace: &again.trace,
             base: Some(&image),
@@ -242,8 +242,8 @@ async fn no_second_power_cut_during_the_recovery_from_a_first_takes_what_was_ack
         };
         let second = cuts(replay.trace, 8, &mut random);
         let judged = replay.run(file_system, &second, &mut random, |root, at_ns| {
-            let owed = again.history.owed_at(at_ns);
-            async move { judge(&root, &owed).await }
+            let owed = again.history.expected_at(at_ns);
+            async move { check_recovery(&root, &owed).await }
         });
         tally.add(judged.await);
     }
@@ -253,16 +253,16 @@ async fn no_second_power_cut_during_the_recovery_from_a_first_takes_what_was_ack
 
 // canonical/raft#199: after all nodes were killed some refused to start.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_power_cut_of_all_nodes_at_once_takes_what_they_acknowledged() {
+async fn acknowledged_state_survives_cluster_wide_power_cut() {
     let scratch = scratch();
-    let mut cluster = RecordedCluster::make(scratch.path()).await;
+    let mut cluster = RecordedCluster::record(scratch.path()).await;
     let mut random = seeded();
 
     let cuts = asked("CLUSTER_POWER_CUTS").unwrap_or(CLUSTER_POWER_CUTS);
     for number in 1..=cuts {
         let verdict = cluster.cut(Omission::Nothing, &mut random).await;
 
-        if verdict != Verdict::Right {
+        if verdict != Verdict::Recovered {
             let kept = scratch.keep();
             panic!(
                 "power cut {number}: {verdict}; all is in {}",
@@ -273,22 +273,22 @@ async fn no_power_cut_of_all_nodes_at_once_takes_what_they_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_syncs_a_power_cut_of_all_nodes_takes_what_they_acknowledged() {
+async fn cluster_wide_power_cut_loses_data_without_fsync() {
     let scratch = scratch();
-    let mut cluster = RecordedCluster::make(scratch.path()).await;
+    let mut cluster = RecordedCluster::record(scratch.path()).await;
     let mut random = seeded();
 
-    for _ in 0..POWER_CUTS_TO_A_FAULT {
-        if cluster.cut(Omission::Everything, &mut random).await != Verdict::Right {
+    for _ in 0..POWER_CUTS_TO_DETECT {
+        if cluster.cut(Omission::Everything, &mut random).await != Verdict::Recovered {
             return;
         }
     }
-    panic!("{POWER_CUTS_TO_A_FAULT} power cuts took nothing that was never synced");
+    panic!("{POWER_CUTS_TO_DETECT} power cuts took nothing that was never synced");
 }
 
-async fn cut_sled(broken: Broken, wanted: usize, random: &mut StdRng) -> Tally {
+async fn cut_sled(broken: BrokenRule, wanted: usize, random: &mut StdRng) -> Tally {
     let scratch = scratch();
-    let recording = SledRecording::make(scratch.path(), broken);
+    let recording = SledRecording::record(scratch.path(), broken);
     let replay = Replay {
         trace: &recording.trace,
         base: None,
@@ -296,11 +296,11 @@ async fn cut_sled(broken: Broken, wanted: usize, random: &mut StdRng) -> Tally {
         scratch: scratch.path(),
     };
     let mut tally = Tally::default();
-    while tally.images < wanted && (broken == Broken::None || tally.faults.is_empty()) {
+    while tally.images < wanted && (broken == BrokenRule::None || tally.faults.is_empty()) {
         for file_system in FileSystem::ALL {
-            let cuts = cuts(replay.trace, POWER_CUTS_PER_TURN, random);
+            let cuts = cuts(replay.trace, POWER_CUTS_PER_BATCH, random);
             let judged = replay.run(file_system, &cuts, random, |root, at_ns| {
-                sled_only::judge(root, broken, recording.owed_at(at_ns))
+                sled_only::check_recovery(root, broken, recording.expected_at(at_ns))
             });
             tally.add(judged.await);
         }
@@ -309,13 +309,17 @@ async fn cut_sled(broken: Broken, wanted: usize, random: &mut StdRng) -> Tally {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sled_loses_nothing_under_the_rules_and_something_where_one_is_broken() {
+async fn sled_loses_data_only_if_a_sync_rule_is_broken() {
     let mut random = seeded();
 
-    assert_no_fault(&cut_sled(Broken::None, power_cuts(), &mut random).await);
+    assert_no_fault(&cut_sled(BrokenRule::None, power_cuts(), &mut random).await);
 
-    for broken in [Broken::Changes, Broken::Values, Broken::Unfinished] {
-        let tally = cut_sled(broken, POWER_CUTS_TO_A_FAULT, &mut random).await;
+    for broken in [
+        BrokenRule::Changes,
+        BrokenRule::Values,
+        BrokenRule::Unfinished,
+    ] {
+        let tally = cut_sled(broken, POWER_CUTS_TO_DETECT, &mut random).await;
         println!(
             "{broken:?} broken: {} of {}",
             tally.faults.len(),

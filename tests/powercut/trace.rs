@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_read_in_order_with_names_below_the_root() {
+    fn parses_records_in_order_with_relative_names() {
         let bytes = [
             record(2, 0, b"/r"),
             record(5, 4096, b"data"),

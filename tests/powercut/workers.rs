@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::history::{Answer, History, Step, now_ns};
+use crate::history::{History, Response, Step, now_ns};
 use crate::lone;
 
 const WORKERS: u64 = 3;
@@ -25,7 +25,7 @@ const WINDOWS_PER_REQUEST: u64 = 8;
 const WINDOWS_ABOVE: u64 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Longer than anything takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Workers at work.
 #[derive(Debug)]
@@ -54,8 +54,8 @@ impl Workers {
                 sequence: format!("s{number}"),
                 cache: if number == CACHED { CACHE } else { 0 },
                 random: StdRng::seed_from_u64(seed * WORKERS + number),
-                high_told: 0,
-                high_asked: 0,
+                high_seen: 0,
+                high_max: 0,
                 unanswered: 0,
                 log: Arc::clone(&workers.log),
                 history: Arc::clone(&workers.history),
@@ -71,7 +71,7 @@ impl Workers {
     /// Waits until they have made the log so much longer than when this is called.
     pub(crate) async fn wait_until_grown(&self, entries: u64) {
         let before = self.log.grown();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.log.grown() < before + entries {
             assert!(Instant::now() < deadline, "nothing is granted any more");
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -103,7 +103,7 @@ impl Default for LogGrowth {
 }
 
 impl LogGrowth {
-    fn see(&self, index: u64) {
+    fn observe(&self, index: u64) {
         self.first.fetch_min(index, Ordering::Relaxed);
         self.last.fetch_max(index, Ordering::Relaxed);
     }
@@ -123,9 +123,9 @@ struct Worker {
     cache: u64,
     random: StdRng,
     /// The highest value or mark that an answer told of.
-    high_told: u64,
+    high_seen: u64,
     /// What the mark is at most.
-    high_asked: u64,
+    high_max: u64,
     /// By how much those requests may have raised it, or raise it yet, that were not answered.
     unanswered: u64,
     log: Arc<LogGrowth>,
@@ -134,13 +134,13 @@ struct Worker {
 
 impl Worker {
     async fn run(mut self) {
-        while self.ask(0, self.create()).await.is_none() {
+        while self.send(0, self.create()).await.is_none() {
             self.wait_for_the_next_node().await;
         }
         loop {
             let count = self.random.random_range(1..=50);
             let (raise, request) = match self.random.random_range(0..10) {
-                0 => (count, self.advance(self.high_told + count)),
+                0 => (count, self.advance(self.high_seen + count)),
                 1 => (0, self.show()),
                 2 => {
                     let key = self.random.random::<u64>().to_string();
@@ -149,9 +149,9 @@ impl Worker {
                 }
                 _ => (count, self.lease(count)),
             };
-            let answer = self.ask(raise, request).await;
+            let answer = self.send(raise, request).await;
             match answer.map(|body| body["index"].as_u64()) {
-                Some(Some(index)) => self.log.see(index),
+                Some(Some(index)) => self.log.observe(index),
                 Some(None) => {}
                 None => self.wait_for_the_next_node().await,
             }
@@ -189,19 +189,19 @@ impl Worker {
 
     /// Sends a request that raises the mark by so much at most, beside what is reserved for it, and notes it, with its answer where
     /// it was acknowledged.
-    async fn ask(&mut self, raise: u64, request: reqwest::RequestBuilder) -> Option<Value> {
+    async fn send(&mut self, raise: u64, request: reqwest::RequestBuilder) -> Option<Value> {
         let raise = raise + WINDOWS_PER_REQUEST * self.cache;
-        self.high_asked += raise;
+        self.high_max += raise;
         self.unanswered += raise;
-        let step = self.note(Step {
+        let step = self.record(Step {
             sent_ns: now_ns(),
-            high_asked: self.high_asked,
+            high_max: self.high_max,
             answer: None,
         });
         let answer = request.send().await;
         if answer.as_ref().is_err_and(reqwest::Error::is_connect) {
             // Nobody was asked.
-            self.high_asked -= raise;
+            self.high_max -= raise;
             self.unanswered -= raise;
         }
         let answer = answer.ok()?;
@@ -211,12 +211,12 @@ impl Worker {
         let body: Value = answer.json().await.ok()?;
         let high = body.get("last").unwrap_or(&body["high"]);
         let high = high.as_u64().unwrap_or_default();
-        self.high_told = self.high_told.max(high);
+        self.high_seen = self.high_seen.max(high);
         self.unanswered -= raise;
         // Only this worker's requests raise the mark.
-        self.high_asked = high + WINDOWS_ABOVE * self.cache + self.unanswered;
+        self.high_max = high + WINDOWS_ABOVE * self.cache + self.unanswered;
         let mut history = self.history.lock().unwrap();
-        history.steps.get_mut(&self.sequence).unwrap()[step].answer = Some(Answer {
+        history.steps.get_mut(&self.sequence).unwrap()[step].answer = Some(Response {
             received_ns: now_ns(),
             high,
             term: body["term"].as_u64(),
@@ -226,7 +226,7 @@ impl Worker {
         Some(body)
     }
 
-    fn note(&self, step: Step) -> usize {
+    fn record(&self, step: Step) -> usize {
         let mut history = self.history.lock().unwrap();
         let steps = history.steps.entry(self.sequence.clone()).or_default();
         steps.push(step);

@@ -1,6 +1,6 @@
 //! Bugs that are planted on purpose: each has to be found, or what holds elsewhere shows nothing.
 
-use super::processes::{self, Ended};
+use super::processes::{self, SeedResult};
 use crate::planted::Bug;
 
 /// How many seeds may pass before one finds it.
@@ -32,7 +32,7 @@ const FOUND_BY: [(Bug, u64); 16] = [
 const FOUND_BY_TEST: [(Bug, &str); 4] = [
     (
         Bug::QueueUnbounded,
-        "server::batcher::tests::beyond_the_queues_length_a_request_is_overloaded_at_once_and_the_others_wait",
+        "server::batcher::tests::full_queue_rejects_a_request_immediately",
     ),
     (
         Bug::ProofTooEarly,
@@ -40,16 +40,16 @@ const FOUND_BY_TEST: [(Bug, &str); 4] = [
     ),
     (
         Bug::UnprovedGivenAgain,
-        "server::batcher::cached::tests::values_that_were_taken_without_a_proof_are_never_given_again",
+        "server::batcher::cached::tests::values_taken_without_leader_check_are_never_reissued",
     ),
     (
         Bug::LateReservation,
-        "server::consensus::cached::windows::tests::a_late_reservation_of_an_earlier_leadership_opens_nothing",
+        "server::consensus::cached::windows::tests::late_reservation_of_an_earlier_leadership_opens_no_window",
     ),
 ];
 
 /// The first seed from this one on that finds it, as many at once as run at once.
-fn hunt(bug: Bug, from: u64) -> Option<Ended> {
+fn find_failing_seed(bug: Bug, from: u64) -> Option<SeedResult> {
     let seeds = (from..=SEEDS_MAX).chain(1..from);
     let seeds: Vec<_> = seeds.map(|seed| (seed, Some(bug))).collect();
     seeds.chunks(2).find_map(|seeds| {
@@ -60,7 +60,7 @@ fn hunt(bug: Bug, from: u64) -> Option<Ended> {
 
 /// `HIGHWATER_TEST_SIM_FIRST=1` looks for all of them, and for the first seed that finds each, which takes some minutes.
 #[test]
-fn planted_bugs_are_found() {
+fn injected_bugs_are_detected() {
     let from = processes::setting("FIRST");
     let wanted = FOUND_BY
         .iter()
@@ -73,7 +73,9 @@ fn planted_bugs_are_found() {
         let at_once = found
             .iter()
             .find(|ended| ended.bug == Some(bug) && !ended.holds);
-        let found = at_once.cloned().or_else(|| hunt(bug, seed + 1));
+        let found = at_once
+            .cloned()
+            .or_else(|| find_failing_seed(bug, seed + 1));
         let found = found.unwrap_or_else(|| panic!("{bug:?} is not found by {SEEDS_MAX} seeds"));
         println!("| `{bug:?}` | {} | {} |", found.seed, found.reason());
     }
@@ -89,7 +91,7 @@ fn planted_bugs_are_found() {
 }
 
 #[test]
-fn the_page_names_every_planted_bug_with_the_seed_that_finds_it() {
+fn docs_list_every_injected_bug_with_its_seed() {
     let page = include_str!("../../docs/guarantees.md");
 
     for bug in Bug::ALL {

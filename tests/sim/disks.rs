@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::server::store::{MemoryDisk, Probe};
+use crate::server::store::{IoHook, MemoryDisk};
 
 /// What a node says whose power was cut within a write.
-pub(super) const CUT: &str = "the power was cut";
+pub(super) const POWER_CUT_MESSAGE: &str = "the power was cut";
 
 /// No cut is to come.
 const NEVER: u64 = u64::MAX;
@@ -24,17 +24,17 @@ pub(super) struct MachineDisk {
 
 impl MachineDisk {
     /// An empty disk for the data directory at this path.
-    pub(super) fn put(data_dir: &Path) -> Self {
+    pub(super) fn new(data_dir: &Path) -> Self {
         Self {
-            database: MemoryDisk::put(&data_dir.join("sled")),
+            database: MemoryDisk::register(&data_dir.join("sled")),
             cut_in: Arc::new(AtomicU64::new(NEVER)),
         }
     }
 
     /// What the store asks before each step of a write.
-    pub(super) fn probe(&self) -> Probe {
+    pub(super) fn io_hook(&self) -> IoHook {
         let cut_in = Arc::clone(&self.cut_in);
-        Probe::new(move |_step| {
+        IoHook::new(move |_step| {
             let left = cut_in.load(Ordering::Relaxed);
             if left == NEVER {
                 return Ok(());
@@ -43,23 +43,23 @@ impl MachineDisk {
             if 0 < left {
                 return Ok(());
             }
-            Err(io::Error::other(CUT))
+            Err(io::Error::other(POWER_CUT_MESSAGE))
         })
     }
 
     /// The power is cut within a write to come, after so many steps of such.
-    pub(super) fn cut_within(&self, steps: u64) {
+    pub(super) fn schedule_power_cut(&self, steps: u64) {
         self.cut_in.store(steps, Ordering::Relaxed);
     }
 
     /// No cut is to come any more.
-    pub(super) fn keep_power(&self) {
+    pub(super) fn cancel_power_cut(&self) {
         self.cut_in.store(NEVER, Ordering::Relaxed);
     }
 
     /// What was not synced is gone.
     pub(super) fn cut_power(&self) {
-        self.keep_power();
+        self.cancel_power_cut();
         self.database.cut_power();
     }
 

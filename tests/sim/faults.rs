@@ -11,7 +11,7 @@ use super::delay::{self, Scope};
 
 /// Which node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Who {
+pub(super) enum Target {
     /// Whichever leads at that moment.
     Leader,
     /// This one.
@@ -22,31 +22,31 @@ pub(super) enum Who {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// A machine's power is cut, between two writes.
-    PowerCut(Who),
+    PowerCut(Target),
     /// All machines' power is cut at once.
     PowerCutAll,
     /// A machine's power is cut within a write, at the so-manieth step of its writes.
-    CutWithin(Who, u64),
+    PowerCutDuringWrite(Target, u64),
     /// A machine is cut off from all others, not from the workers. Its power may be cut within the first writes after that,
     /// by which a leader that was deposed gives up what it had appended.
-    Isolate(Who, Option<u64>),
+    Isolate(Target, Option<u64>),
     /// What a machine sends is lost, what is sent to it arrives.
-    Mute(Who),
+    Mute(Target),
     /// This many of the machines are cut off from the rest.
     Split(u64),
     /// A machine's messages to and from all others wait.
-    Hold(Who),
+    Hold(Target),
     /// Each message is lost with this chance in a thousand, and with it the connection.
     Lossy(u32),
     /// Syncs take up to so many milliseconds.
-    SlowDisk(Who, u64),
+    SlowDisk(Target, u64),
     /// Leadership is handed over.
-    HandOver,
+    LeaderTransfer,
     /// A machine that does not lead loses its store for good.
     LoseStore(u64),
     /// Some flows of a machine are held for longer than an election, then released piece by piece.
     /// The number seeds the timing.
-    Delay(Who, Scope, u64),
+    Delay(Target, Scope, u64),
 }
 
 impl Fault {
@@ -71,14 +71,14 @@ impl Fault {
         let at = match self {
             Self::PowerCut(_) => 0,
             Self::PowerCutAll => 1,
-            Self::CutWithin(..) => 2,
+            Self::PowerCutDuringWrite(..) => 2,
             Self::Isolate(..) => 3,
             Self::Mute(_) => 4,
             Self::Split(_) => 5,
             Self::Hold(_) => 6,
             Self::Lossy(_) => 7,
             Self::SlowDisk(..) => 8,
-            Self::HandOver => 9,
+            Self::LeaderTransfer => 9,
             Self::LoseStore(_) => 10,
             Self::Delay(_, Scope::OneFlow, _) => 11,
             Self::Delay(_, Scope::Replies, _) => 12,
@@ -89,19 +89,19 @@ impl Fault {
 
 /// A fault and its time. Several may last at once.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Step {
+pub(super) struct ScheduledFault {
     pub(super) begins: Duration,
     pub(super) ends: Duration,
     pub(super) fault: Fault,
 }
 
 /// The faults of a run, by the time at which they begin.
-pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<Step> {
+pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<ScheduledFault> {
     let mut steps = Vec::new();
     let mut begins = Duration::from_millis(chance.random_range(500..1_500));
     while begins < length {
         let lasts = Duration::from_millis(chance.random_range(50..1_500));
-        steps.push(Step {
+        steps.push(ScheduledFault {
             begins,
             ends: (begins + lasts).min(length),
             fault: fault(chance, nodes),
@@ -119,15 +119,15 @@ pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<Ste
         if scope == Scope::Replies && chance.random_bool(0.6) {
             clear(&mut steps, begins - Duration::from_millis(500)..ends);
         }
-        steps.push(Step {
+        steps.push(ScheduledFault {
             begins,
             ends,
-            fault: Fault::Delay(Who::Leader, scope, chance.random()),
+            fault: Fault::Delay(Target::Leader, scope, chance.random()),
         });
     }
     // At most one machine loses its store: the promises are kept by a majority of stores.
     if chance.random_bool(0.3) {
-        steps.push(Step {
+        steps.push(ScheduledFault {
             begins: length * 2 / 3,
             ends: length,
             fault: Fault::LoseStore(chance.random_range(1..=nodes)),
@@ -138,7 +138,7 @@ pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<Ste
 }
 
 /// Removes the steps that begin in this period, and shortens those that reach into it.
-fn clear(steps: &mut Vec<Step>, period: Range<Duration>) {
+fn clear(steps: &mut Vec<ScheduledFault>, period: Range<Duration>) {
     steps.retain(|step| !period.contains(&step.begins));
     for step in steps.iter_mut().filter(|step| step.begins < period.start) {
         step.ends = step.ends.min(period.start);
@@ -146,12 +146,12 @@ fn clear(steps: &mut Vec<Step>, period: Range<Duration>) {
 }
 
 fn fault(chance: &mut StdRng, nodes: u64) -> Fault {
-    let node = Who::Node(chance.random_range(1..=nodes));
-    let who = *[Who::Leader, node].choose(chance).unwrap();
+    let node = Target::Node(chance.random_range(1..=nodes));
+    let who = *[Target::Leader, node].choose(chance).unwrap();
     match chance.random_range(0..20) {
         0 | 1 => Fault::PowerCut(who),
         2 => Fault::PowerCutAll,
-        3..6 => Fault::CutWithin(who, chance.random_range(0..6)),
+        3..6 => Fault::PowerCutDuringWrite(who, chance.random_range(0..6)),
         6..9 => {
             // The first is the vote's. What was not committed goes to the database in two, is given up in two, and removed in
             // the sixth; a node that gave it up in none removes it in the fourth. Most is at stake in the first and after that.
@@ -164,6 +164,6 @@ fn fault(chance: &mut StdRng, nodes: u64) -> Fault {
         11..14 => Fault::Hold(who),
         14 => Fault::Lossy(chance.random_range(1..10)),
         15..17 => Fault::SlowDisk(who, chance.random_range(20..400)),
-        _ => Fault::HandOver,
+        _ => Fault::LeaderTransfer,
     }
 }

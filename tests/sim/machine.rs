@@ -12,20 +12,20 @@ use tokio_util::sync::CancellationToken;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::disks::MachineDisk;
-use super::watch::Board;
+use super::watch::Observer;
 use crate::sequence::FeatureLevel;
-use crate::server::api::{Access, Api, Audience, Quotas};
+use crate::server::api::{Api, Audience, Authenticator, Quotas};
 use crate::server::audit::{Audit, GrantLog};
 use crate::server::config::{AutoCreate, Exposure, SnapshotInterval, Timing};
 use crate::server::consensus::{
-    self, Beginning, Consensus, Inbound, Listener, LocalNode, Peers, Plan, PlannedMember, Promise,
-    Retention,
+    self, BootInfo, Consensus, DurablePosition, Inbound, InitialMembers, Listener, LocalNode,
+    MemberAddresses, Peers, Retention,
 };
 use crate::server::engine::Engine;
 use crate::server::events::Events;
 use crate::server::metrics::Metrics;
-use crate::server::protection::Gate;
-use crate::server::store::{DataDir, Disk, FormationRecord, Identity, Store, StoreFailed};
+use crate::server::protection::PeerAuth;
+use crate::server::store::{DataDir, Disk, FailureReceiver, FormationRecord, Identity, Store};
 use crate::server::tasks::Tasks;
 use crate::server::types::NodeId;
 
@@ -41,7 +41,7 @@ pub(super) struct Machine {
     pub(super) nodes: u64,
     pub(super) directory: PathBuf,
     pub(super) disk: MachineDisk,
-    pub(super) board: Board,
+    pub(super) board: Observer,
 }
 
 /// The name of a node's machine.
@@ -61,7 +61,7 @@ impl Machine {
         let Err(why) = self.serve(&tasks).await;
         // Where the directory is differs from run to run.
         let why = why.replace(&*self.directory.to_string_lossy(), "DIR");
-        let consensus = self.board.ended(self.id, why);
+        let consensus = self.board.record_exit(self.id, why);
         tasks.stop().await;
         if let Some(consensus) = consensus {
             consensus.shutdown().await;
@@ -70,7 +70,7 @@ impl Machine {
     }
 
     async fn serve(&self, tasks: &Tasks) -> Result<Infallible, String> {
-        let mut dir = DataDir::open(&self.directory).map_err(|error| told(&error))?;
+        let mut dir = DataDir::open(&self.directory).map_err(|error| error_chain(&error))?;
         let plan = self.plan();
         let (identity, identity_seen) = watch::channel(dir.identity().clone());
         let (inbound, inbound_seen) = watch::channel(None);
@@ -84,28 +84,29 @@ impl Machine {
             Arc::new(OnceLock::from(plan.node)),
             service_seen,
             metrics.clone(),
-            Access::default(),
+            Authenticator::default(),
             events.clone(),
         );
-        let http = Http(bind(API_PORT).await);
-        let front = ServiceExt::<Request>::into_make_service(api.front(Audience::All));
+        let http = HttpListener(bind(API_PORT).await);
+        let front = ServiceExt::<Request>::into_make_service(api.middleware(Audience::All));
         tasks.spawn(async move { axum::serve(http, front).await.unwrap() });
 
         let formed = consensus::form(&mut dir, &plan, &identity).await;
-        let record = formed.map_err(|error| told(&error))?;
-        let store = Store::open_with(&dir, FeatureLevel::LATEST, self.disk.probe());
-        let store = store.map_err(|error| told(&error))?;
-        self.board.started(self.id, store.vote, store.last_log_id);
-        let beginning = Beginning {
+        let record = formed.map_err(|error| error_chain(&error))?;
+        let store = Store::open_with(&dir, FeatureLevel::LATEST, self.disk.io_hook());
+        let store = store.map_err(|error| error_chain(&error))?;
+        self.board
+            .record_start(self.id, store.vote, store.last_log_id);
+        let beginning = BootInfo {
             process: rand::random(),
-            holds: Promise::new(store.vote, store.last_log_id),
+            position: DurablePosition::new(store.vote, store.last_log_id),
         };
         let local = LocalNode {
             cluster: record.cluster,
             node: record.node,
             incarnation: dir.identity().incarnation,
-            beginning,
-            exposure: Exposure::Protected,
+            boot_info: beginning,
+            exposure: Exposure::Secure,
         };
         let built = Consensus::build(
             (
@@ -115,19 +116,19 @@ impl Machine {
                 store.log_size,
                 Disk::default(),
             ),
-            Peers::new(local, timing, tasks.clone(), Gate::default()),
+            Peers::new(local, timing, tasks.clone(), PeerAuth::default()),
             timing,
-            Retention::with(SnapshotInterval::from_entries(SNAPSHOT_ENTRIES).unwrap()),
+            Retention::from_interval(SnapshotInterval::from_entries(SNAPSHOT_ENTRIES).unwrap()),
             metrics,
         );
-        let consensus = built.await.map_err(|error| told(&error))?;
+        let consensus = built.await.map_err(|error| error_chain(&error))?;
         let engine = Engine {
             consensus: consensus.clone(),
             plan: plan.clone(),
             record: record.clone(),
             incarnation: local.incarnation,
             snapshots: store.snapshots,
-            started_with: store.last_log_id,
+            last_log_id_at_start: store.last_log_id,
             auto_create: AutoCreate::On,
             quotas: Quotas::default(),
             stopping: CancellationToken::new(),
@@ -137,49 +138,49 @@ impl Machine {
             grant_log: GrantLog::default(),
         };
         service.send_replace(Some(Arc::new(engine.start(&inbound))));
-        self.board.runs(self.id, consensus.clone());
-        Err(ended(store.failed, consensus, &plan, &record).await)
+        self.board.record_running(self.id, consensus.clone());
+        Err(wait_for_exit_reason(store.failed, consensus, &plan, &record).await)
     }
 
-    fn plan(&self) -> Plan {
-        let member = |id: u64| PlannedMember {
+    fn plan(&self) -> InitialMembers {
+        let member = |id: u64| MemberAddresses {
             api: format!("{}:{API_PORT}", name(id)).parse().unwrap(),
             peer: format!("{}:{PEER_PORT}", name(id)).parse().unwrap(),
         };
         let members = (1..=self.nodes).map(|id| (NodeId::from(id), member(id)));
-        Plan {
+        InitialMembers {
             node: NodeId::from(self.id),
             members: members.collect(),
-            gate: Gate::default(),
+            peer_auth: PeerAuth::default(),
         }
     }
 }
 
 /// What ends a node: the same as in a process.
-async fn ended(
-    failed: StoreFailed,
+async fn wait_for_exit_reason(
+    failed: FailureReceiver,
     consensus: Consensus,
-    plan: &Plan,
+    plan: &InitialMembers,
     record: &FormationRecord,
 ) -> String {
     let refused = async {
         match consensus::initialize(&consensus, plan, Some(record)).await {
-            Ok(()) => consensus::refused(plan, Some(record)).await,
+            Ok(()) => consensus::cluster_mismatch(plan, Some(record)).await,
             Err(refused) => refused,
         }
     };
     tokio::select! {
         biased;
         failure = failed.wait() => format!("{failure:?}"),
-        reason = consensus.ended() => reason,
-        refused = refused => told(&refused),
-        diverged = consensus.diverged() => told(&diverged),
-        disowned = consensus.disowned() => told(&disowned),
+        reason = consensus.wait_for_stop() => reason,
+        refused = refused => error_chain(&refused),
+        diverged = consensus.wait_for_divergence() => error_chain(&diverged),
+        disowned = consensus.wait_for_rejection() => error_chain(&disowned),
     }
 }
 
 /// An error with all its causes.
-fn told(error: &dyn Error) -> String {
+fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -191,17 +192,17 @@ fn told(error: &dyn Error) -> String {
 }
 
 fn listener(
-    plan: &Plan,
+    plan: &InitialMembers,
     identity: watch::Receiver<Identity>,
     service: watch::Receiver<Option<Inbound>>,
     tasks: &Tasks,
 ) -> Listener<Inbound> {
     Listener {
         node: plan.node,
-        file: plan.file_hash(),
+        file_hash: plan.file_hash(),
         identity,
         service,
-        gate: Gate::default(),
+        peer_auth: PeerAuth::default(),
         timing: Timing::default(),
         tasks: tasks.clone(),
         audit: Audit::default(),
@@ -214,9 +215,9 @@ async fn bind(port: u16) -> TcpListener {
 }
 
 /// The API's port.
-struct Http(TcpListener);
+struct HttpListener(TcpListener);
 
-impl axum::serve::Listener for Http {
+impl axum::serve::Listener for HttpListener {
     type Io = TcpStream;
     type Addr = std::net::SocketAddr;
 

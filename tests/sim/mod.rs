@@ -26,8 +26,8 @@ fn one_seed_holds() {
     let seed = processes::setting("SEED").unwrap_or(1);
     let run = run::run(seed);
 
-    processes::tell(&run);
-    let broken = invariants::broken(&run);
+    processes::write_results(&run);
+    let broken = invariants::violations(&run);
     assert!(broken.is_empty(), "seed {seed}:\n{}", broken.join("\n"));
 }
 
@@ -43,14 +43,14 @@ fn many_seeds_hold() {
     let broken: Vec<String> = ended
         .iter()
         .filter(|ended| !ended.holds)
-        .map(|ended| format!("seed {}:\n{}\n{}", ended.seed, ended.trace, ended.said))
+        .map(|ended| format!("seed {}:\n{}\n{}", ended.seed, ended.trace, ended.stderr))
         .collect();
     assert!(broken.is_empty(), "{}", broken.join("\n\n"));
     processes::tally(&ended);
 }
 
 #[test]
-fn a_seed_gives_the_same_trace_again_and_another_one_another() {
+fn trace_is_determined_by_seed() {
     let traces = [7, 7, 8].map(|seed| processes::run_one(seed).trace);
 
     assert!(traces[0].contains("granted"));

@@ -12,28 +12,28 @@ use serde::{Deserialize, Serialize};
 
 use super::faults::Fault;
 use super::run::Run;
-use crate::planted::{Bug, PLANTED};
+use crate::planted::{Bug, INJECTED_BUG_VARIABLE};
 
 /// Where a process tells what it saw.
-const TOLD: &str = "HIGHWATER_TEST_SIM_TOLD";
+const OUTPUT_DIR: &str = "HIGHWATER_TEST_SIM_TOLD";
 const SEED: &str = "HIGHWATER_TEST_SIM_SEED";
 
 /// What became of a seed.
 #[derive(Debug, Clone)]
-pub(super) struct Ended {
+pub(super) struct SeedResult {
     pub(super) seed: u64,
     pub(super) bug: Option<Bug>,
     pub(super) holds: bool,
-    pub(super) told: Told,
+    pub(super) stats: RunStats,
     /// What the process said, where it does not hold.
-    pub(super) said: String,
+    pub(super) stderr: String,
     pub(super) trace: String,
 }
 
-impl Ended {
+impl SeedResult {
     /// What was broken, in one line.
     pub(super) fn reason(&self) -> &str {
-        let mut lines = self.said.lines();
+        let mut lines = self.stderr.lines();
         // What follows is the panic's message.
         lines.find(|line| line.contains("panicked at"));
         let reason = lines.find(|line| !line.starts_with("seed "));
@@ -43,7 +43,7 @@ impl Ended {
 
 /// What a run was like.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Told {
+pub(super) struct RunStats {
     pub(super) grants: usize,
     pub(super) requests: usize,
     pub(super) happened: BTreeMap<String, u64>,
@@ -56,15 +56,15 @@ pub(super) fn setting(name: &str) -> Option<u64> {
 }
 
 /// Tells the process that started this one.
-pub(super) fn tell(run: &Run) {
-    let Ok(directory) = std::env::var(TOLD) else {
+pub(super) fn write_results(run: &Run) {
+    let Ok(directory) = std::env::var(OUTPUT_DIR) else {
         return;
     };
     let happened = run
         .happened
         .iter()
         .map(|(kind, count)| ((*kind).to_owned(), *count));
-    let told = Told {
+    let stats = RunStats {
         grants: run.seen.lines.iter().filter(|line| line.is_grant()).count(),
         requests: run.seen.lines.len(),
         happened: happened.collect(),
@@ -76,19 +76,19 @@ pub(super) fn tell(run: &Run) {
     .unwrap();
     fs::write(
         Path::new(&directory).join("told"),
-        serde_json::to_string(&told).unwrap(),
+        serde_json::to_string(&stats).unwrap(),
     )
     .unwrap();
 }
 
 /// Runs one seed.
-pub(super) fn run_one(seed: u64) -> Ended {
+pub(super) fn run_one(seed: u64) -> SeedResult {
     let directory = tempfile::tempdir().unwrap();
     run_with(&library(directory.path()), seed, None)
 }
 
 /// Runs seeds, each with a bug planted where one is named, as many at once as there are processors.
-pub(super) fn run_all(seeds: &[(u64, Option<Bug>)]) -> Vec<Ended> {
+pub(super) fn run_all(seeds: &[(u64, Option<Bug>)]) -> Vec<SeedResult> {
     let directory = tempfile::tempdir().unwrap();
     let library = library(directory.path());
     let (left, ended) = (Mutex::new(seeds.iter()), Mutex::new(Vec::new()));
@@ -115,7 +115,7 @@ fn next<T: Copy>(left: &Mutex<std::slice::Iter<'_, T>>) -> Option<T> {
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) success: bool,
-    said: String,
+    stderr: String,
 }
 
 /// Runs another test of this program, with a bug planted where one is named.
@@ -127,8 +127,8 @@ fn command(test: &str, bug: Option<Bug>) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test, "--nocapture"]);
     match bug {
-        Some(bug) => command.env(PLANTED, bug.name()),
-        None => command.env_remove(PLANTED),
+        Some(bug) => command.env(INJECTED_BUG_VARIABLE, bug.name()),
+        None => command.env_remove(INJECTED_BUG_VARIABLE),
     };
     command
 }
@@ -137,26 +137,26 @@ fn run_in(command: &mut Command) -> Outcome {
     let output = command.output().unwrap();
     Outcome {
         success: output.status.success(),
-        said: String::from_utf8_lossy(&output.stderr).into_owned(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     }
 }
 
-fn run_with(library: &Path, seed: u64, bug: Option<Bug>) -> Ended {
+fn run_with(library: &Path, seed: u64, bug: Option<Bug>) -> SeedResult {
     let directory = tempfile::tempdir().unwrap();
     let mut command = command("server::sim::one_seed_holds", bug);
     command
         .env("LD_PRELOAD", library)
         .env(SEED, seed.to_string())
-        .env(TOLD, directory.path());
-    let Outcome { success, said } = run_in(&mut command);
-    let told = fs::read_to_string(directory.path().join("told")).unwrap_or_default();
-    Ended {
+        .env(OUTPUT_DIR, directory.path());
+    let Outcome { success, stderr } = run_in(&mut command);
+    let stats = fs::read_to_string(directory.path().join("told")).unwrap_or_default();
+    SeedResult {
         seed,
         bug,
         // A task that panics on a simulated machine ends that task only, where it would end the process.
-        holds: success && !said.contains("panicked at"),
-        told: serde_json::from_str(&told).unwrap_or_default(),
-        said,
+        holds: success && !stderr.contains("panicked at"),
+        stats: serde_json::from_str(&stats).unwrap_or_default(),
+        stderr,
         trace: fs::read_to_string(directory.path().join("trace")).unwrap_or_default(),
     }
 }
@@ -177,19 +177,19 @@ fn library(directory: &Path) -> PathBuf {
 const SEEDS_OF_ALL_KINDS: usize = 50;
 
 /// Says what happened in them. Many seeds without a kind of fault would show less than they say.
-pub(super) fn tally(ended: &[Ended]) {
+pub(super) fn tally(ended: &[SeedResult]) {
     let happened = |kind: &str| -> u64 {
         let counts = ended
             .iter()
-            .filter_map(|ended| ended.told.happened.get(kind));
+            .filter_map(|ended| ended.stats.happened.get(kind));
         counts.sum()
     };
     let missing: Vec<_> = Fault::KINDS
         .iter()
         .filter(|kind| happened(kind) == 0)
         .collect();
-    let grants: usize = ended.iter().map(|ended| ended.told.grants).sum();
-    let requests: usize = ended.iter().map(|ended| ended.told.requests).sum();
+    let grants: usize = ended.iter().map(|ended| ended.stats.grants).sum();
+    let requests: usize = ended.iter().map(|ended| ended.stats.requests).sum();
     let counts: Vec<String> = Fault::KINDS
         .iter()
         .map(|kind| format!("{kind}: {}", happened(kind)))

@@ -11,11 +11,11 @@ use turmoil::Sim;
 
 use super::delay::{Delay, Scope};
 use super::disks::MachineDisk;
-use super::faults::{self, Fault, Step, Who};
+use super::faults::{self, Fault, ScheduledFault, Target};
 use super::machine::{self, Machine};
 use super::operator::Operator;
 use super::processes::setting;
-use super::watch::{Board, End, Seen};
+use super::watch::{NodeExit, Observations, Observer};
 use super::workers::Worker;
 
 const TICK: Duration = Duration::from_millis(1);
@@ -23,8 +23,8 @@ const TICK: Duration = Duration::from_millis(1);
 const LENGTH: Duration = Duration::from_secs(6);
 /// How long the cluster may take after the last fault until every node has served. A lost answer takes a worker's whole
 /// deadline, and a lost connection is found out after a second.
-const HEALING_MAX: Duration = Duration::from_secs(30);
-const LOOK_EVERY: u32 = 20;
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(30);
+const SAMPLE_TICKS: u32 = 20;
 /// How long a machine is off whose power was cut within a write.
 const OFF_TIME: Duration = Duration::from_millis(300);
 const WORKERS: u64 = 8;
@@ -34,9 +34,9 @@ const PROBER: &str = "prober";
 /// What was seen, and of what.
 #[derive(Debug)]
 pub(super) struct Run {
-    pub(super) seen: Seen,
+    pub(super) seen: Observations,
     /// Which nodes reached no majority, and when.
-    pub(super) cut_off: Vec<CutOff>,
+    pub(super) cut_off: Vec<Isolation>,
     /// How often each kind of fault happened.
     pub(super) happened: BTreeMap<&'static str, u64>,
     /// Why it is not over, or not as it should be.
@@ -45,7 +45,7 @@ pub(super) struct Run {
 
 /// When a node reached no majority.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct CutOff {
+pub(super) struct Isolation {
     pub(super) node: u64,
     pub(super) begins_ns: u64,
     pub(super) ends_ns: u64,
@@ -62,22 +62,22 @@ pub(super) fn run(seed: u64) -> Run {
         .rng_seed(seed)
         .epoch(SystemTime::UNIX_EPOCH)
         .tick_duration(TICK)
-        .simulation_duration(LENGTH + HEALING_MAX * 2)
+        .simulation_duration(LENGTH + RECOVERY_TIME_MAX * 2)
         .min_message_latency(Duration::ZERO)
         .max_message_latency(Duration::from_millis(chance.random_range(1..15)))
         .repair_rate(0.05)
         .tcp_capacity(4_096)
         .enable_random_order();
-    let mut world = World {
+    let mut world = Simulation {
         sim: builder.build(),
         machines: Vec::new(),
-        board: Board::default(),
+        board: Observer::default(),
         down: BTreeSet::new(),
-        returns: Vec::new(),
-        ends: 0,
+        restarts: Vec::new(),
+        exits_handled: 0,
         cut_off: Vec::new(),
         happened: BTreeMap::new(),
-        hand_overs: Rc::default(),
+        pending_transfers: Rc::default(),
         delay: None,
         probing: Rc::default(),
         stop: Rc::default(),
@@ -87,14 +87,14 @@ pub(super) fn run(seed: u64) -> Run {
         world.add(Machine {
             id,
             nodes,
-            disk: MachineDisk::put(&data_dir),
+            disk: MachineDisk::new(&data_dir),
             directory: data_dir,
             board: world.board.clone(),
         });
     }
     world.add_workers(&mut chance, nodes);
     let steps = faults::draw(&mut chance, nodes, LENGTH);
-    let unfinished = world.go_through(&steps).err();
+    let unfinished = world.run_schedule(&steps).err();
     // Handles to Raft end with their runtimes, not after them.
     let seen = world.board.take();
     drop(world.sim);
@@ -111,20 +111,20 @@ fn memory_directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }
 
-struct World {
+struct Simulation {
     sim: Sim<'static>,
     machines: Vec<Machine>,
-    board: Board,
+    board: Observer,
     /// Without power.
     down: BTreeSet<u64>,
-    cut_off: Vec<CutOff>,
+    cut_off: Vec<Isolation>,
     /// When the power of those comes back to whom it was cut within a write.
-    returns: Vec<(Duration, u64)>,
+    restarts: Vec<(Duration, u64)>,
     /// How many ends of nodes were noticed.
-    ends: usize,
+    exits_handled: usize,
     happened: BTreeMap<&'static str, u64>,
     /// How many hand-overs the operator has still to ask for.
-    hand_overs: Rc<Cell<u32>>,
+    pending_transfers: Rc<Cell<u32>>,
     delay: Option<Delay>,
     /// Set during a delay, so that the prober keeps a request pending at every node.
     probing: Rc<Cell<bool>>,
@@ -132,7 +132,7 @@ struct World {
     stop: Rc<Cell<bool>>,
 }
 
-impl World {
+impl Simulation {
     fn add(&mut self, machine: Machine) {
         let host = machine.clone();
         self.sim
@@ -159,27 +159,27 @@ impl World {
         self.sim.client(PROBER, probes);
         let operator = Operator {
             worker: worker(OPERATOR, 0),
-            hand_overs: Rc::clone(&self.hand_overs),
-            patience: HEALING_MAX,
+            pending_transfers: Rc::clone(&self.pending_transfers),
+            timeout: RECOVERY_TIME_MAX,
         };
         self.sim.client(OPERATOR, operator.run());
     }
 
-    fn go_through(&mut self, steps: &[Step]) -> Result<(), String> {
+    fn run_schedule(&mut self, steps: &[ScheduledFault]) -> Result<(), String> {
         let mut coming = steps.iter().peekable();
-        let mut lasting: Vec<(Step, Option<u64>)> = Vec::new();
+        let mut lasting: Vec<(ScheduledFault, Option<u64>)> = Vec::new();
         for tick in 0_u32.. {
             let now = self.sim.elapsed();
-            if tick.is_multiple_of(LOOK_EVERY) {
-                self.board.look(now);
+            if tick.is_multiple_of(SAMPLE_TICKS) {
+                self.board.sample_nodes(now);
             }
-            self.notice_ends();
+            self.handle_exits();
             for (_, node) in self
-                .returns
+                .restarts
                 .extract_if(.., |(at, _)| *at <= now)
                 .collect::<Vec<_>>()
             {
-                self.give_power(node);
+                self.restore_power(node);
             }
             let (over, still): (Vec<_>, _) =
                 lasting.into_iter().partition(|(step, _)| step.ends <= now);
@@ -188,7 +188,7 @@ impl World {
                 self.heal(step.fault, node);
             }
             while let Some(step) = coming.next_if(|step| step.begins <= now) {
-                let node = self.strike(step.fault);
+                let node = self.inject(step.fault);
                 lasting.push((*step, node));
             }
             if LENGTH <= now && lasting.is_empty() && !self.stop.replace(true) {
@@ -200,7 +200,7 @@ impl World {
             }
             match self.sim.step() {
                 Ok(true) => return Ok(()),
-                Ok(false) if LENGTH + HEALING_MAX * 3 / 2 < now => {
+                Ok(false) if LENGTH + RECOVERY_TIME_MAX * 3 / 2 < now => {
                     return Err("the workers do not come to an end".to_owned());
                 }
                 Ok(false) => {}
@@ -211,13 +211,14 @@ impl World {
     }
 
     /// A node that says that its power was cut has lost what was not synced.
-    fn notice_ends(&mut self) {
-        let ends: Vec<End> = self.board.seen().ends[self.ends..].to_vec();
-        self.ends += ends.len();
-        for end in ends.iter().filter(|end| end.was_cut()) {
+    fn handle_exits(&mut self) {
+        let ends: Vec<NodeExit> = self.board.seen().exits[self.exits_handled..].to_vec();
+        self.exits_handled += ends.len();
+        for end in ends.iter().filter(|end| end.was_power_cut()) {
             self.count("power cut within a write");
             self.cut_power(end.node);
-            self.returns.push((self.sim.elapsed() + OFF_TIME, end.node));
+            self.restarts
+                .push((self.sim.elapsed() + OFF_TIME, end.node));
         }
     }
 
@@ -226,17 +227,17 @@ impl World {
     }
 
     /// Makes it happen. The node that it befalls.
-    fn strike(&mut self, fault: Fault) -> Option<u64> {
+    fn inject(&mut self, fault: Fault) -> Option<u64> {
         let node = match fault {
             Fault::PowerCut(who)
-            | Fault::CutWithin(who, _)
+            | Fault::PowerCutDuringWrite(who, _)
             | Fault::Isolate(who, _)
             | Fault::Mute(who)
             | Fault::Hold(who)
             | Fault::Delay(who, ..)
             | Fault::SlowDisk(who, _) => Some(self.find(who)?),
             Fault::LoseStore(node) => Some(node),
-            Fault::PowerCutAll | Fault::Split(_) | Fault::Lossy(_) | Fault::HandOver => None,
+            Fault::PowerCutAll | Fault::Split(_) | Fault::Lossy(_) | Fault::LeaderTransfer => None,
         };
         self.board
             .note(self.sim.elapsed(), &format!("{fault:?} {node:?}"));
@@ -257,20 +258,20 @@ impl World {
                 self.sim.set_fail_rate(f64::from(per_mille) / 1_000.0);
                 true
             }
-            (Fault::HandOver, _) => {
-                self.hand_overs.set(self.hand_overs.get() + 1);
+            (Fault::LeaderTransfer, _) => {
+                self.pending_transfers.set(self.pending_transfers.get() + 1);
                 true
             }
             (_, None) => false,
             (Fault::PowerCut(_), Some(node)) => self.cut_power(node),
             // It is counted when it has happened.
-            (Fault::CutWithin(_, steps), Some(node)) => {
-                self.disk(node).cut_within(steps);
+            (Fault::PowerCutDuringWrite(_, steps), Some(node)) => {
+                self.disk(node).schedule_power_cut(steps);
                 return Some(node);
             }
             (Fault::Isolate(..), Some(node)) => {
-                self.around(node, |sim, one, other| sim.partition(one, other));
-                self.cut_off.push(CutOff {
+                self.for_links_of(node, |sim, one, other| sim.partition(one, other));
+                self.cut_off.push(Isolation {
                     node,
                     begins_ns: self.now_ns(),
                     ends_ns: u64::MAX,
@@ -278,7 +279,7 @@ impl World {
                 true
             }
             (Fault::Mute(_), Some(node)) => {
-                self.around(node, |sim, one, other| sim.partition_oneway(one, other));
+                self.for_links_of(node, |sim, one, other| sim.partition_oneway(one, other));
                 true
             }
             (Fault::Hold(_), Some(node)) => self.hold(node),
@@ -300,27 +301,27 @@ impl World {
     fn heal(&mut self, fault: Fault, node: Option<u64>) {
         self.end_partitions();
         match (fault, node) {
-            (Fault::CutWithin(..), Some(node)) => self.disk(node).keep_power(),
+            (Fault::PowerCutDuringWrite(..), Some(node)) => self.disk(node).cancel_power_cut(),
             (Fault::PowerCut(_) | Fault::LoseStore(_), Some(node)) => {
-                self.give_power(node);
+                self.restore_power(node);
             }
             (Fault::PowerCutAll, _) => {
                 for node in 1..=self.nodes() {
-                    self.give_power(node);
+                    self.restore_power(node);
                 }
             }
             (Fault::Isolate(..) | Fault::Mute(_), Some(node)) => {
-                self.around(node, |sim, one, other| sim.repair(one, other));
+                self.for_links_of(node, |sim, one, other| sim.repair(one, other));
                 if let Fault::Isolate(_, Some(steps)) = fault {
-                    self.disk(node).cut_within(steps);
+                    self.disk(node).schedule_power_cut(steps);
                 }
             }
             (Fault::Hold(_), Some(node)) => {
-                self.around(node, |sim, one, other| sim.release(one, other));
+                self.for_links_of(node, |sim, one, other| sim.release(one, other));
             }
             (Fault::Delay(..), Some(node)) => {
                 self.delay = None;
-                self.around(node, |sim, one, other| sim.release(one, other));
+                self.for_links_of(node, |sim, one, other| sim.release(one, other));
             }
             (Fault::Split(size), _) => {
                 self.between(1..=size, size + 1..=self.nodes(), |sim, one, other| {
@@ -329,7 +330,7 @@ impl World {
             }
             (Fault::Lossy(_), _) => self.sim.set_fail_rate(0.0),
             (Fault::SlowDisk(..), Some(node)) => self.disk(node).slow_down(None),
-            (_, None) | (Fault::HandOver, _) => {}
+            (_, None) | (Fault::LeaderTransfer, _) => {}
         }
     }
 
@@ -339,7 +340,7 @@ impl World {
         if self.delay.is_some() {
             self.end_partitions();
         }
-        self.around(node, |sim, one, other| sim.hold(one, other));
+        self.for_links_of(node, |sim, one, other| sim.hold(one, other));
         true
     }
 
@@ -369,7 +370,7 @@ impl World {
             }
         }
         for node in 1..=self.nodes() {
-            self.give_power(node);
+            self.restore_power(node);
             self.disk(node).slow_down(None);
         }
         self.board.note(self.sim.elapsed(), "the faults are over");
@@ -380,14 +381,14 @@ impl World {
         if !self.down.insert(node) {
             return false;
         }
-        self.board.gone(node);
+        self.board.record_stopped(node);
         self.sim.crash(machine::name(node));
         self.disk(node).cut_power();
         true
     }
 
-    fn give_power(&mut self, node: u64) {
-        self.disk(node).keep_power();
+    fn restore_power(&mut self, node: u64) {
+        self.disk(node).cancel_power_cut();
         if self.down.remove(&node) {
             self.sim.bounce(machine::name(node));
         }
@@ -404,10 +405,10 @@ impl World {
         true
     }
 
-    fn find(&self, who: Who) -> Option<u64> {
+    fn find(&self, who: Target) -> Option<u64> {
         match who {
-            Who::Leader => self.board.leader(),
-            Who::Node(node) => Some(node),
+            Target::Leader => self.board.leader(),
+            Target::Node(node) => Some(node),
         }
     }
 
@@ -424,7 +425,7 @@ impl World {
     }
 
     /// Between a node and every other.
-    fn around(&self, node: u64, change: impl Fn(&Sim<'static>, String, String)) {
+    fn for_links_of(&self, node: u64, change: impl Fn(&Sim<'static>, String, String)) {
         self.between(
             [node],
             (1..=self.nodes()).filter(|other| *other != node),

@@ -16,7 +16,7 @@ use crate::server::types::{LogId, Vote};
 
 /// A table as one node had it after an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Applied {
+pub(super) struct AppliedState {
     pub(super) node: u64,
     pub(super) index: u64,
     pub(super) hash: StateHash,
@@ -24,32 +24,32 @@ pub(super) struct Applied {
 
 /// A node that was started, and what its store held.
 #[derive(Debug, Clone)]
-pub(super) struct Start {
+pub(super) struct NodeStart {
     pub(super) node: u64,
     pub(super) vote: Option<Vote>,
 }
 
 /// A node that ended by itself.
 #[derive(Debug, Clone)]
-pub(super) struct End {
+pub(super) struct NodeExit {
     pub(super) node: u64,
     pub(super) why: String,
 }
 
-impl End {
+impl NodeExit {
     /// Whether its power was cut within a write.
-    pub(super) fn was_cut(&self) -> bool {
-        self.why.contains(disks::CUT)
+    pub(super) fn was_power_cut(&self) -> bool {
+        self.why.contains(disks::POWER_CUT_MESSAGE)
     }
 }
 
 /// Everything seen so far.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Observations {
     pub(super) lines: Vec<Line>,
-    pub(super) applied: Vec<Applied>,
-    pub(super) starts: Vec<Start>,
-    pub(super) ends: Vec<End>,
+    pub(super) applied: Vec<AppliedState>,
+    pub(super) starts: Vec<NodeStart>,
+    pub(super) exits: Vec<NodeExit>,
     /// One line an event, in order.
     pub(super) trace: Vec<String>,
     /// The node whose store is gone.
@@ -60,15 +60,15 @@ pub(super) struct Seen {
 
 /// Where it is written down. Clones are the same one.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Board(Rc<RefCell<Seen>>);
+pub(super) struct Observer(Rc<RefCell<Observations>>);
 
-impl Board {
-    pub(super) fn seen(&self) -> Ref<'_, Seen> {
+impl Observer {
+    pub(super) fn seen(&self) -> Ref<'_, Observations> {
         self.0.borrow()
     }
 
     /// All of it, at the end.
-    pub(super) fn take(&self) -> Seen {
+    pub(super) fn take(&self) -> Observations {
         let mut seen = std::mem::take(&mut *self.0.borrow_mut());
         seen.running.clear();
         seen
@@ -79,29 +79,29 @@ impl Board {
         self.0.borrow_mut().trace.push(line);
     }
 
-    pub(super) fn line(&self, line: Line) {
+    pub(super) fn record_line(&self, line: Line) {
         self.note(now(), &line.to_json());
         self.0.borrow_mut().lines.push(line);
     }
 
-    pub(super) fn started(&self, node: u64, vote: Option<Vote>, last: Option<LogId>) {
+    pub(super) fn record_start(&self, node: u64, vote: Option<Vote>, last: Option<LogId>) {
         self.note(now(), &format!("node {node} starts with {vote:?} {last:?}"));
-        self.0.borrow_mut().starts.push(Start { node, vote });
+        self.0.borrow_mut().starts.push(NodeStart { node, vote });
     }
 
-    pub(super) fn runs(&self, node: u64, consensus: Consensus) {
+    pub(super) fn record_running(&self, node: u64, consensus: Consensus) {
         self.0.borrow_mut().running.insert(node, consensus);
     }
 
-    pub(super) fn ended(&self, node: u64, why: String) -> Option<Consensus> {
+    pub(super) fn record_exit(&self, node: u64, why: String) -> Option<Consensus> {
         self.note(now(), &format!("node {node} ended: {why}"));
         let mut seen = self.0.borrow_mut();
-        seen.ends.push(End { node, why });
+        seen.exits.push(NodeExit { node, why });
         seen.running.remove(&node)
     }
 
     /// The node does not run any more.
-    pub(super) fn gone(&self, node: u64) {
+    pub(super) fn record_stopped(&self, node: u64) {
         let gone = self.0.borrow_mut().running.remove(&node);
         drop(gone);
     }
@@ -125,10 +125,10 @@ impl Board {
     }
 
     /// Looks into all nodes.
-    pub(super) fn look(&self, at: Duration) {
+    pub(super) fn sample_nodes(&self, at: Duration) {
         let mut changes = Vec::new();
         let mut seen = self.0.borrow_mut();
-        let Seen {
+        let Observations {
             running,
             applied,
             leaders,
@@ -137,13 +137,13 @@ impl Board {
         for (node, consensus) in running.iter() {
             let (table, last) = consensus.tables().table_at();
             let index = last.map(|last| last.index());
-            applied.extend(index.map(|index| Applied {
+            applied.extend(index.map(|index| AppliedState {
                 node: *node,
                 index,
                 hash: table.state_hash(),
             }));
-            let checkpoints = consensus.tables().checkpoints().into_iter();
-            applied.extend(checkpoints.map(|(index, hash)| Applied {
+            let checkpoints = consensus.tables().state_hashes().into_iter();
+            applied.extend(checkpoints.map(|(index, hash)| AppliedState {
                 node: *node,
                 index,
                 hash,

@@ -12,7 +12,7 @@ use reqwest::Method;
 use tokio::time::timeout;
 
 use super::machine;
-use super::watch::{Board, now_ns, wait_ms};
+use super::watch::{Observer, now_ns, wait_ms};
 use crate::client::{Client, ClientError, Grant, SendError, Spread, simulated};
 use crate::history::{AdvanceOutcome, LeaseOutcome, Line, Mark, Operation};
 use crate::sequence::{RangeCount, SequenceName};
@@ -34,7 +34,7 @@ const COUNT_MAX: u64 = 20;
 /// How often a request under a key is sent again where nobody knows what became of it.
 const TRIES: usize = 3;
 /// How long after its grant a key is used again at most. Keys are kept for longer.
-const AGAIN_AFTER_MAX_MS: u64 = 4_000;
+const KEY_REUSE_DELAY_MAX_MS: u64 = 4_000;
 
 /// A worker, and when it is to stop.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ pub(super) struct Worker {
     pub(super) name: String,
     pub(super) nodes: u64,
     pub(super) seed: u64,
-    pub(super) board: Board,
+    pub(super) board: Observer,
     pub(super) stop: Rc<Cell<bool>>,
     /// How many workers have not stopped yet.
     pub(super) at_work: Rc<Cell<u64>>,
@@ -70,7 +70,7 @@ impl Worker {
                 1 if *name == CACHED => alter_cache(&mut chance, &client, &sequence).await,
                 0 => self.read(&client, &sequence).await,
                 1 if !used.is_empty() => {
-                    let pause = chance.random_range(0..AGAIN_AFTER_MAX_MS);
+                    let pause = chance.random_range(0..KEY_REUSE_DELAY_MAX_MS);
                     let (sequence, count, key) = used.swap_remove(0);
                     wait_ms(pause).await;
                     self.lease(&client, &sequence, count, Some(&key)).await;
@@ -182,7 +182,7 @@ impl Worker {
         );
         let request = reqwest::Request::new(Method::POST, url.parse().unwrap());
         let outcome = match timeout(deadline * 2, simulated::send(request)).await {
-            Ok(Ok(answer)) => understood(answer).await,
+            Ok(Ok(answer)) => lease_outcome(answer).await,
             Ok(Err(SendError::NotConnected { .. })) => LeaseOutcome::NotApplied,
             Ok(Err(SendError::Lost { .. })) | Err(_) => LeaseOutcome::Unknown,
         };
@@ -200,7 +200,7 @@ impl Worker {
     }
 
     /// One read when everybody else has stopped, written down where it has an answer. Whether it has.
-    pub(super) async fn read_last(&self, client: &Client, sequence: &SequenceName) -> bool {
+    pub(super) async fn read_final(&self, client: &Client, sequence: &SequenceName) -> bool {
         self.read_as(client, sequence, Operation::FinalRead).await
     }
 
@@ -264,7 +264,7 @@ impl Worker {
         sent_ns: u64,
         operation: Operation,
     ) {
-        self.board.line(Line {
+        self.board.record_line(Line {
             worker: self.name.clone(),
             node,
             sequence: sequence.clone(),
@@ -303,7 +303,7 @@ pub(super) fn client(nodes: impl Iterator<Item = u64>) -> Client {
 }
 
 /// What a node's answer to a lease says.
-async fn understood(answer: reqwest::Response) -> LeaseOutcome {
+async fn lease_outcome(answer: reqwest::Response) -> LeaseOutcome {
     let body = answer.bytes().await.unwrap();
     if let Ok(grant) = serde_json::from_slice::<GrantBody>(&body) {
         let number = |number: Number| number.get().unwrap();

@@ -6,7 +6,7 @@ mod checker;
 mod report;
 
 #[test]
-fn the_tables_and_the_plot_of_the_benchmarks_are_made_of_the_data_beside_them() {
+fn benchmark_tables_and_plot_match_data() {
     let data = include_str!("../../docs/benchmarks.json");
     let run = serde_json::from_str(data).unwrap();
 
@@ -14,19 +14,16 @@ fn the_tables_and_the_plot_of_the_benchmarks_are_made_of_the_data_beside_them() 
     let scale = report::scale(&run);
     let plot = report::plot(&run);
 
-    let remade = "run scripts/bench page";
+    let hint = "run scripts/bench page";
     assert!(!tables.is_empty());
     assert!(
         include_str!("../../docs/benchmarks.md").contains(&tables),
-        "{remade}"
+        "{hint}"
     );
     assert!(!scale.is_empty());
     assert!(
         include_str!("../../docs/scaling-out.md").contains(&scale),
-        "{remade}"
+        "{hint}"
     );
-    assert!(
-        include_str!("../../docs/benchmarks.svg") == plot,
-        "{remade}"
-    );
+    assert!(include_str!("../../docs/benchmarks.svg") == plot, "{hint}");
 }

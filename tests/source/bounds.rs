@@ -15,7 +15,7 @@ const FOLDERS: &[&str] = &[
     "src/wire",
 ];
 /// How a bound is called.
-const MARKS: &[&str] = &["_MAX", "_TIMEOUT"];
+const LIMIT_MARKERS: &[&str] = &["_MAX", "_TIMEOUT"];
 /// How a cell begins whose bound no test reaches, followed by the reason.
 const NOT_REACHED: &str = "not reached: ";
 
@@ -54,9 +54,9 @@ fn constants(file: &str, text: &str) -> Constants {
     found
 }
 
-fn is_bound(place: &str) -> bool {
+fn is_limit(place: &str) -> bool {
     let name = place.rsplit("::").next().unwrap_or(place);
-    MARKS.iter().any(|mark| name.contains(mark)) && !name.ends_with("_MIN")
+    LIMIT_MARKERS.iter().any(|mark| name.contains(mark)) && !name.ends_with("_MIN")
 }
 
 /// The value of an expression of numbers, times and other constants, in bytes, pieces or milliseconds.
@@ -100,15 +100,15 @@ impl Evaluator<'_> {
         if let Ok(number) = text.replace('_', "").parse() {
             return Some(number);
         }
-        self.named(text)
+        self.resolve(text)
     }
 
-    fn named(&self, name: &str) -> Option<u128> {
+    fn resolve(&self, name: &str) -> Option<u128> {
         let here = format!("{}::{name}", self.module);
-        let is_it = |(place, _): &(&String, &String)| place.ends_with(&format!("::{name}"));
+        let has_name = |(place, _): &(&String, &String)| place.ends_with(&format!("::{name}"));
         let (place, value) = match self.constants.get_key_value(&here) {
             Some(found) => found,
-            None => self.constants.iter().find(is_it)?,
+            None => self.constants.iter().find(has_name)?,
         };
         let module = place.rsplit_once("::")?.0;
         Evaluator { module, ..*self }.value(value)
@@ -131,7 +131,7 @@ fn outside_brackets(text: &str, operator: &str) -> Option<usize> {
 }
 
 /// What a cell such as `4,096`, `64 KiB` or `10 s` says.
-fn written(cell: &str) -> Option<u128> {
+fn parse_cell(cell: &str) -> Option<u128> {
     let (number, unit) = cell.split_once(' ').unwrap_or((cell, ""));
     let number: u128 = number.replace(',', "").parse().ok()?;
     let unit = match unit {
@@ -146,7 +146,7 @@ fn written(cell: &str) -> Option<u128> {
 }
 
 /// Everything wrong with the page, one line each.
-fn offences(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
+fn violations(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut listed = Vec::new();
     for row in page.lines().filter(|line| line.starts_with("| `")) {
@@ -156,7 +156,7 @@ fn offences(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
         };
         let place = place.trim_matches('`');
         let Some(expression) = constants.get(place) else {
-            if is_bound(place) {
+            if is_limit(place) {
                 found.push(format!("{place} is in the table and not in the source"));
             }
             continue;
@@ -164,7 +164,7 @@ fn offences(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
         listed.push(place);
         let module = place.rsplit_once("::").map_or("", |(module, _)| module);
         let actual = Evaluator { constants, module }.value(expression);
-        if actual.is_none() || actual != written(value) {
+        if actual.is_none() || actual != parse_cell(value) {
             found.push(format!("{place} is {expression}, not {value}"));
         }
         let names: Vec<_> = reached.split('`').skip(1).step_by(2).collect();
@@ -177,7 +177,7 @@ fn offences(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
             }
         }
     }
-    for place in constants.keys().filter(|place| is_bound(place)) {
+    for place in constants.keys().filter(|place| is_limit(place)) {
         if !listed.contains(&place.as_str()) {
             found.push(format!("{place} is missing in the table of bounds"));
         }
@@ -186,7 +186,7 @@ fn offences(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_bound_stands_in_the_table_with_its_value_and_a_test_that_reaches_it() {
+fn every_limit_is_documented_with_value_and_test() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("ARCHITECTURE.md");
     let page = std::fs::read_to_string(page).unwrap();
     let files = rust_files(FOLDERS);
@@ -197,7 +197,7 @@ fn every_bound_stands_in_the_table_with_its_value_and_a_test_that_reaches_it() {
         .collect();
     let tests: String = rust_files(&["src", "tests"]).into_values().collect();
 
-    let found = offences(&page, &constants, &tests);
+    let found = violations(&page, &constants, &tests);
 
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
@@ -220,16 +220,16 @@ const PAGE: &str = "
 | `PUT /v1` | creates |
 ";
 
-fn planted(from: &str, to: &str) -> Vec<String> {
+fn violations_after_edit(from: &str, to: &str) -> Vec<String> {
     let constants = constants("src/server/a.rs", SOURCE);
     let tests = "fn it_is_full() {} async fn it_waits() {}";
     assert!(PAGE.contains(from));
-    offences(&PAGE.replace(from, to), &constants, tests)
+    violations(&PAGE.replace(from, to), &constants, tests)
 }
 
 #[test]
-fn a_bound_that_is_missing_changed_or_without_a_test_is_found() {
-    assert_eq!(planted("4,620", "4,620"), [""; 0]);
+fn missing_changed_or_untested_limit_is_reported() {
+    assert_eq!(violations_after_edit("4,620", "4,620"), [""; 0]);
 
     let cases = [
         (
@@ -263,7 +263,7 @@ fn a_bound_that_is_missing_changed_or_without_a_test_is_found() {
             "b::GONE_MAX is in the table and not in the source",
         ),
     ];
-    for (from, to, offence) in cases {
-        assert_eq!(planted(from, to), [offence]);
+    for (from, to, violation) in cases {
+        assert_eq!(violations_after_edit(from, to), [violation]);
     }
 }

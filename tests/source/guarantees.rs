@@ -6,17 +6,17 @@ use super::rust_files;
 fn tests_named(page: &str) -> Vec<&str> {
     let quoted = page.split('`').skip(1).step_by(2);
     let names = quoted.map(|quoted| quoted.rsplit("::").next().unwrap_or(quoted));
-    let is_sentence = |name: &&str| {
+    let is_test_name = |name: &&str| {
         3 < name.matches('_').count() && name.chars().all(|c| c == '_' || c.is_alphanumeric())
     };
     names
-        .filter(is_sentence)
+        .filter(is_test_name)
         .filter(|name| name.to_lowercase() == **name)
         .collect()
 }
 
 #[test]
-fn the_page_about_guarantees_names_tests_that_are_there() {
+fn tests_named_on_guarantees_page_exist() {
     let page = include_str!("../../docs/guarantees.md");
     let files = rust_files(&["src", "tests"]);
 

@@ -14,11 +14,11 @@ use std::path::Path;
 /// Every Rust file below the folders named: its path from the root of the repository, and its text.
 pub(crate) fn rust_files(folders: &[&str]) -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut open: Vec<_> = folders.iter().map(|folder| root.join(folder)).collect();
+    let mut pending: Vec<_> = folders.iter().map(|folder| root.join(folder)).collect();
     let mut files = BTreeMap::new();
-    while let Some(path) = open.pop() {
+    while let Some(path) = pending.pop() {
         if path.is_dir() {
-            open.extend(
+            pending.extend(
                 fs::read_dir(&path)
                     .unwrap()
                     .map(|entry| entry.unwrap().path()),

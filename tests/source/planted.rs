@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Layers, offences};
+use crate::{Layers, violations};
 
 /// Where an offence is planted (in its second line), what, and how it is reported.
-const PLANTED: &[(&str, &str, &str)] = &[
+const VIOLATIONS: &[(&str, &str, &str)] = &[
     (
         "server/store/mod",
         "\nuse crate::server::api::Router;",
@@ -125,7 +125,7 @@ const ALLOWED: &[(&str, &str)] = &[
 ];
 
 /// A small tree without offence, in which the file named holds the text given.
-fn offences_with(file: &str, text: &str) -> Vec<String> {
+fn violations_with(file: &str, text: &str) -> Vec<String> {
     let layers = Layers::parse(
         "
 sequence | sequence       |
@@ -152,13 +152,13 @@ main     | main           | server
         .collect();
     tree.insert("src/lib.rs".to_owned(), lib.to_owned());
     tree.insert(file.to_owned(), text.to_owned());
-    offences(&layers, &tree)
+    violations(&layers, &tree)
 }
 
 #[test]
-fn each_form_of_naming_a_layer_above_is_found() {
-    for (stem, text, offence) in PLANTED {
-        let found = offences_with(&format!("src/{stem}.rs"), text);
+fn every_form_of_upward_import_is_reported() {
+    for (stem, text, offence) in VIOLATIONS {
+        let found = violations_with(&format!("src/{stem}.rs"), text);
 
         let [found] = &found[..] else {
             panic!("{text}: {found:?}")
@@ -172,10 +172,10 @@ fn each_form_of_naming_a_layer_above_is_found() {
 }
 
 #[test]
-fn what_is_allowed_or_only_said_is_no_offence() {
+fn allowed_imports_comments_and_strings_are_not_reported() {
     for (stem, text) in ALLOWED {
         assert_eq!(
-            offences_with(&format!("src/{stem}.rs"), text),
+            violations_with(&format!("src/{stem}.rs"), text),
             [""; 0],
             "{text}"
         );
@@ -183,8 +183,8 @@ fn what_is_allowed_or_only_said_is_no_offence() {
 }
 
 #[test]
-fn a_file_without_a_layer_and_a_layer_without_a_file_are_found() {
-    let stray = offences_with("src/server/cache.rs", "");
+fn file_without_layer_and_layer_without_file_are_reported() {
+    let stray = violations_with("src/server/cache.rs", "");
     assert_eq!(
         stray,
         ["src/server/cache.rs belongs to no layer: give server::cache its place in the table"]
@@ -193,7 +193,7 @@ fn a_file_without_a_layer_and_a_layer_without_a_file_are_found() {
     let layers = Layers::parse("sequence | sequence |\nserver | server | sequence");
     let tree =
         [("src/lib.rs", ""), ("src/server.rs", "")].map(|(f, t)| (f.to_owned(), t.to_owned()));
-    let missing = offences(&layers, &tree.into());
+    let missing = violations(&layers, &tree.into());
     assert_eq!(
         missing,
         ["src/sequence is missing: sequence has a row without a file"]
@@ -202,12 +202,12 @@ fn a_file_without_a_layer_and_a_layer_without_a_file_are_found() {
 
 #[test]
 #[should_panic(expected = "wire is not above")]
-fn a_row_that_imports_from_below_is_refused() {
+fn row_importing_later_row_is_rejected() {
     Layers::parse("sequence | sequence | wire\nwire | wire |");
 }
 
 #[test]
 #[should_panic(expected = "wire has two layers")]
-fn a_module_in_two_rows_is_refused() {
+fn module_in_two_rows_is_rejected() {
     Layers::parse("sequence | sequence wire |\nwire | wire |");
 }

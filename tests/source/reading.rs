@@ -5,35 +5,37 @@ use std::collections::BTreeMap;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The names a file brings in and the paths it writes, both from the root of the crate (which is empty).
-pub(crate) struct Reading {
+pub(crate) struct References {
     pub(crate) names: BTreeMap<String, String>,
     /// With the line each stands in.
     pub(crate) paths: Vec<(usize, String)>,
 }
 
 /// One path as it is written; a `use` of a group has several.
-struct Written {
+struct SourcePath {
     line: usize,
     path: Vec<String>,
     alias: String,
 }
 
-impl Reading {
+impl References {
     /// Reads the text of one module. `main` is a crate of its own, which knows this one as `highwater`.
-    pub(crate) fn of(text: &str, module: &str) -> Self {
-        let mut reading = Self {
+    pub(crate) fn scan(text: &str, module: &str) -> Self {
+        let mut references = Self {
             names: BTreeMap::new(),
             paths: Vec::new(),
         };
         if module == "main" {
-            reading.names.insert("highwater".to_owned(), String::new());
+            references
+                .names
+                .insert("highwater".to_owned(), String::new());
         }
         // Twice: a name may be used above the line that brings it in.
         for _ in 0..2 {
-            reading.paths.clear();
-            reading.walk(text.parse().unwrap(), module);
+            references.paths.clear();
+            references.walk(text.parse().unwrap(), module);
         }
-        reading
+        references
     }
 
     fn walk(&mut self, tokens: TokenStream, module: &str) {
@@ -59,7 +61,7 @@ impl Reading {
                 (TokenTree::Ident(word), _) if word == "use" => {
                     let (tree, after) = read_path(after, &[]);
                     for written in tree {
-                        if let Some(target) = self.name(&written, module) {
+                        if let Some(target) = self.resolve(&written, module) {
                             self.names.insert(written.alias, target);
                         }
                     }
@@ -68,7 +70,7 @@ impl Reading {
                 (TokenTree::Ident(_), _) => {
                     let (tree, after) = read_path(rest, &[]);
                     for written in tree {
-                        self.name(&written, module);
+                        self.resolve(&written, module);
                     }
                     after
                 }
@@ -88,7 +90,7 @@ impl Reading {
     }
 
     /// Notes where a path leads, if that is in this crate.
-    fn name(&mut self, written: &Written, module: &str) -> Option<String> {
+    fn resolve(&mut self, written: &SourcePath, module: &str) -> Option<String> {
         let (head, mut rest) = written.path.split_first()?;
         let mut target = match head.as_str() {
             "crate" if module == "main" || module.starts_with("main::") => "main".to_owned(),
@@ -108,7 +110,7 @@ impl Reading {
 }
 
 /// Reads one path, or a tree of them as in `a::{b, c::d as e}`, and returns what follows it.
-fn read_path<'t>(tokens: &'t [TokenTree], prefix: &[String]) -> (Vec<Written>, &'t [TokenTree]) {
+fn read_path<'t>(tokens: &'t [TokenTree], prefix: &[String]) -> (Vec<SourcePath>, &'t [TokenTree]) {
     let line = tokens.first().map_or(0, |token| token.span().start().line);
     let mut path = prefix.to_vec();
     let mut rest = tokens;
@@ -143,7 +145,7 @@ fn read_path<'t>(tokens: &'t [TokenTree], prefix: &[String]) -> (Vec<Written>, &
         alias = Some(other.to_string());
         rest = after;
     }
-    let written = alias.map(|alias| Written { line, path, alias });
+    let written = alias.map(|alias| SourcePath { line, path, alias });
     (written.into_iter().collect(), rest)
 }
 

@@ -12,15 +12,15 @@ fn split_tests<'t>(file: &str, text: &'t str) -> (&'t str, &'t str) {
     if file.starts_with("tests/") || file.contains("/tests/") || file.ends_with("tests.rs") {
         return ("", text);
     }
-    let begins = text.match_indices("\n#[cfg(test)]\n").find(|(at, _)| {
+    let tests_start = text.match_indices("\n#[cfg(test)]\n").find(|(at, _)| {
         // A module in a file of its own may be declared anywhere.
         let line = text[*at..].lines().nth(2).unwrap_or_default();
         line.contains("mod ") && line.ends_with('{')
     });
-    text.split_at(begins.map_or(text.len(), |(at, _)| at))
+    text.split_at(tests_start.map_or(text.len(), |(at, _)| at))
 }
 
-fn offences(file: &str, text: &str) -> Vec<String> {
+fn violations(file: &str, text: &str) -> Vec<String> {
     let (code, tests) = split_tests(file, text);
     let lines = code.lines().count();
     let mut found = Vec::new();
@@ -32,7 +32,7 @@ fn offences(file: &str, text: &str) -> Vec<String> {
     let first_line = code.matches('\n').count();
     walk(
         tests.parse().unwrap(),
-        &mut Place::default(),
+        &mut FunctionContext::default(),
         &mut |line, offence| {
             found.push(format!("{file}:{}: {offence}", first_line + line));
         },
@@ -42,7 +42,7 @@ fn offences(file: &str, text: &str) -> Vec<String> {
 
 /// The function around the tokens being read.
 #[derive(Default)]
-struct Place {
+struct FunctionContext {
     function: String,
     clock: Clock,
     clock_next: Clock,
@@ -55,7 +55,7 @@ enum Clock {
     Paused,
 }
 
-fn walk(tokens: TokenStream, place: &mut Place, found: &mut dyn FnMut(usize, String)) {
+fn walk(tokens: TokenStream, context: &mut FunctionContext, found: &mut dyn FnMut(usize, String)) {
     let tokens: Vec<_> = tokens.into_iter().collect();
     for (index, token) in tokens.iter().enumerate() {
         let line = token.span().start().line;
@@ -71,52 +71,52 @@ fn walk(tokens: TokenStream, place: &mut Place, found: &mut dyn FnMut(usize, Str
                     );
                 }
                 if words.contains("start_paused = true") {
-                    place.clock_next = Clock::Paused;
+                    context.clock_next = Clock::Paused;
                 }
             }
             (TokenTree::Ident(word), Some(TokenTree::Ident(name))) if word == "fn" => {
-                place.function = name.to_string();
-                place.clock = std::mem::take(&mut place.clock_next);
+                context.function = name.to_string();
+                context.clock = std::mem::take(&mut context.clock_next);
             }
             (TokenTree::Ident(word), Some(TokenTree::Group(arguments)))
                 if word == "sleep"
                     && arguments.delimiter() == Delimiter::Parenthesis
-                    && place.clock == Clock::Real
-                    && !place.function.starts_with("wait_") =>
+                    && context.clock == Clock::Real
+                    && !context.function.starts_with("wait_") =>
             {
-                let function = &place.function;
+                let function = &context.function;
                 let way_out = "poll in a `wait_…` with a deadline, or pause the clock";
                 found(line, format!("{function} sleeps: {way_out}"));
             }
             _ => {}
         }
         if let TokenTree::Group(group) = token {
-            walk(group.stream(), place, found);
+            walk(group.stream(), context, found);
         }
     }
 }
 
 #[test]
-fn every_file_is_short_before_its_tests_and_no_test_sleeps_or_is_ignored() {
+fn files_are_short_and_no_test_sleeps_or_is_ignored() {
     let files = rust_files(&["src", "tests", "bench/src"]);
     let found: Vec<_> = files
         .iter()
-        .flat_map(|(file, text)| offences(file, text))
+        .flat_map(|(file, text)| violations(file, text))
         .collect();
 
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
 
 #[test]
-fn a_long_file_an_ignored_test_and_a_sleep_are_found() {
+fn long_file_ignored_test_and_sleep_are_reported() {
     let long = "\n".repeat(LINES_MAX + 1);
-    assert_eq!(offences("src/a.rs", &long).len(), 1);
-    assert_eq!(offences("src/a/tests.rs", &long).len(), 0);
+    assert_eq!(violations("src/a.rs", &long).len(), 1);
+    assert_eq!(violations("src/a/tests.rs", &long).len(), 0);
     let declared = format!("\n#[cfg(test)]\nmod tests;\n{long}");
-    assert_eq!(offences("src/a.rs", &declared).len(), 1);
+    assert_eq!(violations("src/a.rs", &declared).len(), 1);
 
     let tests = "fn f() { sleep(d) }\n#[cfg(test)]\nmod tests {\n#[ignore = \"slow\"]\nfn g() { t::sleep(d) }\n}";
-    let [ignored, sleeps] = &offences("src/a.rs", tests)[..] else {
+    let [ignored, sleeps] = &violations("src/a.rs", tests)[..] else {
         panic!("want two offences")
     };
     assert!(
@@ -127,12 +127,12 @@ fn a_long_file_an_ignored_test_and_a_sleep_are_found() {
 }
 
 #[test]
-fn a_bounded_wait_and_a_paused_clock_may_sleep() {
+fn sleep_is_allowed_in_wait_helper_or_with_paused_clock() {
     let text = "fn wait_until() { sleep(d) }\n#[tokio::test(start_paused = true)]\nasync fn g() { sleep(d).await }";
 
-    assert_eq!(offences("tests/a.rs", text), [""; 0]);
+    assert_eq!(violations("tests/a.rs", text), [""; 0]);
     assert_eq!(
-        offences("tests/a.rs", &text.replace("start_paused = true", "")).len(),
+        violations("tests/a.rs", &text.replace("start_paused = true", "")).len(),
         1
     );
 }

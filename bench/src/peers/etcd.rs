@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
 
-use super::{Offer, Peer, Shared, Soon};
+use super::{ClientPool, Offer, Peer, PeerFuture};
 use crate::error::BenchError;
-use crate::load::{Answer, Connection, Fault, Granted, Source};
+use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
@@ -32,7 +32,7 @@ impl Etcd {
         })
     }
 
-    fn from(&self, node: usize) -> Vec<SocketAddr> {
+    fn addresses_from(&self, node: usize) -> Vec<SocketAddr> {
         let mut clients: Vec<_> = self.members.iter().map(|(client, _)| *client).collect();
         clients.rotate_left(node % NODES);
         clients
@@ -92,14 +92,14 @@ impl Peer for Etcd {
         Server::start(&name(node), &self.directory, command)
     }
 
-    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> Soon<'a, ()> {
+    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
             for (server, (client, _)) in servers.iter_mut().zip(&self.members) {
                 let puts = async || match client_of(*client).await {
                     Ok(mut client) => client.put("ready", "", None).await.is_ok(),
                     Err(_not_yet) => false,
                 };
-                server.ready(puts).await?;
+                server.wait_until_ready(puts).await?;
             }
             Ok(())
         })
@@ -124,38 +124,38 @@ impl Peer for Etcd {
     }
 
     fn offers(&self, leader: usize) -> Vec<Offer> {
-        let from = |form| EtcdSource::new(self.from(leader), form);
+        let from = |form| EtcdSource::new(self.addresses_from(leader), form);
         vec![
-            Offer::new(Subject::EtcdPut, "etcd revision", from(Form::Put)),
+            Offer::new(Subject::EtcdPut, "etcd revision", from(RequestKind::Put)),
             Offer {
                 workers: 1..=SWAP_WORKERS_MAX,
-                ..Offer::new(Subject::EtcdSwap, "etcd counter", from(Form::Swap))
+                ..Offer::new(Subject::EtcdSwap, "etcd counter", from(RequestKind::Swap))
             },
         ]
     }
 
-    fn without(&self, node: usize) -> Option<Arc<dyn Source>> {
-        let mut clients = self.from(0);
+    fn source_without(&self, node: usize) -> Option<Arc<dyn Source>> {
+        let mut clients = self.addresses_from(0);
         clients.remove(node);
-        Some(Arc::new(EtcdSource::new(clients, Form::Put)))
+        Some(Arc::new(EtcdSource::new(clients, RequestKind::Put)))
     }
 }
 
 #[derive(Clone, Copy)]
-enum Form {
+enum RequestKind {
     Put,
     Swap,
 }
 
 struct EtcdSource {
     members: Vec<SocketAddr>,
-    form: Form,
-    clients: Shared<Client>,
+    form: RequestKind,
+    clients: ClientPool<Client>,
 }
 
 impl EtcdSource {
-    fn new(members: Vec<SocketAddr>, form: Form) -> Self {
-        let clients = Shared::new();
+    fn new(members: Vec<SocketAddr>, form: RequestKind) -> Self {
+        let clients = ClientPool::new();
         Self {
             members,
             form,
@@ -165,17 +165,17 @@ impl EtcdSource {
 }
 
 impl Source for EtcdSource {
-    fn connect(&self, worker: usize, _attempt: usize) -> Answer<'_, Box<dyn Connection>> {
+    fn connect(&self, worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async move {
-            let client = self.clients.of(worker, async |number| {
+            let client = self.clients.get(worker, async |number| {
                 let turn = number.checked_rem(self.members.len());
                 let member = turn.and_then(|turn| self.members.get(turn));
                 client_of(*member.ok_or_else(|| Fault::lost("nobody to ask"))?).await
             });
             let client = client.await?;
             let connection: Box<dyn Connection> = match self.form {
-                Form::Put => Box::new(Put(client)),
-                Form::Swap => Box::new(Swap {
+                RequestKind::Put => Box::new(Put(client)),
+                RequestKind::Swap => Box::new(Swap {
                     client,
                     value: 0,
                     revision: 0,
@@ -193,13 +193,13 @@ fn positive(value: i64) -> Result<u64, Fault> {
 struct Put(Client);
 
 impl Connection for Put {
-    fn ask<'a>(&'a mut self, granted: &'a mut Vec<Granted>) -> Answer<'a, ()> {
+    fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
             let put = self.0.put("ticket", "", None).await.map_err(fault)?;
             let header = put
                 .header()
                 .ok_or_else(|| Fault::lost("a put without a header"))?;
-            granted.push(Granted::one(positive(header.revision())?));
+            granted.push(Grant::one(positive(header.revision())?));
             Ok(())
         })
     }
@@ -214,7 +214,7 @@ struct Swap {
 }
 
 impl Connection for Swap {
-    fn ask<'a>(&'a mut self, granted: &'a mut Vec<Granted>) -> Answer<'a, ()> {
+    fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         const KEY: &str = "counter";
         Box::pin(async {
             loop {
@@ -227,7 +227,7 @@ impl Connection for Swap {
                 if answer.succeeded() {
                     let header = answer.header().ok_or_else(|| Fault::lost("no header"))?;
                     (self.value, self.revision) = (next, header.revision());
-                    granted.push(Granted::one(next));
+                    granted.push(Grant::one(next));
                     return Ok(());
                 }
                 for response in answer.op_responses() {

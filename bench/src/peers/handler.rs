@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::{Offer, Peer, Soon};
+use super::{Offer, Peer, PeerFuture};
 use crate::error::BenchError;
-use crate::leases::{Form, HttpSource};
+use crate::leases::{HttpSource, RequestKind};
 use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
@@ -39,11 +39,13 @@ impl Peer for Handler {
         Server::start("handler", &self.directory, command)
     }
 
-    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> Soon<'a, ()> {
+    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
             for server in servers {
                 server
-                    .ready(async || tokio::net::TcpStream::connect(self.address).await.is_ok())
+                    .wait_until_ready(async || {
+                        tokio::net::TcpStream::connect(self.address).await.is_ok()
+                    })
                     .await?;
             }
             Ok(())
@@ -51,7 +53,7 @@ impl Peer for Handler {
     }
 
     fn offers(&self, _leader: usize) -> Vec<Offer> {
-        let source = HttpSource::new(vec![self.address], Form::Count);
+        let source = HttpSource::new(vec![self.address], RequestKind::Count);
         vec![Offer::new(Subject::Handler, "handler", source)]
     }
 }

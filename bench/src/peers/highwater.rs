@@ -10,24 +10,24 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::{Offer, Peer, Soon};
+use super::{Offer, Peer, PeerFuture};
 use crate::error::BenchError;
 use crate::http::{HttpConnection, request};
-use crate::leases::{Form, HttpSource};
+use crate::leases::{HttpSource, RequestKind};
 use crate::load::{Fault, Source};
 use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
 const NODES: usize = 3;
 /// How long one question may take.
-const QUESTION_TIMEOUT: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The sequence that all ask for.
 const SEQUENCE: &str = "photos";
 const CACHED_SEQUENCE: &str = "cached";
 const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
 /// Leases in one request, and by how many workers they are asked for.
-const SEVERAL: u32 = 100;
-const SEVERAL_WORKERS: RangeInclusive<usize> = 16..=64;
+const BATCH_LEASES: u32 = 100;
+const BATCH_WORKERS: RangeInclusive<usize> = 16..=64;
 
 /// A cluster in a directory of its own.
 pub(crate) struct Highwater {
@@ -36,12 +36,12 @@ pub(crate) struct Highwater {
     file: PathBuf,
     apis: Vec<SocketAddr>,
     /// Whether it has a cached sequence.
-    cached: Created,
+    cached: CreateStatus,
     /// What the nodes are told at their next start, beside who they are.
     pub(crate) options: &'static [&'static str],
 }
 
-enum Created {
+enum CreateStatus {
     NotYet,
     Yes,
     /// In the node's words.
@@ -83,7 +83,7 @@ impl Highwater {
             directory,
             file,
             apis,
-            cached: Created::NotYet,
+            cached: CreateStatus::NotYet,
             options: &[],
         })
     }
@@ -92,17 +92,19 @@ impl Highwater {
     ///
     /// # Errors
     /// Where one is not.
-    pub(crate) async fn serving(&self, servers: &mut [Server]) -> Result<(), BenchError> {
+    pub(crate) async fn wait_until_ready(&self, servers: &mut [Server]) -> Result<(), BenchError> {
         for (server, api) in servers.iter_mut().zip(&self.apis) {
             server
-                .ready(async || matches!(ask(*api, "GET", "/readyz", "").await, Ok((200, _))))
+                .wait_until_ready(async || {
+                    matches!(request_once(*api, "GET", "/readyz", "").await, Ok((200, _)))
+                })
                 .await?;
         }
         Ok(())
     }
 
     /// The addresses of all nodes, from this one on.
-    pub(crate) fn from(&self, node: usize) -> Vec<SocketAddr> {
+    pub(crate) fn addresses_from(&self, node: usize) -> Vec<SocketAddr> {
         let mut addresses = self.apis.clone();
         addresses.rotate_left(node % NODES);
         addresses
@@ -126,20 +128,22 @@ impl Highwater {
     }
 
     /// Makes a sequence where it is not there.
-    async fn create(&self, name: &str, settings: &str) -> Result<Created, BenchError> {
+    async fn create(&self, name: &str, settings: &str) -> Result<CreateStatus, BenchError> {
         let failed = |fault| BenchError::Worker {
             subject: Subject::Highwater,
             fault,
         };
         let path = format!("/v1/sequences/{name}");
-        let api = self.from(0).swap_remove(0);
-        let (status, body) = ask(api, "PUT", &path, settings).await.map_err(failed)?;
+        let api = self.addresses_from(0).swap_remove(0);
+        let (status, body) = request_once(api, "PUT", &path, settings)
+            .await
+            .map_err(failed)?;
         if let 200 | 201 = status {
-            return Ok(Created::Yes);
+            return Ok(CreateStatus::Yes);
         }
         match serde_json::from_str::<Problem>(&body) {
             Ok(problem) if problem.code == "unsupported_setting" => {
-                Ok(Created::Unsupported(problem.detail))
+                Ok(CreateStatus::Unsupported(problem.detail))
             }
             _ => Err(failed(Fault::lost(body))),
         }
@@ -147,13 +151,13 @@ impl Highwater {
 }
 
 /// Asks one node, on a connection of its own.
-pub(crate) async fn ask(
+pub(crate) async fn request_once(
     api: SocketAddr,
     method: &str,
     path: &str,
     body: &str,
 ) -> Result<(u16, String), Fault> {
-    let asked = tokio::time::timeout(QUESTION_TIMEOUT, async {
+    let asked = tokio::time::timeout(REQUEST_TIMEOUT, async {
         let mut http = HttpConnection::open(api).await?;
         let (status, body) = http.exchange(&request(method, path, body)).await?;
         Ok((status, String::from_utf8_lossy(body).into_owned()))
@@ -177,9 +181,9 @@ impl Peer for Highwater {
         Server::start(&format!("node-{id}"), &self.directory, command)
     }
 
-    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> Soon<'a, ()> {
+    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
-            self.serving(servers).await?;
+            self.wait_until_ready(servers).await?;
             self.create(SEQUENCE, "").await?;
             self.cached = self.create(CACHED_SEQUENCE, CACHED_SETTINGS).await?;
             Ok(())
@@ -189,7 +193,7 @@ impl Peer for Highwater {
     fn leader_now(&self) -> Pin<Box<dyn Future<Output = Option<usize>> + '_>> {
         Box::pin(async {
             for (node, api) in self.apis.iter().enumerate() {
-                let Ok((200, body)) = ask(*api, "GET", "/v1/cluster", "").await else {
+                let Ok((200, body)) = request_once(*api, "GET", "/v1/cluster", "").await else {
                     continue;
                 };
                 let says: Option<ClusterBody> = serde_json::from_str(&body).ok();
@@ -204,8 +208,8 @@ impl Peer for Highwater {
     }
 
     fn offers(&self, leader: usize) -> Vec<Offer> {
-        let from = |node, form| HttpSource::new(self.from(node), form);
-        let one = Form::One(SEQUENCE);
+        let from = |node, form| HttpSource::new(self.addresses_from(node), form);
+        let one = RequestKind::One(SEQUENCE);
         let mut offers = vec![
             Offer::new(Subject::Highwater, SEQUENCE, from(leader, one)),
             Offer {
@@ -213,17 +217,17 @@ impl Peer for Highwater {
                 ..Offer::new(Subject::HighwaterFollower, SEQUENCE, from(leader + 1, one))
             },
             Offer {
-                leases: SEVERAL,
-                workers: SEVERAL_WORKERS,
+                leases: BATCH_LEASES,
+                workers: BATCH_WORKERS,
                 ..Offer::new(
                     Subject::Highwater,
                     SEQUENCE,
-                    from(leader, Form::Several(SEQUENCE, SEVERAL)),
+                    from(leader, RequestKind::Several(SEQUENCE, BATCH_LEASES)),
                 )
             },
         ];
-        if let Created::Yes = self.cached {
-            let source = from(leader, Form::One(CACHED_SEQUENCE));
+        if let CreateStatus::Yes = self.cached {
+            let source = from(leader, RequestKind::One(CACHED_SEQUENCE));
             offers.push(Offer::new(
                 Subject::HighwaterCached,
                 CACHED_SEQUENCE,
@@ -233,16 +237,19 @@ impl Peer for Highwater {
         offers
     }
 
-    fn without(&self, node: usize) -> Option<Arc<dyn Source>> {
+    fn source_without(&self, node: usize) -> Option<Arc<dyn Source>> {
         let mut addresses = self.apis.clone();
         addresses.remove(node);
-        Some(Arc::new(HttpSource::new(addresses, Form::One(SEQUENCE))))
+        Some(Arc::new(HttpSource::new(
+            addresses,
+            RequestKind::One(SEQUENCE),
+        )))
     }
 
     fn skipped(&self) -> Option<(Subject, String)> {
         match &self.cached {
-            Created::Unsupported(why) => Some((Subject::HighwaterCached, why.clone())),
-            Created::NotYet | Created::Yes => None,
+            CreateStatus::Unsupported(why) => Some((Subject::HighwaterCached, why.clone())),
+            CreateStatus::NotYet | CreateStatus::Yes => None,
         }
     }
 }

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, OptsBuilder, Statement};
 
-use super::{Offer, Peer, Soon};
+use super::{Offer, Peer, PeerFuture};
 use crate::error::BenchError;
-use crate::load::{Answer, Connection, Fault, Granted, Source};
+use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
@@ -17,7 +17,7 @@ const CONNECTIONS: &str = "--max-connections=1100";
 /// With more, they deadlock and next to nothing is granted.
 const REPLACE_WORKERS_MAX: usize = 64;
 const DATABASE: &str = "bench";
-const MAKE: [&str; 4] = [
+const SCHEMA: [&str; 4] = [
     "CREATE DATABASE IF NOT EXISTS bench",
     "CREATE TABLE IF NOT EXISTS bench.tickets (id bigint unsigned NOT NULL AUTO_INCREMENT PRIMARY KEY, \
      stub char(1) NOT NULL, UNIQUE KEY (stub)) ENGINE=InnoDB",
@@ -52,18 +52,18 @@ impl Mariadb {
             "--skip-test-db",
             "--auth-root-authentication-method=normal",
         ]);
-        command.args(mariadb.places());
+        command.args(mariadb.directory_options());
         process::run("mariadb-install-db", &mut command)?;
         Ok(mariadb)
     }
 
-    fn places(&self) -> [String; 2] {
+    fn directory_options(&self) -> [String; 2] {
         let data = format!("--datadir={}", self.home.join("data").display());
         // A server that starts removes what another one has in a directory that both use.
         [data, format!("--tmpdir={}", self.home.display())]
     }
 
-    fn source(&self, form: Form) -> MariadbSource {
+    fn source(&self, form: RequestKind) -> MariadbSource {
         MariadbSource {
             address: self.address,
             form,
@@ -89,9 +89,9 @@ fn fault(error: mysql_async::Error) -> Fault {
     }
 }
 
-async fn make(address: SocketAddr) -> Result<(), Fault> {
+async fn create_schema(address: SocketAddr) -> Result<(), Fault> {
     let mut connection = connect(address, None).await?;
-    for statement in MAKE {
+    for statement in SCHEMA {
         connection.query_drop(statement).await.map_err(fault)?;
     }
     connection.disconnect().await.map_err(fault)
@@ -104,7 +104,7 @@ impl Peer for Mariadb {
 
     fn start(&self, _node: usize) -> Result<Server, BenchError> {
         let mut command = process::command("mariadbd", User::Unprivileged);
-        command.arg("--no-defaults").args(self.places());
+        command.arg("--no-defaults").args(self.directory_options());
         command.arg(format!("--port={}", self.address.port()));
         command.arg(format!("--socket={}", self.home.join("socket").display()));
         command.arg(format!("--pid-file={}", self.home.join("pid").display()));
@@ -112,11 +112,11 @@ impl Peer for Mariadb {
         Server::start("mariadb", &self.directory, command)
     }
 
-    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> Soon<'a, ()> {
+    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
             for server in servers {
                 server
-                    .ready(async || make(self.address).await.is_ok())
+                    .wait_until_ready(async || create_schema(self.address).await.is_ok())
                     .await?;
             }
             Ok(())
@@ -128,7 +128,7 @@ impl Peer for Mariadb {
             Offer::new(
                 Subject::MariadbSegment,
                 "mariadb segments",
-                self.source(Form::Segment),
+                self.source(RequestKind::Segment),
             ),
             // Last: the server is busy with its deadlocks after its workers have gone.
             Offer {
@@ -136,7 +136,7 @@ impl Peer for Mariadb {
                 ..Offer::new(
                     Subject::MariadbReplace,
                     "mariadb tickets",
-                    self.source(Form::Replace),
+                    self.source(RequestKind::Replace),
                 )
             },
         ]
@@ -144,23 +144,23 @@ impl Peer for Mariadb {
 }
 
 #[derive(Clone, Copy)]
-enum Form {
+enum RequestKind {
     Replace,
     Segment,
 }
 
 struct MariadbSource {
     address: SocketAddr,
-    form: Form,
+    form: RequestKind,
 }
 
 impl Source for MariadbSource {
-    fn connect(&self, _worker: usize, _attempt: usize) -> Answer<'_, Box<dyn Connection>> {
+    fn connect(&self, _worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async {
             let mut connection = connect(self.address, Some(DATABASE)).await?;
             let (write, read) = match self.form {
-                Form::Replace => (REPLACE, LAST),
-                Form::Segment => (RAISE, READ),
+                RequestKind::Replace => (REPLACE, LAST),
+                RequestKind::Segment => (RAISE, READ),
             };
             let session = Session {
                 form: self.form,
@@ -175,7 +175,7 @@ impl Source for MariadbSource {
 
 struct Session {
     connection: Conn,
-    form: Form,
+    form: RequestKind,
     write: Statement,
     read: Statement,
 }
@@ -198,13 +198,13 @@ impl Session {
 }
 
 impl Connection for Session {
-    fn ask<'a>(&'a mut self, granted: &'a mut Vec<Granted>) -> Answer<'a, ()> {
+    fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
             let grant = match self.form {
-                Form::Replace => Granted::one(self.write_and_read().await.map_err(fault)?),
-                Form::Segment => {
+                RequestKind::Replace => Grant::one(self.write_and_read().await.map_err(fault)?),
+                RequestKind::Segment => {
                     let last = self.segment().await.map_err(fault)?;
-                    Granted {
+                    Grant {
                         sequence: 0,
                         first: last.saturating_sub(SEGMENT - 1),
                         last,

@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::BenchError;
 use crate::load::{Fault, Source};
-use crate::plan::{Plan, Who};
-use crate::process::{self, PATIENCE, POLL_INTERVAL, Server};
+use crate::plan::{Plan, System};
+use crate::process::{self, POLL_INTERVAL, Server, WAIT_TIMEOUT};
 use crate::report::data::Subject;
 use crate::usage::Meter;
 
@@ -35,7 +35,7 @@ const REST_PER_MIB: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_secs(7);
 
 /// What will be there, or ends the run.
-pub(crate) type Soon<'a, T> = Pin<Box<dyn Future<Output = Result<T, BenchError>> + 'a>>;
+pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BenchError>> + 'a>>;
 
 /// A system of one node or more on this machine. It keeps its data when its processes end.
 pub(crate) trait Peer {
@@ -49,7 +49,7 @@ pub(crate) trait Peer {
     fn start(&self, node: usize) -> Result<Server, BenchError>;
 
     /// Waits until all nodes serve, and makes what will be asked for.
-    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> Soon<'a, ()>;
+    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()>;
 
     /// The node that leads, if that is known at the moment.
     fn leader_now(&self) -> Pin<Box<dyn Future<Output = Option<usize>> + '_>> {
@@ -60,12 +60,12 @@ pub(crate) trait Peer {
     fn offers(&self, leader: usize) -> Vec<Offer>;
 
     /// Where to ask while this node ends; nothing where there is no other.
-    fn without(&self, _node: usize) -> Option<Arc<dyn Source>> {
+    fn source_without(&self, _node: usize) -> Option<Arc<dyn Source>> {
         None
     }
 
     /// How a node is told to end.
-    fn end_signal(&self) -> Signal {
+    fn shutdown_signal(&self) -> Signal {
         Signal::TERM
     }
 
@@ -126,13 +126,15 @@ pub(crate) async fn start(peer: &mut dyn Peer) -> Result<Vec<Server>, BenchError
 /// # Errors
 /// Where nobody does within [`PATIENCE`].
 pub(crate) async fn leader(peer: &dyn Peer) -> Result<usize, BenchError> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(leader) = peer.leader_now().await {
             return Ok(leader);
         }
         if deadline <= Instant::now() {
-            return Err(BenchError::NoLeader { within: PATIENCE });
+            return Err(BenchError::NoLeader {
+                within: WAIT_TIMEOUT,
+            });
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -142,15 +144,15 @@ pub(crate) async fn leader(peer: &dyn Peer) -> Result<usize, BenchError> {
 ///
 /// # Errors
 /// Where one has ended by itself: what was measured is then not of the whole cluster.
-pub(crate) async fn end(peer: &dyn Peer, mut servers: Vec<Server>) -> Result<(), BenchError> {
+pub(crate) async fn stop(peer: &dyn Peer, mut servers: Vec<Server>) -> Result<(), BenchError> {
     servers.iter_mut().try_for_each(Server::check_running)?;
     let memory = Meter::new(&servers, &std::env::temp_dir()).memory();
     let mebibytes = u32::try_from(memory >> 20).unwrap_or(u32::MAX);
     for server in &servers {
-        server.signal(peer.end_signal())?;
+        server.signal(peer.shutdown_signal())?;
     }
     for server in servers {
-        server.end(peer.end_signal()).await?;
+        server.stop(peer.shutdown_signal()).await?;
     }
     sleep((REST_PER_MIB * mebibytes).min(REST_MAX)).await;
     Ok(())
@@ -161,7 +163,7 @@ pub(crate) async fn end(peer: &dyn Peer, mut servers: Vec<Server>) -> Result<(),
 /// # Errors
 /// Where there is no such program.
 pub(crate) fn make(
-    who: Who,
+    who: System,
     plan: &Plan,
     directory: &Path,
     versions: &mut BTreeMap<String, String>,
@@ -172,27 +174,27 @@ pub(crate) fn make(
         versions.insert(name.to_owned(), version(name, &program)?);
     }
     Ok(match who {
-        Who::Ours => Box::new(Highwater::new(plan.program.clone(), directory)?),
-        Who::Limits => Box::new(handler::Handler::new(directory)?),
-        Who::Tsoracle => Box::new(tsoracle::Tsoracle::new(plan.tsoracle.clone(), directory)?),
-        Who::Etcd => Box::new(etcd::Etcd::new(directory)?),
-        Who::Redis => Box::new(redis::Redis::new(directory)?),
-        Who::Postgres => Box::new(postgres::Postgres::new(directory)?),
-        Who::Mariadb => Box::new(mariadb::Mariadb::new(directory)?),
+        System::Ours => Box::new(Highwater::new(plan.program.clone(), directory)?),
+        System::Limits => Box::new(handler::Handler::new(directory)?),
+        System::Tsoracle => Box::new(tsoracle::Tsoracle::new(plan.tsoracle.clone(), directory)?),
+        System::Etcd => Box::new(etcd::Etcd::new(directory)?),
+        System::Redis => Box::new(redis::Redis::new(directory)?),
+        System::Postgres => Box::new(postgres::Postgres::new(directory)?),
+        System::Mariadb => Box::new(mariadb::Mariadb::new(directory)?),
     })
 }
 
 /// What it is called, and the program that is it; nothing for what is a part of this one.
-fn program(who: Who, plan: &Plan) -> Option<(&'static str, PathBuf)> {
+fn program(who: System, plan: &Plan) -> Option<(&'static str, PathBuf)> {
     Some(match who {
-        Who::Ours => ("Highwater", plan.program.clone()),
-        Who::Limits => return None,
-        Who::Tsoracle => ("tsoracle", plan.tsoracle.clone()),
-        Who::Etcd => ("etcd", "etcd".into()),
-        Who::Redis => ("Redis", "redis-server".into()),
-        Who::Postgres => ("PostgreSQL", postgres::programs().join("postgres")),
+        System::Ours => ("Highwater", plan.program.clone()),
+        System::Limits => return None,
+        System::Tsoracle => ("tsoracle", plan.tsoracle.clone()),
+        System::Etcd => ("etcd", "etcd".into()),
+        System::Redis => ("Redis", "redis-server".into()),
+        System::Postgres => ("PostgreSQL", postgres::programs().join("postgres")),
         // Where only administrators look.
-        Who::Mariadb => ("MariaDB", "/usr/sbin/mariadbd".into()),
+        System::Mariadb => ("MariaDB", "/usr/sbin/mariadbd".into()),
     })
 }
 
@@ -206,27 +208,27 @@ fn version(name: &str, program: &Path) -> Result<String, BenchError> {
 }
 
 /// gRPC clients are made to be shared: so many connections carry the requests of all workers.
-const SHARED: usize = 16;
+const POOL_SIZE: usize = 16;
 
 /// Clients that workers share.
 #[derive(Debug)]
-pub(crate) struct Shared<T>([OnceCell<T>; SHARED]);
+pub(crate) struct ClientPool<T>([OnceCell<T>; POOL_SIZE]);
 
-impl<T: Clone> Shared<T> {
+impl<T: Clone> ClientPool<T> {
     pub(crate) fn new() -> Self {
-        Self([const { OnceCell::const_new() }; SHARED])
+        Self([const { OnceCell::const_new() }; POOL_SIZE])
     }
 
     /// The client of a worker, made by this where it is the first to need it, of the client's number.
     ///
     /// # Errors
     /// Where it cannot be made.
-    pub(crate) async fn of(
+    pub(crate) async fn get(
         &self,
         worker: usize,
         make: impl AsyncFnOnce(usize) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let number = worker % SHARED;
+        let number = worker % POOL_SIZE;
         match self.0.get(number) {
             Some(cell) => Ok(cell.get_or_try_init(|| make(number)).await?.clone()),
             None => Err(Fault::lost("no such client")),

@@ -8,15 +8,15 @@ use rustix::process::Signal;
 use tokio_postgres::tls::NoTlsStream;
 use tokio_postgres::{Client, NoTls, Socket, Statement};
 
-use super::{Offer, Peer, Soon};
+use super::{Offer, Peer, PeerFuture};
 use crate::error::BenchError;
-use crate::load::{Answer, Connection, Fault, Granted, Source};
+use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
 /// Above the most workers that ask at once.
 const CONNECTIONS: &str = "max_connections=1100";
-const MAKE: &str = "CREATE SEQUENCE IF NOT EXISTS tickets; \
+const SCHEMA: &str = "CREATE SEQUENCE IF NOT EXISTS tickets; \
     CREATE TABLE IF NOT EXISTS counter (id int PRIMARY KEY, high bigint NOT NULL); \
     INSERT INTO counter VALUES (1, 0) ON CONFLICT DO NOTHING";
 const NEXTVAL: &str = "SELECT nextval('tickets')";
@@ -86,14 +86,14 @@ impl Peer for Postgres {
         Server::start("postgres", &self.directory, command)
     }
 
-    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> Soon<'a, ()> {
+    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
             for server in servers {
                 let made = async || match Session::open(self.address, None).await {
-                    Ok(mut session) => session.make().await.is_ok(),
+                    Ok(mut session) => session.create_schema().await.is_ok(),
                     Err(_not_yet) => false,
                 };
-                server.ready(made).await?;
+                server.wait_until_ready(made).await?;
             }
             Ok(())
         })
@@ -111,7 +111,7 @@ impl Peer for Postgres {
     }
 
     /// By any other the server would wait for its clients, or start again on its log.
-    fn end_signal(&self) -> Signal {
+    fn shutdown_signal(&self) -> Signal {
         Signal::INT
     }
 }
@@ -122,7 +122,7 @@ struct PostgresSource {
 }
 
 impl Source for PostgresSource {
-    fn connect(&self, _worker: usize, _attempt: usize) -> Answer<'_, Box<dyn Connection>> {
+    fn connect(&self, _worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async {
             let session = Session::open(self.address, Some(self.statement)).await?;
             Ok(Box::new(session) as Box<dyn Connection>)
@@ -147,7 +147,7 @@ fn fault(error: tokio_postgres::Error) -> Fault {
 }
 
 /// What the connection carries, as far as it is needed for an answer.
-async fn carried<T>(
+async fn drive<T>(
     wire: &mut Pin<Box<Wire>>,
     answer: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> Result<T, Fault> {
@@ -170,7 +170,7 @@ impl Session {
             .map_err(fault)?;
         let mut wire = Box::pin(wire);
         let statement = match statement {
-            Some(statement) => Some(carried(&mut wire, client.prepare(statement)).await?),
+            Some(statement) => Some(drive(&mut wire, client.prepare(statement)).await?),
             None => None,
         };
         Ok(Self {
@@ -180,23 +180,23 @@ impl Session {
         })
     }
 
-    async fn make(&mut self) -> Result<(), Fault> {
-        carried(&mut self.wire, self.client.batch_execute(MAKE)).await
+    async fn create_schema(&mut self) -> Result<(), Fault> {
+        drive(&mut self.wire, self.client.batch_execute(SCHEMA)).await
     }
 }
 
 impl Connection for Session {
-    fn ask<'a>(&'a mut self, granted: &'a mut Vec<Granted>) -> Answer<'a, ()> {
+    fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
             let statement = self
                 .statement
                 .as_ref()
                 .ok_or_else(|| Fault::lost("no statement"))?;
-            let row = carried(&mut self.wire, self.client.query_one(statement, &[])).await?;
+            let row = drive(&mut self.wire, self.client.query_one(statement, &[])).await?;
             let value: i64 = row.try_get(0).map_err(fault)?;
             let value =
                 u64::try_from(value).map_err(|_negative| Fault::lost("a negative value"))?;
-            granted.push(Granted::one(value));
+            granted.push(Grant::one(value));
             Ok(())
         })
     }

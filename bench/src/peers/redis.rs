@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::{Offer, Peer, Soon};
+use super::{Offer, Peer, PeerFuture};
 use crate::error::BenchError;
-use crate::load::{Answer, Connection, Fault, Granted, Source};
+use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
@@ -51,16 +51,16 @@ impl Peer for Redis {
         Server::start("redis", &self.directory, command)
     }
 
-    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> Soon<'a, ()> {
+    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
             let counts = async || {
                 let Ok(mut counter) = Counter::open(self.address).await else {
                     return false;
                 };
-                counter.ask(&mut Vec::new()).await.is_ok()
+                counter.send_request(&mut Vec::new()).await.is_ok()
             };
             for server in servers {
-                server.ready(counts).await?;
+                server.wait_until_ready(counts).await?;
             }
             Ok(())
         })
@@ -78,7 +78,7 @@ impl Peer for Redis {
 struct RedisSource(SocketAddr);
 
 impl Source for RedisSource {
-    fn connect(&self, _worker: usize, _attempt: usize) -> Answer<'_, Box<dyn Connection>> {
+    fn connect(&self, _worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async {
             let counter = Counter::open(self.0).await?;
             Ok(Box::new(counter) as Box<dyn Connection>)
@@ -101,7 +101,7 @@ impl Counter {
 }
 
 impl Connection for Counter {
-    fn ask<'a>(&'a mut self, granted: &'a mut Vec<Granted>) -> Answer<'a, ()> {
+    fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
             self.stream.write_all(INCREASE).await?;
             self.answer.clear();
@@ -116,7 +116,7 @@ impl Connection for Counter {
             let value = text
                 .strip_prefix(':')
                 .and_then(|number| number.parse().ok());
-            granted.push(Granted::one(value.ok_or_else(|| Fault::lost(text))?));
+            granted.push(Grant::one(value.ok_or_else(|| Fault::lost(text))?));
             Ok(())
         })
     }

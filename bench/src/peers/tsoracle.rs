@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use tsoracle_client::{Client, ClientError};
 
-use super::{Offer, Peer, Shared, Soon};
+use super::{ClientPool, Offer, Peer, PeerFuture};
 use crate::error::BenchError;
-use crate::load::{Answer, Connection, Fault, Granted, Source};
+use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
@@ -52,7 +52,7 @@ impl Tsoracle {
     }
 
     /// Whether a node was told to use the format. Only the leader takes it.
-    fn format_is_used(&self) -> bool {
+    fn activate_format(&self) -> bool {
         self.nodes.iter().any(|node| {
             let mut command = process::command(&self.program, User::Own);
             command.args(["admin", "activate-format", "--target", FORMAT, "--endpoint"]);
@@ -68,7 +68,7 @@ impl Tsoracle {
                 .iter()
                 .map(|node| format!("http://{}", node.service))
                 .collect(),
-            clients: Shared::new(),
+            clients: ClientPool::new(),
         }
     }
 }
@@ -100,16 +100,18 @@ impl Peer for Tsoracle {
         Server::start(&name, &self.directory, command)
     }
 
-    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> Soon<'a, ()> {
+    fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
             let Some(first) = servers.first_mut() else {
                 return Ok(());
             };
             first
-                .ready(async || self.leader_now().await.is_some() || self.format_is_used())
+                .wait_until_ready(async || {
+                    self.leader_now().await.is_some() || self.activate_format()
+                })
                 .await?;
             first
-                .ready(async || self.leader_now().await.is_some())
+                .wait_until_ready(async || self.leader_now().await.is_some())
                 .await
         })
     }
@@ -131,20 +133,20 @@ impl Peer for Tsoracle {
     }
 
     /// Its client asks whoever leads, and has to know all nodes for that.
-    fn without(&self, _node: usize) -> Option<Arc<dyn Source>> {
+    fn source_without(&self, _node: usize) -> Option<Arc<dyn Source>> {
         Some(Arc::new(self.source()))
     }
 }
 
 struct TsoracleSource {
     endpoints: Vec<String>,
-    clients: Shared<Arc<Client>>,
+    clients: ClientPool<Arc<Client>>,
 }
 
 impl Source for TsoracleSource {
-    fn connect(&self, worker: usize, _attempt: usize) -> Answer<'_, Box<dyn Connection>> {
+    fn connect(&self, worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async move {
-            let client = self.clients.of(worker, async |_number| {
+            let client = self.clients.get(worker, async |_number| {
                 let client = Client::connect(self.endpoints.clone())
                     .await
                     .map_err(fault)?;
@@ -165,10 +167,10 @@ fn fault(error: ClientError) -> Fault {
 struct Dense(Arc<Client>);
 
 impl Connection for Dense {
-    fn ask<'a>(&'a mut self, granted: &'a mut Vec<Granted>) -> Answer<'a, ()> {
+    fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
             let range = self.0.get_seq(KEY, 1).await.map_err(fault)?;
-            granted.push(Granted {
+            granted.push(Grant {
                 sequence: 0,
                 first: range.start,
                 last: range.start + u64::from(range.count) - 1,

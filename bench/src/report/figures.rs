@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spread_has_the_median_between_the_least_and_the_greatest() {
+    fn spread_formats_median_min_and_max() {
         let spread = Spread::of([3.0, 1.0, 2.0, 5.0, 4.0]).unwrap();
 
         assert_eq!(spread.written(number), "3.00 (1.00..5.00)");
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quantile_is_a_value_that_was_measured() {
+    fn quantile_uses_nearest_rank() {
         let values: Vec<f64> = (1..=20).map(f64::from).collect();
 
         assert_eq!(quantile(&values, 50), Some(10.0));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_written_with_the_digits_that_count() {
+    fn number_keeps_significant_digits() {
         let written = [1_234_567.8, 999.6, 99.94, 12.34, 1.234, 0.1234, 0.0123, 0.0].map(number);
 
         assert_eq!(

@@ -355,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_judged_by_the_median_against_bound_and_goal() {
+    fn verdict_compares_median_with_bound_and_goal() {
         let verdict = |median| {
             let measured = Spread::of([median]);
             target("", Bound::AtMost(6.0), Some(Bound::AtMost(3.0)), measured).verdict()

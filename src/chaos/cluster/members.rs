@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{
-    LocalCluster, NodeOrigin, NodeProcess, POLL_INTERVAL, Program, Wait, write_cluster_file,
+    Deadline, LocalCluster, NodeOrigin, NodeProcess, POLL_INTERVAL, Program, write_cluster_file,
 };
 use crate::chaos::HarnessError;
 use crate::chaos::ports::ClaimedPort;
@@ -24,13 +24,13 @@ impl LocalCluster {
     /// # Errors
     /// [`HarnessError`] where its process cannot be started, or has no id within the limit.
     pub async fn join(&mut self, within: Duration) -> Result<u64, HarnessError> {
-        let wait = Wait::at_most(within);
-        let number = self.begin_to_join()?;
+        let wait = Deadline::after(within);
+        let number = self.start_join()?;
         loop {
-            if let Some(id) = self.joined(number).await? {
+            if let Some(id) = self.poll_join(number).await? {
                 return Ok(id);
             }
-            if wait.is_over()
+            if wait.is_expired()
                 && let Some(node) = self.joining.pop()
             {
                 return Err(node.not_ready(within));
@@ -40,15 +40,15 @@ impl LocalCluster {
     }
 
     /// Starts one more node, which asks the others to be admitted. It has a number until it has an id.
-    pub(in crate::chaos) fn begin_to_join(&mut self) -> Result<u64, HarnessError> {
+    pub(in crate::chaos) fn start_join(&mut self) -> Result<u64, HarnessError> {
         // Each node that there ever was has a directory of its own.
-        let before = self.gone.iter().chain(&self.nodes).chain(&self.joining);
+        let before = self.removed.iter().chain(&self.nodes).chain(&self.joining);
         let number = before.fold(1, |number, _| number + 1);
         let origin = NodeOrigin::Join(self.urls());
         let ports = ClaimedPort::claim_two()?;
         let mut node = NodeProcess::new(&self.directory, number, origin, ports);
         let environment = (self.environment)(node.name());
-        node.start(&self.program, &self.settings, &environment)?;
+        node.start(&self.program, &self.serve_args, &environment)?;
         self.joining.push(node);
         Ok(number)
     }
@@ -57,7 +57,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// [`HarnessError`] where it ended, or cannot be given its place in the network.
-    pub(in crate::chaos) async fn joined(
+    pub(in crate::chaos) async fn poll_join(
         &mut self,
         number: u64,
     ) -> Result<Option<u64>, HarnessError> {
@@ -67,7 +67,7 @@ impl LocalCluster {
         };
         node.check_alive()?;
         let ready = fs::read(node.data_dir.join("ready.json"));
-        let Some(id) = ready.ok().and_then(|bytes| node_of(&bytes)) else {
+        let Some(id) = ready.ok().and_then(|bytes| parse_node_id(&bytes)) else {
             return Ok(None);
         };
         let mut node = self.joining.swap_remove(at);
@@ -90,7 +90,7 @@ impl LocalCluster {
             &mut self.network,
         ) {
             node.peer_proxy = proxy;
-            node.origin = NodeOrigin::Formation(self.file.clone());
+            node.origin = NodeOrigin::ClusterFile(self.file.clone());
             network.add(node.peer_port()).await?;
         }
         write_cluster_file(&self.file, &self.nodes)?;
@@ -135,7 +135,7 @@ impl LocalCluster {
         id: u64,
         within: Duration,
     ) -> Result<Option<(ExitStatus, String)>, HarnessError> {
-        let wait = Wait::at_most(within);
+        let wait = Deadline::after(within);
         let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) else {
             return Ok(None);
         };
@@ -149,7 +149,7 @@ impl LocalCluster {
     pub(in crate::chaos) fn forget(&mut self, id: u64) {
         if let Some(at) = self.nodes.iter().position(|node| node.id == id) {
             let node = self.nodes.remove(at);
-            self.gone.push(node);
+            self.removed.push(node);
         }
     }
 
@@ -157,20 +157,20 @@ impl LocalCluster {
     ///
     /// # Errors
     /// [`HarnessError`] where the system does not tell.
-    pub(in crate::chaos) fn ended(
+    pub(in crate::chaos) fn poll_exit(
         &mut self,
         id: u64,
     ) -> Result<Option<(ExitStatus, String)>, HarnessError> {
         let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) else {
             return Ok(None);
         };
-        let ended = node.has_ended()?;
+        let ended = node.poll_exit()?;
         Ok(ended.map(|status| (status, node.last_line())))
     }
 }
 
 /// The node that a `ready.json` is of.
-fn node_of(ready: &[u8]) -> Option<u64> {
+fn parse_node_id(ready: &[u8]) -> Option<u64> {
     let ready: serde_json::Value = serde_json::from_slice(ready).ok()?;
     ready.get("node")?.as_u64()
 }
@@ -184,7 +184,7 @@ mod tests {
 
     // Workers of a test go on calling: another test's node there once answered them.
     #[tokio::test]
-    async fn the_ports_of_a_node_that_left_become_no_other_nodes() {
+    async fn removed_node_keeps_its_port_claimed() {
         let directory = tempfile::tempdir().unwrap();
         let program = Program {
             path: "highwater".into(),

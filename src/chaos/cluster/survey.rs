@@ -18,19 +18,19 @@ use crate::client::connections::{Connections, Security};
 use crate::wire::ClusterBody;
 
 /// How long one question to one node may take.
-const QUESTION_TIMEOUT: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Nodes that can be asked: those that there were when it was made.
 #[derive(Debug, Clone)]
-pub(in crate::chaos) struct Survey {
+pub(in crate::chaos) struct StatusClient {
     http: Connections,
-    shown: Option<HeaderValue>,
+    authorization: Option<HeaderValue>,
     nodes: Vec<(u64, String)>,
 }
 
 /// What questions are asked with.
 pub(super) fn http(security: &Security) -> Result<Connections, HarnessError> {
-    Ok(Connections::never_kept(QUESTION_TIMEOUT, security)?)
+    Ok(Connections::without_keep_alive(REQUEST_TIMEOUT, security)?)
 }
 
 impl LocalCluster {
@@ -65,7 +65,7 @@ impl LocalCluster {
 
     /// The ids of those that run, as far as is known.
     pub(in crate::chaos) fn running(&self) -> Vec<u64> {
-        let running = self.nodes.iter().filter(|node| node.runs());
+        let running = self.nodes.iter().filter(|node| node.is_running());
         running.map(|node| node.id).collect()
     }
 
@@ -83,7 +83,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// [`HarnessError`] with the last line of its log.
-    pub(in crate::chaos) fn check_alive_of(&mut self, id: u64) -> Result<(), HarnessError> {
+    pub(in crate::chaos) fn check_node_alive(&mut self, id: u64) -> Result<(), HarnessError> {
         let mut node = self.nodes.iter_mut().filter(|node| node.id == id);
         node.try_for_each(NodeProcess::check_alive)
     }
@@ -97,48 +97,48 @@ impl LocalCluster {
     }
 
     /// The nodes as they are now.
-    pub(in crate::chaos) fn survey(&self) -> Survey {
+    pub(in crate::chaos) fn status_client(&self) -> StatusClient {
         let url = |id| Some((id, self.url(id)?));
-        Survey {
+        StatusClient {
             http: self.http.clone(),
-            shown: self.shown.clone(),
+            authorization: self.authorization.clone(),
             nodes: self.ids().into_iter().filter_map(url).collect(),
         }
     }
 }
 
-impl Survey {
+impl StatusClient {
     /// Which node leads. Of several the newest: one that was deposed may not know it yet.
     pub(in crate::chaos) async fn leader(&self) -> Option<u64> {
-        let led = join_all(self.nodes.iter().map(|node| self.term_led_by(node))).await;
-        led.into_iter().flatten().max().map(|(_, leader)| leader)
+        let claims = join_all(self.nodes.iter().map(|node| self.leader_term(node))).await;
+        claims.into_iter().flatten().max().map(|(_, leader)| leader)
     }
 
     /// The term in which the node leads, by its own word: what others say of it may be old.
-    async fn term_led_by(&self, node: &(u64, String)) -> Option<(u64, u64)> {
-        let (id, cluster) = (node.0, self.answer_of(node).await?);
+    async fn leader_term(&self, node: &(u64, String)) -> Option<(u64, u64)> {
+        let (id, cluster) = (node.0, self.status_of(node).await?);
         (cluster.leader == Some(id)).then_some((cluster.term, id))
     }
 
     /// The cluster as each node that answers sees it.
-    pub(in crate::chaos) async fn answers(&self) -> Vec<ClusterBody> {
-        let asked = self.nodes.iter().map(|node| self.answer_of(node));
-        join_all(asked).await.into_iter().flatten().collect()
+    pub(in crate::chaos) async fn statuses(&self) -> Vec<ClusterBody> {
+        let request = self.nodes.iter().map(|node| self.status_of(node));
+        join_all(request).await.into_iter().flatten().collect()
     }
 
-    async fn answer_of(&self, (_, url): &(u64, String)) -> Option<ClusterBody> {
-        self.answer(&format!("{url}/v1/cluster")).await
+    async fn status_of(&self, (_, url): &(u64, String)) -> Option<ClusterBody> {
+        self.get_json(&format!("{url}/v1/cluster")).await
     }
 
-    async fn answer<T: DeserializeOwned>(&self, url: &str) -> Option<T> {
-        let answer = async { self.ask(url).await?.json().await.ok() };
-        timeout(QUESTION_TIMEOUT, answer).await.ok()?
+    async fn get_json<T: DeserializeOwned>(&self, url: &str) -> Option<T> {
+        let answer = async { self.get(url).await?.json().await.ok() };
+        timeout(REQUEST_TIMEOUT, answer).await.ok()?
     }
 
     /// What is answered, if that is a success.
-    async fn ask(&self, url: &str) -> Option<Response> {
+    async fn get(&self, url: &str) -> Option<Response> {
         let mut request = self.http.request(Method::GET, url.parse().ok()?);
-        if let Some(shown) = &self.shown {
+        if let Some(shown) = &self.authorization {
             request = request.header(AUTHORIZATION, shown);
         }
         let answer = self.http.send(request.build().ok()?).await.ok()?;
@@ -147,24 +147,24 @@ impl Survey {
 
     /// The first that does not say that it is ready.
     pub(in crate::chaos) async fn first_unready(&self) -> Option<u64> {
-        let asked = self
+        let request = self
             .nodes
             .iter()
-            .map(async |(id, url)| (!self.says_ready(url).await).then_some(*id));
-        join_all(asked).await.into_iter().flatten().next()
+            .map(async |(id, url)| (!self.check_readyz(url).await).then_some(*id));
+        join_all(request).await.into_iter().flatten().next()
     }
 
     /// Whether this node says that it is ready.
     pub(in crate::chaos) async fn is_ready(&self, node: u64) -> bool {
         match self.nodes.iter().find(|(id, _)| *id == node) {
-            Some((_, url)) => self.says_ready(url).await,
+            Some((_, url)) => self.check_readyz(url).await,
             None => false,
         }
     }
 
-    async fn says_ready(&self, url: &str) -> bool {
+    async fn check_readyz(&self, url: &str) -> bool {
         let url = format!("{url}/readyz");
-        let asked = timeout(QUESTION_TIMEOUT, self.ask(&url)).await;
-        matches!(asked, Ok(Some(_)))
+        let request = timeout(REQUEST_TIMEOUT, self.get(&url)).await;
+        matches!(request, Ok(Some(_)))
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::glance::Glance;
-use super::view::{FiguresView, LastGrant, Latency, WorkerView};
+use super::glance::OnlineChecker;
+use super::view::{LastGrant, Latency, StatsView, WorkerView};
 use crate::history::{LeaseOutcome, Line};
 use crate::sequence::SequenceName;
 
@@ -23,12 +23,12 @@ const LATENCY_MAX: Duration = Duration::from_secs(60);
 
 /// The figures of a run.
 #[derive(Debug)]
-pub(super) struct Figures {
+pub(super) struct Stats {
     /// The slice of time that `slices` ends with.
     latest: u64,
     slices: VecDeque<Slice>,
-    workers: Vec<Leasing>,
-    glances: BTreeMap<SequenceName, Glance>,
+    workers: Vec<WorkerStats>,
+    checkers: BTreeMap<SequenceName, OnlineChecker>,
     empty: Histogram<u32>,
 }
 
@@ -40,19 +40,19 @@ struct Slice {
 }
 
 #[derive(Debug)]
-struct Leasing {
+struct WorkerStats {
     name: String,
     sequence: SequenceName,
     last: Option<LastGrant>,
     received_ns: u64,
 }
 
-impl Figures {
+impl Stats {
     /// The figures of these workers, each with its sequence.
     pub(super) fn new(workers: impl IntoIterator<Item = (String, SequenceName)>) -> Self {
         #[expect(clippy::expect_used, reason = "constants that every run passes")]
         let empty = Histogram::new_with_bounds(1, micros(LATENCY_MAX), 2).expect("bounds");
-        let leasing = |(name, sequence)| Leasing {
+        let worker_stats = |(name, sequence)| WorkerStats {
             name,
             sequence,
             last: None,
@@ -61,16 +61,16 @@ impl Figures {
         Self {
             latest: 0,
             slices: VecDeque::new(),
-            workers: workers.into_iter().map(leasing).collect(),
-            glances: BTreeMap::new(),
+            workers: workers.into_iter().map(worker_stats).collect(),
+            checkers: BTreeMap::new(),
             empty,
         }
     }
 
     /// Sees one more line.
-    pub(super) fn see(&mut self, line: &Line) {
-        let glance = self.glances.entry(line.sequence.clone()).or_default();
-        let is_new = glance.see(line);
+    pub(super) fn observe(&mut self, line: &Line) {
+        let checker = self.checkers.entry(line.sequence.clone()).or_default();
+        let is_new = checker.observe(line);
         let Some(LeaseOutcome::Granted { first, last, .. }) = line.lease() else {
             return;
         };
@@ -95,11 +95,11 @@ impl Figures {
     }
 
     /// What is shown of them at this time of the history's clock.
-    pub(super) fn view(&mut self, now_ns: u64) -> FiguresView {
+    pub(super) fn view(&mut self, now_ns: u64) -> StatsView {
         self.advance(now_ns);
         // The latest slice is not over.
-        let over = || self.slices.iter().rev().skip(1);
-        let grants = over().take(RATE_SLICES).map(|slice| slice.grants);
+        let complete = || self.slices.iter().rev().skip(1);
+        let grants = complete().take(RATE_SLICES).map(|slice| slice.grants);
         let mut latencies = self.empty.clone();
         for slice in self.slices.iter().rev().take(LATENCY_SLICES) {
             // All of them have the same bounds.
@@ -110,12 +110,12 @@ impl Figures {
             p50: at(0.5),
             p99: at(0.99),
         });
-        let mut trace: Vec<u64> = over()
+        let mut trace: Vec<u64> = complete()
             .map(|slice| slice.grants * RATE_SLICES as u64)
             .collect();
         trace.reverse();
-        FiguresView {
-            grants: self.glances.values().map(|glance| glance.grants).sum(),
+        StatsView {
+            grants: self.checkers.values().map(|checker| checker.grants).sum(),
             rate: grants.sum(),
             latency,
             trace,
@@ -124,8 +124,16 @@ impl Figures {
                 .iter()
                 .map(|worker| worker.view(now_ns))
                 .collect(),
-            duplicates: self.glances.values().map(|glance| glance.duplicates).sum(),
-            disorders: self.glances.values().map(|glance| glance.disorders).sum(),
+            duplicates: self
+                .checkers
+                .values()
+                .map(|checker| checker.duplicates)
+                .sum(),
+            order_violations: self
+                .checkers
+                .values()
+                .map(|checker| checker.order_violations)
+                .sum(),
         }
     }
 
@@ -153,7 +161,7 @@ impl Figures {
     }
 }
 
-impl Leasing {
+impl WorkerStats {
     fn view(&self, now_ns: u64) -> WorkerView {
         let age = Duration::from_nanos(now_ns.saturating_sub(self.received_ns));
         WorkerView {
@@ -183,9 +191,9 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    fn figures() -> Figures {
+    fn stats() -> Stats {
         let sequence: SequenceName = "s".parse().unwrap();
-        Figures::new(["w1", "w2"].map(|name| (name.to_owned(), sequence.clone())))
+        Stats::new(["w1", "w2"].map(|name| (name.to_owned(), sequence.clone())))
     }
 
     /// A grant of one value.
@@ -209,49 +217,49 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_that_of_the_last_second_and_falls_when_nothing_is_granted() {
-        let mut figures = figures();
+    fn rate_covers_last_second_and_decays_when_idle() {
+        let mut stats = stats();
         for value in 0..20 {
             let at = 1_000 + value * 50;
-            figures.see(&granted("w1", value, (at, at + 1)));
+            stats.observe(&granted("w1", value, (at, at + 1)));
         }
 
-        assert_eq!(figures.view(2_100 * MS).rate, 20);
-        assert_eq!(figures.view(2_600 * MS).rate, 10);
-        assert_eq!(figures.view(3_600 * MS).rate, 0);
-        let trace = figures.view(3_600 * MS).trace;
+        assert_eq!(stats.view(2_100 * MS).rate, 20);
+        assert_eq!(stats.view(2_600 * MS).rate, 10);
+        assert_eq!(stats.view(3_600 * MS).rate, 0);
+        let trace = stats.view(3_600 * MS).trace;
         assert_eq!(trace, [20, 20, 20, 20, 0, 0, 0, 0, 0, 0]);
     }
 
     #[test]
-    fn latencies_are_those_of_the_last_seconds() {
-        let mut figures = figures();
-        assert_eq!(figures.view(900 * MS).latency, None);
+    fn latency_covers_only_recent_grants() {
+        let mut stats = stats();
+        assert_eq!(stats.view(900 * MS).latency, None);
         for value in 0..98 {
-            figures.see(&granted("w1", value, (1_000, 1_010)));
+            stats.observe(&granted("w1", value, (1_000, 1_010)));
         }
-        figures.see(&granted("w1", 98, (1_000, 1_400)));
-        figures.see(&granted("w1", 99, (1_000, 1_400)));
+        stats.observe(&granted("w1", 98, (1_000, 1_400)));
+        stats.observe(&granted("w1", 99, (1_000, 1_400)));
 
-        let latency = figures.view(1_500 * MS).latency.unwrap();
-        let near = |seen: Duration, ms: u64| {
-            let wanted = Duration::from_millis(ms);
-            wanted.mul_f64(0.98) <= seen && seen <= wanted.mul_f64(1.02)
+        let latency = stats.view(1_500 * MS).latency.unwrap();
+        let near = |actual: Duration, ms: u64| {
+            let expected = Duration::from_millis(ms);
+            expected.mul_f64(0.98) <= actual && actual <= expected.mul_f64(1.02)
         };
         assert!(near(latency.p50, 10), "{latency:?}");
         assert!(near(latency.p99, 400), "{latency:?}");
-        assert_eq!(figures.view(7_000 * MS).latency, None);
+        assert_eq!(stats.view(7_000 * MS).latency, None);
     }
 
     #[test]
-    fn each_worker_has_its_last_range_and_the_node_that_gave_it() {
-        let mut figures = figures();
-        figures.see(&granted("w1", 1, (1_000, 1_001)));
-        figures.see(&granted("w1", 2, (1_002, 1_003)));
+    fn tracks_last_grant_and_node_per_worker() {
+        let mut stats = stats();
+        stats.observe(&granted("w1", 1, (1_000, 1_001)));
+        stats.observe(&granted("w1", 2, (1_002, 1_003)));
         // Who is no worker of the run has no place.
-        figures.see(&granted("last-1", 3, (1_004, 1_005)));
+        stats.observe(&granted("last-1", 3, (1_004, 1_005)));
 
-        let workers = figures.view(1_503 * MS).workers;
+        let workers = stats.view(1_503 * MS).workers;
 
         let names: Vec<&str> = workers.iter().map(|worker| worker.name.as_str()).collect();
         assert_eq!(names, ["w1", "w2"]);
@@ -265,27 +273,30 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_keeps_a_bounded_trace() {
-        let mut figures = figures();
-        figures.see(&granted("w1", 1, (0, 1)));
+    fn trace_length_is_bounded() {
+        let mut stats = stats();
+        stats.observe(&granted("w1", 1, (0, 1)));
         let hour = 3_600_000;
-        figures.see(&granted("w1", 2, (hour, hour)));
+        stats.observe(&granted("w1", 2, (hour, hour)));
 
-        let view = figures.view((hour + 300) * MS);
+        let view = stats.view((hour + 300) * MS);
 
         assert_eq!(view.trace.len(), SLICES_MAX - 1);
         assert_eq!(view.trace.iter().sum::<u64>(), 4);
     }
 
     #[test]
-    fn faults_of_every_sequence_are_added() {
-        let mut figures = figures();
-        figures.see(&granted("w1", 5, (0, 1)));
-        figures.see(&granted("w2", 5, (0, 1)));
-        figures.see(&granted("w2", 4, (2, 3)));
+    fn view_includes_violation_counts() {
+        let mut stats = stats();
+        stats.observe(&granted("w1", 5, (0, 1)));
+        stats.observe(&granted("w2", 5, (0, 1)));
+        stats.observe(&granted("w2", 4, (2, 3)));
 
-        let view = figures.view(4 * MS);
+        let view = stats.view(4 * MS);
 
-        assert_eq!((view.grants, view.duplicates, view.disorders), (3, 1, 1));
+        assert_eq!(
+            (view.grants, view.duplicates, view.order_violations),
+            (3, 1, 1)
+        );
     }
 }

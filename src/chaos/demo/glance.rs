@@ -8,43 +8,43 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::history::{LeaseOutcome, Line, Operation};
 
 /// For how long an answer is held against requests that were sent after it: longer than any request takes.
-const RECALL_NS: u64 = 30_000_000_000;
+const RETENTION_NS: u64 = 30_000_000_000;
 
 /// What was granted of one sequence, whose increment is 1.
 #[derive(Debug, Default)]
-pub(super) struct Glance {
+pub(super) struct OnlineChecker {
     /// The values granted, in stretches without a gap: last by first. There are as many as there are gaps.
-    stretches: BTreeMap<u64, u64>,
+    granted_ranges: BTreeMap<u64, u64>,
     /// By the time at which they were received.
-    answers: VecDeque<Answer>,
+    responses: VecDeque<Response>,
     /// What each worker last asked for under a key: a repetition is granted the same.
-    keyed: BTreeMap<String, Keyed>,
+    keyed: BTreeMap<String, KeyedRequest>,
     /// Leases that were granted, each key's once.
     pub(super) grants: u64,
     /// Grants that share a value with another.
     pub(super) duplicates: u64,
     /// Grants that are not above one that was received before they were asked for.
-    pub(super) disorders: u64,
+    pub(super) order_violations: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Answer {
+struct Response {
     received_ns: u64,
     /// The highest value of all grants received until then.
     high: u64,
 }
 
 #[derive(Debug)]
-struct Keyed {
+struct KeyedRequest {
     key: String,
     /// Of the first time: the answer may be that to the first request.
     sent_ns: u64,
     granted: Option<(u64, u64)>,
 }
 
-impl Glance {
+impl OnlineChecker {
     /// Looks at one more line of the sequence, and says whether something is granted there that was not before.
-    pub(super) fn see(&mut self, line: &Line) -> bool {
+    pub(super) fn observe(&mut self, line: &Line) -> bool {
         let Operation::Lease { key, outcome, .. } = &line.operation else {
             return false;
         };
@@ -61,7 +61,7 @@ impl Glance {
                 }
                 sent_ns = keyed.sent_ns;
             }
-            let keyed = Keyed {
+            let keyed = KeyedRequest {
                 key: key.clone(),
                 sent_ns,
                 granted: range,
@@ -76,15 +76,15 @@ impl Glance {
 
     fn grant(&mut self, (first, last): (u64, u64), (sent_ns, received_ns): (u64, u64)) {
         let before = self
-            .answers
+            .responses
             .partition_point(|one| one.received_ns < sent_ns);
-        let before = before.checked_sub(1).and_then(|at| self.answers.get(at));
+        let before = before.checked_sub(1).and_then(|at| self.responses.get(at));
         if before.is_some_and(|before| first <= before.high) {
-            self.disorders += 1;
+            self.order_violations += 1;
         }
         self.grants += 1;
         self.receive(received_ns, last);
-        if !self.take(first, last) {
+        if !self.insert_range(first, last) {
             self.duplicates += 1;
         }
     }
@@ -92,40 +92,44 @@ impl Glance {
     /// Keeps an answer in its place by time: nearly always the last.
     fn receive(&mut self, received_ns: u64, last: u64) {
         let at = self
-            .answers
+            .responses
             .partition_point(|one| one.received_ns <= received_ns);
-        let before = at.checked_sub(1).and_then(|at| self.answers.get(at));
+        let before = at.checked_sub(1).and_then(|at| self.responses.get(at));
         let high = before.map_or(last, |before| before.high.max(last));
-        self.answers.insert(at, Answer { received_ns, high });
-        for later in self.answers.range_mut(at..) {
+        self.responses.insert(at, Response { received_ns, high });
+        for later in self.responses.range_mut(at..) {
             later.high = later.high.max(high);
         }
         // The last one that is forgotten stands for all before it, so one always stays.
-        let forgotten = received_ns.saturating_sub(RECALL_NS);
+        let cutoff = received_ns.saturating_sub(RETENTION_NS);
         while self
-            .answers
+            .responses
             .get(1)
-            .is_some_and(|next| next.received_ns < forgotten)
+            .is_some_and(|next| next.received_ns < cutoff)
         {
-            self.answers.pop_front();
+            self.responses.pop_front();
         }
     }
 
     /// Whether none of the values was granted before. They are now.
-    fn take(&mut self, first: u64, last: u64) -> bool {
+    fn insert_range(&mut self, first: u64, last: u64) -> bool {
         let mut is_new = true;
         let (mut from, mut to) = (first, last);
         // Those that share a value, and those that touch, become one with it.
-        while let Some((&low, &high)) = self.stretches.range(..=to.saturating_add(1)).next_back() {
+        while let Some((&low, &high)) = self
+            .granted_ranges
+            .range(..=to.saturating_add(1))
+            .next_back()
+        {
             if high.saturating_add(1) < from {
                 break;
             }
             is_new &= high < first || last < low;
-            self.stretches.remove(&low);
+            self.granted_ranges.remove(&low);
             from = from.min(low);
             to = to.max(high);
         }
-        self.stretches.insert(from, to);
+        self.granted_ranges.insert(from, to);
         is_new
     }
 }
@@ -160,21 +164,21 @@ mod tests {
     }
 
     /// The duplicates and the disorders of these lines, in this order.
-    fn faults(lines: &[Line]) -> (u64, u64) {
-        let mut glance = Glance::default();
+    fn violations(lines: &[Line]) -> (u64, u64) {
+        let mut checker = OnlineChecker::default();
         for line in lines {
-            glance.see(line);
+            checker.observe(line);
         }
-        (glance.duplicates, glance.disorders)
+        (checker.duplicates, checker.order_violations)
     }
 
     #[test]
-    fn a_value_that_was_granted_before_is_counted_also_between_others() {
+    fn detects_overlap_with_any_earlier_grant() {
         let unshared = [(5, 8), (1, 2), (3, 4), (10, 12)];
-        let at_once = |(first, last)| line("w1", None, (1, 9), range(first, last));
+        let concurrent = |(first, last)| line("w1", None, (1, 9), range(first, last));
         let with = |more| {
             let ranges = unshared.into_iter().chain([more]);
-            faults(&ranges.map(at_once).collect::<Vec<_>>())
+            violations(&ranges.map(concurrent).collect::<Vec<_>>())
         };
 
         assert_eq!(with((9, 9)), (0, 0));
@@ -185,62 +189,65 @@ mod tests {
     }
 
     #[test]
-    fn values_without_a_gap_are_kept_as_one_stretch() {
-        let mut glance = Glance::default();
+    fn merges_adjacent_ranges() {
+        let mut checker = OnlineChecker::default();
         for first in [3, 1, 2, 5, 4, 9] {
-            glance.see(&line("w1", None, (1, 9), range(first, first)));
+            checker.observe(&line("w1", None, (1, 9), range(first, first)));
         }
 
-        assert_eq!(glance.stretches, BTreeMap::from([(1, 5), (9, 9)]));
+        assert_eq!(checker.granted_ranges, BTreeMap::from([(1, 5), (9, 9)]));
     }
 
     #[test]
-    fn a_grant_below_one_that_was_received_before_it_was_asked_for_is_counted() {
+    fn detects_grant_below_earlier_response() {
         let high = line("w1", None, (1, 5), range(10, 10));
-        let asked_at = |sent| line("w2", None, (sent, sent + 9), range(7, 7));
+        let sent_at = |sent| line("w2", None, (sent, sent + 9), range(7, 7));
 
-        assert_eq!(faults(&[high.clone(), asked_at(6)]), (0, 1));
+        assert_eq!(violations(&[high.clone(), sent_at(6)]), (0, 1));
         // It was on its way already.
-        assert_eq!(faults(&[high.clone(), asked_at(5)]), (0, 0));
+        assert_eq!(violations(&[high.clone(), sent_at(5)]), (0, 0));
         // A higher answer that was received later says nothing, and hides nothing.
         let later = line("w3", None, (1, 20), range(50, 50));
-        assert_eq!(faults(&[later.clone(), high.clone(), asked_at(6)]), (0, 1));
-        assert_eq!(faults(&[high, later, asked_at(5)]), (0, 0));
+        assert_eq!(
+            violations(&[later.clone(), high.clone(), sent_at(6)]),
+            (0, 1)
+        );
+        assert_eq!(violations(&[high, later, sent_at(5)]), (0, 0));
     }
 
     #[test]
-    fn old_answers_are_forgotten_and_the_highest_of_them_still_counts() {
-        let mut glance = Glance::default();
-        glance.see(&line("w1", None, (1, 2), range(10, 10)));
+    fn pruning_old_responses_keeps_highest_value() {
+        let mut checker = OnlineChecker::default();
+        checker.observe(&line("w1", None, (1, 2), range(10, 10)));
         for at in 0..3 {
-            let now = RECALL_NS * 2 + at;
-            glance.see(&line("w1", None, (now, now), range(20 + at, 20 + at)));
+            let now = RETENTION_NS * 2 + at;
+            checker.observe(&line("w1", None, (now, now), range(20 + at, 20 + at)));
         }
-        assert_eq!(glance.answers.len(), 4);
-        let now = RECALL_NS * 4;
-        glance.see(&line("w1", None, (now, now), range(30, 30)));
-        assert_eq!(glance.answers.len(), 2);
-        assert_eq!(glance.disorders, 0);
+        assert_eq!(checker.responses.len(), 4);
+        let now = RETENTION_NS * 4;
+        checker.observe(&line("w1", None, (now, now), range(30, 30)));
+        assert_eq!(checker.responses.len(), 2);
+        assert_eq!(checker.order_violations, 0);
 
-        glance.see(&line("w1", None, (now, now + 1), range(15, 15)));
+        checker.observe(&line("w1", None, (now, now + 1), range(15, 15)));
 
-        assert_eq!((glance.duplicates, glance.disorders), (0, 1));
+        assert_eq!((checker.duplicates, checker.order_violations), (0, 1));
     }
 
     #[test]
-    fn the_same_range_under_the_same_key_is_one_grant() {
+    fn keyed_replay_is_not_a_violation() {
         let key = Some("k1");
         let first = line("w1", key, (1, 2), range(1, 3));
         let between = line("w2", None, (3, 4), range(4, 4));
         let again = line("w1", key, (5, 6), range(1, 3));
-        assert_eq!(faults(&[first.clone(), between.clone(), again]), (0, 0));
+        assert_eq!(violations(&[first.clone(), between.clone(), again]), (0, 0));
 
         let other_key = line("w1", Some("k2"), (5, 6), range(1, 3));
-        assert_eq!(faults(&[first, between.clone(), other_key]), (1, 1));
+        assert_eq!(violations(&[first, between.clone(), other_key]), (1, 1));
 
         // The first answer was lost: what it granted is as old as the first question.
         let lost = line("w1", key, (1, 2), LeaseOutcome::Unknown);
         let again = line("w1", key, (5, 6), range(1, 3));
-        assert_eq!(faults(&[lost, between, again]), (0, 0));
+        assert_eq!(violations(&[lost, between, again]), (0, 0));
     }
 }

@@ -9,15 +9,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::beats::Beats;
-use super::figures::Figures;
-use super::nodes::{LOOK_INTERVAL, Nodes, READY_WITHIN};
-use super::telling::Telling;
-use super::view::{Command, Leader, NodeSaid, Phase};
-use super::{DemoPlan, Plant, locked};
+use super::beats::Nemesis;
+use super::figures::Stats;
+use super::nodes::{Nodes, POLL_INTERVAL, READY_TIMEOUT};
+use super::telling::Reporter;
+use super::view::{Command, Leader, NodeStatus, Phase};
+use super::{DemoInjection, DemoPlan, lock_stats};
 use crate::chaos::HarnessError;
 use crate::chaos::clock::monotonic_ns;
-use crate::chaos::cluster::{LocalCluster, Survey};
+use crate::chaos::cluster::{LocalCluster, StatusClient};
 use crate::chaos::node::Program;
 use crate::chaos::recorder::Progress;
 use crate::chaos::worker::Worker;
@@ -31,11 +31,11 @@ const SEQUENCES: [(&str, u64); 2] = [("demo", 0), ("demo-cached", 100)];
 const SEQUENCE_START: u64 = 1;
 const WORKERS: usize = 8;
 /// How often a screen is told how it goes.
-const SHOW_INTERVAL: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What a person wants while it goes on.
 #[derive(Debug)]
-pub(super) struct Wishes {
+pub(super) struct Controls {
     pub(super) commands: mpsc::Receiver<Command>,
     /// To end early.
     pub(super) finish: CancellationToken,
@@ -45,72 +45,77 @@ pub(super) struct Wishes {
 pub(super) struct Run<'a> {
     plan: &'a DemoPlan,
     directory: &'a Path,
-    telling: &'a Telling<'a>,
+    reporter: &'a Reporter<'a>,
     progress: Arc<Progress>,
     lines: mpsc::Sender<Line>,
     sequences: Vec<SequenceName>,
-    pub(super) figures: Arc<Mutex<Figures>>,
+    pub(super) stats: Arc<Mutex<Stats>>,
 }
 
 impl<'a> Run<'a> {
     pub(super) fn new(
         (plan, directory): (&'a DemoPlan, &'a Path),
-        telling: &'a Telling<'a>,
+        reporter: &'a Reporter<'a>,
         (progress, lines): (Arc<Progress>, mpsc::Sender<Line>),
     ) -> Self {
         #[expect(clippy::expect_used, reason = "constants that every run parses")]
         let name = |(name, _): (&str, u64)| name.parse().expect("a sequence name");
         let sequences: Vec<SequenceName> = SEQUENCES.into_iter().map(name).collect();
-        let figures = Figures::new(workers(&sequences));
+        let stats = Stats::new(workers(&sequences));
         Self {
             plan,
             directory,
-            telling,
+            reporter,
             progress,
             lines,
             sequences,
-            figures: Arc::new(Mutex::new(figures)),
+            stats: Arc::new(Mutex::new(stats)),
         }
     }
 
-    pub(super) async fn play(&self, wishes: Wishes) -> Result<(), HarnessError> {
-        let program = Program::this()?;
-        let mut nodes = Nodes::create(self.directory, self.plan.size, program, self.telling)?;
+    pub(super) async fn execute(&self, controls: Controls) -> Result<(), HarnessError> {
+        let program = Program::current()?;
+        let mut nodes = Nodes::create(self.directory, self.plan.size, program, self.reporter)?;
         // Whoever tries something beside the workers need not create it first.
         nodes.cluster.serve_with(&["--auto-create"]);
-        let survey = nodes.cluster.survey();
+        let status_client = nodes.cluster.status_client();
         tokio::select! {
-            played = self.play_on(&mut nodes, wishes) => played,
-            () = self.watch(&survey), if self.telling.line_interval().is_none() => Ok(()),
+            result = self.execute_on(&mut nodes, controls) => result,
+            () = self.refresh_view(&status_client), if self.reporter.line_interval().is_none() => Ok(()),
         }
     }
 
-    async fn play_on(&self, nodes: &mut Nodes<'_>, wishes: Wishes) -> Result<(), HarnessError> {
+    async fn execute_on(
+        &self,
+        nodes: &mut Nodes<'_>,
+        controls: Controls,
+    ) -> Result<(), HarnessError> {
         let (count, directory) = (self.plan.size.nodes(), self.directory.display());
-        self.telling
-            .say(format_args!("starting {count} nodes in {directory}"));
+        self.reporter
+            .log(format_args!("starting {count} nodes in {directory}"));
         nodes.start_all().await?;
         self.create_sequences(&nodes.cluster).await?;
-        self.read_first(&nodes.cluster).await?;
+        self.record_initial_reads(&nodes.cluster).await?;
         let stop = CancellationToken::new();
         let mut workers = self.start_workers(&nodes.cluster, &stop)?;
-        self.telling.say(format_args!(
+        self.reporter.log(format_args!(
             "{WORKERS} workers lease from all nodes for {:?}",
             self.plan.duration
         ));
         tokio::select! {
-            ended = self.kill_leaders(nodes, wishes) => ended?,
-            ended = joined(&mut workers) => ended?,
-            () = self.tell_progress() => {}
+            result = self.kill_leaders(nodes, controls) => result?,
+            result = join_worker(&mut workers) => result?,
+            () = self.report_progress() => {}
         }
-        self.telling.show(|view| view.phase = Phase::Finishing);
-        self.telling
-            .say("workers stopped; one more lease of each kind from each node");
+        self.reporter
+            .update_view(|view| view.phase = Phase::Finishing);
+        self.reporter
+            .log("workers stopped; one more lease of each kind from each node");
         stop.cancel();
         // First of all, so that the workers' last requests are answered.
         nodes.start_all().await?;
         while !workers.is_empty() {
-            joined(&mut workers).await?;
+            join_worker(&mut workers).await?;
         }
         self.finish(&nodes.cluster).await?;
         nodes.stop_all().await
@@ -120,7 +125,7 @@ impl<'a> Run<'a> {
         let step = "the demo's sequences cannot be created";
         let client = Client::builder()
             .nodes(cluster.urls())
-            .deadline(READY_WITHIN)
+            .deadline(READY_TIMEOUT)
             .build()?;
         for (name, (_, cache)) in self.sequences.iter().zip(SEQUENCES) {
             let settings = CreateBody {
@@ -135,7 +140,7 @@ impl<'a> Run<'a> {
     }
 
     /// Records that nothing is granted yet, and with what grants begin.
-    async fn read_first(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
+    async fn record_initial_reads(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
         let urls = cluster.urls();
         for sequence in &self.sequences {
             let first = Worker::new("first".to_owned(), (1, &urls), sequence, &self.lines)?;
@@ -164,30 +169,30 @@ impl<'a> Run<'a> {
     async fn kill_leaders(
         &self,
         nodes: &mut Nodes<'_>,
-        mut wishes: Wishes,
+        mut controls: Controls,
     ) -> Result<(), HarnessError> {
         let began = Instant::now();
-        let mut beats = Beats::begin(self.plan.duration);
-        while !beats.are_over() && !wishes.finish.is_cancelled() {
-            nodes.look().await?;
-            let kills = beats.turn(nodes).await?;
-            self.telling.show(|view| {
+        let mut nemesis = Nemesis::start(self.plan.duration);
+        while !nemesis.is_finished() && !controls.finish.is_cancelled() {
+            nodes.poll().await?;
+            let kills = nemesis.tick(nodes).await?;
+            self.reporter.update_view(|view| {
                 view.phase = Phase::Running;
                 view.kills = kills;
                 view.elapsed = began.elapsed();
-                view.duration = beats.until() - began;
+                view.duration = nemesis.until() - began;
             });
             tokio::select! {
-                Some(command) = wishes.commands.recv() => {
-                    beats.stay();
+                Some(command) = controls.commands.recv() => {
+                    nemesis.extend();
                     match command {
-                        Command::Do(deed, node) => nodes.obey(deed, node).await?,
-                        Command::PauseKills => self.telling.say(beats.pause()),
-                        Command::Stay => {}
+                        Command::Node(deed, node) => nodes.perform(deed, node).await?,
+                        Command::PauseKills => self.reporter.log(nemesis.toggle_pause()),
+                        Command::Extend => {}
                     }
                 }
-                () = wishes.finish.cancelled() => {}
-                () = sleep(LOOK_INTERVAL) => {}
+                () = controls.finish.cancelled() => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
         }
         Ok(())
@@ -206,9 +211,9 @@ impl<'a> Run<'a> {
                 last = Some((grant, sequence));
             }
         }
-        if let (Plant::Duplicate, Some((grant, sequence))) = (self.plan.plant, last) {
-            self.telling
-                .say("planting a duplicate: the last grant is recorded a second time");
+        if let (DemoInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, last) {
+            self.reporter
+                .log("planting a duplicate: the last grant is recorded a second time");
             // The recorder lives as long as this sender.
             drop(self.lines.send(duplicate_of(&grant, sequence)).await);
         }
@@ -222,8 +227,8 @@ impl<'a> Run<'a> {
     }
 
     /// Tells those who read lines how it goes. Never ends.
-    async fn tell_progress(&self) {
-        let Some(every) = self.telling.line_interval() else {
+    async fn report_progress(&self) {
+        let Some(every) = self.reporter.line_interval() else {
             return std::future::pending().await;
         };
         let started = Instant::now();
@@ -231,8 +236,8 @@ impl<'a> Run<'a> {
         ticks.tick().await;
         loop {
             ticks.tick().await;
-            let kills = self.telling.shown().leader_kills;
-            self.telling.say(format_args!(
+            let kills = self.reporter.view().leader_kills;
+            self.reporter.log(format_args!(
                 "{:>4} s  {} grants, {} unknown, {kills} leader kills",
                 started.elapsed().as_secs(),
                 self.progress.grants(),
@@ -242,30 +247,30 @@ impl<'a> Run<'a> {
     }
 
     /// Shows how the nodes are, and what the workers get. Never ends.
-    async fn watch(&self, survey: &Survey) {
-        let figures = async {
+    async fn refresh_view(&self, status_client: &StatusClient) {
+        let stats = async {
             loop {
-                let figures = locked(&self.figures).view(monotonic_ns());
-                self.telling.show(|view| {
+                let stats = lock_stats(&self.stats).view(monotonic_ns());
+                self.reporter.update_view(|view| {
                     view.unknown = self.progress.unknown();
-                    view.figures = figures;
+                    view.stats = stats;
                 });
-                sleep(SHOW_INTERVAL).await;
+                sleep(REFRESH_INTERVAL).await;
             }
         };
         let nodes = async {
             loop {
-                let answers = survey.answers().await;
-                self.telling.show(|view| {
-                    view.leader = leader(&answers);
+                let statuses = status_client.statuses().await;
+                self.reporter.update_view(|view| {
+                    view.leader = leader(&statuses);
                     for node in &mut view.nodes {
-                        node.said = said(node.id, &answers);
+                        node.status = node_status(node.id, &statuses);
                     }
                 });
-                sleep(SHOW_INTERVAL).await;
+                sleep(REFRESH_INTERVAL).await;
             }
         };
-        tokio::join!(figures, nodes);
+        tokio::join!(stats, nodes);
     }
 }
 
@@ -276,9 +281,9 @@ fn workers(sequences: &[SequenceName]) -> Vec<(String, SequenceName)> {
 }
 
 /// Who leads by its own word, which alone counts. Of several the newest: one that was deposed may not know it yet.
-fn leader(answers: &[ClusterBody]) -> Option<Leader> {
+fn leader(statuses: &[ClusterBody]) -> Option<Leader> {
     let leads = |body: &&ClusterBody| body.leader == Some(body.node);
-    let newest = answers.iter().filter(leads).max_by_key(|body| body.term)?;
+    let newest = statuses.iter().filter(leads).max_by_key(|body| body.term)?;
     Some(Leader {
         node: newest.node,
         term: newest.term,
@@ -286,14 +291,14 @@ fn leader(answers: &[ClusterBody]) -> Option<Leader> {
 }
 
 /// What a node says of itself, and the leader of how far it is.
-fn said(id: u64, answers: &[ClusterBody]) -> Option<NodeSaid> {
-    let own = answers.iter().find(|body| body.node == id)?;
-    let leads = leader(answers);
+fn node_status(id: u64, statuses: &[ClusterBody]) -> Option<NodeStatus> {
+    let own = statuses.iter().find(|body| body.node == id)?;
+    let leads = leader(statuses);
     let from = leads.map_or(id, |leader| leader.node);
-    let from = answers.iter().find(|body| body.node == from)?;
+    let from = statuses.iter().find(|body| body.node == from)?;
     let member = from.members.iter().find(|member| member.id == id);
-    Some(NodeSaid {
-        leads: leads.is_some_and(|leader| leader.node == id),
+    Some(NodeStatus {
+        is_leader: leads.is_some_and(|leader| leader.node == id),
         term: own.term,
         applied: member.and_then(|member| member.applied_index),
         lag: member.and_then(|member| member.lag),
@@ -301,9 +306,9 @@ fn said(id: u64, answers: &[ClusterBody]) -> Option<NodeSaid> {
 }
 
 /// Waits for one worker. A panic in it ends the process by the panic hook; else it says itself how it ended.
-async fn joined(workers: &mut JoinSet<Result<(), HarnessError>>) -> Result<(), HarnessError> {
+async fn join_worker(workers: &mut JoinSet<Result<(), HarnessError>>) -> Result<(), HarnessError> {
     match workers.join_next().await {
-        Some(Ok(ended)) => ended,
+        Some(Ok(result)) => result,
         Some(Err(_)) | None => Ok(()),
     }
 }

@@ -10,34 +10,34 @@ use tokio::time::Instant;
 use super::view::{DemoView, EVENTS_MAX, Event};
 
 /// What is told is told to both: whoever does not follow hears nothing.
-pub(super) struct Telling<'a> {
-    began: Instant,
-    lines: Option<Lines<'a>>,
+pub(super) struct Reporter<'a> {
+    started: Instant,
+    lines: Option<LineSink<'a>>,
     views: watch::Sender<DemoView>,
 }
 
 /// What takes lines, and how often one is to tell how it goes.
-pub(crate) type Lines<'a> = (&'a dyn Fn(String), Duration);
+pub(crate) type LineSink<'a> = (&'a dyn Fn(String), Duration);
 
-impl<'a> Telling<'a> {
-    pub(super) fn new(lines: Option<Lines<'a>>, views: watch::Sender<DemoView>) -> Self {
+impl<'a> Reporter<'a> {
+    pub(super) fn new(lines: Option<LineSink<'a>>, views: watch::Sender<DemoView>) -> Self {
         Self {
-            began: Instant::now(),
+            started: Instant::now(),
             lines,
             views,
         }
     }
 
     /// Tells what happened.
-    pub(super) fn say(&self, text: impl ToString) {
+    pub(super) fn log(&self, text: impl ToString) {
         let text = text.to_string();
         let event = Event {
-            at: self.began.elapsed(),
+            at: self.started.elapsed(),
             text: text.clone(),
         };
-        self.show(|view| push(&mut view.events, event));
-        if let Some((tell, _)) = self.lines {
-            tell(text);
+        self.update_view(|view| push(&mut view.events, event));
+        if let Some((print, _)) = self.lines {
+            print(text);
         }
     }
 
@@ -47,19 +47,19 @@ impl<'a> Telling<'a> {
     }
 
     /// Tells how something is from now on.
-    pub(super) fn show(&self, change: impl FnOnce(&mut DemoView)) {
+    pub(super) fn update_view(&self, change: impl FnOnce(&mut DemoView)) {
         self.views.send_modify(change);
     }
 
     /// What is known now.
-    pub(super) fn shown(&self) -> watch::Ref<'_, DemoView> {
+    pub(super) fn view(&self) -> watch::Ref<'_, DemoView> {
         self.views.borrow()
     }
 }
 
-impl fmt::Debug for Telling<'_> {
+impl fmt::Debug for Reporter<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Telling").finish_non_exhaustive()
+        f.debug_struct("Reporter").finish_non_exhaustive()
     }
 }
 

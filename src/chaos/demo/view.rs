@@ -28,12 +28,12 @@ pub(crate) struct DemoView {
     pub(crate) quorum: usize,
     /// Who leads by its own word, in which term.
     pub(crate) leader: Option<Leader>,
-    pub(crate) kills: Kills,
+    pub(crate) kills: KillStatus,
     /// How many leaders were killed, whoever did it.
     pub(crate) leader_kills: u64,
     /// Leases of which nobody knows whether they were granted.
     pub(crate) unknown: u64,
-    pub(crate) figures: FiguresView,
+    pub(crate) stats: StatsView,
     /// The latest last.
     pub(crate) events: VecDeque<Event>,
 }
@@ -49,7 +49,7 @@ pub(crate) enum Phase {
     /// Workers have been told to stop; all nodes are to serve once more.
     Finishing,
     /// The checker is at work.
-    Judging,
+    Checking,
 }
 
 /// Who leads.
@@ -67,7 +67,7 @@ pub(crate) struct NodeView {
     pub(crate) url: String,
     pub(crate) state: NodeState,
     /// What it said of itself when it was asked last; none where it did not answer.
-    pub(crate) said: Option<NodeSaid>,
+    pub(crate) status: Option<NodeStatus>,
 }
 
 /// How the process of a node is.
@@ -82,25 +82,25 @@ pub(crate) enum NodeState {
     /// It was killed, and is started again by itself.
     Down,
     /// A person killed it: it stays down until it is restarted.
-    HeldKilled,
+    KilledByUser,
     /// A person stopped it: the same.
-    HeldStopped,
+    StoppedByUser,
 }
 
 impl NodeState {
     /// Whether its process runs.
-    pub(crate) fn runs(self) -> bool {
+    pub(crate) fn is_running(self) -> bool {
         match self {
             Self::Starting | Self::Ready | Self::Stopping => true,
-            Self::Down | Self::HeldKilled | Self::HeldStopped => false,
+            Self::Down | Self::KilledByUser | Self::StoppedByUser => false,
         }
     }
 }
 
 /// What a node says of itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct NodeSaid {
-    pub(crate) leads: bool,
+pub(crate) struct NodeStatus {
+    pub(crate) is_leader: bool,
     pub(crate) term: u64,
     /// The last log index that its state holds, by the leader's survey.
     pub(crate) applied: Option<u64>,
@@ -110,10 +110,10 @@ pub(crate) struct NodeSaid {
 
 /// What becomes of the kills that nobody has to ask for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Kills {
+pub(crate) enum KillStatus {
     /// The nodes killed last are on their way back.
     #[default]
-    Healing,
+    Recovering,
     /// The next one comes in this time.
     Next(Duration),
     /// A person paused them.
@@ -121,12 +121,12 @@ pub(crate) enum Kills {
     /// One more node lost would leave no majority.
     Unsafe,
     /// What is left of the run is for seeing that service resumed.
-    Over,
+    Finished,
 }
 
 /// What the answers say that workers got.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct FiguresView {
+pub(crate) struct StatsView {
     /// Leases that were granted, each key's once.
     pub(crate) grants: u64,
     /// Grants a second, over the last second.
@@ -140,7 +140,7 @@ pub(crate) struct FiguresView {
     /// Grants that share a value with another, as far as was seen in passing.
     pub(crate) duplicates: u64,
     /// Grants that are not above one that was received before they were asked for, as far as was seen in passing.
-    pub(crate) disorders: u64,
+    pub(crate) order_violations: u64,
 }
 
 /// From the question to the answer.
@@ -183,16 +183,16 @@ pub(crate) struct Event {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Command {
     /// To this node. Where none is named: to the leader, and a restart to all that are down.
-    Do(Deed, Option<u64>),
+    Node(NodeAction, Option<u64>),
     /// No more kills by themselves, or again.
     PauseKills,
     /// Nothing but time: whoever reads or chooses has not seen enough.
-    Stay,
+    Extend,
 }
 
 /// What can be done to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Deed {
+pub(crate) enum NodeAction {
     /// As by kill -9.
     Kill,
     /// Told to end (SIGTERM).
@@ -220,8 +220,8 @@ pub(crate) struct Remote {
 
 /// Both ends, in a runtime. From now on a signal ends the run, and not the process.
 pub(crate) fn remote() -> (Console, Remote) {
-    let (views, shown) = watch::channel(DemoView::default());
-    let (wanted, commands) = mpsc::channel(COMMANDS_MAX);
+    let (views, view_receiver) = watch::channel(DemoView::default());
+    let (command_sender, commands) = mpsc::channel(COMMANDS_MAX);
     let (finish, abort) = (CancellationToken::new(), CancellationToken::new());
     let console = Console {
         views,
@@ -231,8 +231,8 @@ pub(crate) fn remote() -> (Console, Remote) {
         interrupted: Box::pin(interrupted()),
     };
     let remote = Remote {
-        views: shown,
-        commands: wanted,
+        views: view_receiver,
+        commands: command_sender,
         finish,
         abort,
     };
@@ -241,18 +241,18 @@ pub(crate) fn remote() -> (Console, Remote) {
 
 impl Remote {
     /// How the run is now; nothing once it has ended.
-    pub(crate) fn look(&mut self) -> Option<DemoView> {
+    pub(crate) fn view(&mut self) -> Option<DemoView> {
         self.views.has_changed().ok()?;
         Some(self.views.borrow_and_update().clone())
     }
 
     /// Has something done. What comes faster than it can be done is dropped.
-    pub(crate) fn want(&self, command: Command) {
+    pub(crate) fn send(&self, command: Command) {
         self.commands.try_send(command).ok();
     }
 
     /// Has the run end early, with its verdict. Asked for again, or when it is finishing: at once and without.
-    pub(crate) fn end(&self) {
+    pub(crate) fn request_finish(&self) {
         let phase = self.views.borrow().phase;
         if self.finish.is_cancelled() || phase == Phase::Finishing {
             self.abort();
@@ -271,40 +271,40 @@ mod tests {
     use super::*;
 
     /// Whether a run that is told to end so often in this phase is to finish, and is to end at once.
-    fn told(times: usize, phase: Phase) -> (bool, bool) {
+    fn finish_and_abort_flags(times: usize, phase: Phase) -> (bool, bool) {
         let (console, remote) = remote();
         console.views.send_modify(|view| view.phase = phase);
         for _ in 0..times {
-            remote.end();
+            remote.request_finish();
         }
         (console.finish.is_cancelled(), console.abort.is_cancelled())
     }
 
     #[tokio::test]
-    async fn a_run_ends_with_its_verdict_and_at_once_when_it_is_told_so_while_it_ends() {
-        assert_eq!(told(1, Phase::Running), (true, false));
-        assert_eq!(told(2, Phase::Running), (true, true));
-        assert_eq!(told(1, Phase::Finishing), (true, true));
+    async fn finish_request_aborts_if_already_finishing() {
+        assert_eq!(finish_and_abort_flags(1, Phase::Running), (true, false));
+        assert_eq!(finish_and_abort_flags(2, Phase::Running), (true, true));
+        assert_eq!(finish_and_abort_flags(1, Phase::Finishing), (true, true));
     }
 
     #[tokio::test]
-    async fn a_run_is_looked_at_until_it_has_ended() {
+    async fn view_is_available_until_run_ends() {
         let (console, mut remote) = remote();
         console.views.send_modify(|view| view.leader_kills = 7);
 
-        assert_eq!(remote.look().unwrap().leader_kills, 7);
-        assert_eq!(remote.look().unwrap().leader_kills, 7);
+        assert_eq!(remote.view().unwrap().leader_kills, 7);
+        assert_eq!(remote.view().unwrap().leader_kills, 7);
         drop(console);
-        assert!(remote.look().is_none());
+        assert!(remote.view().is_none());
     }
 
     // A person whose keys do nothing for a while presses them again.
     #[tokio::test]
-    async fn commands_beyond_the_bound_are_dropped() {
+    async fn full_command_queue_drops_commands() {
         let (mut console, remote) = remote();
 
         for _ in 0..COMMANDS_MAX + 1 {
-            remote.want(Command::Stay);
+            remote.send(Command::Extend);
         }
 
         let mut taken = 0;

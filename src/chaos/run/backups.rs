@@ -8,82 +8,84 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::schedule::Victim;
-use super::stage::{Claim, LOOK_INTERVAL, PATIENCE, Seen, Stage};
+use super::stage::{Claim, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome};
 use crate::chaos::{HarnessError, Program};
 use crate::sequence::SequenceName;
 use crate::wire::Number;
 
 /// What `restore` shows of a backup, where nobody says how far to raise it.
 #[derive(Debug, Deserialize)]
-struct Shown {
-    sequences: Vec<ShownSequence>,
+struct BackupContents {
+    sequences: Vec<BackupSequence>,
 }
 
 #[derive(Debug, Deserialize)]
-struct ShownSequence {
+struct BackupSequence {
     sequence: SequenceName,
     high: Option<Number>,
 }
 
-impl Shown {
+impl BackupContents {
     fn high(&self, sequence: &SequenceName) -> Option<u64> {
         let mut all = self.sequences.iter();
-        let found = all.find(|shown| shown.sequence == *sequence)?;
+        let found = all.find(|contents| contents.sequence == *sequence)?;
         found.high.and_then(Number::get)
     }
 }
 
-impl Stage<'_> {
+impl RunContext<'_> {
     /// Takes a backup from a node. It holds all that was granted before it was asked for.
-    pub(super) async fn backup(&self, victim: Victim) -> Result<Seen, HarnessError> {
-        let Some(held) = self.take(victim, Claim::Shared).await else {
-            return Ok(Seen::Not("no node was free for it".to_owned()));
+    pub(super) async fn backup(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
+        let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
+            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
         };
         let node = held.node;
-        self.say(format_args!("back up from node {node}"));
+        self.log(format_args!("back up from node {node}"));
         let (program, file) = {
             let cluster = self.cluster.lock().await;
             (cluster.program(), cluster.directory().join("backup"))
         };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         while Instant::now() < deadline {
-            if let Some(before) = self.highs().await?
-                && self.back_up((node, &program), &file).await?
+            if let Some(before) = self.high_water_marks().await?
+                && self.run_backup((node, &program), &file).await?
             {
-                let shown = shown(&program, &file).await?;
+                let contents = contents(&program, &file).await?;
                 for (sequence, high) in before {
-                    let held = shown.high(&sequence);
+                    let held = contents.high(&sequence);
                     if held < high {
                         let text = format!(
                             "a backup that was asked for after {high:?} was granted of {sequence} holds {held:?}"
                         );
-                        self.find("I6", text);
+                        self.report_violation("I6", text);
                     }
                 }
-                return Ok(Seen::Happened);
+                return Ok(StepOutcome::Happened);
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
-        let text = format!("there was no backup from node {node} in {PATIENCE:?}");
-        self.find("I10", text.clone());
-        Ok(Seen::Not(text))
+        let text = format!("there was no backup from node {node} in {STEP_TIMEOUT:?}");
+        self.report_violation("I10", text.clone());
+        Ok(StepOutcome::NoEffect(text))
     }
 
     /// The marks, if somebody serves.
-    async fn highs(&self) -> Result<Option<Vec<(SequenceName, Option<u64>)>>, HarnessError> {
+    async fn high_water_marks(
+        &self,
+    ) -> Result<Option<Vec<(SequenceName, Option<u64>)>>, HarnessError> {
         let client = self.client().await?;
-        let mut highs = Vec::new();
-        for sequence in self.front.sequences() {
-            let Ok(shown) = client.show_sequence(sequence).await else {
+        let mut high_water_marks = Vec::new();
+        for sequence in self.workload.sequences() {
+            let Ok(contents) = client.show_sequence(sequence).await else {
                 return Ok(None);
             };
-            highs.push((sequence.clone(), shown.high.and_then(Number::get)));
+            high_water_marks.push((sequence.clone(), contents.high.and_then(Number::get)));
         }
-        Ok(Some(highs))
+        Ok(Some(high_water_marks))
     }
 
     /// Whether it is there, whole and on disk.
-    async fn back_up(
+    async fn run_backup(
         &self,
         (node, program): (u64, &Program),
         file: &Path,
@@ -95,15 +97,15 @@ impl Stage<'_> {
     }
 }
 
-async fn shown(program: &Program, file: &Path) -> Result<Shown, HarnessError> {
-    let nowhere = file.with_extension("nowhere");
+async fn contents(program: &Program, file: &Path) -> Result<BackupContents, HarnessError> {
+    let unused_dir = file.with_extension("nowhere");
     let arguments = ["restore", "--json", "--data-dir"].map(str::as_ref);
-    let paths = [nowhere.as_ref(), file.as_ref()];
+    let paths = [unused_dir.as_ref(), file.as_ref()];
     let output = run(program, arguments.into_iter().chain(paths)).await?;
-    let shown = output.map(|output| serde_json::from_slice(&output.stdout));
+    let contents = output.map(|output| serde_json::from_slice(&output.stdout));
     let unreadable = std::io::ErrorKind::InvalidData;
-    let shown = shown.and_then(Result::ok).ok_or(unreadable.into());
-    shown.map_err(HarnessError::file(file, "shown by restore"))
+    let contents = contents.and_then(Result::ok).ok_or(unreadable.into());
+    contents.map_err(HarnessError::file(file, "shown by restore"))
 }
 
 /// Runs a verb to its end, if it comes to one.
@@ -117,7 +119,7 @@ async fn run<'a>(
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let Ok(output) = timeout(PATIENCE, running).await else {
+    let Ok(output) = timeout(STEP_TIMEOUT, running).await else {
         return Ok(None);
     };
     output

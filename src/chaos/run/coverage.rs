@@ -6,7 +6,7 @@ use super::kind::Kind;
 
 /// How often a kind was tried, and how often it was seen to happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) struct Covered {
+pub(crate) struct KindCoverage {
     /// What.
     pub(crate) kind: Kind,
     /// How often the schedule came to it.
@@ -18,13 +18,13 @@ pub(crate) struct Covered {
 /// The same of all kinds that were chosen.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Coverage {
-    kinds: Vec<Covered>,
+    kinds: Vec<KindCoverage>,
 }
 
 impl Coverage {
     /// None has happened.
     pub(crate) fn of(kinds: &[Kind]) -> Self {
-        let none = |kind: &Kind| Covered {
+        let none = |kind: &Kind| KindCoverage {
             kind: *kind,
             tried: 0,
             happened: 0,
@@ -34,16 +34,16 @@ impl Coverage {
         }
     }
 
-    pub(super) fn tried(&mut self, kind: Kind) {
+    pub(super) fn record_attempt(&mut self, kind: Kind) {
         self.count(kind, |covered| covered.tried += 1);
     }
 
-    pub(super) fn happened(&mut self, kind: Kind) {
+    pub(super) fn record_effect(&mut self, kind: Kind) {
         self.count(kind, |covered| covered.happened += 1);
     }
 
-    fn count(&mut self, kind: Kind, count: impl Fn(&mut Covered)) {
-        let chosen = |covered: &&mut Covered| covered.kind == kind;
+    fn count(&mut self, kind: Kind, count: impl Fn(&mut KindCoverage)) {
+        let chosen = |covered: &&mut KindCoverage| covered.kind == kind;
         self.kinds
             .iter_mut()
             .find(chosen)
@@ -53,13 +53,13 @@ impl Coverage {
 
     /// The chosen kinds that were never seen to happen.
     pub(crate) fn missing(&self) -> Vec<Kind> {
-        let missing = |covered: &&Covered| covered.happened == 0;
+        let missing = |covered: &&KindCoverage| covered.happened == 0;
         let missing = self.kinds.iter().filter(missing);
         missing.map(|covered| covered.kind).collect()
     }
 
     /// One entry a kind, in the order of the kinds.
-    pub(crate) fn into_kinds(self) -> Vec<Covered> {
+    pub(crate) fn into_kinds(self) -> Vec<KindCoverage> {
         self.kinds
     }
 }
@@ -90,14 +90,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_tried_and_not_seen_is_missing() {
+    fn kind_without_observed_effect_is_missing() {
         let mut coverage = Coverage::of(&[Kind::Kill, Kind::Stop]);
 
         for kind in [Kind::Kill, Kind::Kill, Kind::Stop] {
-            coverage.tried(kind);
+            coverage.record_attempt(kind);
         }
-        coverage.happened(Kind::Kill);
-        coverage.happened(Kind::Clock);
+        coverage.record_effect(Kind::Kill);
+        coverage.record_effect(Kind::Clock);
 
         assert_eq!(coverage.missing(), [Kind::Stop]);
         let counts = coverage.into_kinds();

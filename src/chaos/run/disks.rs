@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::kind::{Kind, Need};
 use super::schedule::Victim;
-use super::stage::{Claim, LOOK_INTERVAL, PATIENCE, Seen, Stage};
+use super::stage::{Claim, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome};
 use crate::chaos::cluster::LocalCluster;
 use crate::chaos::preload::{FaultyClock, compile_faults, find_faketime};
 use crate::chaos::{DiskAction, DiskFault, FaultyDisk, HarnessError};
@@ -21,13 +21,13 @@ const ENOSPC: i32 = 28;
 const WRITES: &str = "write,pwrite";
 const SYNCS: &str = "fsync,fdatasync";
 /// A wrong clock that is not seen so soon is asked for again.
-const CLOCK_WITHIN: Duration = Duration::from_secs(10);
+const CLOCK_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// What is less wrong than this may be a slow machine.
-const CLOCK_WRONG: Duration = Duration::from_secs(1_800);
+const CLOCK_SKEW_MIN: Duration = Duration::from_secs(1_800);
 
 /// The libraries that are preloaded into the nodes, as far as the chosen kinds need them.
 #[derive(Debug, Clone)]
-pub(super) struct Disks {
+pub(super) struct FaultLibraries {
     directory: PathBuf,
     /// Ours, for disks.
     faults: Option<PathBuf>,
@@ -35,7 +35,7 @@ pub(super) struct Disks {
     faketime: Option<PathBuf>,
 }
 
-impl Disks {
+impl FaultLibraries {
     /// What these kinds need, in this directory.
     pub(super) fn prepare(directory: &Path, kinds: &[Kind]) -> Result<Self, HarnessError> {
         let need = |need| kinds.iter().any(|kind| kind.need() == need);
@@ -80,20 +80,20 @@ impl Disks {
     pub(super) fn lift_all(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
         for node in cluster.ids() {
             if let Some((disk, _)) = self.disk(cluster, node) {
-                disk.lift().map_err(self.failed())?;
+                disk.lift().map_err(self.control_error())?;
             }
         }
         Ok(())
     }
 
-    fn failed(&self) -> impl FnOnce(io::Error) -> HarnessError {
+    fn control_error(&self) -> impl FnOnce(io::Error) -> HarnessError {
         HarnessError::file(&self.directory, "used for faults")
     }
 }
 
-impl Stage<'_> {
+impl RunContext<'_> {
     /// Gives a node's disk a fault, and tells which disk.
-    async fn plant(
+    async fn inject_disk_fault(
         &self,
         node: u64,
         (call, nth, action): (&str, u32, DiskAction),
@@ -102,43 +102,45 @@ impl Stage<'_> {
         let Some((disk, path)) = disk else {
             return Err(HarnessError::NoNode { node });
         };
-        let planted = disk.plant(DiskFault {
+        let injected = disk.plant(DiskFault {
             call,
             path: &path,
             nth,
             action,
         });
-        planted.map_err(self.disks.failed())?;
+        injected.map_err(self.disks.control_error())?;
         Ok(disk)
     }
 
     /// Each sync takes longer, or none comes to its end.
-    pub(super) async fn impede_syncs(
+    pub(super) async fn stall_syncs(
         &self,
         victim: Victim,
         action: DiskAction,
         lasts: Duration,
-    ) -> Result<Seen, HarnessError> {
+    ) -> Result<StepOutcome, HarnessError> {
         // Whoever is started on a disk that hangs gives up.
         let claim = match action {
-            DiskAction::Hang => Claim::Alone,
+            DiskAction::Hang => Claim::Exclusive,
             _ => Claim::Shared,
         };
-        let Some(held) = self.take(victim, claim).await else {
-            return Ok(Seen::Not("no node was free for it".to_owned()));
+        let Some(held) = self.claim_victim(victim, claim).await else {
+            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
         };
-        self.say(format_args!(
+        self.log(format_args!(
             "syncs of node {}: {action:?} for {lasts:?}",
             held.node
         ));
-        let disk = self.plant(held.node, (SYNCS, 1, action)).await?;
+        let disk = self
+            .inject_disk_fault(held.node, (SYNCS, 1, action))
+            .await?;
         sleep(lasts).await;
         let hit = disk.is_hit();
-        disk.lift().map_err(self.disks.failed())?;
+        disk.lift().map_err(self.disks.control_error())?;
         Ok(if hit {
-            Seen::Happened
+            StepOutcome::Happened
         } else {
-            Seen::Not(format!("node {} synced nothing", held.node))
+            StepOutcome::NoEffect(format!("node {} synced nothing", held.node))
         })
     }
 
@@ -148,8 +150,8 @@ impl Stage<'_> {
         victim: Victim,
         (call, nth): (&str, u32),
         lasts: Duration,
-    ) -> Result<Seen, HarnessError> {
-        self.ended_by_disk(victim, (call, nth, DiskAction::Fail(EIO)), lasts)
+    ) -> Result<StepOutcome, HarnessError> {
+        self.fatal_disk_fault(victim, (call, nth, DiskAction::Fail(EIO)), lasts)
             .await
     }
 
@@ -158,53 +160,53 @@ impl Stage<'_> {
         &self,
         victim: Victim,
         lasts: Duration,
-    ) -> Result<Seen, HarnessError> {
-        self.ended_by_disk(victim, (WRITES, 1, DiskAction::FailAll(ENOSPC)), lasts)
+    ) -> Result<StepOutcome, HarnessError> {
+        self.fatal_disk_fault(victim, (WRITES, 1, DiskAction::FailAll(ENOSPC)), lasts)
             .await
     }
 
-    async fn ended_by_disk(
+    async fn fatal_disk_fault(
         &self,
         victim: Victim,
         fault: (&str, u32, DiskAction),
         lasts: Duration,
-    ) -> Result<Seen, HarnessError> {
-        let Some(held) = self.take(victim, Claim::Alone).await else {
-            return Ok(Seen::Not("no node was free for it".to_owned()));
+    ) -> Result<StepOutcome, HarnessError> {
+        let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
+            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
         };
         let node = held.node;
-        self.say(format_args!("disk of node {node}: {fault:?}"));
-        let disk = self.plant(node, fault).await?;
-        let ended = self.wait_until_ended(node, PATIENCE).await?;
-        let seen = match ended {
-            Some((Some(1), _)) if disk.is_hit() => Seen::Happened,
+        self.log(format_args!("disk of node {node}: {fault:?}"));
+        let disk = self.inject_disk_fault(node, fault).await?;
+        let exit = self.wait_for_exit(node, STEP_TIMEOUT).await?;
+        let outcome = match exit {
+            Some((Some(1), _)) if disk.is_hit() => StepOutcome::Happened,
             Some((code, line)) => {
                 let text = format!("node {node}, whose disk failed, ended with {code:?}: {line}");
-                self.find("I10", text);
-                Seen::Happened
+                self.report_violation("I10", text);
+                StepOutcome::Happened
             }
             None if disk.is_hit() => {
-                self.find("I10", format!("node {node} goes on though its disk failed"));
-                Seen::Happened
+                self.report_violation("I10", format!("node {node} goes on though its disk failed"));
+                StepOutcome::Happened
             }
-            None => Seen::Not(format!("node {node} did not use its disk")),
+            None => StepOutcome::NoEffect(format!("node {node} did not use its disk")),
         };
-        self.count(|tally| tally.disk_ends += 1);
+        self.update_tally(|tally| tally.disk_ends += 1);
         sleep(lasts).await;
-        disk.lift().map_err(self.disks.failed())?;
+        disk.lift().map_err(self.disks.control_error())?;
         self.cluster.lock().await.start(&[node])?;
-        Ok(seen)
+        Ok(outcome)
     }
 
     /// A node's wall clock is wrong for a while, and right again.
-    pub(super) async fn clock(
+    pub(super) async fn skew_clock(
         &self,
         victim: Victim,
         seconds: i64,
         lasts: Duration,
-    ) -> Result<Seen, HarnessError> {
-        let Some(held) = self.take(victim, Claim::Shared).await else {
-            return Ok(Seen::Not("no node was free for it".to_owned()));
+    ) -> Result<StepOutcome, HarnessError> {
+        let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
+            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
         };
         let node = held.node;
         let (name, peer) = {
@@ -213,33 +215,34 @@ impl Stage<'_> {
             (name.unwrap_or_default(), cluster.peer_address(node))
         };
         let clock = self.disks.clock_of(&name);
-        self.say(format_args!(
+        self.log(format_args!(
             "clock of node {node}: {seconds:+} s for {lasts:?}"
         ));
-        clock.set(seconds).map_err(self.disks.failed())?;
+        clock.set(seconds).map_err(self.disks.control_error())?;
         sleep(lasts).await;
-        let deadline = Instant::now() + CLOCK_WITHIN;
-        let mut seen = Seen::Not(format!("node {node} logged nothing by a wrong clock"));
-        while seen != Seen::Happened && Instant::now() < deadline {
+        let deadline = Instant::now() + CLOCK_PROBE_TIMEOUT;
+        let mut outcome =
+            StepOutcome::NoEffect(format!("node {node} logged nothing by a wrong clock"));
+        while outcome != StepOutcome::Happened && Instant::now() < deadline {
             // It writes a line about a stranger who says nonsense, with the time.
             if let Some(peer) = peer
-                && let Ok(mut stranger) = TcpStream::connect(peer).await
+                && let Ok(mut probe) = TcpStream::connect(peer).await
             {
-                stranger.write_all(&[0xff; 64]).await.ok();
+                probe.write_all(&[0xff; 64]).await.ok();
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             let line = self.cluster.lock().await.last_line(node);
-            if line.is_some_and(|line| is_wrong(&line, SystemTime::now())) {
-                seen = Seen::Happened;
+            if line.is_some_and(|line| is_skewed(&line, SystemTime::now())) {
+                outcome = StepOutcome::Happened;
             }
         }
-        clock.set(0).map_err(self.disks.failed())?;
-        Ok(seen)
+        clock.set(0).map_err(self.disks.control_error())?;
+        Ok(outcome)
     }
 }
 
 /// Whether the time at the beginning of this line of a log is far from now.
-fn is_wrong(line: &str, now: SystemTime) -> bool {
+fn is_skewed(line: &str, now: SystemTime) -> bool {
     let Some(written) = seconds_of_day(line) else {
         return false;
     };
@@ -248,7 +251,7 @@ fn is_wrong(line: &str, now: SystemTime) -> bool {
         .unwrap_or_default();
     let now = now.as_secs() % DAY;
     let apart = written.abs_diff(now);
-    CLOCK_WRONG.as_secs() < apart.min(DAY - apart)
+    CLOCK_SKEW_MIN.as_secs() < apart.min(DAY - apart)
 }
 
 const DAY: u64 = 24 * 60 * 60;
@@ -266,20 +269,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_wrong_by_its_time_also_around_midnight() {
+    fn detects_skewed_timestamps_across_midnight() {
         let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(20_000 * DAY + seconds);
 
-        assert!(!is_wrong("2026-11-30T10:00:00.1Z  INFO", at(36_010)));
-        assert!(is_wrong("2026-11-30T11:00:00.1Z  INFO", at(36_010)));
-        assert!(is_wrong("2026-11-30T09:00:00.1Z  INFO", at(36_010)));
-        assert!(!is_wrong("2026-11-30T23:59:59.1Z  INFO", at(5)));
-        assert!(is_wrong("2026-11-30T23:00:00.1Z  INFO", at(5)));
-        assert!(!is_wrong("highwater: it has ended", at(5)));
+        assert!(!is_skewed("2026-11-30T10:00:00.1Z  INFO", at(36_010)));
+        assert!(is_skewed("2026-11-30T11:00:00.1Z  INFO", at(36_010)));
+        assert!(is_skewed("2026-11-30T09:00:00.1Z  INFO", at(36_010)));
+        assert!(!is_skewed("2026-11-30T23:59:59.1Z  INFO", at(5)));
+        assert!(is_skewed("2026-11-30T23:00:00.1Z  INFO", at(5)));
+        assert!(!is_skewed("highwater: it has ended", at(5)));
     }
 
     #[test]
-    fn a_node_gets_the_libraries_that_are_needed_and_its_own_files() {
-        let disks = |faults: Option<&str>, faketime: Option<&str>| Disks {
+    fn environment_has_needed_libraries_and_per_node_files() {
+        let disks = |faults: Option<&str>, faketime: Option<&str>| FaultLibraries {
             directory: "/d".into(),
             faults: faults.map(PathBuf::from),
             faketime: faketime.map(PathBuf::from),

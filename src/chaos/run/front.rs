@@ -16,9 +16,9 @@ use crate::sequence::SequenceName;
 
 /// All workers. What makes one of them end its run is told.
 #[derive(Debug)]
-pub(super) struct Front {
+pub(super) struct Workload {
     sequences: Vec<SequenceName>,
-    places: RefCell<BTreeMap<u64, Place>>,
+    nodes: RefCell<BTreeMap<u64, NodeWorkers>>,
     tasks: RefCell<JoinSet<()>>,
     failures: mpsc::Sender<HarnessError>,
     lines: mpsc::Sender<Line>,
@@ -26,26 +26,26 @@ pub(super) struct Front {
 
 /// Those at one node.
 #[derive(Debug)]
-struct Place {
+struct NodeWorkers {
     proxy: Proxy,
     stop: CancellationToken,
 }
 
-impl Front {
+impl Workload {
     /// Nobody yet, for these sequences; and what makes the run fail.
     pub(super) fn new(
         sequences: &[SequenceName],
         lines: &mpsc::Sender<Line>,
     ) -> (Self, mpsc::Receiver<HarnessError>) {
         let (failures, failed) = mpsc::channel(1);
-        let front = Self {
+        let workload = Self {
             sequences: sequences.to_vec(),
-            places: RefCell::default(),
+            nodes: RefCell::default(),
             tasks: RefCell::default(),
             failures,
             lines: lines.clone(),
         };
-        (front, failed)
+        (workload, failed)
     }
 
     /// From which sequences is leased.
@@ -54,7 +54,7 @@ impl Front {
     }
 
     /// Has workers lease at this node, one from each sequence.
-    pub(super) async fn serve(&self, node: u64, api: SocketAddr) -> Result<(), HarnessError> {
+    pub(super) async fn add_node(&self, node: u64, api: SocketAddr) -> Result<(), HarnessError> {
         let proxy = Proxy::start(api).await?;
         let stop = CancellationToken::new();
         let urls = [proxy.url()];
@@ -69,38 +69,38 @@ impl Front {
                 }
             });
         }
-        let place = Place { proxy, stop };
-        self.places.borrow_mut().insert(node, place);
+        let workers = NodeWorkers { proxy, stop };
+        self.nodes.borrow_mut().insert(node, workers);
         Ok(())
     }
 
     /// The node leaves: what is under way at it comes to its end.
-    pub(super) fn leave(&self, node: u64) {
-        if let Some(place) = self.places.borrow_mut().remove(&node) {
-            place.stop.cancel();
+    pub(super) fn remove_node(&self, node: u64) {
+        if let Some(workers) = self.nodes.borrow_mut().remove(&node) {
+            workers.stop.cancel();
         }
     }
 
     /// From now on answers to workers arrive like this.
-    pub(super) fn set_answers(&self, fault: FlowFault) {
-        for place in self.places.borrow().values() {
-            place.proxy.link().answers.set(fault);
+    pub(super) fn set_response_fault(&self, fault: FlowFault) {
+        for workers in self.nodes.borrow().values() {
+            workers.proxy.link().answers.set(fault);
         }
     }
 
     /// How many answers were lost, of the nodes that there are.
-    pub(super) fn lost(&self) -> u64 {
-        let places = self.places.borrow();
-        places
+    pub(super) fn lost_responses(&self) -> u64 {
+        let nodes = self.nodes.borrow();
+        nodes
             .values()
-            .map(|place| place.proxy.link().answers.lost())
+            .map(|workers| workers.proxy.link().answers.lost())
             .sum()
     }
 
     /// Has all workers end what they do, and waits for that.
-    pub(super) async fn close(&self) {
-        for place in self.places.borrow().values() {
-            place.stop.cancel();
+    pub(super) async fn shutdown(&self) {
+        for workers in self.nodes.borrow().values() {
+            workers.stop.cancel();
         }
         // Those that end the process by their panic are not waited for.
         let mut tasks = self.tasks.take();

@@ -12,7 +12,7 @@ use rand::{Rng as _, SeedableRng as _};
 /// Where most of the bytes are that a node cannot lose.
 const DATABASE: &str = "sled/db";
 /// What holds nothing of a node: it may be gone.
-const WORTHLESS: [&str; 2] = ["ballast", "ready.json"];
+const STATELESS_FILES: [&str; 2] = ["ballast", "ready.json"];
 const PAGE: usize = 4_096;
 const FLIPS_MAX: u64 = 8;
 const TORN_BYTES_MAX: usize = 16 * 1024;
@@ -34,20 +34,20 @@ pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Flips some bits of one page that is used. Tells in which file, and how many.
 pub(super) fn flip_bits(directory: &Path, seed: u64) -> io::Result<(PathBuf, u64)> {
-    let mut chance = StdRng::seed_from_u64(seed);
-    let path = any_file(directory, &mut chance)?;
+    let mut rng = StdRng::seed_from_u64(seed);
+    let path = pick_file(directory, &mut rng)?;
     let mut bytes = fs::read(&path)?;
     let used: Vec<usize> = used_bytes(&bytes).collect();
-    let around = used.choose(&mut chance).copied().unwrap_or(0) / PAGE * PAGE;
+    let around = used.choose(&mut rng).copied().unwrap_or(0) / PAGE * PAGE;
     let page: Vec<usize> = used
         .into_iter()
         .filter(|at| at / PAGE * PAGE == around)
         .collect();
-    let flips = chance.random_range(1..=FLIPS_MAX);
+    let flips = rng.random_range(1..=FLIPS_MAX);
     for _ in 0..flips {
-        let at = page.choose(&mut chance).copied().unwrap_or(0);
+        let at = page.choose(&mut rng).copied().unwrap_or(0);
         if let Some(byte) = bytes.get_mut(at) {
-            *byte ^= 1 << chance.random_range(0..8);
+            *byte ^= 1 << rng.random_range(0..8);
         }
     }
     fs::write(&path, bytes)?;
@@ -55,15 +55,15 @@ pub(super) fn flip_bits(directory: &Path, seed: u64) -> io::Result<(PathBuf, u64
 }
 
 /// Takes away the end of the database: it reads as zeros, or is not there. Tells how many bytes were used of it.
-pub(super) fn tear(directory: &Path, seed: u64) -> io::Result<usize> {
-    let mut chance = StdRng::seed_from_u64(seed);
+pub(super) fn tear_tail(directory: &Path, seed: u64) -> io::Result<usize> {
+    let mut rng = StdRng::seed_from_u64(seed);
     let path = directory.join(DATABASE);
     let bytes = fs::read(&path)?;
     let end = used_bytes(&bytes).last().map_or(0, |at| at + 1);
-    let torn = chance.random_range(1..=TORN_BYTES_MAX).min(end);
+    let torn = rng.random_range(1..=TORN_BYTES_MAX).min(end);
     let file = File::options().write(true).open(&path)?;
     let from = u64::try_from(end - torn).map_err(io::Error::other)?;
-    if chance.random() {
+    if rng.random() {
         file.set_len(from)?;
     } else {
         file.write_all_at(&vec![0; torn], from)?;
@@ -77,8 +77,8 @@ fn used_bytes(bytes: &[u8]) -> impl Iterator<Item = usize> {
 }
 
 /// Half of the time the database; else any that counts.
-fn any_file(directory: &Path, chance: &mut StdRng) -> io::Result<PathBuf> {
-    if chance.random() {
+fn pick_file(directory: &Path, rng: &mut StdRng) -> io::Result<PathBuf> {
+    if rng.random() {
         return Ok(directory.join(DATABASE));
     }
     let mut found = Vec::new();
@@ -89,7 +89,7 @@ fn any_file(directory: &Path, chance: &mut StdRng) -> io::Result<PathBuf> {
             if path.is_dir() {
                 open.push(path);
             } else if 0 < path.metadata()?.len()
-                && !WORTHLESS.iter().any(|name| path.ends_with(name))
+                && !STATELESS_FILES.iter().any(|name| path.ends_with(name))
             {
                 found.push(path);
             }
@@ -98,7 +98,7 @@ fn any_file(directory: &Path, chance: &mut StdRng) -> io::Result<PathBuf> {
     // The order in which a directory is read is not the seed's.
     found.sort();
     found
-        .choose(chance)
+        .choose(rng)
         .cloned()
         .ok_or_else(|| io::ErrorKind::NotFound.into())
 }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn bits_flip_in_one_page_of_a_file_that_counts_and_the_same_for_the_same_seed() {
+    fn flip_bits_is_deterministic_and_hits_one_page_of_a_state_file() {
         let mut files = std::collections::BTreeSet::new();
         for seed in 0..20 {
             let [one, other] = [directory(), directory()];
@@ -145,11 +145,11 @@ mod tests {
     }
 
     #[test]
-    fn the_used_end_of_a_database_is_torn_off() {
+    fn tear_tail_removes_last_used_bytes() {
         for seed in 0..10 {
             let directory = directory();
 
-            let torn = tear(directory.path(), seed).unwrap();
+            let torn = tear_tail(directory.path(), seed).unwrap();
 
             let bytes = fs::read(directory.path().join(DATABASE)).unwrap();
             let used = used_bytes(&bytes).last().map_or(0, |at| at + 1);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_what_the_directory_had() {
+    fn copy_preserves_contents_and_rejects_existing_target() {
         let (from, to) = (directory(), tempfile::tempdir().unwrap());
         let to = to.path().join("copy");
 

@@ -111,7 +111,7 @@ kinds! {
 
 impl Kind {
     /// The kind of this name.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         let mut kinds = Self::ALL.iter().copied();
         kinds.find(|kind| kind.name() == name)
     }
@@ -131,7 +131,7 @@ impl Serialize for Kind {
 
 impl Need {
     /// Why it is not there; nothing where it is.
-    pub(crate) fn lacking(self, size: ClusterSize) -> Option<&'static str> {
+    pub(crate) fn unmet_reason(self, size: ClusterSize) -> Option<&'static str> {
         match self {
             Self::Nothing => None,
             Self::Compiler => {
@@ -151,15 +151,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_is_found_by_its_name() {
+    fn kind_names_round_trip() {
         for kind in Kind::ALL {
-            assert_eq!(Kind::named(kind.name()), Some(*kind));
+            assert_eq!(Kind::from_name(kind.name()), Some(*kind));
         }
-        assert_eq!(Kind::named("flood"), None);
+        assert_eq!(Kind::from_name("flood"), None);
     }
 
     #[test]
-    fn every_kind_stands_on_the_page() {
+    fn every_kind_is_documented() {
         let page = include_str!("../../../docs/chaos.md");
         for kind in Kind::ALL {
             let lane = format!("{:?}", kind.lane()).to_lowercase();

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::ChaosPlant;
+use super::ChaosInjection;
 use super::kind::Lane;
 use super::schedule::{Fault, Step};
-use super::stage::{Seen, Stage};
+use super::stage::{RunContext, StepOutcome};
 use crate::chaos::{DiskAction, HarnessError};
 
 /// A run goes on for so much longer at most until every chosen kind has happened: a slow machine needs more time for a round.
-const LONGER: Duration = Duration::from_secs(120);
+const OVERTIME_MAX: Duration = Duration::from_secs(120);
 
-impl Stage<'_> {
+impl RunContext<'_> {
     /// Plays all lanes until the time is over, and every chosen kind was seen to happen or too much more time has passed.
-    pub(super) async fn play(&self) -> Result<(), HarnessError> {
-        let [processes, links, surroundings, members] = Lane::ALL.map(|lane| self.lane(lane));
+    pub(super) async fn run_lanes(&self) -> Result<(), HarnessError> {
+        let [processes, links, surroundings, members] = Lane::ALL.map(|lane| self.run_lane(lane));
         // Each is large: they live on the heap.
         tokio::try_join!(
             Box::pin(processes),
@@ -27,42 +27,46 @@ impl Stage<'_> {
         Ok(())
     }
 
-    async fn lane(&self, lane: Lane) -> Result<(), HarnessError> {
+    async fn run_lane(&self, lane: Lane) -> Result<(), HarnessError> {
         for step in self.plan.schedule.lane(lane) {
-            if self.is_over(lane) {
+            if self.is_lane_finished(lane) {
                 break;
             }
             sleep(step.pause).await;
-            self.coverage.borrow_mut().tried(step.kind);
-            let seen = match self.plan.plant {
-                ChaosPlant::Idle => Seen::Not("it was planted that nothing happens".to_owned()),
-                _ => self.strike(step).await?,
+            self.coverage.borrow_mut().record_attempt(step.kind);
+            let outcome = match self.plan.injection {
+                ChaosInjection::Idle => {
+                    StepOutcome::NoEffect("it was planted that nothing happens".to_owned())
+                }
+                _ => self.inject(step).await?,
             };
-            match seen {
-                Seen::Happened => self.coverage.borrow_mut().happened(step.kind),
-                Seen::Not(why) => self.say(format_args!("{} did not happen: {why}", step.kind)),
+            match outcome {
+                StepOutcome::Happened => self.coverage.borrow_mut().record_effect(step.kind),
+                StepOutcome::NoEffect(reason) => {
+                    self.log(format_args!("{} did not happen: {reason}", step.kind))
+                }
             }
         }
         Ok(())
     }
 
-    fn is_over(&self, lane: Lane) -> bool {
+    fn is_lane_finished(&self, lane: Lane) -> bool {
         let end = self.started + self.plan.schedule.duration;
         let is_missing = self.missing().iter().any(|kind| kind.lane() == lane);
-        let longer = if is_missing && self.plan.plant != ChaosPlant::Idle {
-            LONGER
+        let overtime = if is_missing && self.plan.injection != ChaosInjection::Idle {
+            OVERTIME_MAX
         } else {
             Duration::ZERO
         };
-        end + longer <= Instant::now()
+        end + overtime <= Instant::now()
     }
 
-    async fn strike(&self, Step { fault, lasts, .. }: Step) -> Result<Seen, HarnessError> {
+    async fn inject(&self, Step { fault, lasts, .. }: Step) -> Result<StepOutcome, HarnessError> {
         // It takes the whole cluster for itself.
-        if let Fault::OldDirectory(victim, way_out) = fault {
-            return self.old_directory(victim, way_out).await;
+        if let Fault::OldDirectory(victim, recovery) = fault {
+            return self.old_directory(victim, recovery).await;
         }
-        let _with_others = self.quiet.read().await;
+        let _shared_guard = self.step_lock.read().await;
         match fault {
             Fault::Kill(victim) => self.kill(victim, lasts).await,
             Fault::KillAll => self.kill_all(lasts).await,
@@ -71,17 +75,17 @@ impl Stage<'_> {
                 self.failing_sync(victim, (call, nth), lasts).await
             }
             Fault::FullDisk(victim) => self.full_disk(victim, lasts).await,
-            Fault::OldDirectory(victim, way_out) => self.old_directory(victim, way_out).await,
-            Fault::Harm(victim, harm) => self.harm(victim, harm).await,
-            Fault::Links(scope, fault) => self.links((scope, fault), lasts).await,
+            Fault::OldDirectory(victim, recovery) => self.old_directory(victim, recovery).await,
+            Fault::Damage(victim, damage) => self.damage_directory(victim, damage).await,
+            Fault::Links(scope, fault) => self.fault_links((scope, fault), lasts).await,
             Fault::LostReplies(every) => self.lost_replies(every, lasts).await,
             Fault::Stop(victim) => self.stop(victim, lasts).await,
             Fault::SlowSync(victim, delay_ms) => {
-                self.impede_syncs(victim, DiskAction::Slow(delay_ms), lasts)
+                self.stall_syncs(victim, DiskAction::Slow(delay_ms), lasts)
                     .await
             }
-            Fault::HungSync(victim) => self.impede_syncs(victim, DiskAction::Hang, lasts).await,
-            Fault::Clock(victim, seconds) => self.clock(victim, seconds, lasts).await,
+            Fault::HungSync(victim) => self.stall_syncs(victim, DiskAction::Hang, lasts).await,
+            Fault::Clock(victim, seconds) => self.skew_clock(victim, seconds, lasts).await,
             Fault::MemberAdd => self.member_add().await,
             Fault::MemberRemove(victim) => self.member_remove(victim).await,
             Fault::MemberReplace(victim) => self.member_replace(victim).await,

@@ -5,47 +5,47 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::schedule::{Scope, Victim};
-use super::stage::{Seen, Stage};
+use super::schedule::{LinkScope, Victim};
+use super::stage::{RunContext, StepOutcome};
 use crate::chaos::{Flow, FlowFault, HarnessError, Network};
 
 /// A fault that met nothing so far goes on for so much longer at most.
-const LONGER: u32 = 8;
+const PERIODS_MAX: u32 = 8;
 
-impl Stage<'_> {
+impl RunContext<'_> {
     /// Links are like this for a while; longer, where nothing has gone that way meanwhile.
-    pub(super) async fn links(
+    pub(super) async fn fault_links(
         &self,
-        (scope, fault): (Scope, FlowFault),
+        (scope, fault): (LinkScope, FlowFault),
         lasts: Duration,
-    ) -> Result<Seen, HarnessError> {
+    ) -> Result<StepOutcome, HarnessError> {
         let leader = self.leader().await;
         let hits = |network: &Network| network.flows().iter().map(Flow::hits).sum::<u64>();
         let before = {
             let cluster = self.cluster.lock().await;
             let network = cluster.network().ok_or(HarnessError::NoNetwork)?;
-            let nodes = Nodes {
+            let nodes = Topology {
                 ids: cluster.ids(),
                 leader,
             };
-            let what = set(network, (scope, fault), &nodes);
-            self.say(format_args!("{what} for {lasts:?}"));
+            let description = apply_fault(network, (scope, fault), &nodes);
+            self.log(format_args!("{description} for {lasts:?}"));
             hits(network)
         };
-        self.count(|tally| tally.links += 1);
-        let mut seen = Seen::Not("nothing went over these links".to_owned());
-        for _ in 0..LONGER {
+        self.update_tally(|tally| tally.links += 1);
+        let mut outcome = StepOutcome::NoEffect("nothing went over these links".to_owned());
+        for _ in 0..PERIODS_MAX {
             sleep(lasts).await;
             let cluster = self.cluster.lock().await;
             if cluster.network().map(hits) != Some(before) {
-                seen = Seen::Happened;
+                outcome = StepOutcome::Happened;
                 break;
             }
         }
         if let Some(network) = self.cluster.lock().await.network() {
             network.heal();
         }
-        Ok(seen)
+        Ok(outcome)
     }
 
     /// Of the answers to workers one in so many is lost with its connection.
@@ -53,30 +53,31 @@ impl Stage<'_> {
         &self,
         every: NonZeroU64,
         lasts: Duration,
-    ) -> Result<Seen, HarnessError> {
-        self.say(format_args!("lose each {every}th reply for {lasts:?}"));
-        let before = self.front.lost();
-        self.front.set_answers(FlowFault::LoseEvery(every));
-        let mut seen = Seen::Not("no reply was lost".to_owned());
-        for _ in 0..LONGER {
+    ) -> Result<StepOutcome, HarnessError> {
+        self.log(format_args!("lose each {every}th reply for {lasts:?}"));
+        let before = self.workload.lost_responses();
+        self.workload
+            .set_response_fault(FlowFault::LoseEvery(every));
+        let mut outcome = StepOutcome::NoEffect("no reply was lost".to_owned());
+        for _ in 0..PERIODS_MAX {
             sleep(lasts).await;
-            if before < self.front.lost() {
-                seen = Seen::Happened;
+            if before < self.workload.lost_responses() {
+                outcome = StepOutcome::Happened;
                 break;
             }
         }
-        self.front.set_answers(FlowFault::None);
-        Ok(seen)
+        self.workload.set_response_fault(FlowFault::None);
+        Ok(outcome)
     }
 }
 
 /// Those that there are when a fault begins.
-struct Nodes {
+struct Topology {
     ids: Vec<u64>,
     leader: Option<u64>,
 }
 
-impl Nodes {
+impl Topology {
     fn choose(&self, victim: Victim) -> u64 {
         let chosen = match (victim, self.leader) {
             (Victim::Leader, Some(leader)) => Some(leader),
@@ -91,49 +92,53 @@ impl Nodes {
     }
 
     /// This one first, and then the others by id.
-    fn from(&self, first: u64) -> Vec<u64> {
+    fn starting_with(&self, first: u64) -> Vec<u64> {
         let others = self.ids.iter().copied().filter(|id| *id != first);
         std::iter::once(first).chain(others).collect()
     }
 }
 
 /// Makes the links so, and says how.
-fn set(network: &Network, (scope, fault): (Scope, FlowFault), nodes: &Nodes) -> String {
+fn apply_fault(
+    network: &Network,
+    (scope, fault): (LinkScope, FlowFault),
+    nodes: &Topology,
+) -> String {
     match scope {
-        Scope::All => {
+        LinkScope::All => {
             network.set_all(fault);
             format!("all links {fault:?}")
         }
-        Scope::Of(victim) => {
+        LinkScope::Of(victim) => {
             let node = nodes.choose(victim);
             network.set_from(node, fault);
             network.set_to(node, fault);
             format!("links of node {node} {fault:?}")
         }
-        Scope::From(victim) => {
+        LinkScope::From(victim) => {
             let node = nodes.choose(victim);
             network.set_from(node, fault);
             format!("links from node {node} {fault:?}")
         }
-        Scope::To(victim) => {
+        LinkScope::To(victim) => {
             let node = nodes.choose(victim);
             network.set_to(node, fault);
             format!("links to node {node} {fault:?}")
         }
-        Scope::Minority(victim) => {
-            let all = nodes.from(nodes.choose(victim));
+        LinkScope::Minority(victim) => {
+            let all = nodes.starting_with(nodes.choose(victim));
             let (minority, others) = all.split_at(all.len().saturating_sub(1) / 2);
             network.split(&[minority, others]);
             format!("split {minority:?} from {others:?}")
         }
-        Scope::Beside(victim) => {
-            let all = nodes.from(nodes.choose(victim));
+        LinkScope::Bridge(victim) => {
+            let all = nodes.starting_with(nodes.choose(victim));
             let (bridge, others) = all.split_at(1);
             let (left, right) = others.split_at(others.len() / 2);
             network.split(&[&[bridge, left].concat(), &[bridge, right].concat()]);
             format!("{bridge:?} is the bridge between {left:?} and {right:?}")
         }
-        Scope::Across => {
+        LinkScope::Across => {
             let next = nodes.ids.iter().cycle().skip(1);
             let neighbours = nodes.ids.iter().zip(next);
             let pairs: Vec<[u64; 2]> = neighbours.map(|(one, other)| [*one, *other]).collect();
@@ -149,8 +154,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_victim_leads_or_does_not_and_somebody_is_always_chosen() {
-        let nodes = |leader| Nodes {
+    fn victim_selection_respects_role_and_always_picks_a_node() {
+        let nodes = |leader| Topology {
             ids: vec![1, 4, 7],
             leader,
         };
@@ -159,6 +164,6 @@ mod tests {
         let others = |number| nodes(Some(4)).choose(Victim::Other(number));
         assert_eq!([others(0), others(1), others(2)], [1, 7, 1]);
         assert_eq!(nodes(None).choose(Victim::Leader), 1);
-        assert_eq!(nodes(Some(4)).from(7), [7, 1, 4]);
+        assert_eq!(nodes(Some(4)).starting_with(7), [7, 1, 4]);
     }
 }

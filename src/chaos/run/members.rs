@@ -5,7 +5,7 @@ use std::cell::Cell;
 use tokio::time::{Instant, sleep};
 
 use super::schedule::Victim;
-use super::stage::{Claim, Held, LOOK_INTERVAL, PATIENCE, Seen, Stage};
+use super::stage::{Claim, ClaimGuard, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome};
 use crate::chaos::HarnessError;
 use crate::client::{Client, ClientError};
 use crate::wire::{MemberBody, MemberRole};
@@ -13,63 +13,63 @@ use crate::wire::{MemberBody, MemberRole};
 /// What a node says last that was removed.
 const REMOVED: &str = "was removed from its cluster";
 
-impl Stage<'_> {
+impl RunContext<'_> {
     /// Asks until it is done: whoever is needed may be gone for a while. What is not done in time is found.
-    async fn insist<T>(
+    async fn retry<T>(
         &self,
-        what: &str,
-        ask: impl AsyncFn(&Client) -> Result<T, ClientError>,
-    ) -> Result<Seen, HarnessError> {
-        let deadline = Instant::now() + PATIENCE;
+        description: &str,
+        request: impl AsyncFn(&Client) -> Result<T, ClientError>,
+    ) -> Result<StepOutcome, HarnessError> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             // The nodes that there are change meanwhile.
             let client = self.client().await?;
-            let Err(error) = ask(&client).await else {
-                return Ok(Seen::Happened);
+            let Err(error) = request(&client).await else {
+                return Ok(StepOutcome::Happened);
             };
             if deadline < Instant::now() {
-                let text = format!("{what} was not done in {PATIENCE:?}: {error}");
-                self.find("I10", text.clone());
-                return Ok(Seen::Not(text));
+                let text = format!("{description} was not done in {STEP_TIMEOUT:?}: {error}");
+                self.report_violation("I10", text.clone());
+                return Ok(StepOutcome::NoEffect(text));
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// One more node, with workers at it. It does not vote yet, and is not to be lost before it does: whoever waits for that
     /// would wait in vain.
-    async fn join(&self) -> Result<Option<Held<'_>>, HarnessError> {
-        let number = self.cluster.lock().await.begin_to_join()?;
-        let deadline = Instant::now() + PATIENCE;
+    async fn join(&self) -> Result<Option<ClaimGuard<'_>>, HarnessError> {
+        let number = self.cluster.lock().await.start_join()?;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         while Instant::now() < deadline {
             let mut cluster = self.cluster.lock().await;
-            if let Some(node) = cluster.joined(number).await? {
-                let held = self.hold(node, Claim::Shared);
+            if let Some(node) = cluster.poll_join(number).await? {
+                let held = self.claim_node(node, Claim::Shared);
                 let api = cluster.api_address(node);
                 drop(cluster);
-                self.count(|tally| tally.joined += 1);
+                self.update_tally(|tally| tally.joined += 1);
                 if let Some(api) = api {
-                    self.front.serve(node, api).await?;
+                    self.workload.add_node(node, api).await?;
                 }
                 return Ok(Some(held));
             }
             drop(cluster);
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
-        self.find(
+        self.report_violation(
             "I10",
-            format!("a new node was not admitted in {PATIENCE:?}"),
+            format!("a new node was not admitted in {STEP_TIMEOUT:?}"),
         );
         Ok(None)
     }
 
     /// A node that has ended for good leaves the harness as well.
     async fn forget(&self, node: u64) -> Result<(), HarnessError> {
-        self.front.leave(node);
+        self.workload.remove_node(node);
         let mut cluster = self.cluster.lock().await;
         cluster.kill(&[node]).await?;
         cluster.forget(node);
-        self.count(|tally| tally.left += 1);
+        self.update_tally(|tally| tally.left += 1);
         Ok(())
     }
 
@@ -78,9 +78,9 @@ impl Stage<'_> {
     pub(super) async fn replace(&self, old: u64) -> Result<(), HarnessError> {
         if let Some(held) = self.join().await? {
             let new = held.node;
-            self.say(format_args!("node {new} replaces node {old}"));
-            let what = format!("replacing node {old} by node {new}");
-            self.insist(&what, async |client| {
+            self.log(format_args!("node {new} replaces node {old}"));
+            let description = format!("replacing node {old} by node {new}");
+            self.retry(&description, async |client| {
                 client.members().replace(old, new).await
             })
             .await?;
@@ -89,28 +89,30 @@ impl Stage<'_> {
     }
 
     /// Waits until a node that was removed has ended for that.
-    async fn see_off(&self, node: u64) -> Result<(), HarnessError> {
-        match self.wait_until_ended(node, PATIENCE).await? {
+    async fn await_removed_exit(&self, node: u64) -> Result<(), HarnessError> {
+        match self.wait_for_exit(node, STEP_TIMEOUT).await? {
             Some((Some(1), line)) if line.contains(REMOVED) => {}
             Some((code, line)) => {
                 let text = format!("node {node}, which was removed, ended with {code:?}: {line}");
-                self.find("I12", text);
+                self.report_violation("I12", text);
             }
-            None => self.find("I12", format!("node {node} runs on though it was removed")),
+            None => {
+                self.report_violation("I12", format!("node {node} runs on though it was removed"))
+            }
         }
         self.forget(node).await
     }
 
-    pub(super) async fn member_add(&self) -> Result<Seen, HarnessError> {
-        let _changing = self.changing.lock().await;
+    pub(super) async fn member_add(&self) -> Result<StepOutcome, HarnessError> {
+        let _membership_guard = self.membership_lock.lock().await;
         if self.has_voters_to_spare().await? {
             self.remove(Victim::Other(0)).await?;
         }
         self.add().await
     }
 
-    pub(super) async fn member_remove(&self, victim: Victim) -> Result<Seen, HarnessError> {
-        let _changing = self.changing.lock().await;
+    pub(super) async fn member_remove(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
+        let _membership_guard = self.membership_lock.lock().await;
         if !self.has_voters_to_spare().await? {
             self.add().await?;
         }
@@ -122,62 +124,66 @@ impl Stage<'_> {
         let voters = Cell::new(0);
         let listed = async |client: &Client| {
             let members = client.members().list().await?;
-            let votes = |member: &&MemberBody| member.role != MemberRole::Learner;
-            voters.set(members.iter().filter(votes).count());
+            let is_voter = |member: &&MemberBody| member.role != MemberRole::Learner;
+            voters.set(members.iter().filter(is_voter).count());
             Ok(())
         };
-        self.insist("listing the members", listed).await?;
+        self.retry("listing the members", listed).await?;
         Ok(usize::try_from(self.plan.size.nodes()).is_ok_and(|planned| planned < voters.get()))
     }
 
-    async fn add(&self) -> Result<Seen, HarnessError> {
+    async fn add(&self) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.join().await? else {
-            return Ok(Seen::Not("no node could join".to_owned()));
+            return Ok(StepOutcome::NoEffect("no node could join".to_owned()));
         };
         let node = held.node;
-        self.say(format_args!("node {node} joined, and is to vote"));
-        let what = format!("promoting node {node}");
+        self.log(format_args!("node {node} joined, and is to vote"));
+        let description = format!("promoting node {node}");
         let promoted = async |client: &Client| client.members().promote(node).await;
-        self.insist(&what, promoted).await
+        self.retry(&description, promoted).await
     }
 
-    async fn remove(&self, victim: Victim) -> Result<Seen, HarnessError> {
-        let Some(held) = self.take(victim, Claim::Alone).await else {
-            return Ok(Seen::Not("no node was free to be removed".to_owned()));
+    async fn remove(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
+        let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
+            return Ok(StepOutcome::NoEffect(
+                "no node was free to be removed".to_owned(),
+            ));
         };
         let node = held.node;
-        self.say(format_args!("remove node {node}"));
-        let what = format!("removing node {node}");
+        self.log(format_args!("remove node {node}"));
+        let description = format!("removing node {node}");
         let removed = async |client: &Client| client.members().remove(node).await;
-        let seen = self.insist(&what, removed).await?;
-        if seen == Seen::Happened {
-            self.see_off(node).await?;
+        let outcome = self.retry(&description, removed).await?;
+        if outcome == StepOutcome::Happened {
+            self.await_removed_exit(node).await?;
         }
-        Ok(seen)
+        Ok(outcome)
     }
 
-    pub(super) async fn member_replace(&self, victim: Victim) -> Result<Seen, HarnessError> {
-        let _changing = self.changing.lock().await;
-        let Some(held) = self.take(victim, Claim::Alone).await else {
-            return Ok(Seen::Not("no node was free to be replaced".to_owned()));
+    pub(super) async fn member_replace(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
+        let _membership_guard = self.membership_lock.lock().await;
+        let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
+            return Ok(StepOutcome::NoEffect(
+                "no node was free to be replaced".to_owned(),
+            ));
         };
         let Some(joined) = self.join().await? else {
-            return Ok(Seen::Not("no node could join".to_owned()));
+            return Ok(StepOutcome::NoEffect("no node could join".to_owned()));
         };
         let (old, new) = (held.node, joined.node);
-        self.say(format_args!("node {new} replaces node {old}, which runs"));
-        let what = format!("replacing node {old} by node {new}");
+        self.log(format_args!("node {new} replaces node {old}, which runs"));
+        let description = format!("replacing node {old} by node {new}");
         let replaced = async |client: &Client| client.members().replace(old, new).await;
-        let seen = self.insist(&what, replaced).await?;
-        if seen == Seen::Happened {
-            self.see_off(old).await?;
+        let outcome = self.retry(&description, replaced).await?;
+        if outcome == StepOutcome::Happened {
+            self.await_removed_exit(old).await?;
         }
-        Ok(seen)
+        Ok(outcome)
     }
 
-    pub(super) async fn move_leader(&self) -> Result<Seen, HarnessError> {
-        self.say("move leadership");
+    pub(super) async fn move_leader(&self) -> Result<StepOutcome, HarnessError> {
+        self.log("move leadership");
         let moved = async |client: &Client| client.transfer_leader(None).await;
-        self.insist("moving leadership", moved).await
+        self.retry("moving leadership", moved).await
     }
 }

@@ -26,18 +26,18 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
 
-use self::disks::Disks;
-use self::front::Front;
-use self::place::run_at;
-use self::recording::{Played, Recorded, Users, record};
-use self::stage::Stage;
-use self::summary::About;
+use self::disks::FaultLibraries;
+use self::front::Workload;
+use self::place::run_in_directory;
+use self::recording::{Observations, RunRecord, SequenceUse, record};
+use self::stage::RunContext;
+use self::summary::RunMetadata;
 use super::HarnessError;
 use super::cluster::{ClusterSize, LocalCluster};
 use super::node::Program;
 use super::recorder::Progress;
 use super::signals::interrupted;
-use super::summary::Ended;
+use super::summary::RunResult;
 use super::worker::Worker;
 use crate::client::Client;
 use crate::history::Line;
@@ -45,9 +45,9 @@ use crate::sequence::SequenceName;
 use crate::wire::CreateBody;
 
 pub(crate) use kind::{Kind, Need};
-pub(crate) use place::Place;
+pub(crate) use place::RunPaths;
 pub(crate) use schedule::Schedule;
-pub(crate) use summary::{ChaosSummary, LeftOut};
+pub(crate) use summary::{ChaosSummary, SkippedKind};
 pub(crate) use target::{TargetPlan, run_target};
 
 /// Sequences that are leased from: their names, and where they start.
@@ -56,8 +56,8 @@ const SEQUENCES: [(&str, u64); 3] = [("chaos-a", 1), ("chaos-b", 1_000), (CACHED
 const CACHED: &str = "chaos-cached";
 const CACHE: u64 = 500;
 /// A first start forms the cluster.
-const READY_WITHIN: Duration = Duration::from_secs(30);
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// What the nodes log where nobody says otherwise, as without a run.
 const LOG_FILTER: &str = "info,openraft=error,sled=error";
@@ -72,18 +72,18 @@ pub(crate) struct ChaosPlan {
     /// What goes wrong when.
     pub(crate) schedule: Schedule,
     /// What could not be chosen here.
-    pub(crate) left_out: Vec<LeftOut>,
+    pub(crate) left_out: Vec<SkippedKind>,
     /// Where all that it writes is.
-    pub(crate) place: Place,
+    pub(crate) paths: RunPaths,
     /// A fault of the harness.
-    pub(crate) plant: ChaosPlant,
+    pub(crate) injection: ChaosInjection,
     /// The command that does it again.
     pub(crate) repeat: String,
 }
 
 /// A fault that is planted into the harness, to see that it can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ChaosPlant {
+pub(crate) enum ChaosInjection {
     /// None.
     Nothing,
     /// No fault of the schedule is carried out.
@@ -93,29 +93,30 @@ pub(crate) enum ChaosPlant {
 }
 
 /// Runs the plan to its verdict. `tell` is given a line about each thing that happens.
-pub(crate) async fn run_chaos(plan: &ChaosPlan, tell: &dyn Fn(String)) -> Ended<ChaosSummary> {
+pub(crate) async fn run_chaos(plan: &ChaosPlan, log: &dyn Fn(String)) -> RunResult<ChaosSummary> {
     let started = Instant::now();
-    let (recorded, kept) = run_at(&plan.place, async |path| run_in(plan, path, tell).await).await;
-    let about = About {
+    let (recorded, kept) =
+        run_in_directory(&plan.paths, async |path| run_in(plan, path, log).await).await;
+    let metadata = RunMetadata {
         seed: Some(plan.schedule.seed),
         repeat: plan.repeat.clone(),
         left_out: plan.left_out.clone(),
         kept,
     };
-    about.ended(recorded, started)
+    metadata.into_result(recorded, started)
 }
 
-async fn run_in(plan: &ChaosPlan, directory: &Path, tell: &dyn Fn(String)) -> Recorded {
-    record(&plan.place.history(directory), async |progress, lines| {
-        let playing = async {
-            match prepare((plan, tell), directory, lines).await {
-                Ok((stage, failed)) => stage.run((progress, failed), lines).await,
-                Err(error) => Played::failed(error),
+async fn run_in(plan: &ChaosPlan, directory: &Path, log: &dyn Fn(String)) -> RunRecord {
+    record(&plan.paths.history(directory), async |progress, lines| {
+        let execution = async {
+            match prepare((plan, log), directory, lines).await {
+                Ok((context, failed)) => context.run((progress, failed), lines).await,
+                Err(error) => Observations::failed(error),
             }
         };
         tokio::select! {
-            played = Box::pin(playing) => played,
-            () = interrupted() => Played::failed(HarnessError::Interrupted),
+            result = Box::pin(execution) => result,
+            () = interrupted() => Observations::failed(HarnessError::Interrupted),
         }
     })
     .await
@@ -123,12 +124,12 @@ async fn run_in(plan: &ChaosPlan, directory: &Path, tell: &dyn Fn(String)) -> Re
 
 /// A cluster that serves, with workers at all nodes, and what makes one of them end the run.
 async fn prepare<'a>(
-    (plan, tell): (&'a ChaosPlan, &'a dyn Fn(String)),
+    (plan, log): (&'a ChaosPlan, &'a dyn Fn(String)),
     directory: &Path,
     lines: &mpsc::Sender<Line>,
-) -> Result<(Stage<'a>, mpsc::Receiver<HarnessError>), HarnessError> {
-    let disks = Disks::prepare(directory, &plan.schedule.kinds)?;
-    let program = Program::this()?;
+) -> Result<(RunContext<'a>, mpsc::Receiver<HarnessError>), HarnessError> {
+    let disks = FaultLibraries::prepare(directory, &plan.schedule.kinds)?;
+    let program = Program::current()?;
     let mut cluster = LocalCluster::create_with_network(directory, plan.size, program).await?;
     let libraries = disks.clone();
     let filter = std::env::var("HIGHWATER_LOG").unwrap_or_else(|_unset| LOG_FILTER.to_owned());
@@ -139,24 +140,27 @@ async fn prepare<'a>(
         environment
     });
     let nodes = plan.size.nodes();
-    tell(format!("starting {nodes} nodes in {}", directory.display()));
+    log(format!("starting {nodes} nodes in {}", directory.display()));
     cluster.start_all()?;
-    cluster.all_ready(READY_WITHIN).await?;
+    cluster.all_ready(READY_TIMEOUT).await?;
     let sequences = create_sequences(&cluster).await?;
-    read_first(&cluster.urls(), &sequences, lines).await?;
-    let (front, failed) = Front::new(&sequences, lines);
+    record_initial_reads(&cluster.urls(), &sequences, lines).await?;
+    let (workload, failed) = Workload::new(&sequences, lines);
     for node in cluster.ids() {
         if let Some(api) = cluster.api_address(node) {
-            front.serve(node, api).await?;
+            workload.add_node(node, api).await?;
         }
     }
-    Ok((Stage::new((plan, tell), cluster, front, disks), failed))
+    Ok((
+        RunContext::new((plan, log), cluster, workload, disks),
+        failed,
+    ))
 }
 
 async fn create_sequences(cluster: &LocalCluster) -> Result<Vec<SequenceName>, HarnessError> {
     let client = Client::builder()
         .nodes(cluster.urls())
-        .deadline(READY_WITHIN)
+        .deadline(READY_TIMEOUT)
         .build()?;
     let mut names = Vec::new();
     for (name, start) in SEQUENCES {
@@ -176,7 +180,7 @@ async fn create_sequences(cluster: &LocalCluster) -> Result<Vec<SequenceName>, H
 }
 
 /// Records that nothing is granted yet, and with what grants begin.
-async fn read_first(
+async fn record_initial_reads(
     urls: &[String],
     sequences: &[SequenceName],
     lines: &mpsc::Sender<Line>,
@@ -190,51 +194,51 @@ async fn read_first(
     Ok(())
 }
 
-impl Stage<'_> {
+impl RunContext<'_> {
     /// Plays the schedule, heals, and ends.
     async fn run(
         self,
         (progress, mut failed): (&Progress, mpsc::Receiver<HarnessError>),
         lines: &mpsc::Sender<Line>,
-    ) -> Played {
-        let played = async {
-            self.play().await?;
-            self.heal(lines).await
+    ) -> Observations {
+        let result = async {
+            self.run_lanes().await?;
+            self.check_recovery(lines).await
         };
         let outcome = tokio::select! {
-            played = Box::pin(played) => played,
+            result = Box::pin(result) => result,
             // These only end by what ends the run.
-            Err(error) = self.watch() => Err(error),
+            Err(error) = self.restart_crashed_nodes() => Err(error),
             Some(error) = failed.recv() => Err(error),
-            () = self.tell_progress(progress) => Err(HarnessError::Interrupted),
+            () = self.report_progress(progress) => Err(HarnessError::Interrupted),
         };
-        let stopped = self.cluster.lock().await.stop_all(STOP_WITHIN).await;
+        let stopped = self.cluster.lock().await.stop_all(STOP_TIMEOUT).await;
         let missing = self.missing();
-        let (healed, failure) = match (outcome, stopped) {
+        let (recovery, failure) = match (outcome, stopped) {
             (Err(error), _) => (None, Some(error)),
-            (Ok(healed), Err(error)) => (Some(healed), Some(error)),
-            (Ok(healed), Ok(())) if missing.is_empty() => (Some(healed), None),
-            (Ok(healed), Ok(())) => {
+            (Ok(recovery), Err(error)) => (Some(recovery), Some(error)),
+            (Ok(recovery), Ok(())) if missing.is_empty() => (Some(recovery), None),
+            (Ok(recovery), Ok(())) => {
                 let kinds = missing.iter().map(|kind| kind.name()).collect();
-                (Some(healed), Some(HarnessError::NeverHappened { kinds }))
+                (Some(recovery), Some(HarnessError::NeverHappened { kinds }))
             }
         };
-        Played {
+        Observations {
             coverage: self.coverage.into_inner(),
             tally: self.tally.into_inner(),
             findings: self.findings.into_inner(),
-            healed,
+            recovery,
             failure,
-            users: Users::OwnOnly,
+            sequence_use: SequenceUse::Exclusive,
         }
     }
 
-    async fn tell_progress(&self, progress: &Progress) {
+    async fn report_progress(&self, progress: &Progress) {
         let mut ticks = interval(PROGRESS_INTERVAL);
         loop {
             ticks.tick().await;
             let (grants, unknown) = (progress.grants(), progress.unknown());
-            self.say(format_args!("{grants} grants, {unknown} unknown"));
+            self.log(format_args!("{grants} grants, {unknown} unknown"));
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::chaos::flow::FlowFault;
 /// Between two faults of a lane, so that grants go on now and then.
 const PAUSE_MS: RangeInclusive<u64> = 200..=1_000;
 /// From well below an election time-out to many of them; as all times, for a run of a minute.
-const LASTS_MS: RangeInclusive<u64> = 200..=2_500;
+const DURATION_MS: RangeInclusive<u64> = 200..=2_500;
 /// A node stands still for so long at least, and for at most half a minute or this part of the run.
 const STOP_MS_MIN: u64 = 100;
 const STOP_MS_MAX: u64 = 30_000;
@@ -34,7 +34,7 @@ const LOSE_EVERY: RangeInclusive<u64> = 2..=50;
 /// A call of the disk within the first few groups.
 const CALL_NUMBER: RangeInclusive<u32> = 1..=8;
 /// For how much of its times a run of a minute is taken: shorter ones have shorter faults, within bounds.
-const PACE: RangeInclusive<f64> = 0.4..=2.0;
+const TIME_SCALE: RangeInclusive<f64> = 0.4..=2.0;
 
 /// Which node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) enum Victim {
 
 /// Which links between nodes, both directions of each unless said.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub(crate) enum LinkScope {
     /// All.
     All,
     /// Those of one node.
@@ -59,14 +59,14 @@ pub(crate) enum Scope {
     /// Those between a minority, with this node in it, and the others.
     Minority(Victim),
     /// Those between two sides that both have this node.
-    Beside(Victim),
+    Bridge(Victim),
     /// Those between nodes that are no neighbours in a ring.
     Across,
 }
 
 /// How a directory is harmed while its node is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Harm {
+pub(crate) enum Damage {
     /// Nothing is left.
     Wiped,
     /// Some bits are others, which this chooses.
@@ -77,7 +77,7 @@ pub(crate) enum Harm {
 
 /// What becomes of a node that was refused for its old directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WayOut {
+pub(crate) enum StaleRecovery {
     /// Its directory is put back.
     PutBack,
     /// It is replaced by a new node.
@@ -92,9 +92,9 @@ pub(crate) enum Fault {
     Terminate(Victim),
     FailingSync(Victim, &'static str, u32),
     FullDisk(Victim),
-    OldDirectory(Victim, WayOut),
-    Harm(Victim, Harm),
-    Links(Scope, FlowFault),
+    OldDirectory(Victim, StaleRecovery),
+    Damage(Victim, Damage),
+    Links(LinkScope, FlowFault),
     LostReplies(NonZeroU64),
     Stop(Victim),
     SlowSync(Victim, u32),
@@ -131,12 +131,12 @@ impl Schedule {
     pub(crate) fn lane(&self, lane: Lane) -> Steps {
         let kinds = self.kinds.iter().copied();
         let seed = self.seed.wrapping_mul(8).wrapping_add(lane as u64);
-        let pace = self.duration.as_secs_f64() / 60.0;
+        let time_scale = self.duration.as_secs_f64() / 60.0;
         Steps {
-            chance: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             kinds: kinds.filter(|kind| kind.lane() == lane).collect(),
             round: Vec::new(),
-            pace: pace.clamp(*PACE.start(), *PACE.end()),
+            time_scale: time_scale.clamp(*TIME_SCALE.start(), *TIME_SCALE.end()),
             stop_max: (self.duration / STOP_PART).min(Duration::from_millis(STOP_MS_MAX)),
         }
     }
@@ -145,11 +145,11 @@ impl Schedule {
 /// The steps of one lane.
 #[derive(Debug, Clone)]
 pub(crate) struct Steps {
-    chance: StdRng,
+    rng: StdRng,
     kinds: Vec<Kind>,
     /// What is left of this round.
     round: Vec<Kind>,
-    pace: f64,
+    time_scale: f64,
     stop_max: Duration,
 }
 
@@ -159,12 +159,12 @@ impl Iterator for Steps {
     fn next(&mut self) -> Option<Step> {
         if self.round.is_empty() {
             self.round.clone_from(&self.kinds);
-            self.round.shuffle(&mut self.chance);
+            self.round.shuffle(&mut self.rng);
         }
         let kind = self.round.pop()?;
         Some(Step {
             kind,
-            pause: self.millis(PAUSE_MS).mul_f64(self.pace),
+            pause: self.millis(PAUSE_MS).mul_f64(self.time_scale),
             fault: self.fault(kind),
             lasts: self.lasts(kind),
         })
@@ -173,7 +173,7 @@ impl Iterator for Steps {
 
 impl Steps {
     fn fault(&mut self, kind: Kind) -> Fault {
-        let other = Victim::Other(self.chance.random());
+        let other = Victim::Other(self.rng.random());
         let victim = self.one_of(&[Victim::Leader, other]);
         match kind {
             Kind::Kill => Fault::Kill(other),
@@ -182,18 +182,18 @@ impl Steps {
             Kind::Terminate => Fault::Terminate(victim),
             Kind::FailingSync => {
                 let call = self.one_of(&["pwrite", "fdatasync"]);
-                Fault::FailingSync(victim, call, self.chance.random_range(CALL_NUMBER))
+                Fault::FailingSync(victim, call, self.rng.random_range(CALL_NUMBER))
             }
             Kind::FullDisk => Fault::FullDisk(victim),
             Kind::OldDirectory => {
-                let way_out = self.one_of(&[WayOut::PutBack, WayOut::Replaced]);
-                Fault::OldDirectory(victim, way_out)
+                let recovery = self.one_of(&[StaleRecovery::PutBack, StaleRecovery::Replaced]);
+                Fault::OldDirectory(victim, recovery)
             }
-            Kind::WipedDirectory => Fault::Harm(victim, Harm::Wiped),
-            Kind::FlippedBits => Fault::Harm(victim, Harm::FlippedBits(self.chance.random())),
-            Kind::TornTail => Fault::Harm(victim, Harm::TornTail(self.chance.random())),
+            Kind::WipedDirectory => Fault::Damage(victim, Damage::Wiped),
+            Kind::FlippedBits => Fault::Damage(victim, Damage::FlippedBits(self.rng.random())),
+            Kind::TornTail => Fault::Damage(victim, Damage::TornTail(self.rng.random())),
             Kind::Stop => Fault::Stop(victim),
-            Kind::SlowSync => Fault::SlowSync(victim, self.chance.random_range(SLOW_MS)),
+            Kind::SlowSync => Fault::SlowSync(victim, self.rng.random_range(SLOW_MS)),
             Kind::HungSync => Fault::HungSync(victim),
             Kind::Clock => Fault::Clock(victim, self.one_of(&[3_600, -3_600])),
             Kind::MemberAdd => Fault::MemberAdd,
@@ -207,21 +207,21 @@ impl Steps {
     }
 
     fn links(&mut self, kind: Kind, victim: Victim) -> Fault {
-        let direction = self.one_of(&[Scope::From(victim), Scope::To(victim)]);
-        let any = self.one_of(&[Scope::All, Scope::Of(victim), direction]);
-        let late = Duration::from_millis(self.chance.random_range(DELAY_MS));
+        let direction = self.one_of(&[LinkScope::From(victim), LinkScope::To(victim)]);
+        let any = self.one_of(&[LinkScope::All, LinkScope::Of(victim), direction]);
+        let delay = Duration::from_millis(self.rng.random_range(DELAY_MS));
         let bytes_per_second = self.number(BYTES_PER_SECOND);
         let (scope, fault) = match kind {
-            Kind::Isolate => (Scope::Of(victim), FlowFault::Hold),
-            Kind::Split => (Scope::Minority(victim), FlowFault::Hold),
+            Kind::Isolate => (LinkScope::Of(victim), FlowFault::Hold),
+            Kind::Split => (LinkScope::Minority(victim), FlowFault::Hold),
             Kind::OneWay => (direction, FlowFault::Hold),
-            Kind::Bridge => (Scope::Beside(victim), FlowFault::Hold),
-            Kind::Ring => (Scope::Across, FlowFault::Hold),
-            Kind::Delay => (any, FlowFault::Delay(late)),
+            Kind::Bridge => (LinkScope::Bridge(victim), FlowFault::Hold),
+            Kind::Ring => (LinkScope::Across, FlowFault::Hold),
+            Kind::Delay => (any, FlowFault::Delay(delay)),
             Kind::Throttle => (any, FlowFault::Throttle { bytes_per_second }),
             Kind::HalfClose => (any, FlowFault::HalfClose),
             Kind::Cut => (any, FlowFault::Cut),
-            _ => (Scope::All, FlowFault::Hold),
+            _ => (LinkScope::All, FlowFault::Hold),
         };
         Fault::Links(scope, fault)
     }
@@ -233,16 +233,16 @@ impl Steps {
                 self.millis(STOP_MS_MIN..=max.max(STOP_MS_MIN))
             }
             Kind::HungSync => self.millis(HANG_MS),
-            _ => self.millis(LASTS_MS).mul_f64(self.pace),
+            _ => self.millis(DURATION_MS).mul_f64(self.time_scale),
         }
     }
 
     fn millis(&mut self, range: RangeInclusive<u64>) -> Duration {
-        Duration::from_millis(self.chance.random_range(range))
+        Duration::from_millis(self.rng.random_range(range))
     }
 
     fn number(&mut self, range: RangeInclusive<u64>) -> NonZeroU64 {
-        NonZeroU64::new(self.chance.random_range(range)).unwrap_or(NonZeroU64::MIN)
+        NonZeroU64::new(self.rng.random_range(range)).unwrap_or(NonZeroU64::MIN)
     }
 
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -250,7 +250,7 @@ impl Steps {
             clippy::expect_used,
             reason = "each caller has a list that is not empty"
         )]
-        let chosen = choices.choose(&mut self.chance).expect("a choice");
+        let chosen = choices.choose(&mut self.rng).expect("a choice");
         *chosen
     }
 }
@@ -273,20 +273,20 @@ mod tests {
         }
     }
 
-    fn steps(seed: u64, many: usize) -> Vec<Step> {
+    fn steps(seed: u64, count: usize) -> Vec<Step> {
         let schedule = schedule(seed);
-        let lanes = Lane::ALL.map(|lane| schedule.lane(lane).take(many));
+        let lanes = Lane::ALL.map(|lane| schedule.lane(lane).take(count));
         lanes.into_iter().flatten().collect()
     }
 
     #[test]
-    fn one_seed_gives_the_same_steps_and_another_gives_others() {
+    fn steps_are_determined_by_seed() {
         assert_eq!(steps(7, 50), steps(7, 50));
         assert_ne!(steps(7, 50), steps(8, 50));
     }
 
     #[test]
-    fn each_round_has_every_kind_of_its_lane_once() {
+    fn each_round_contains_every_kind_once() {
         for lane in Lane::ALL {
             let all = Kind::ALL.iter().copied();
             let kinds: Vec<Kind> = all.filter(|kind| kind.lane() == lane).collect();
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lane_of_which_nothing_was_chosen_has_no_step() {
+    fn lane_without_selected_kinds_is_empty() {
         let mut schedule = schedule(1);
         schedule.kinds = vec![Kind::Kill];
 
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shape_of_fault_comes_up_and_none_lasts_too_long() {
+    fn link_faults_vary_and_durations_are_bounded() {
         let steps = steps(1, 3_000);
 
         let faults: Vec<String> = steps

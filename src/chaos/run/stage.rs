@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 
 use super::ChaosPlan;
 use super::coverage::{Coverage, Tally};
-use super::disks::Disks;
-use super::front::Front;
+use super::disks::FaultLibraries;
+use super::front::Workload;
 use super::kind::Kind;
 use super::schedule::Victim;
 use crate::chaos::HarnessError;
@@ -24,15 +24,15 @@ use crate::chaos::cluster::LocalCluster;
 use crate::client::Client;
 
 /// How often a condition is looked at again.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a step waits for a leader before it goes on without.
-const LEADER_WITHIN: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a step waits for a leader that it needs, or for a node that no other step has taken.
-const FREE_WITHIN: Duration = Duration::from_secs(60);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long one call of an operator takes before it is made again.
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 /// Whatever has to come about meanwhile comes about by then, also with a few elections, partitions and starts between.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Something that must not be: a promise was broken, which the history need not show.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,11 +57,11 @@ impl fmt::Display for Finding {
 
 /// What came of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum StepOutcome {
     /// It was seen to happen.
     Happened,
     /// It was not, for this reason.
-    Not(String),
+    NoEffect(String),
 }
 
 /// How much of a node a step takes.
@@ -70,34 +70,34 @@ pub(super) enum Claim {
     /// Whoever kills it meanwhile does no harm to the step.
     Shared,
     /// All of it: it may end, and nobody else touches it.
-    Alone,
+    Exclusive,
 }
 
-pub(super) struct Stage<'a> {
+pub(super) struct RunContext<'a> {
     pub(super) plan: &'a ChaosPlan,
-    pub(super) tell: &'a dyn Fn(String),
+    pub(super) log_sink: &'a dyn Fn(String),
     pub(super) started: Instant,
     pub(super) cluster: Mutex<LocalCluster>,
-    pub(super) front: Front,
-    pub(super) disks: Disks,
+    pub(super) workload: Workload,
+    pub(super) disks: FaultLibraries,
     pub(super) coverage: RefCell<Coverage>,
     pub(super) tally: RefCell<Tally>,
     pub(super) findings: RefCell<Vec<Finding>>,
     /// Held for reading while a step goes on. Who holds it for writing is alone with the cluster.
-    pub(super) quiet: RwLock<()>,
+    pub(super) step_lock: RwLock<()>,
     /// Held by whoever changes the members: what it counts stays so.
-    pub(super) changing: Mutex<()>,
+    pub(super) membership_lock: Mutex<()>,
     claims: RefCell<Vec<(u64, Claim)>>,
 }
 
 /// A node that a step has taken. Given back when it is dropped.
-pub(super) struct Held<'a> {
+pub(super) struct ClaimGuard<'a> {
     claims: &'a RefCell<Vec<(u64, Claim)>>,
     pub(super) node: u64,
     claim: Claim,
 }
 
-impl Drop for Held<'_> {
+impl Drop for ClaimGuard<'_> {
     fn drop(&mut self) {
         let mut claims = self.claims.borrow_mut();
         let own = (self.node, self.claim);
@@ -107,41 +107,41 @@ impl Drop for Held<'_> {
     }
 }
 
-impl<'a> Stage<'a> {
+impl<'a> RunContext<'a> {
     pub(super) fn new(
-        (plan, tell): (&'a ChaosPlan, &'a dyn Fn(String)),
+        (plan, log_sink): (&'a ChaosPlan, &'a dyn Fn(String)),
         cluster: LocalCluster,
-        front: Front,
-        disks: Disks,
+        workload: Workload,
+        disks: FaultLibraries,
     ) -> Self {
         Self {
             plan,
-            tell,
+            log_sink,
             started: Instant::now(),
             cluster: Mutex::new(cluster),
-            front,
+            workload,
             disks,
             coverage: RefCell::new(Coverage::of(&plan.schedule.kinds)),
             tally: RefCell::default(),
             findings: RefCell::default(),
-            quiet: RwLock::new(()),
-            changing: Mutex::new(()),
+            step_lock: RwLock::new(()),
+            membership_lock: Mutex::new(()),
             claims: RefCell::default(),
         }
     }
 
-    pub(super) fn say(&self, text: impl fmt::Display) {
+    pub(super) fn log(&self, text: impl fmt::Display) {
         let seconds = self.started.elapsed().as_secs_f64();
-        (self.tell)(format!("{seconds:6.1} s  {text}"));
+        (self.log_sink)(format!("{seconds:6.1} s  {text}"));
     }
 
-    pub(super) fn find(&self, invariant: &'static str, text: String) {
+    pub(super) fn report_violation(&self, invariant: &'static str, text: String) {
         let finding = Finding::new(invariant, text);
-        self.say(format_args!("FOUND {finding}"));
+        self.log(format_args!("FOUND {finding}"));
         self.findings.borrow_mut().push(finding);
     }
 
-    pub(super) fn count(&self, count: impl FnOnce(&mut Tally)) {
+    pub(super) fn update_tally(&self, count: impl FnOnce(&mut Tally)) {
         count(&mut self.tally.borrow_mut());
     }
 
@@ -156,38 +156,42 @@ impl<'a> Stage<'a> {
     }
 
     pub(super) async fn leader(&self) -> Option<u64> {
-        let survey = self.cluster.lock().await.survey();
-        let deadline = Instant::now() + LEADER_WITHIN;
+        let status_client = self.cluster.lock().await.status_client();
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            if let Some(leader) = survey.leader().await {
+            if let Some(leader) = status_client.leader().await {
                 return Some(leader);
             }
             if deadline < Instant::now() {
                 return None;
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Takes the victim, as soon as it is free for that.
-    pub(super) async fn take(&self, victim: Victim, claim: Claim) -> Option<Held<'_>> {
-        self.take_where(victim, claim, |claims| claims.is_empty())
+    pub(super) async fn claim_victim(
+        &self,
+        victim: Victim,
+        claim: Claim,
+    ) -> Option<ClaimGuard<'_>> {
+        self.claim_where(victim, claim, |claims| claims.is_empty())
             .await
     }
 
     /// The same of one that may be killed, whatever else goes on with it.
-    pub(super) async fn take_to_kill(&self, victim: Victim) -> Option<Held<'_>> {
-        let free = |claims: &[Claim]| !claims.contains(&Claim::Alone);
-        self.take_where(victim, Claim::Alone, free).await
+    pub(super) async fn claim_for_kill(&self, victim: Victim) -> Option<ClaimGuard<'_>> {
+        let free = |claims: &[Claim]| !claims.contains(&Claim::Exclusive);
+        self.claim_where(victim, Claim::Exclusive, free).await
     }
 
-    async fn take_where(
+    async fn claim_where(
         &self,
         victim: Victim,
         claim: Claim,
         free: impl Fn(&[Claim]) -> bool,
-    ) -> Option<Held<'_>> {
-        let deadline = Instant::now() + FREE_WITHIN;
+    ) -> Option<ClaimGuard<'_>> {
+        let deadline = Instant::now() + CLAIM_TIMEOUT;
         loop {
             let leader = self.leader().await;
             let running = self.cluster.lock().await.running();
@@ -207,19 +211,19 @@ impl<'a> Stage<'a> {
                 }
             };
             if let Some(node) = chosen {
-                return Some(self.hold(node, claim));
+                return Some(self.claim_node(node, claim));
             }
             if deadline < Instant::now() {
                 return None;
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Takes this node.
-    pub(super) fn hold(&self, node: u64, claim: Claim) -> Held<'_> {
+    pub(super) fn claim_node(&self, node: u64, claim: Claim) -> ClaimGuard<'_> {
         self.claims.borrow_mut().push((node, claim));
-        Held {
+        ClaimGuard {
             claims: &self.claims,
             node,
             claim,
@@ -227,24 +231,26 @@ impl<'a> Stage<'a> {
     }
 
     /// Which nodes may end without having to say why.
-    fn held_alone(&self) -> BTreeSet<u64> {
+    fn exclusively_claimed(&self) -> BTreeSet<u64> {
         let claims = self.claims.borrow();
-        let alone = claims.iter().filter(|(_, claim)| *claim == Claim::Alone);
-        alone.map(|(node, _)| *node).collect()
+        let exclusive = claims
+            .iter()
+            .filter(|(_, claim)| *claim == Claim::Exclusive);
+        exclusive.map(|(node, _)| *node).collect()
     }
 
     /// Looks for nodes that end though nobody did anything to them, and starts them again.
-    pub(super) async fn watch(&self) -> Result<(), HarnessError> {
+    pub(super) async fn restart_crashed_nodes(&self) -> Result<(), HarnessError> {
         loop {
             let mut cluster = self.cluster.lock().await;
-            let held = self.held_alone();
+            let held = self.exclusively_claimed();
             for node in cluster
                 .ids()
                 .into_iter()
                 .filter(|node| !held.contains(node))
             {
-                if let Some((status, line)) = cluster.ended(node)? {
-                    self.find(
+                if let Some((status, line)) = cluster.poll_exit(node)? {
+                    self.report_violation(
                         "I10",
                         format!("node {node} ended by itself ({status}): {line}"),
                     );
@@ -252,25 +258,25 @@ impl<'a> Stage<'a> {
                 }
             }
             drop(cluster);
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until a node has ended, and tells how: its exit code, and the last line of its log.
-    pub(super) async fn wait_until_ended(
+    pub(super) async fn wait_for_exit(
         &self,
         node: u64,
         within: Duration,
     ) -> Result<Option<(Option<i32>, String)>, HarnessError> {
         let deadline = Instant::now() + within;
         loop {
-            if let Some((status, line)) = self.cluster.lock().await.ended(node)? {
+            if let Some((status, line)) = self.cluster.lock().await.poll_exit(node)? {
                 return Ok(Some((status.code(), line)));
             }
             if deadline < Instant::now() {
                 return Ok(None);
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::coverage::{Covered, Tally};
+use super::coverage::{KindCoverage, Tally};
 use super::kind::Kind;
-use super::recording::Recorded;
-use crate::chaos::summary::{Ended, RunVerdict};
+use super::recording::RunRecord;
+use crate::chaos::summary::{RunResult, RunVerdict};
 use crate::history::{Report, Verdict};
 
 /// A kind that could not be had here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) struct LeftOut {
+pub(crate) struct SkippedKind {
     /// What.
     pub(crate) kind: Kind,
     /// Why.
@@ -44,9 +44,9 @@ pub(crate) struct ChaosSummary {
     #[serde(flatten)]
     pub(crate) tally: Tally,
     /// Each chosen kind of fault.
-    pub(crate) faults: Vec<Covered>,
+    pub(crate) faults: Vec<KindCoverage>,
     /// Kinds that could not be had here.
-    pub(crate) left_out: Vec<LeftOut>,
+    pub(crate) left_out: Vec<SkippedKind>,
     /// Broken promises that the history does not show.
     pub(crate) findings: Vec<String>,
     /// From the end of all faults until all was well.
@@ -56,18 +56,22 @@ pub(crate) struct ChaosSummary {
 }
 
 /// What is known of a run beside what it saw.
-pub(super) struct About {
+pub(super) struct RunMetadata {
     pub(super) seed: Option<u64>,
     pub(super) repeat: String,
-    pub(super) left_out: Vec<LeftOut>,
+    pub(super) left_out: Vec<SkippedKind>,
     pub(super) kept: Option<PathBuf>,
 }
 
-impl About {
+impl RunMetadata {
     /// What a run comes to that began then.
-    pub(super) fn ended(self, recorded: Recorded, started: Instant) -> Ended<ChaosSummary> {
+    pub(super) fn into_result(
+        self,
+        recorded: RunRecord,
+        started: Instant,
+    ) -> RunResult<ChaosSummary> {
         let verdict = verdict(&recorded);
-        let (report, played) = recorded;
+        let (report, observations) = recorded;
         let count = |of: fn(&Report) -> u64| report.as_ref().map_or(0, of);
         let seconds = |time: Duration| (time.as_secs_f64() * 10.0).round() / 10.0;
         let summary = ChaosSummary {
@@ -79,27 +83,33 @@ impl About {
             overlaps: count(|report| report.overlaps),
             order_violations: count(|report| report.order_violations),
             gaps: count(|report| report.gaps),
-            tally: played.tally,
-            faults: played.coverage.into_kinds(),
+            tally: observations.tally,
+            faults: observations.coverage.into_kinds(),
             left_out: self.left_out,
-            findings: played.findings.iter().map(ToString::to_string).collect(),
-            healing_seconds: played.healed.map(|healed| seconds(healed.took)),
+            findings: observations
+                .findings
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            healing_seconds: observations
+                .recovery
+                .map(|recovery| seconds(recovery.duration)),
             seconds: seconds(started.elapsed()),
         };
-        Ended {
+        RunResult {
             summary,
             report,
-            failure: played.failure,
-            kept: self.kept,
+            failure: observations.failure,
+            kept_directory: self.kept,
         }
     }
 }
 
 /// In one word: what broke a promise counts more than what went wrong with the run.
-pub(super) fn verdict((report, played): &Recorded) -> RunVerdict {
-    match (report.as_ref().map(Report::verdict), &played.failure) {
+pub(super) fn verdict((report, observations): &RunRecord) -> RunVerdict {
+    match (report.as_ref().map(Report::verdict), &observations.failure) {
         (Some(Verdict::Violated), _) => RunVerdict::Violated,
-        _ if !played.findings.is_empty() => RunVerdict::Violated,
+        _ if !observations.findings.is_empty() => RunVerdict::Violated,
         (Some(Verdict::Holds), None) => RunVerdict::Holds,
         (Some(Verdict::Holds), Some(_)) | (None, _) => RunVerdict::HarnessFailure,
     }

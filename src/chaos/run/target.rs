@@ -8,14 +8,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::healing::{HEALED_WITHIN, Healed, Nodes, one_state};
-use super::place::{Place, run_at};
-use super::recording::{Played, Users, record};
-use super::summary::{About, ChaosSummary};
+use super::healing::{NodeEndpoints, RECOVERY_TIMEOUT, Recovery, wait_for_convergence};
+use super::place::{RunPaths, run_in_directory};
+use super::recording::{Observations, SequenceUse, record};
+use super::summary::{ChaosSummary, RunMetadata};
 use crate::chaos::HarnessError;
 use crate::chaos::recorder::Progress;
 use crate::chaos::signals::interrupted;
-use crate::chaos::summary::Ended;
+use crate::chaos::summary::RunResult;
 use crate::chaos::worker::Worker;
 use crate::client::{Client, ClientBuilder};
 use crate::history::Line;
@@ -24,7 +24,7 @@ use crate::wire::CreateBody;
 
 /// Where nobody names a sequence, one is made whose name begins so.
 const NAME_PREFIX: &str = "chaos-";
-const WORKERS_AT_EACH: usize = 2;
+const WORKERS_PER_NODE: usize = 2;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What the run is to do.
@@ -39,50 +39,50 @@ pub(crate) struct TargetPlan {
     /// How long workers lease.
     pub(crate) duration: Duration,
     /// Where all that it writes is.
-    pub(crate) place: Place,
+    pub(crate) paths: RunPaths,
     /// The command that does it again.
     pub(crate) repeat: String,
 }
 
 /// Has workers lease, and judges what they saw. `tell` is given a line now and then about how it goes.
-pub(crate) async fn run_target(plan: &TargetPlan, tell: &dyn Fn(String)) -> Ended<ChaosSummary> {
+pub(crate) async fn run_target(plan: &TargetPlan, log: &dyn Fn(String)) -> RunResult<ChaosSummary> {
     let started = Instant::now();
     let run = async |directory: &Path| {
-        record(&plan.place.history(directory), async |progress, lines| {
-            let mut played = Played::default();
-            match play(plan, (progress, lines), tell, &mut played).await {
-                Ok(healed) => played.healed = Some(healed),
-                Err(error) => played.failure = Some(error),
+        record(&plan.paths.history(directory), async |progress, lines| {
+            let mut observations = Observations::default();
+            match execute(plan, (progress, lines), log, &mut observations).await {
+                Ok(recovery) => observations.recovery = Some(recovery),
+                Err(error) => observations.failure = Some(error),
             }
-            played
+            observations
         })
         .await
     };
-    let (recorded, kept) = run_at(&plan.place, run).await;
-    let about = About {
+    let (recorded, kept) = run_in_directory(&plan.paths, run).await;
+    let metadata = RunMetadata {
         seed: None,
         repeat: plan.repeat.clone(),
         left_out: Vec::new(),
         kept,
     };
-    about.ended(recorded, started)
+    metadata.into_result(recorded, started)
 }
 
-async fn play(
+async fn execute(
     plan: &TargetPlan,
     (progress, lines): (&Progress, &mpsc::Sender<Line>),
-    tell: &dyn Fn(String),
-    played: &mut Played,
-) -> Result<Healed, HarnessError> {
-    let nodes = known(plan).await?;
+    log: &dyn Fn(String),
+    observations: &mut Observations,
+) -> Result<Recovery, HarnessError> {
+    let nodes = discover_nodes(plan).await?;
     let all = plan.client.clone().nodes(&plan.urls);
     let client = all.clone().build()?;
     let sequence = match &plan.sequence {
         Some(named) => {
-            played.users = Users::Others;
+            observations.sequence_use = SequenceUse::Shared;
             named.clone()
         }
-        None => own_sequence(&client).await?,
+        None => create_private_sequence(&client).await?,
     };
     let first = Worker::with_client("first".to_owned(), (0, all), &sequence, lines)?;
     let step = "the first mark";
@@ -90,12 +90,12 @@ async fn play(
     read.map_err(|source| HarnessError::Call { step, source })?;
     let (stop, mut workers) = (CancellationToken::new(), JoinSet::new());
     for at in &nodes.urls {
-        for number in 0..WORKERS_AT_EACH {
+        for number in 0..WORKERS_PER_NODE {
             let worker = nodes.worker(format!("{}.{number}", at.0), at, &sequence, lines)?;
             workers.spawn(worker.run(stop.clone()));
         }
     }
-    tell(format!(
+    log(format!(
         "workers lease from {sequence} at {} nodes for {:?}: break what you like, and have it whole at the end",
         nodes.urls.len(),
         plan.duration
@@ -103,49 +103,49 @@ async fn play(
     tokio::select! {
         () = sleep(plan.duration) => {}
         // Whoever has seen enough gets the verdict over that.
-        () = interrupted() => tell("ends sooner".to_owned()),
-        () = tell_progress(progress, tell) => {}
+        () = interrupted() => log("ends sooner".to_owned()),
+        () = report_progress(progress, log) => {}
         Some(Ok(Err(error))) = workers.join_next() => return Err(error),
     }
     stop.cancel();
-    while let Some(ended) = workers.join_next().await {
+    while let Some(result) = workers.join_next().await {
         // A panic ends the process by the panic hook.
-        ended.unwrap_or(Ok(()))?;
+        result.unwrap_or(Ok(()))?;
     }
-    let begun = Instant::now();
-    let (deadline, found) = (begun + HEALED_WITHIN, &mut played.findings);
+    let started = Instant::now();
+    let (deadline, findings) = (started + RECOVERY_TIMEOUT, &mut observations.findings);
     let sequences = [sequence];
-    tell("workers stopped; every node is to serve, and all to agree".to_owned());
+    log("workers stopped; every node is to serve, and all to agree".to_owned());
     nodes
-        .lease_last(&sequences, (lines, deadline), found)
+        .final_leases(&sequences, (lines, deadline), findings)
         .await?;
-    one_state(&client, deadline, found).await;
-    nodes.read_last(&sequences, lines, found).await?;
+    wait_for_convergence(&client, deadline, findings).await;
+    nodes.final_reads(&sequences, lines, findings).await?;
     if let (None, [own]) = (&plan.sequence, &sequences) {
         let step = "the run's own sequence cannot be retired";
         let retired = client.retire_sequence(own).await;
         retired.map_err(|source| HarnessError::Call { step, source })?;
     }
-    Ok(Healed {
-        took: begun.elapsed(),
+    Ok(Recovery {
+        duration: started.elapsed(),
     })
 }
 
 /// Which node serves at each of these.
-async fn known(plan: &TargetPlan) -> Result<Nodes, HarnessError> {
+async fn discover_nodes(plan: &TargetPlan) -> Result<NodeEndpoints, HarnessError> {
     let mut nodes = Vec::new();
     for url in &plan.urls {
         let client = plan.client.clone().nodes([url]).build()?;
         let step = "a node of the target does not say who it is";
-        let shown = client.cluster().await;
-        let shown = shown.map_err(|source| HarnessError::Call { step, source })?;
-        nodes.push((shown.node, url.clone()));
+        let status = client.cluster().await;
+        let status = status.map_err(|source| HarnessError::Call { step, source })?;
+        nodes.push((status.node, url.clone()));
     }
-    Ok(Nodes::new(nodes, plan.client.clone()))
+    Ok(NodeEndpoints::new(nodes, plan.client.clone()))
 }
 
 /// A sequence that nobody else has.
-async fn own_sequence(client: &Client) -> Result<SequenceName, HarnessError> {
+async fn create_private_sequence(client: &Client) -> Result<SequenceName, HarnessError> {
     let name = format!("{NAME_PREFIX}{:016x}", rand::random::<u64>());
     #[expect(clippy::expect_used, reason = "letters, digits and a hyphen")]
     let name: SequenceName = name.parse().expect("a sequence name");
@@ -155,10 +155,10 @@ async fn own_sequence(client: &Client) -> Result<SequenceName, HarnessError> {
     Ok(name)
 }
 
-async fn tell_progress(progress: &Progress, tell: &dyn Fn(String)) {
+async fn report_progress(progress: &Progress, log: &dyn Fn(String)) {
     loop {
         sleep(PROGRESS_INTERVAL).await;
         let (grants, unknown) = (progress.grants(), progress.unknown());
-        tell(format!("{grants} grants, {unknown} unknown"));
+        log(format!("{grants} grants, {unknown} unknown"));
     }
 }

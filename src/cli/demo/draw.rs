@@ -13,41 +13,41 @@ use ratatui::style::{Color, Modifier};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Paragraph, Sparkline};
 
-use super::keys::Choice;
-use crate::chaos::demo_view::{DemoView, Event, FiguresView, Kills, Leader, Phase};
+use super::keys::InputState;
+use crate::chaos::demo_view::{DemoView, Event, KillStatus, Leader, Phase, StatsView};
 use crate::cli::screen::Colours;
-use places::Places;
+use places::ScreenLayout;
 
 /// What stands left of the trace of grants.
-const FIGURES_WIDTH: u16 = 46;
+const STATS_WIDTH: u16 = 46;
 /// In a narrower window less is said.
-const WIDTH_OF_ALL: u16 = 76;
-const END_AT_ONCE: &str = "end at once, without a verdict";
+const FULL_TEXT_WIDTH_MIN: u16 = 76;
+const ABORT_HINT: &str = "end at once, without a verdict";
 
 /// Draws a run over all of the frame.
-pub(super) fn draw(frame: &mut Frame<'_>, view: &DemoView, choice: Choice, colours: Colours) {
-    let places = Places::of(frame.area(), view);
+pub(super) fn draw(frame: &mut Frame<'_>, view: &DemoView, input: InputState, colours: Colours) {
+    let layout = ScreenLayout::of(frame.area(), view);
     let header = vec![
         title(view, colours),
-        status(view, choice, places.header.width, colours),
+        status(view, input, layout.header.width, colours),
     ];
-    frame.render_widget(Paragraph::new(header), places.header);
-    let ruled = ruled(" nodes ").title_top(Line::from(kills(view)).right_aligned());
-    let rows = nodes::rows(view, choice, colours);
-    frame.render_widget(Paragraph::new(rows).block(ruled), places.nodes);
-    draw_figures(frame, view, places.figures, colours);
-    let block = self::ruled(" workers: the last range, and the node that gave it ");
-    let rows = workers::rows(&view.figures.workers, places.workers.width, colours);
-    frame.render_widget(Paragraph::new(rows).block(block), places.workers);
-    draw_events(frame, view, places.events);
-    frame.render_widget(keys(view, choice, places.keys.width), places.keys);
-    if choice.help {
+    frame.render_widget(Paragraph::new(header), layout.header);
+    let section = section(" nodes ").title_top(Line::from(kills(view)).right_aligned());
+    let rows = nodes::rows(view, input, colours);
+    frame.render_widget(Paragraph::new(rows).block(section), layout.nodes);
+    draw_stats(frame, view, layout.stats, colours);
+    let block = self::section(" workers: the last range, and the node that gave it ");
+    let rows = workers::rows(&view.stats.workers, layout.workers.width, colours);
+    frame.render_widget(Paragraph::new(rows).block(block), layout.workers);
+    draw_events(frame, view, layout.events);
+    frame.render_widget(keys(view, input, layout.keys.width), layout.keys);
+    if input.help {
         help::draw(frame, view);
     }
 }
 
 /// A rule with a title above what follows.
-fn ruled(title: &str) -> Block<'_> {
+fn section(title: &str) -> Block<'_> {
     Block::new().borders(Borders::TOP).title_top(title)
 }
 
@@ -59,14 +59,14 @@ fn title(view: &DemoView, colours: Colours) -> Line<'static> {
             format!("{now} s of {end} s")
         }
         Phase::Finishing => "finishing".to_owned(),
-        Phase::Judging => "judging".to_owned(),
+        Phase::Checking => "judging".to_owned(),
     };
-    let (duplicates, disorders) = (view.figures.duplicates, view.figures.disorders);
-    let (so_far, style) = if duplicates + disorders == 0 {
+    let (duplicates, order_violations) = (view.stats.duplicates, view.stats.order_violations);
+    let (so_far, style) = if duplicates + order_violations == 0 {
         let none = "all unique, in order".to_owned();
         (none, colours.style(Color::Green))
     } else {
-        let some = format!("VIOLATED: {duplicates} granted twice, {disorders} out of order");
+        let some = format!("VIOLATED: {duplicates} granted twice, {order_violations} out of order");
         (some, colours.alarm())
     };
     Line::from(vec![
@@ -77,18 +77,18 @@ fn title(view: &DemoView, colours: Colours) -> Line<'static> {
 }
 
 /// What there is to say in one sentence.
-fn status(view: &DemoView, choice: Choice, width: u16, colours: Colours) -> Line<'static> {
+fn status(view: &DemoView, input: InputState, width: u16, colours: Colours) -> Line<'static> {
     let (of, quorum) = (view.nodes.len(), view.quorum);
     let text = match (view.phase, view.leader) {
-        (Phase::Judging, _) => " The checker judges all that the workers saw.".to_owned(),
+        (Phase::Checking, _) => " The checker judges all that the workers saw.".to_owned(),
         (Phase::Finishing, _) => {
             " All nodes are to serve once more, before the checker judges.".to_owned()
         }
-        _ if choice.ends => " It ends as you asked, with its verdict.".to_owned(),
+        _ if input.quit_requested => " It ends as you asked, with its verdict.".to_owned(),
         (Phase::Starting, _) => " Real nodes are starting on this machine.".to_owned(),
         (Phase::Running, _) if !has_quorum(view) => {
             let running = running(view);
-            let needs = if width < WIDTH_OF_ALL {
+            let needs = if width < FULL_TEXT_WIDTH_MIN {
                 format!("{quorum} needed")
             } else {
                 format!("and a grant needs {quorum}")
@@ -98,9 +98,9 @@ fn status(view: &DemoView, choice: Choice, width: u16, colours: Colours) -> Line
             return Line::styled(text, colours.alarm());
         }
         (Phase::Running, Some(Leader { node, term })) => {
-            let led = view.nodes.iter().find(|one| one.id == node);
-            let url = led.map_or("", |led| &led.url);
-            let from = if width < WIDTH_OF_ALL {
+            let leader_view = view.nodes.iter().find(|one| one.id == node);
+            let url = leader_view.map_or("", |leader_view| &leader_view.url);
+            let from = if width < FULL_TEXT_WIDTH_MIN {
                 ":"
             } else {
                 ". From outside:"
@@ -113,7 +113,10 @@ fn status(view: &DemoView, choice: Choice, width: u16, colours: Colours) -> Line
 }
 
 fn running(view: &DemoView) -> usize {
-    view.nodes.iter().filter(|node| node.state.runs()).count()
+    view.nodes
+        .iter()
+        .filter(|node| node.state.is_running())
+        .count()
 }
 
 /// Whether enough nodes run for grants.
@@ -124,24 +127,28 @@ fn has_quorum(view: &DemoView) -> bool {
 fn kills(view: &DemoView) -> String {
     match view.kills {
         _ if view.phase != Phase::Running => String::new(),
-        Kills::Healing => " what was killed comes back ".to_owned(),
-        Kills::Next(wait) => format!(" next leader kill in {} s ", wait.as_secs() + 1),
-        Kills::Paused => " kills are paused ".to_owned(),
-        Kills::Unsafe => " no kills: one loss more would stop the grants ".to_owned(),
-        Kills::Over => " no more kills ".to_owned(),
+        KillStatus::Recovering => " what was killed comes back ".to_owned(),
+        KillStatus::Next(wait) => format!(" next leader kill in {} s ", wait.as_secs() + 1),
+        KillStatus::Paused => " kills are paused ".to_owned(),
+        KillStatus::Unsafe => " no kills: one loss more would stop the grants ".to_owned(),
+        KillStatus::Finished => " no more kills ".to_owned(),
     }
 }
 
-fn draw_figures(frame: &mut Frame<'_>, view: &DemoView, place: Rect, colours: Colours) {
-    let FiguresView {
+fn draw_stats(frame: &mut Frame<'_>, view: &DemoView, area: Rect, colours: Colours) {
+    let StatsView {
         grants,
         rate,
         latency,
         trace,
         ..
-    } = &view.figures;
+    } = &view.stats;
     let latency = match latency {
-        Some(latency) => format!("p50 {}  p99 {}", short(latency.p50), short(latency.p99)),
+        Some(latency) => format!(
+            "p50 {}  p99 {}",
+            format_latency(latency.p50),
+            format_latency(latency.p99)
+        ),
         None => String::new(),
     };
     let (unknown, kills) = (view.unknown, view.leader_kills);
@@ -151,49 +158,53 @@ fn draw_figures(frame: &mut Frame<'_>, view: &DemoView, place: Rect, colours: Co
             " {grants} grants  {unknown} unknown  {kills} leader kills"
         )),
     ];
-    let block = ruled(" grants ");
-    let inner = block.inner(place);
-    frame.render_widget(Paragraph::new(lines).block(block), place);
-    let trace_place = Rect {
-        x: inner.x.saturating_add(FIGURES_WIDTH),
-        width: inner.width.saturating_sub(FIGURES_WIDTH + 1),
+    let block = section(" grants ");
+    let inner = block.inner(area);
+    frame.render_widget(Paragraph::new(lines).block(block), area);
+    let chart_area = Rect {
+        x: inner.x.saturating_add(STATS_WIDTH),
+        width: inner.width.saturating_sub(STATS_WIDTH + 1),
         ..inner
     };
     // A sparkline drops what does not fit at its end.
-    let hidden = trace.len().saturating_sub(trace_place.width.into());
+    let hidden = trace.len().saturating_sub(chart_area.width.into());
     let shown = trace.get(hidden..).unwrap_or_default();
     let sparkline = Sparkline::default()
         .data(shown)
         .style(colours.style(Color::Cyan));
-    frame.render_widget(sparkline, trace_place.intersection(frame.area()));
+    frame.render_widget(sparkline, chart_area.intersection(frame.area()));
 }
 
-fn draw_events(frame: &mut Frame<'_>, view: &DemoView, place: Rect) {
-    let block = ruled(" events ");
-    let room = usize::from(block.inner(place).height);
+fn draw_events(frame: &mut Frame<'_>, view: &DemoView, area: Rect) {
+    let block = section(" events ");
+    let room = usize::from(block.inner(area).height);
     let hidden = view.events.len().saturating_sub(room);
     let line = |event: &Event| {
         let at = event.at.as_secs_f64();
         Line::raw(format!(" {at:>5.1} s  {}", event.text))
     };
     let lines: Vec<Line<'_>> = view.events.iter().skip(hidden).map(line).collect();
-    frame.render_widget(Paragraph::new(lines).block(block), place);
+    frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 
-fn keys(view: &DemoView, choice: Choice, width: u16) -> Line<'static> {
+fn keys(view: &DemoView, input: InputState, width: u16) -> Line<'static> {
     let nodes = view.nodes.len();
-    let whom = match choice.node {
+    let kill_label = match input.node {
         Some(node) => format!("kill node {node}"),
         None => "kill leader".to_owned(),
     };
     let pause = match view.kills {
-        Kills::Paused => "go on",
+        KillStatus::Paused => "go on",
         _ => "pause",
     };
     let digits = format!("1-{nodes}");
-    let help = if width < WIDTH_OF_ALL { "" } else { "help" };
-    let choose = match choice.node {
-        _ if width < WIDTH_OF_ALL => (digits, "node"),
+    let help = if width < FULL_TEXT_WIDTH_MIN {
+        ""
+    } else {
+        "help"
+    };
+    let choose = match input.node {
+        _ if width < FULL_TEXT_WIDTH_MIN => (digits, "node"),
         Some(_) => ("Esc".to_owned(), "the leader again"),
         None => (digits, "choose a node"),
     };
@@ -204,11 +215,11 @@ fn keys(view: &DemoView, choice: Choice, width: u16) -> Line<'static> {
         ]
     };
     let keys = match view.phase {
-        Phase::Judging => Vec::new(),
-        Phase::Finishing => vec![key("q".to_owned(), END_AT_ONCE)],
-        _ if choice.ends => vec![key("q".to_owned(), END_AT_ONCE)],
+        Phase::Checking => Vec::new(),
+        Phase::Finishing => vec![key("q".to_owned(), ABORT_HINT)],
+        _ if input.quit_requested => vec![key("q".to_owned(), ABORT_HINT)],
         Phase::Starting | Phase::Running => vec![
-            key("k".to_owned(), &whom),
+            key("k".to_owned(), &kill_label),
             key("s".to_owned(), "stop"),
             key("r".to_owned(), "restart"),
             key(choose.0, choose.1),
@@ -217,7 +228,11 @@ fn keys(view: &DemoView, choice: Choice, width: u16) -> Line<'static> {
             key("?".to_owned(), help),
         ],
     };
-    let gap = if width < WIDTH_OF_ALL { " " } else { "  " };
+    let gap = if width < FULL_TEXT_WIDTH_MIN {
+        " "
+    } else {
+        "  "
+    };
     let mut spans = vec![Span::raw(" ")];
     for [key, text] in keys {
         spans.extend([key, text, Span::raw(gap)]);
@@ -226,7 +241,7 @@ fn keys(view: &DemoView, choice: Choice, width: u16) -> Line<'static> {
 }
 
 /// A duration in at most seven letters.
-fn short(duration: Duration) -> String {
+fn format_latency(duration: Duration) -> String {
     let ms = duration.as_secs_f64() * 1e3;
     if ms < 100.0 {
         format!("{ms:.1} ms")
@@ -238,11 +253,11 @@ fn short(duration: Duration) -> String {
 }
 
 /// A text in at most this many letters.
-fn cut(text: &str, letters: usize) -> String {
-    if text.chars().count() <= letters {
+fn truncate(text: &str, max_chars: usize) -> String {
+    if text.chars().count() <= max_chars {
         return text.to_owned();
     }
-    let kept = text.chars().take(letters.saturating_sub(1));
+    let kept = text.chars().take(max_chars.saturating_sub(1));
     kept.chain(['…']).collect()
 }
 

@@ -2,51 +2,53 @@
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
-use crate::chaos::demo_view::{Command, Deed};
+use crate::chaos::demo_view::{Command, NodeAction};
 
 /// What a person has chosen so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Choice {
+pub(super) struct InputState {
     /// The node that the next key is for; the leader, where none is.
     pub(super) node: Option<u64>,
     pub(super) help: bool,
     /// The run was told to end.
-    pub(super) ends: bool,
+    pub(super) quit_requested: bool,
 }
 
 /// What is to be done now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     /// The run is to do this.
-    Want(Command),
+    Send(Command),
     /// The run is to end.
-    End,
+    Quit,
 }
 
-impl Choice {
+impl InputState {
     /// Takes a key, in a cluster of nodes 1 to `nodes`.
     pub(super) fn press(&mut self, key: KeyEvent, nodes: u64) -> Action {
-        let action = self.understand(key, nodes);
-        self.ends |= action == Action::End;
+        let action = self.action_for(key, nodes);
+        self.quit_requested |= action == Action::Quit;
         action
     }
 
-    fn understand(&mut self, key: KeyEvent, nodes: u64) -> Action {
-        let none = Action::Want(Command::Stay);
+    fn action_for(&mut self, key: KeyEvent, nodes: u64) -> Action {
+        let none = Action::Send(Command::Extend);
         // Raw mode makes a key of what is a signal otherwise.
         if key.modifiers.contains(KeyModifiers::CONTROL) {
             return match key.code {
-                KeyCode::Char('c' | 'd') => Action::End,
+                KeyCode::Char('c' | 'd') => Action::Quit,
                 _ => none,
             };
         }
         let help = std::mem::take(&mut self.help);
         match key.code {
-            KeyCode::Char('k') => return Action::Want(Command::Do(Deed::Kill, self.node)),
-            KeyCode::Char('s') => return Action::Want(Command::Do(Deed::Stop, self.node)),
-            KeyCode::Char('r') => return Action::Want(Command::Do(Deed::Restart, self.node)),
-            KeyCode::Char('p') => return Action::Want(Command::PauseKills),
-            KeyCode::Char('q') => return Action::End,
+            KeyCode::Char('k') => return Action::Send(Command::Node(NodeAction::Kill, self.node)),
+            KeyCode::Char('s') => return Action::Send(Command::Node(NodeAction::Stop, self.node)),
+            KeyCode::Char('r') => {
+                return Action::Send(Command::Node(NodeAction::Restart, self.node));
+            }
+            KeyCode::Char('p') => return Action::Send(Command::PauseKills),
+            KeyCode::Char('q') => return Action::Quit,
             KeyCode::Char('?' | 'h') => self.help = !help,
             KeyCode::Char(digit) => {
                 let digit = digit.to_digit(10).map(u64::from);
@@ -67,84 +69,84 @@ impl Choice {
 mod tests {
     use super::*;
 
-    const NOTHING: Action = Action::Want(Command::Stay);
+    const NOTHING: Action = Action::Send(Command::Extend);
 
     /// What these keys, one after another, come to in a cluster of three.
-    fn pressed(choice: &mut Choice, keys: &str) -> Vec<Action> {
+    fn press_keys(input: &mut InputState, keys: &str) -> Vec<Action> {
         let code = |key| match key {
             '\x1b' => KeyCode::Esc,
             key => KeyCode::Char(key),
         };
         let keys = keys.chars().map(|key| KeyEvent::from(code(key)));
-        let actions = keys.map(|key| choice.press(key, 3));
+        let actions = keys.map(|key| input.press(key, 3));
         actions.filter(|action| *action != NOTHING).collect()
     }
 
     #[test]
-    fn without_a_chosen_node_keys_are_for_the_leader_and_all_that_a_person_ended() {
-        let actions = pressed(&mut Choice::default(), "ksrp");
+    fn commands_have_no_node_without_selection() {
+        let actions = press_keys(&mut InputState::default(), "ksrp");
 
         assert_eq!(
             actions,
             [
-                Action::Want(Command::Do(Deed::Kill, None)),
-                Action::Want(Command::Do(Deed::Stop, None)),
-                Action::Want(Command::Do(Deed::Restart, None)),
-                Action::Want(Command::PauseKills),
+                Action::Send(Command::Node(NodeAction::Kill, None)),
+                Action::Send(Command::Node(NodeAction::Stop, None)),
+                Action::Send(Command::Node(NodeAction::Restart, None)),
+                Action::Send(Command::PauseKills),
             ]
         );
     }
 
     #[test]
-    fn a_chosen_node_stays_chosen_until_another_or_none_is() {
-        let actions = pressed(&mut Choice::default(), "2ks3r3k1\x1bs");
+    fn selection_persists_until_changed_or_cleared() {
+        let actions = press_keys(&mut InputState::default(), "2ks3r3k1\x1bs");
 
         assert_eq!(
             actions,
             [
-                Action::Want(Command::Do(Deed::Kill, Some(2))),
-                Action::Want(Command::Do(Deed::Stop, Some(2))),
-                Action::Want(Command::Do(Deed::Restart, Some(3))),
-                Action::Want(Command::Do(Deed::Kill, None)),
-                Action::Want(Command::Do(Deed::Stop, None)),
+                Action::Send(Command::Node(NodeAction::Kill, Some(2))),
+                Action::Send(Command::Node(NodeAction::Stop, Some(2))),
+                Action::Send(Command::Node(NodeAction::Restart, Some(3))),
+                Action::Send(Command::Node(NodeAction::Kill, None)),
+                Action::Send(Command::Node(NodeAction::Stop, None)),
             ]
         );
     }
 
     #[test]
-    fn a_node_that_is_not_there_is_not_chosen_and_other_keys_do_nothing() {
-        let mut choice = Choice::default();
+    fn unknown_nodes_and_unbound_keys_are_ignored() {
+        let mut input = InputState::default();
 
-        assert_eq!(pressed(&mut choice, "0459xKé\n"), []);
-        assert_eq!(choice, Choice::default());
+        assert_eq!(press_keys(&mut input, "0459xKé\n"), []);
+        assert_eq!(input, InputState::default());
     }
 
     #[test]
-    fn help_goes_with_the_next_key_whatever_it_is() {
-        let mut choice = Choice::default();
-        pressed(&mut choice, "2?");
-        assert!(choice.help);
+    fn next_key_closes_help() {
+        let mut input = InputState::default();
+        press_keys(&mut input, "2?");
+        assert!(input.help);
 
-        assert_eq!(pressed(&mut choice, "?"), []);
-        assert!(!choice.help);
-        pressed(&mut choice, "?\x1b");
-        assert_eq!((choice.help, choice.node), (false, Some(2)));
+        assert_eq!(press_keys(&mut input, "?"), []);
+        assert!(!input.help);
+        press_keys(&mut input, "?\x1b");
+        assert_eq!((input.help, input.node), (false, Some(2)));
         assert_eq!(
-            pressed(&mut choice, "?k"),
-            [Action::Want(Command::Do(Deed::Kill, Some(2)))]
+            press_keys(&mut input, "?k"),
+            [Action::Send(Command::Node(NodeAction::Kill, Some(2)))]
         );
-        assert!(!choice.help);
+        assert!(!input.help);
     }
 
     #[test]
-    fn q_and_an_interrupt_end_the_run() {
-        let mut choice = Choice::default();
+    fn q_and_ctrl_c_quit() {
+        let mut input = InputState::default();
         let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
         let other = KeyEvent::new(KeyCode::Char('k'), KeyModifiers::CONTROL);
 
-        assert_eq!(pressed(&mut choice, "q"), [Action::End]);
-        assert!(choice.ends);
-        assert_eq!(choice.press(interrupt, 3), Action::End);
-        assert_eq!(choice.press(other, 3), NOTHING);
+        assert_eq!(press_keys(&mut input, "q"), [Action::Quit]);
+        assert!(input.quit_requested);
+        assert_eq!(input.press(interrupt, 3), Action::Quit);
+        assert_eq!(input.press(other, 3), NOTHING);
     }
 }

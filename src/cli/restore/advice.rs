@@ -12,7 +12,7 @@ use crate::sequence::{Sequence, SequenceName, Settings, Skip};
 use crate::server::offline::Backup;
 
 /// How many times what the rate makes of the age is suggested: rates change, and values that are skipped cost nothing.
-const CAUTION: u128 = 10;
+const SAFETY_FACTOR: u128 = 10;
 
 /// What is told of a backup.
 #[derive(Debug, Serialize)]
@@ -55,7 +55,7 @@ impl Advice {
             }
         });
         let sequences: Vec<AdviceRow> = rows.collect();
-        let window_ms = backup.rises.window_ms;
+        let window_ms = backup.growth.window_ms;
         Self {
             cluster: backup.cluster.to_string(),
             epoch: backup.table.header().epoch,
@@ -91,13 +91,13 @@ impl Advice {
         } = self;
         let index = or_dash(*index);
         let taken = match age_seconds {
-            Some(age) => format!("taken {} ago", spoken(*age)),
+            Some(age) => format!("taken {} ago", format_age(*age)),
             None => "taken at a time that the clock here has not reached".to_owned(),
         };
         let rates = match self.window_seconds {
             Some(window) => format!(
-                "or, if that is more,\n{CAUTION} times the backup's age at the rate of the {} before it",
-                spoken(window)
+                "or, if that is more,\n{SAFETY_FACTOR} times the backup's age at the rate of the {} before it",
+                format_age(window)
             ),
             None => "because the backup has no rates".to_owned(),
         };
@@ -134,17 +134,17 @@ fn common_advance(backup: &Backup, age: Duration) -> u64 {
 
 /// Rate × age × 10.
 fn rate_estimate(backup: &Backup, name: &SequenceName, age: Duration) -> u64 {
-    let rise = backup.rises.by_name.get(name).copied().unwrap_or_default();
-    let window_ms = u128::from(backup.rises.window_ms.max(1));
+    let rise = backup.growth.by_name.get(name).copied().unwrap_or_default();
+    let window_ms = u128::from(backup.growth.window_ms.max(1));
     let since = u128::from(rise)
         .saturating_mul(age.as_millis())
-        .saturating_mul(CAUTION)
+        .saturating_mul(SAFETY_FACTOR)
         .div_ceil(window_ms);
     u64::try_from(since).unwrap_or(u64::MAX)
 }
 
 /// A time in its two largest units.
-fn spoken(seconds: u64) -> String {
+fn format_age(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds} s"),
@@ -158,7 +158,7 @@ fn spoken(seconds: u64) -> String {
 mod tests {
     use super::*;
     use crate::sequence::{RangeCount, Table as Sequences};
-    use crate::server::offline::Rises;
+    use crate::server::offline::MarkGrowth;
     use crate::server::types::ClusterId;
 
     const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -183,7 +183,7 @@ mod tests {
         Backup {
             cluster: ClusterId::default(),
             taken_ms: 0,
-            rises: Rises {
+            growth: MarkGrowth {
                 window_ms: 100_000,
                 by_name: BTreeMap::from([(name("busy"), 500)]),
             },
@@ -219,9 +219,9 @@ mod tests {
     }
 
     #[test]
-    fn a_person_is_told_what_is_in_it_how_old_it_is_and_what_would_do() {
+    fn text_shows_contents_age_and_suggested_advance() {
         let unknown = Backup {
-            rises: Rises::default(),
+            growth: MarkGrowth::default(),
             ..backup()
         };
 
@@ -247,14 +247,14 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_told_in_its_two_largest_units() {
+    fn age_uses_two_largest_units() {
         for (seconds, text) in [
             (0, "0 s"),
             (61, "1 min 1 s"),
             (3_599, "59 min 59 s"),
             (90_000, "1 d 1 h"),
         ] {
-            assert_eq!(spoken(seconds), text);
+            assert_eq!(format_age(seconds), text);
         }
     }
 }

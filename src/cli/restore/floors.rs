@@ -17,12 +17,12 @@ pub(super) struct Floor {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FloorError {
     /// Not two parts, or the second is no number.
-    #[error("{text:?} is not a floor: write a name, {between:?} and a number up to 2^64 - 1")]
+    #[error("{text:?} is not a floor: write a name, {separator:?} and a number up to 2^64 - 1")]
     Form {
         /// What was given.
         text: String,
         /// What stands between name and value.
-        between: char,
+        separator: char,
     },
     /// The first part is no name.
     #[error(transparent)]
@@ -30,13 +30,13 @@ pub(super) enum FloorError {
 }
 
 impl Floor {
-    fn parse(text: &str, between: char) -> Result<Self, FloorError> {
-        let parts = text.split_once(between);
+    fn parse(text: &str, separator: char) -> Result<Self, FloorError> {
+        let parts = text.split_once(separator);
         let parsed =
             parts.and_then(|(name, value)| Some((name.trim(), value.trim().parse().ok()?)));
         let Some((name, value)) = parsed else {
             let text = text.to_owned();
-            return Err(FloorError::Form { text, between });
+            return Err(FloorError::Form { text, separator });
         };
         let name = name.parse()?;
         Ok(Self { name, value })
@@ -73,12 +73,12 @@ fn parse(text: &str) -> Result<Vec<Floor>, (usize, FloorError)> {
     filled.next_if(|(_, line)| is_header(line));
     filled
         .map(|(number, line)| {
-            let between = if line.contains(',') || !line.contains('\t') {
+            let separator = if line.contains(',') || !line.contains('\t') {
                 ','
             } else {
                 '\t'
             };
-            Floor::parse(line, between).map_err(|error| (number, error))
+            Floor::parse(line, separator).map_err(|error| (number, error))
         })
         .collect()
 }
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_floor_is_a_name_and_a_value() {
+    fn parses_name_and_value() {
         let largest = format!("p={}", u64::MAX);
 
         assert_eq!("photos=17".parse(), Ok(floor("photos", 17)));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_floors_has_one_a_line() {
+    fn parses_one_floor_per_line() {
         let floors = parse("photos,17\n\n albums , 3\r\n");
 
         assert_eq!(floors, Ok(vec![floor("photos", 17), floor("albums", 3)]));

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::cli::output::{Format, Output};
 use crate::sequence::{Sequence, SequenceName, Table};
-use crate::server::offline::Raise;
+use crate::server::offline::RaisePolicy;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Warnings {
@@ -18,7 +18,7 @@ pub(super) struct Warnings {
 
 impl Warnings {
     /// Compares the table of the backup with the raised one.
-    pub(super) fn new(before: &Table, after: &Table, raise: &Raise) -> Self {
+    pub(super) fn new(before: &Table, after: &Table, raise: &RaisePolicy) -> Self {
         let has_ids = |sequence: &Sequence| sequence.settings.next_above(sequence.high).is_some();
         let exhausted = before.iter().filter(|(name, sequence)| {
             has_ids(sequence) && after.get(name).is_some_and(|raised| !has_ids(&raised))

@@ -36,7 +36,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let marks = read(&args.files)?;
     let client = args.connect.client()?;
-    let found = block_on(doubtful(&client, &marks))??;
+    let found = block_on(possibly_uncovered(&client, &marks))??;
     let report = Report {
         checked: marks.len(),
         findings: marks
@@ -54,18 +54,18 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
 
 /// The sequences of which a mark may not be covered, and what is there of each. What an import would leave as it is, is
 /// covered: that is asked of many at once. Only the others are read.
-async fn doubtful(
+async fn possibly_uncovered(
     client: &Client,
     marks: &[Mark],
 ) -> Result<BTreeMap<SequenceName, Option<SequenceBody>>, CliError> {
     let mut found = BTreeMap::new();
     for part in marks.chunks(IMPORT_PARTS_MAX) {
         let bodies: Vec<ImportBody> = part.iter().map(without_settings).collect();
-        let answers = client.changes(Run::Dry).import(&bodies).await?;
-        for (Mark { sequence, .. }, answer) in part.iter().zip(answers) {
-            if answer.result != ImportResult::Unchanged && !found.contains_key(sequence) {
-                let there = look_for(client, sequence).await?;
-                found.insert(sequence.clone(), there);
+        let results = client.changes(Run::Dry).import(&bodies).await?;
+        for (Mark { sequence, .. }, imported) in part.iter().zip(results) {
+            if imported.result != ImportResult::Unchanged && !found.contains_key(sequence) {
+                let current = find_sequence(client, sequence).await?;
+                found.insert(sequence.clone(), current);
             }
         }
     }
@@ -84,21 +84,21 @@ fn without_settings(mark: &Mark) -> ImportBody {
     }
 }
 
-async fn look_for(
+async fn find_sequence(
     client: &Client,
     sequence: &SequenceName,
 ) -> Result<Option<SequenceBody>, CliError> {
     match client.show_sequence(sequence).await {
         Ok(found) => Ok(Some(found)),
         Err(ClientError::Refused { problem }) if problem.code == "unknown_sequence" => Ok(None),
-        Err(error) => Err(CliError::about(sequence)(error)),
+        Err(error) => Err(CliError::for_sequence(sequence)(error)),
     }
 }
 
 /// What is wrong with a mark, if anything.
 fn finding<'a>(mark: &'a Mark, found: Option<&SequenceBody>) -> Option<Finding<'a>> {
     let Mark {
-        place,
+        location,
         sequence,
         body,
     } = mark;
@@ -108,8 +108,8 @@ fn finding<'a>(mark: &'a Mark, found: Option<&SequenceBody>) -> Option<Finding<'
         None => FindingKind::UnknownSequence,
     };
     Some(Finding {
-        file: &place.file,
-        line: place.line,
+        file: &location.file,
+        line: location.line,
         sequence,
         at_least: body.at_least,
         high: found.and_then(|found| found.high),

@@ -1,7 +1,7 @@
 //! `--column` of `sequence create` and `sequence alter`.
 
 use super::super::error::CliError;
-use super::super::told::Told;
+use super::super::told::Diagnostic;
 use crate::wire::{Column, ColumnType, Number};
 
 /// Converts `--max-value` and `--column` to fields that a 0.1.0 node accepts. Such a node knows only the types of [`Column`].
@@ -13,7 +13,7 @@ pub(super) fn limit(
         Some(column) if column.as_column().is_none() => {
             let max_value = column.limit(max_value).map_err(|error| CliError::Usage {
                 text: error.to_string(),
-                told: Told::new(error).hint("lower --max-value, or leave it out"),
+                diagnostic: Diagnostic::new(error).hint("lower --max-value, or leave it out"),
             })?;
             Ok((Some(max_value.into()), None))
         }

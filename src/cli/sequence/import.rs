@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
-use super::super::error::{CliError, Exit, refused};
+use super::super::error::{CliError, Exit, problem_exit};
 use super::super::output::Output;
 use super::marks::{FORMATS, Mark, read};
 use crate::client::{Changes, ClientError, Run};
@@ -51,11 +51,11 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     warn_of_repeated_names(&marks, output);
     let client = args.connect.client()?;
     let run = if args.dry_run { Run::Dry } else { Run::Real };
-    let answers = block_on(import(client.changes(run), run, &marks, output))??;
+    let results = block_on(import(client.changes(run), run, &marks, output))??;
     if run == Run::Dry {
         output.note("dry run: nothing was changed, this is what would be");
     }
-    let report = Report::of(&marks, answers);
+    let report = Report::of(&marks, results);
     output.data(report.text(), &report)?;
     Ok(report.exit())
 }
@@ -66,11 +66,11 @@ fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
     let mut highest: BTreeMap<_, &Mark> = BTreeMap::new();
     for mark in marks {
         let Mark {
-            place,
+            location,
             sequence,
             body,
         } = mark;
-        let Some(other) = highest.insert((&place.file, sequence), mark) else {
+        let Some(other) = highest.insert((&location.file, sequence), mark) else {
             continue;
         };
         let kept = if other.body.at_least.get() < body.at_least.get() {
@@ -78,11 +78,11 @@ fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
         } else {
             other
         };
-        highest.insert((&place.file, sequence), kept);
+        highest.insert((&location.file, sequence), kept);
         output.note(format_args!(
-            "{place}: {sequence}: warning: line {} has the same name; both lines set one sequence, and the higher mark \
+            "{location}: {sequence}: warning: line {} has the same name; both lines set one sequence, and the higher mark \
              ({}) is kept",
-            other.place.line, kept.body.at_least
+            other.location.line, kept.body.at_least
         ));
     }
 }
@@ -94,37 +94,37 @@ async fn import(
     marks: &[Mark],
     output: &Output,
 ) -> Result<Vec<ImportedBody>, CliError> {
-    let mut answers = Vec::with_capacity(marks.len());
-    let mut told = Instant::now();
+    let mut results = Vec::with_capacity(marks.len());
+    let mut last_progress = Instant::now();
     for part in marks.chunks(IMPORT_PARTS_MAX) {
         let bodies: Vec<ImportBody> = part.iter().map(|mark| mark.body.clone()).collect();
-        let answered = changes.import(&bodies).await;
-        let answered =
-            answered.map_err(|error| not_imported(part, run, answers.len(), Box::new(error)))?;
-        for (mark, answer) in part.iter().zip(&answered) {
+        let response = changes.import(&bodies).await;
+        let response =
+            response.map_err(|error| import_error(part, run, results.len(), Box::new(error)))?;
+        for (mark, answer) in part.iter().zip(&response) {
             if let Some(problem) = &answer.problem {
                 let Mark {
-                    place, sequence, ..
+                    location, sequence, ..
                 } = mark;
                 let (detail, code) = (&problem.detail, &problem.code);
-                output.note(format_args!("{place}: {sequence}: {detail} ({code})"));
+                output.note(format_args!("{location}: {sequence}: {detail} ({code})"));
             }
         }
-        answers.extend(answered);
-        if output.is_watched() && PROGRESS_INTERVAL < told.elapsed() {
-            output.note(format_args!("{} of {}", answers.len(), marks.len()));
-            told = Instant::now();
+        results.extend(response);
+        if output.is_interactive() && PROGRESS_INTERVAL < last_progress.elapsed() {
+            output.note(format_args!("{} of {}", results.len(), marks.len()));
+            last_progress = Instant::now();
         }
     }
-    Ok(answers)
+    Ok(results)
 }
 
 /// Names the line that the cluster says is wrong, or else the first of those that were not served.
-fn not_imported(part: &[Mark], run: Run, done: usize, source: Box<ClientError>) -> CliError {
+fn import_error(part: &[Mark], run: Run, done: usize, source: Box<ClientError>) -> CliError {
     let wrong = source.position().and_then(|position| part.get(position));
     match wrong.or(part.first()) {
         Some(mark) => CliError::NotImported {
-            place: mark.place.clone(),
+            location: mark.location.clone(),
             sequence: mark.sequence.clone(),
             done: if run == Run::Real { done } else { 0 },
             source,
@@ -154,9 +154,9 @@ struct Line<'a> {
 }
 
 impl<'a> Report<'a> {
-    fn of(marks: &'a [Mark], answers: Vec<ImportedBody>) -> Self {
+    fn of(marks: &'a [Mark], results: Vec<ImportedBody>) -> Self {
         let count = |result| {
-            answers
+            results
                 .iter()
                 .filter(|answer| answer.result == result)
                 .count()
@@ -166,13 +166,13 @@ impl<'a> Report<'a> {
             advanced: count(ImportResult::Advanced),
             unchanged: count(ImportResult::Unchanged),
             refused: count(ImportResult::Refused),
-            changed: answers.iter().any(|answer| answer.changed),
+            changed: results.iter().any(|answer| answer.changed),
             sequences: marks
                 .iter()
-                .zip(answers)
+                .zip(results)
                 .map(|(mark, answer)| Line {
-                    file: &mark.place.file,
-                    line: mark.place.line,
+                    file: &mark.location.file,
+                    line: mark.location.line,
                     answer,
                 })
                 .collect(),
@@ -199,6 +199,6 @@ impl<'a> Report<'a> {
     /// That of the first line that is refused.
     fn exit(&self) -> Exit {
         let mut problems = (self.sequences.iter()).filter_map(|line| line.answer.problem.as_ref());
-        problems.next().map_or(Exit::Ok, refused)
+        problems.next().map_or(Exit::Ok, problem_exit)
     }
 }

@@ -45,19 +45,19 @@ const LIST_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// One sequence of a list.
 #[derive(Debug)]
 pub(super) struct Mark {
-    pub(super) place: Place,
+    pub(super) location: Location,
     pub(super) sequence: SequenceName,
     pub(super) body: ImportBody,
 }
 
 /// Where it stands: `marks.csv:7`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cli) struct Place {
+pub(in crate::cli) struct Location {
     pub(super) file: Arc<str>,
     pub(super) line: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file, self.line)
     }
@@ -82,7 +82,7 @@ pub(in crate::cli) enum LineError {
     },
     /// A column that stands twice.
     #[error("column {found} stands there twice")]
-    ColumnTwice {
+    DuplicateColumn {
         /// Which one.
         found: String,
     },
@@ -120,15 +120,15 @@ pub(in crate::cli) enum LineError {
     MaxLease,
     /// A list without a sequence: mostly an export that failed.
     #[error("the list names no sequence")]
-    Nothing,
+    Empty,
 }
 
 /// The marks of all these lists, in their order.
 pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Mark>, CliError> {
     let lists = files.iter().map(|file| {
-        let name = name_of(file);
-        let text = text_of(file, &name)?;
-        List::new(&name, &text).marks()
+        let name = display_name(file);
+        let text = read_text(file, &name)?;
+        ListParser::new(&name, &text).marks()
     });
     Ok(lists
         .collect::<Result<Vec<_>, _>>()?
@@ -137,7 +137,7 @@ pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Mark>, CliError> {
         .collect())
 }
 
-fn name_of(file: &Path) -> String {
+fn display_name(file: &Path) -> String {
     if file == Path::new("-") {
         "standard input".to_owned()
     } else {
@@ -145,7 +145,7 @@ fn name_of(file: &Path) -> String {
     }
 }
 
-fn text_of(file: &Path, name: &str) -> Result<String, CliError> {
+fn read_text(file: &Path, name: &str) -> Result<String, CliError> {
     let source: Box<dyn Read> = if file == Path::new("-") {
         Box::new(io::stdin().lock())
     } else {
@@ -155,31 +155,31 @@ fn text_of(file: &Path, name: &str) -> Result<String, CliError> {
             source,
         })?)
     };
-    bounded(source, LIST_BYTES_MAX).map_err(|source| CliError::Read {
+    read_limited(source, LIST_BYTES_MAX).map_err(|source| CliError::Read {
         name: name.to_owned(),
         source,
     })
 }
 
-fn bounded(source: impl Read, limit: u64) -> io::Result<String> {
+fn read_limited(source: impl Read, limit: u64) -> io::Result<String> {
     let mut text = String::new();
     let read = source.take(limit + 1).read_to_string(&mut text)?;
     if limit < u64::try_from(read).unwrap_or(u64::MAX) {
-        let said = format!("it has more than {limit} bytes: cut it into several");
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, said));
+        let message = format!("it has more than {limit} bytes: cut it into several");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(text)
 }
 
 /// A list as it is read: what was understood, and what was not.
-struct List<'text> {
+struct ListParser<'text> {
     file: Arc<str>,
     text: &'text str,
     marks: Vec<Mark>,
     errors: Vec<(usize, LineError)>,
 }
 
-impl<'text> List<'text> {
+impl<'text> ListParser<'text> {
     fn new(file: &str, text: &'text str) -> Self {
         Self {
             file: file.into(),
@@ -197,13 +197,13 @@ impl<'text> List<'text> {
             _ => self.columns(),
         }
         if self.errors.is_empty() && self.marks.is_empty() {
-            self.errors.push((1, LineError::Nothing));
+            self.errors.push((1, LineError::Empty));
         }
         let others = self.errors.len().saturating_sub(1);
         match self.errors.into_iter().next() {
             None => Ok(self.marks),
             Some((line, source)) => Err(CliError::List {
-                place: Place {
+                location: Location {
                     file: self.file,
                     line,
                 },
@@ -216,7 +216,7 @@ impl<'text> List<'text> {
     fn json(&mut self) {
         let elements = match serde_json::from_str::<Vec<&RawValue>>(self.text) {
             Ok(elements) => elements,
-            Err(error) => return self.errors.push((error.line(), content(&error))),
+            Err(error) => return self.errors.push((error.line(), content_error(&error))),
         };
         let (mut line, mut rest) = (1, self.text);
         for element in elements {
@@ -243,12 +243,12 @@ impl<'text> List<'text> {
         }
         let mut json = serde_json::Deserializer::from_str(text);
         let parsed = serde_path_to_error::deserialize(&mut json)
-            .map_err(|error| (error.inner().line(), content(&error)));
-        let ended = parsed.and_then(|body| match json.end() {
+            .map_err(|error| (error.inner().line(), content_error(&error)));
+        let complete = parsed.and_then(|body| match json.end() {
             Ok(()) => Ok(body),
-            Err(error) => Err((error.line(), content(&error))),
+            Err(error) => Err((error.line(), content_error(&error))),
         });
-        match ended {
+        match complete {
             Ok(body) => self.add(line, body),
             Err((below, error)) => self.errors.push((line + below.saturating_sub(1), error)),
         }
@@ -284,14 +284,14 @@ impl<'text> List<'text> {
         let named = named.map(|(column, cell)| ((*column).to_owned(), Value::from(*cell)));
         match serde_path_to_error::deserialize(Value::Object(named.collect())) {
             Ok(body) => self.add(line, body),
-            Err(error) => self.errors.push((line, content(&error))),
+            Err(error) => self.errors.push((line, content_error(&error))),
         }
     }
 
     fn add(&mut self, line: usize, row: WithColumn<ImportBody>) {
-        match validated(row) {
+        match validate(row) {
             Ok((sequence, body)) => self.marks.push(Mark {
-                place: Place {
+                location: Location {
                     file: Arc::clone(&self.file),
                     line,
                 },
@@ -304,7 +304,7 @@ impl<'text> List<'text> {
 }
 
 /// Validates a line and resolves its `column` to a `max_value`.
-fn validated(row: WithColumn<ImportBody>) -> Result<(SequenceName, ImportBody), LineError> {
+fn validate(row: WithColumn<ImportBody>) -> Result<(SequenceName, ImportBody), LineError> {
     let WithColumn { mut body, column } = row;
     let numbers = [
         ("at_least", Some(body.at_least)),
@@ -347,7 +347,7 @@ fn check_columns(columns: &[&str]) -> Result<(), LineError> {
             return Err(LineError::UnknownColumn { found });
         }
         if columns.iter().skip(at + 1).any(|other| other == column) {
-            return Err(LineError::ColumnTwice { found });
+            return Err(LineError::DuplicateColumn { found });
         }
     }
     let missing = ["sequence", "at_least"];
@@ -358,7 +358,7 @@ fn check_columns(columns: &[&str]) -> Result<(), LineError> {
 }
 
 /// What the parser says, without the place, which it counts from where it was let begin.
-fn content(error: &impl fmt::Display) -> LineError {
+fn content_error(error: &impl fmt::Display) -> LineError {
     let text = error.to_string();
     let reason = text.rsplit_once(" at line ").map(|(reason, _)| reason);
     LineError::Content {
@@ -394,21 +394,21 @@ mod tests {
         "expected an integer from 0 to 2^64 - 1, as a number or a string of digits";
 
     fn marks(text: &str) -> Vec<(usize, String, String)> {
-        let marks = List::new("f", text).marks().unwrap();
-        let told = |mark: Mark| {
+        let marks = ListParser::new("f", text).marks().unwrap();
+        let summarize = |mark: Mark| {
             let Mark {
-                place,
+                location,
                 sequence,
                 body,
             } = mark;
             let at_least = body.at_least.to_string();
-            (place.line, sequence.to_string(), at_least)
+            (location.line, sequence.to_string(), at_least)
         };
-        marks.into_iter().map(told).collect()
+        marks.into_iter().map(summarize).collect()
     }
 
-    fn refusal(text: &str) -> String {
-        one_line(&List::new("f", text).marks().unwrap_err())
+    fn error_text(text: &str) -> String {
+        one_line(&ListParser::new("f", text).marks().unwrap_err())
     }
 
     fn expected(marks: &[(usize, &str, &str)]) -> Vec<(usize, String, String)> {
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_read_in_each_of_its_forms_with_its_lines() {
+    fn parses_every_format_with_line_numbers() {
         for text in [
             "sequence,at_least\na,7\nb.c,18446744073709551615\n",
             "\u{feff}sequence,at_least\r\na,7\r\nb.c,18446744073709551615\r\n",
@@ -438,10 +438,10 @@ mod tests {
     }
 
     #[test]
-    fn settings_stand_where_a_list_names_them() {
+    fn parses_optional_settings() {
         let csv = "sequence,at_least,start,increment,max_value,cache,max_lease\np,7,1,2,100,0,5\nq,7,,,,,";
 
-        let marks = List::new("f", csv).marks().unwrap();
+        let marks = ListParser::new("f", csv).marks().unwrap();
 
         let number = |text: &str| serde_json::from_value::<Number>(Value::from(text)).ok();
         let [p, q] = &marks[..] else {
@@ -456,8 +456,8 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_is_no_list_is_refused_with_its_line_and_the_number_of_others() {
-        for (text, said) in [
+    fn invalid_csv_reports_first_line_and_error_count() {
+        for (text, message) in [
             ("", "f:1: the list names no sequence".to_owned()),
             ("sequence,at_least\n", "f:1: the list names no sequence".to_owned()),
             (
@@ -510,13 +510,13 @@ mod tests {
                     .to_owned(),
             ),
         ] {
-            assert_eq!(refusal(text), said, "{text}");
+            assert_eq!(error_text(text), message, "{text}");
         }
     }
 
     #[test]
-    fn json_that_is_no_list_is_refused_with_its_line() {
-        for (text, said) in [
+    fn invalid_json_reports_line_number() {
+        for (text, message) in [
             ("[]", "f:1: the list names no sequence".to_owned()),
             (
                 "{\"sequence\":\"p\"}\n{\"sequence\":\"p\",\"at_least\":1,\"strat\":1}",
@@ -540,14 +540,14 @@ mod tests {
                 "f:3: EOF while parsing a list".to_owned(),
             ),
         ] {
-            assert_eq!(refusal(text), said, "{text}");
+            assert_eq!(error_text(text), message, "{text}");
         }
     }
 
     #[test]
-    fn a_list_beyond_its_bound_is_not_read() {
-        assert_eq!(bounded(&b"1234"[..], 4).unwrap(), "1234");
-        let error = bounded(&b"12345"[..], 4).unwrap_err();
+    fn oversized_list_is_rejected() {
+        assert_eq!(read_limited(&b"1234"[..], 4).unwrap(), "1234");
+        let error = read_limited(&b"12345"[..], 4).unwrap_err();
         assert_eq!(
             error.to_string(),
             "it has more than 4 bytes: cut it into several"

@@ -1,11 +1,11 @@
 //! Sequences as people read them.
 
-use super::super::output::{Table, or_dash, span};
+use super::super::output::{Table, format_duration, or_dash};
 use crate::client::Run;
 use crate::wire::{AdvancedBody, SequenceBody, SequencesBody};
 
 /// Many sequences, one a row.
-pub(super) fn columns(listed: &SequencesBody) -> Table {
+pub(super) fn list_table(listed: &SequencesBody) -> Table {
     let heading = Table::new().row(["NAME", "HIGH", "NEXT", "REMAINING", "USED", "RETIRED"]);
     listed.sequences.iter().fold(heading, |table, sequence| {
         table.row([
@@ -20,7 +20,7 @@ pub(super) fn columns(listed: &SequencesBody) -> Table {
 }
 
 /// Those that come near their end, with when they are there.
-pub(super) fn ends(listed: &SequencesBody) -> Table {
+pub(super) fn exhaustion_table(listed: &SequencesBody) -> Table {
     let heading = Table::new().row(["NAME", "USED", "REMAINING", "IDS/S", "ENDS IN"]);
     listed.sequences.iter().fold(heading, |table, sequence| {
         let speed = sequence.ids_per_second;
@@ -29,7 +29,7 @@ pub(super) fn ends(listed: &SequencesBody) -> Table {
             percent(sequence),
             sequence.remaining.to_string(),
             or_dash(speed.map(|speed| format!("{speed:.1}"))),
-            or_dash(sequence.exhausted_in_seconds.map(span)),
+            or_dash(sequence.exhausted_in_seconds.map(format_duration)),
         ])
     })
 }
@@ -60,7 +60,7 @@ pub(super) fn table(sequence: &SequenceBody) -> Table {
 }
 
 /// Describes the result of an advance.
-pub(super) fn sentence(advanced: &AdvancedBody, run: Run) -> String {
+pub(super) fn describe_advance(advanced: &AdvancedBody, run: Run) -> String {
     let name = &advanced.sequence;
     let high = or_dash(advanced.high);
     let previous = or_dash(advanced.previous);

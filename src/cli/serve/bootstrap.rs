@@ -2,7 +2,7 @@
 
 use clap::builder::BoolishValueParser;
 
-use super::FileSettings;
+use super::ConfigFile;
 use crate::cli::error::CliError;
 use crate::server::config::BootstrapGuard;
 use crate::server::types::ClusterId;
@@ -20,7 +20,7 @@ pub(super) struct BootstrapArgs {
 
 impl BootstrapArgs {
     /// Merges the options with the config file, which has lower precedence.
-    pub(super) fn guard(&self, file: &FileSettings) -> Result<BootstrapGuard, CliError> {
+    pub(super) fn guard(&self, file: &ConfigFile) -> Result<BootstrapGuard, CliError> {
         let in_file = file.cluster_id.as_deref().map(str::parse::<ClusterId>);
         let in_file = in_file
             .transpose()

@@ -1,13 +1,13 @@
 //! Settings of a node that are numbers, from wherever they are given.
 
-use super::{Args, FileSettings};
+use super::{Args, ConfigFile};
 use crate::sequence::FeatureLevel;
 use crate::server::config::{
-    Config, ConfigError, DiskFloor, QuotaRule, SnapshotInterval, Threads, Timing,
+    Config, ConfigError, FreeSpaceThreshold, QuotaRule, SnapshotInterval, Threads, Timing,
 };
 
 /// What is told in numbers.
-pub(super) struct Numbers {
+pub(super) struct NumericOptions {
     heartbeat_ms: Option<u64>,
     disk_free_mib_min: Option<u64>,
     snapshot_entries: Option<u64>,
@@ -16,8 +16,8 @@ pub(super) struct Numbers {
     quotas: Vec<QuotaRule>,
 }
 
-impl Numbers {
-    pub(super) fn of(args: &Args, file: &FileSettings) -> Self {
+impl NumericOptions {
+    pub(super) fn merge(args: &Args, file: &ConfigFile) -> Self {
         Self {
             heartbeat_ms: args.heartbeat_ms.or(file.heartbeat_ms),
             disk_free_mib_min: args.disk_free_mib_min.or(file.disk_free_mib_min),
@@ -32,12 +32,12 @@ impl Numbers {
     }
 
     /// Each within its bounds.
-    pub(super) fn set(self, config: &mut Config) -> Result<(), ConfigError> {
+    pub(super) fn apply(self, config: &mut Config) -> Result<(), ConfigError> {
         if let Some(heartbeat) = self.heartbeat_ms {
             config.timing = Timing::from_heartbeat_ms(heartbeat)?;
         }
         if let Some(mib) = self.disk_free_mib_min {
-            config.disk_free_min = DiskFloor::from_mib(mib)?;
+            config.disk_free_min = FreeSpaceThreshold::from_mib(mib)?;
         }
         if let Some(threads) = self.threads {
             config.threads = Threads::from_count(threads)?;
@@ -46,7 +46,7 @@ impl Numbers {
             config.snapshot_interval = SnapshotInterval::from_entries(entries)?;
         }
         if let Some(level) = self.feature_level_max {
-            let known = FeatureLevel::known(level);
+            let known = FeatureLevel::supported(level);
             config.level_max = known.ok_or(ConfigError::FeatureLevel { level })?;
         }
         config.set_quotas(self.quotas)

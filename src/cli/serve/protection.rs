@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use crate::cli::error::CliError;
-use crate::server::config::{CertificateFiles, PeerProtection, Protection};
+use crate::server::config::{CertificateFiles, PeerAuthConfig, SecurityConfig};
 
 /// All of them, from one place.
 #[derive(Debug, Default, clap::Args)]
-pub(super) struct ProtectionFiles {
+pub(super) struct SecurityFiles {
     /// This node's certificate, in PEM: workers reach it over TLS only. It is read again when it changes
     #[arg(long, value_name = "FILE", env = "HIGHWATER_TLS_CERT")]
     pub(super) tls_cert: Option<PathBuf>,
@@ -31,22 +31,22 @@ pub(super) struct ProtectionFiles {
     pub(super) ca_cert: Option<PathBuf>,
 }
 
-impl ProtectionFiles {
+impl SecurityFiles {
     /// Each of these, or the same of the others.
-    pub(super) fn or(self, others: Self) -> Self {
+    pub(super) fn or(self, fallback: Self) -> Self {
         Self {
-            tls_cert: self.tls_cert.or(others.tls_cert),
-            tls_key: self.tls_key.or(others.tls_key),
-            cluster_secret_file: self.cluster_secret_file.or(others.cluster_secret_file),
-            peer_tls_cert: self.peer_tls_cert.or(others.peer_tls_cert),
-            peer_tls_key: self.peer_tls_key.or(others.peer_tls_key),
-            peer_tls_ca: self.peer_tls_ca.or(others.peer_tls_ca),
-            ca_cert: self.ca_cert.or(others.ca_cert),
+            tls_cert: self.tls_cert.or(fallback.tls_cert),
+            tls_key: self.tls_key.or(fallback.tls_key),
+            cluster_secret_file: self.cluster_secret_file.or(fallback.cluster_secret_file),
+            peer_tls_cert: self.peer_tls_cert.or(fallback.peer_tls_cert),
+            peer_tls_key: self.peer_tls_key.or(fallback.peer_tls_key),
+            peer_tls_ca: self.peer_tls_ca.or(fallback.peer_tls_ca),
+            ca_cert: self.ca_cert.or(fallback.ca_cert),
         }
     }
 
     /// What they protect.
-    pub(super) fn protection(self) -> Result<Protection, CliError> {
+    pub(super) fn into_config(self) -> Result<SecurityConfig, CliError> {
         let api = match (self.tls_cert, self.tls_key) {
             (Some(certificate), Some(key)) => Some(CertificateFiles { certificate, key }),
             (None, None) => None,
@@ -58,12 +58,12 @@ impl ProtectionFiles {
         };
         let certificates = (self.peer_tls_cert, self.peer_tls_key, self.peer_tls_ca);
         let peers = match (self.cluster_secret_file, certificates) {
-            (None, (None, None, None)) => PeerProtection::None,
-            (Some(file), (None, None, None)) => PeerProtection::Secret(file),
+            (None, (None, None, None)) => PeerAuthConfig::None,
+            (Some(file), (None, None, None)) => PeerAuthConfig::Secret(file),
             (None, (Some(certificate), Some(key), Some(authorities))) => {
-                PeerProtection::Certificates {
+                PeerAuthConfig::Certificates {
                     own: CertificateFiles { certificate, key },
-                    authorities,
+                    ca_file: authorities,
                 }
             }
             (Some(_), _) => {
@@ -77,6 +77,6 @@ impl ProtectionFiles {
                 ));
             }
         };
-        Ok(Protection { api, peers })
+        Ok(SecurityConfig { api, peers })
     }
 }

@@ -8,7 +8,7 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Cell, Paragraph, RenderDirection, Row, Sparkline, Table};
 
-use super::{Load, Look, Seen};
+use super::{Dashboard, Load, Sample};
 use crate::cli::output::or_dash;
 use crate::cli::screen::Colours;
 use crate::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceBody};
@@ -17,29 +17,32 @@ use crate::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceBody}
 const SYNC_SLOW_MS: f64 = 100.0;
 
 /// Draws what is known over all of the frame.
-pub(super) fn draw(frame: &mut Frame<'_>, seen: &Seen, colours: Colours) {
-    let Some(look) = &seen.look else {
-        let waits = seen.trouble.as_deref().unwrap_or("asking the nodes");
-        let lines = vec![Line::raw(format!(" {waits}")), keys()];
+pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, colours: Colours) {
+    let Some(sample) = &dashboard.sample else {
+        let status = dashboard
+            .last_error
+            .as_deref()
+            .unwrap_or("asking the nodes");
+        let lines = vec![Line::raw(format!(" {status}")), keys()];
         frame.render_widget(Paragraph::new(lines), frame.area());
         return;
     };
     let lines = |count: usize| Constraint::Length(u16::try_from(count).unwrap_or(u16::MAX));
     let heights = [
         lines(5),
-        lines(look.cluster.members.len() + 2),
+        lines(sample.cluster.members.len() + 2),
         Constraint::Min(3),
         lines(3),
-        lines(seen.events.len() + 1),
+        lines(dashboard.events.len() + 1),
         lines(1),
     ];
     let [top, members, sequences, charts, events, bottom] =
         Layout::vertical(heights).areas(frame.area());
-    frame.render_widget(Paragraph::new(summary(look, seen, colours)), top);
-    draw_members(frame, members, &look.cluster, colours);
-    draw_sequences(frame, sequences, look, colours);
-    draw_charts(frame, charts, &seen.loads);
-    draw_events(frame, events, &seen.events);
+    frame.render_widget(Paragraph::new(summary(sample, dashboard, colours)), top);
+    draw_members(frame, members, &sample.cluster, colours);
+    draw_sequences(frame, sequences, sample, colours);
+    draw_charts(frame, charts, &dashboard.loads);
+    draw_events(frame, events, &dashboard.events);
     frame.render_widget(keys(), bottom);
 }
 
@@ -51,11 +54,11 @@ fn keys() -> Line<'static> {
 }
 
 /// What an operator asks first.
-fn summary(look: &Look, seen: &Seen, colours: Colours) -> Vec<Line<'static>> {
-    let cluster = &look.cluster;
+fn summary(sample: &Sample, dashboard: &Dashboard, colours: Colours) -> Vec<Line<'static>> {
+    let cluster = &sample.cluster;
     let ClusterBody { node, term, .. } = cluster;
-    let title = match &seen.trouble {
-        Some(trouble) => Span::styled(format!("what follows is old: {trouble}"), colours.alarm()),
+    let title = match &dashboard.last_error {
+        Some(error) => Span::styled(format!("what follows is old: {error}"), colours.alarm()),
         None => Span::raw(format!("cluster {}, seen by node {node}", cluster.cluster)),
     };
     let (style, leads) = match cluster.leader {
@@ -74,19 +77,19 @@ fn summary(look: &Look, seen: &Seen, colours: Colours) -> Vec<Line<'static>> {
             title,
         ]),
         Line::styled(leads, style),
-        loss(cluster, colours),
-        end(&look.sequences, colours),
-        disks(cluster, colours),
+        fault_tolerance_line(cluster, colours),
+        exhaustion_line(&sample.sequences, colours),
+        disk_health_line(cluster, colours),
     ]
 }
 
 /// Whether a node may be lost now.
-fn loss(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
+fn fault_tolerance_line(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
     let voters = || (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner);
-    let answering = voters().filter(|member| member.reachable == Some(true));
+    let reachable = voters().filter(|member| member.reachable == Some(true));
     let counts = format!(
         "{} of {} voters answer",
-        answering.count(),
+        reachable.count(),
         voters().count()
     );
     match cluster.tolerates_loss_of {
@@ -104,7 +107,7 @@ fn loss(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
 }
 
 /// What ends first, and when.
-fn end(sequences: &[SequenceBody], colours: Colours) -> Line<'static> {
+fn exhaustion_line(sequences: &[SequenceBody], colours: Colours) -> Line<'static> {
     let Some(first) = sequences.first() else {
         return Line::raw(" There is no sequence.");
     };
@@ -115,7 +118,10 @@ fn end(sequences: &[SequenceBody], colours: Colours) -> Line<'static> {
             Line::styled(text, colours.alarm())
         }
         Some(seconds) => {
-            let text = format!(" {name} ends first, in {}: {used} used.", long(seconds));
+            let text = format!(
+                " {name} ends first, in {}: {used} used.",
+                format_duration(seconds)
+            );
             match seconds {
                 ..DAY => Line::styled(text, colours.alarm()),
                 _ => Line::raw(text),
@@ -127,12 +133,13 @@ fn end(sequences: &[SequenceBody], colours: Colours) -> Line<'static> {
     }
 }
 
-fn disks(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
+fn disk_health_line(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
     let members = || cluster.members.iter();
-    let unfit = members().filter(|member| member.disk.is_some_and(|disk| disk != MemberDisk::Fit));
-    let unfit: Vec<String> = unfit.map(|member| member.id.to_string()).collect();
-    if !unfit.is_empty() {
-        let text = format!(" Look at the disk of node {}.", unfit.join(", "));
+    let unhealthy =
+        members().filter(|member| member.disk.is_some_and(|disk| disk != MemberDisk::Fit));
+    let unhealthy: Vec<String> = unhealthy.map(|member| member.id.to_string()).collect();
+    if !unhealthy.is_empty() {
+        let text = format!(" Look at the disk of node {}.", unhealthy.join(", "));
         return Line::styled(text, colours.alarm());
     }
     let syncs = members().filter_map(|member| Some((member.sync_ms?, member.id)));
@@ -148,7 +155,7 @@ fn disks(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
     }
 }
 
-fn rule(title: &str) -> Block<'_> {
+fn section(title: &str) -> Block<'_> {
     Block::new().borders(Borders::TOP).title_top(title)
 }
 
@@ -160,10 +167,12 @@ fn table<'a, const N: usize>(
 ) -> Table<'a> {
     let heading = Row::new(columns.map(|(name, _)| name)).style(Modifier::DIM);
     let widths = columns.map(|(_, width)| Constraint::Length(width));
-    Table::new(rows, widths).header(heading).block(rule(title))
+    Table::new(rows, widths)
+        .header(heading)
+        .block(section(title))
 }
 
-fn draw_members(frame: &mut Frame<'_>, place: Rect, cluster: &ClusterBody, colours: Colours) {
+fn draw_members(frame: &mut Frame<'_>, area: Rect, cluster: &ClusterBody, colours: Colours) {
     let ms = |ms: Option<f64>| or_dash(ms.map(|ms| format!("{ms:.1} ms")));
     let row = |member: &MemberBody| {
         let (role, style) = role(member, colours);
@@ -196,7 +205,7 @@ fn draw_members(frame: &mut Frame<'_>, place: Rect, cluster: &ClusterBody, colou
         .filter_map(|member| member.version.as_deref());
     let versions = Vec::from_iter(versions.collect::<BTreeSet<_>>());
     let title = format!(" members: highwater {} ", versions.join(" and "));
-    frame.render_widget(table(&title, columns, rows), place);
+    frame.render_widget(table(&title, columns, rows), area);
 }
 
 fn role(member: &MemberBody, colours: Colours) -> (&'static str, Style) {
@@ -218,7 +227,7 @@ fn disk(member: &MemberBody) -> &'static str {
     }
 }
 
-fn draw_sequences(frame: &mut Frame<'_>, place: Rect, look: &Look, colours: Colours) {
+fn draw_sequences(frame: &mut Frame<'_>, area: Rect, sample: &Sample, colours: Colours) {
     let row = |sequence: &SequenceBody| {
         let style = match sequence.used_ratio {
             ..0.8 => Style::new(),
@@ -228,7 +237,7 @@ fn draw_sequences(frame: &mut Frame<'_>, place: Rect, look: &Look, colours: Colo
         let pace = sequence.ids_per_second.map(|pace| format!("{pace:.1}"));
         Row::new([
             Cell::new(format!(" {}", sequence.sequence)),
-            Cell::new(or_dash(sequence.exhausted_in_seconds.map(long))),
+            Cell::new(or_dash(sequence.exhausted_in_seconds.map(format_duration))),
             Cell::new(percent(sequence)).style(style),
             Cell::new(or_dash(pace)),
             Cell::new(sequence.remaining.to_string()),
@@ -241,20 +250,20 @@ fn draw_sequences(frame: &mut Frame<'_>, place: Rect, look: &Look, colours: Colo
         ("VALUES/S", 10),
         ("LEFT", 17),
     ];
-    let rows = look.sequences.iter().map(row).collect();
+    let rows = sample.sequences.iter().map(row).collect();
     let title = " sequences: those that end first ";
-    frame.render_widget(table(title, columns, rows), place);
+    frame.render_widget(table(title, columns, rows), area);
 }
 
 /// A column a look, the newest at the right.
-fn draw_charts(frame: &mut Frame<'_>, place: Rect, loads: &VecDeque<Load>) {
+fn draw_charts(frame: &mut Frame<'_>, area: Rect, loads: &VecDeque<Load>) {
     let [left, right] = Layout::horizontal([Constraint::Fill(1); 2])
         .spacing(2)
-        .areas(place);
-    let mut chart = |place: Rect, title: String, height: fn(&Load) -> u64| {
-        let heights = loads.iter().take(place.width.into()).map(height);
-        let chart = Sparkline::default().data(heights).block(rule(&title));
-        frame.render_widget(chart.direction(RenderDirection::RightToLeft), place);
+        .areas(area);
+    let mut chart = |area: Rect, title: String, height: fn(&Load) -> u64| {
+        let heights = loads.iter().take(area.width.into()).map(height);
+        let chart = Sparkline::default().data(heights).block(section(&title));
+        frame.render_widget(chart.direction(RenderDirection::RightToLeft), area);
     };
     let now = loads.front().copied().unwrap_or_default();
     let rate = format!(" grants/s: {} ", now.grants_per_second);
@@ -265,10 +274,10 @@ fn draw_charts(frame: &mut Frame<'_>, place: Rect, loads: &VecDeque<Load>) {
     });
 }
 
-fn draw_events(frame: &mut Frame<'_>, place: Rect, events: &VecDeque<String>) {
+fn draw_events(frame: &mut Frame<'_>, area: Rect, events: &VecDeque<String>) {
     let lines = events.iter().map(|event| Line::raw(format!(" {event}")));
     let list = Paragraph::new(lines.collect::<Vec<_>>());
-    frame.render_widget(list.block(rule(" events (UTC) ")), place);
+    frame.render_widget(list.block(section(" events (UTC) ")), area);
 }
 
 fn percent(sequence: &SequenceBody) -> String {
@@ -278,7 +287,7 @@ fn percent(sequence: &SequenceBody) -> String {
 const DAY: u64 = 86_400;
 
 /// A time as people say it.
-fn long(seconds: u64) -> String {
+fn format_duration(seconds: u64) -> String {
     let units = [
         ("years", 365 * DAY),
         ("days", DAY),

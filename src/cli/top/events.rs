@@ -10,7 +10,7 @@ use tokio::sync::watch::Sender;
 use tokio::time::sleep;
 use tokio_util::codec::{Decoder, LinesCodec};
 
-use super::Seen;
+use super::Dashboard;
 use crate::client::{Client, Download};
 
 /// What a screen of 24 lines has room for.
@@ -28,34 +28,34 @@ struct Event {
 }
 
 /// Follows one node's events, and the next one's where they end.
-pub(super) async fn follow(client: &Client, interval: Duration, seen: &Sender<Seen>) {
+pub(super) async fn follow(client: &Client, interval: Duration, dashboard: &Sender<Dashboard>) {
     loop {
         // Why no node answers is told by the looks.
         if let Ok(stream) = client.events().await {
-            read(stream, seen).await;
+            read(stream, dashboard).await;
         }
         sleep(interval).await;
     }
 }
 
 /// Each stream begins with all that its node remembers.
-async fn read(mut stream: Download, seen: &Sender<Seen>) {
+async fn read(mut stream: Download, dashboard: &Sender<Dashboard>) {
     let mut lines = LinesCodec::new_with_max_length(LINE_BYTES_MAX);
     let (mut bytes, mut newest) = (BytesMut::new(), VecDeque::new());
     while let Ok(Some(piece)) = stream.piece().await {
         bytes.extend_from_slice(&piece);
         while let Some(line) = lines.decode(&mut bytes).transpose() {
-            if let Some(event) = line.ok().as_deref().and_then(in_words) {
+            if let Some(event) = line.ok().as_deref().and_then(format_event) {
                 newest.push_front(event);
                 newest.truncate(EVENTS_MAX);
             }
         }
-        seen.send_modify(|seen| seen.events.clone_from(&newest));
+        dashboard.send_modify(|dashboard| dashboard.events.clone_from(&newest));
     }
 }
 
 /// The event in a line of the stream, where it has one.
-pub(super) fn in_words(line: &str) -> Option<String> {
+pub(super) fn format_event(line: &str) -> Option<String> {
     let Event { at, event, facts } = serde_json::from_str(line.strip_prefix("data:")?).ok()?;
     let second = at.split(['.', 'Z']).next()?.replace('T', " ");
     let facts = facts.iter().filter(|(_, value)| !value.is_null());

@@ -36,8 +36,8 @@ fn sequence(name: &str, used_ratio: f64) -> SequenceBody {
     }
 }
 
-fn look() -> Look {
-    Look {
+fn sample() -> Sample {
+    Sample {
         cluster: ClusterBody {
             cluster: "8c1f7e2a".to_owned(),
             epoch: 1,
@@ -63,9 +63,9 @@ fn look() -> Look {
 }
 
 /// What stands on a terminal of 80 columns.
-fn shown(seen: &Seen) -> String {
+fn shown(dashboard: &Dashboard) -> String {
     let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
-    let draw = |frame: &mut ratatui::Frame<'_>| draw::draw(frame, seen, Colours::None);
+    let draw = |frame: &mut ratatui::Frame<'_>| draw::draw(frame, dashboard, Colours::Disabled);
     terminal.draw(draw).unwrap();
     let buffer = terminal.backend().buffer();
     let rows = buffer.content().chunks(80);
@@ -74,14 +74,14 @@ fn shown(seen: &Seen) -> String {
 }
 
 #[test]
-fn who_leads_what_may_be_lost_and_what_is_fullest_stand_on_one_screen() {
-    let seen = Seen {
-        look: Some(look()),
-        ..Seen::default()
+fn renders_summary_members_and_sequences() {
+    let dashboard = Dashboard {
+        sample: Some(sample()),
+        ..Dashboard::default()
     };
 
-    let shown = shown(&seen);
-    let lines: Vec<String> = shown.lines().map(words).collect();
+    let shown = shown(&dashboard);
+    let lines: Vec<String> = shown.lines().map(collapse_spaces).collect();
     assert_eq!(
         lines[..5],
         [
@@ -97,24 +97,24 @@ fn who_leads_what_may_be_lost_and_what_is_fullest_stand_on_one_screen() {
 }
 
 /// A line without what only makes columns.
-fn words(line: &str) -> String {
+fn collapse_spaces(line: &str) -> String {
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn what_is_wrong_is_said_in_words() {
-    let mut look = look();
-    let cluster = &mut look.cluster;
+fn problems_are_described_in_text() {
+    let mut sample = sample();
+    let cluster = &mut sample.cluster;
     cluster.tolerates_loss_of = Some(0);
     cluster.members[2].reachable = Some(false);
     cluster.members[0].disk = Some(MemberDisk::Stuck);
-    let seen = Seen {
-        look: Some(look),
-        trouble: Some("no node serves this".to_owned()),
-        ..Seen::default()
+    let dashboard = Dashboard {
+        sample: Some(sample),
+        last_error: Some("no node serves this".to_owned()),
+        ..Dashboard::default()
     };
 
-    let shown = shown(&seen);
+    let shown = shown(&dashboard);
 
     for text in [
         "what follows is old: no node serves this",
@@ -127,48 +127,48 @@ fn what_is_wrong_is_said_in_words() {
 }
 
 #[test]
-fn a_slow_disk_is_not_called_well() {
-    let (mut seen, mut look) = (Seen::default(), look());
-    look.cluster.members[1].sync_ms = Some(100.0);
-    seen.add(look);
+fn slow_disk_is_flagged() {
+    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    sample.cluster.members[1].sync_ms = Some(100.0);
+    dashboard.add(sample);
 
-    let lines: Vec<String> = shown(&seen).lines().map(words).collect();
+    let lines: Vec<String> = shown(&dashboard).lines().map(collapse_spaces).collect();
 
     assert_eq!(lines[4], "The disk of node 2 is slow: a sync takes 100 ms.");
     assert!(lines[8].starts_with("2 leader 0 slow "), "{}", lines[8]);
 }
 
 #[test]
-fn charts_have_a_column_for_each_of_the_last_looks() {
-    let mut seen = Seen::default();
+fn charts_have_one_column_per_sample() {
+    let mut dashboard = Dashboard::default();
     for rate in std::iter::repeat_n(0, LOADS_MAX).chain([100, 400]) {
-        let mut look = look();
-        for member in &mut look.cluster.members {
+        let mut sample = sample();
+        for member in &mut sample.cluster.members {
             member.grants_per_second = Some(rate);
         }
-        seen.add(look);
+        dashboard.add(sample);
     }
 
-    let lines: Vec<String> = shown(&seen).lines().map(words).collect();
+    let lines: Vec<String> = shown(&dashboard).lines().map(collapse_spaces).collect();
 
-    assert_eq!(seen.loads.len(), LOADS_MAX);
+    assert_eq!(dashboard.loads.len(), LOADS_MAX);
     assert!(lines[19].starts_with("grants/s: 1200 "), "{lines:#?}");
     assert_eq!(lines[20..22], ["█", "▄█"]);
 }
 
 #[test]
-fn an_event_is_told_with_its_facts_and_other_lines_of_a_stream_are_not() {
+fn formats_events_and_skips_other_lines() {
     let event =
         r#"data: {"at":"2026-03-01T09:30:00.12Z","event":"member_left","node":2,"why":null}"#;
 
-    let told = [event, "id: 17-1", ":", "", "data: {"].map(events::in_words);
+    let formatted = [event, "id: 17-1", ":", "", "data: {"].map(events::format_event);
 
-    let told: Vec<String> = told.into_iter().flatten().collect();
-    assert_eq!(told, ["2026-03-01 09:30:00  member left  node=2"]);
+    let formatted: Vec<String> = formatted.into_iter().flatten().collect();
+    assert_eq!(formatted, ["2026-03-01 09:30:00  member left  node=2"]);
 }
 
 #[test]
-fn what_ends_first_stands_first_and_then_what_is_fullest() {
+fn sorts_by_time_to_exhaustion_then_usage() {
     let within = |name, used_ratio, seconds| SequenceBody {
         exhausted_in_seconds: seconds,
         ..sequence(name, used_ratio)
@@ -191,17 +191,21 @@ fn what_ends_first_stands_first_and_then_what_is_fullest() {
         within("sooner", 0.1, Some(8)),
     ];
 
-    let names = ending(known.into_iter());
+    let names = sort_by_exhaustion(known.into_iter());
 
     let names: Vec<&str> = names.iter().map(|one| one.sequence.as_str()).collect();
     assert_eq!(names, ["ended", "soon", "sooner", "fuller", "still"]);
 }
 
 #[test]
-fn q_escape_and_an_interrupt_end_it_and_other_keys_do_not() {
+fn q_escape_and_ctrl_c_quit() {
     let key = |code| KeyEvent::new(code, KeyModifiers::NONE);
     let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
 
-    assert!(ends(key(KeyCode::Char('q'))) && ends(key(KeyCode::Esc)) && ends(interrupt));
-    assert!(!ends(key(KeyCode::Char('c'))) && !ends(key(KeyCode::Up)));
+    assert!(
+        is_quit_key(key(KeyCode::Char('q')))
+            && is_quit_key(key(KeyCode::Esc))
+            && is_quit_key(interrupt)
+    );
+    assert!(!is_quit_key(key(KeyCode::Char('c'))) && !is_quit_key(key(KeyCode::Up)));
 }

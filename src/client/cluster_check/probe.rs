@@ -7,8 +7,10 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::client::answer::Exchange;
-use crate::client::call::{Effect, FIRST_SHARE, NODE_TIMEOUT_MIN, Request, UNAUTHENTICATED};
+use crate::client::answer::AttemptOutcome;
+use crate::client::call::{
+    Effect, FIRST_ATTEMPT_BUDGET, NODE_TIMEOUT_MIN, Request, UNAUTHENTICATED,
+};
 use crate::client::nodes::backoff;
 use crate::client::{Client, ClientError, NodeUrl, Setback, SetbackReason};
 use crate::wire::Problem;
@@ -73,34 +75,34 @@ impl Client {
         latest: Instant,
     ) -> Result<Vec<(NodeUrl, Report)>, ClientError> {
         let mut probes = JoinSet::new();
-        let start = |probes: &mut JoinSet<_>, place: usize, node: &NodeUrl, failures: u32| {
+        let start = |probes: &mut JoinSet<_>, index: usize, node: &NodeUrl, failures: u32| {
             let (client, node) = (self.clone(), node.clone());
             probes.spawn(async move {
                 let report = client.probe(&node, failures, latest).await;
-                (place, failures, report)
+                (index, failures, report)
             });
         };
         let mut reports = Vec::new();
-        for (place, node) in self.nodes().into_iter().enumerate() {
-            start(&mut probes, place, &node, 0);
+        for (index, node) in self.nodes().into_iter().enumerate() {
+            start(&mut probes, index, &node, 0);
             reports.push((node, Report::Pending));
         }
         let (mut attempts, mut last) = (0, None);
         let mut first_response: Option<Instant> = None;
         loop {
-            let enough = first_response.map(|first| first + self.wait_for(&reports));
-            let until = enough.map_or(latest, |enough| enough.min(latest));
-            let Ok(Some(Ok((place, failures, new)))) = timeout_at(until, probes.join_next()).await
+            let wait_end = first_response.map(|first| first + self.straggler_wait(&reports));
+            let until = wait_end.map_or(latest, |wait_end| wait_end.min(latest));
+            let Ok(Some(Ok((index, failures, new)))) = timeout_at(until, probes.join_next()).await
             else {
-                return match enough {
-                    Some(enough) if enough <= Instant::now() => Ok(reports),
+                return match wait_end {
+                    Some(wait_end) if wait_end <= Instant::now() => Ok(reports),
                     _ => Err(self.unavailable(attempts, last)),
                 };
             };
             attempts += 1;
-            if let Some((node, report)) = reports.get_mut(place) {
+            if let Some((node, report)) = reports.get_mut(index) {
                 if let Report::Busy(reason) | Report::Down(reason) = &new {
-                    start(&mut probes, place, node, failures + 1);
+                    start(&mut probes, index, node, failures + 1);
                     let (node, reason) = (node.clone(), reason.clone());
                     last = Some(Setback { node, reason });
                 } else {
@@ -115,7 +117,7 @@ impl Client {
     }
 
     /// How long to wait after the first response. Most of the deadline remains for the call itself.
-    fn wait_for(&self, reports: &[(NodeUrl, Report)]) -> Duration {
+    fn straggler_wait(&self, reports: &[(NodeUrl, Report)]) -> Duration {
         let identities = || reports.iter().filter_map(|(_, report)| report.identity());
         let has_majority = identities().any(|one| {
             let agreeing = identities().filter(|other| other.cluster == one.cluster);
@@ -136,20 +138,25 @@ impl Client {
         // Any token may read this route. The node reports its own cluster id even if its peers do not respond in time.
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
             .with_node_timeout(NODE_TIMEOUT_MIN);
-        let share = FIRST_SHARE.saturating_mul(1 << failures.min(2));
+        let attempt_budget = FIRST_ATTEMPT_BUDGET.saturating_mul(1 << failures.min(2));
         let credentials = &self.shared().credentials;
-        let shown = credentials.shown();
-        match self.attempt((&request, &shown), share, node, latest).await {
-            Exchange::Done(answer) => {
-                let identity = answer.understood(Some);
+        let authorization = credentials.authorization();
+        match self
+            .attempt((&request, &authorization), attempt_budget, node, latest)
+            .await
+        {
+            AttemptOutcome::Success(response) => {
+                let identity = response.parse_body(Some);
                 identity.map_or(Report::Anonymous, Report::Member)
             }
-            Exchange::Refused(problem) if problem.status != UNAUTHENTICATED => Report::Anonymous,
-            Exchange::Refused(problem) if credentials.renew(shown.as_ref()) => {
+            AttemptOutcome::Rejected(problem) if problem.status != UNAUTHENTICATED => {
+                Report::Anonymous
+            }
+            AttemptOutcome::Rejected(problem) if credentials.reload(authorization.as_ref()) => {
                 Report::Busy(SetbackReason::Problem(problem))
             }
-            Exchange::Refused(problem) => Report::Unauthenticated(problem),
-            Exchange::NotApplied { reason, .. } | Exchange::Unknown { reason, .. } => {
+            AttemptOutcome::Rejected(problem) => Report::Unauthenticated(problem),
+            AttemptOutcome::NotApplied { reason, .. } | AttemptOutcome::Unknown { reason, .. } => {
                 Report::from_failure(reason)
             }
         }

@@ -18,7 +18,7 @@ use super::OpenError;
 use crate::client::Client;
 
 /// How often it is asked who the members are.
-const MEMBERS_LEARNED_EVERY: Duration = Duration::from_secs(60);
+const MEMBER_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs the client's refills. Ends with the last handle, and the client.
 #[derive(Debug)]
@@ -32,9 +32,9 @@ pub(in crate::client) struct Background {
 impl Background {
     pub(in crate::client) fn start(client: &Client) -> Result<Arc<Self>, OpenError> {
         let client = client.with_own_connections()?;
-        let (running, ended) = oneshot::channel::<()>();
-        let runtime = spawn_thread(ended).map_err(|source| OpenError::Thread { source })?;
-        runtime.spawn(learn(client.clone()));
+        let (running, shutdown) = oneshot::channel::<()>();
+        let runtime = spawn_thread(shutdown).map_err(|source| OpenError::Thread { source })?;
+        runtime.spawn(refresh_members(client.clone()));
         Ok(Arc::new(Self {
             runtime,
             client,
@@ -55,7 +55,7 @@ impl Background {
     }
 }
 
-fn spawn_thread(ended: oneshot::Receiver<()>) -> io::Result<Handle> {
+fn spawn_thread(shutdown: oneshot::Receiver<()>) -> io::Result<Handle> {
     let runtime = runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -67,7 +67,7 @@ fn spawn_thread(ended: oneshot::Receiver<()>) -> io::Result<Handle> {
         .spawn(move || {
             running.wait();
             // Nothing is sent: the other end goes.
-            drop(runtime.block_on(ended));
+            drop(runtime.block_on(shutdown));
         })?;
     // A starting thread holds a lock of the standard library. A child forked at that moment could not start any thread.
     started.wait();
@@ -75,8 +75,8 @@ fn spawn_thread(ended: oneshot::Receiver<()>) -> io::Result<Handle> {
 }
 
 /// A cluster's members change while a worker runs.
-async fn learn(client: Client) {
-    let mut ticks = interval(MEMBERS_LEARNED_EVERY);
+async fn refresh_members(client: Client) {
+    let mut ticks = interval(MEMBER_REFRESH_INTERVAL);
     // The first tick is immediate.
     ticks.tick().await;
     loop {

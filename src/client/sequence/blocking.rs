@@ -29,7 +29,7 @@ impl<'a> BlockingSequence<'a> {
     pub fn next_id(self) -> Result<u64, NextError> {
         match self.sequence.try_next_id() {
             Some(id) => Ok(id),
-            None => hold(self.sequence.wait()),
+            None => block_on(self.sequence.wait()),
         }
     }
 
@@ -38,7 +38,7 @@ impl<'a> BlockingSequence<'a> {
     /// # Errors
     /// [`NextError`] where the ranges are used up and there was no other within the client's deadline.
     pub fn next_ids(self, count: u32) -> Result<Vec<u64>, NextError> {
-        hold(self.sequence.next_ids(count))
+        block_on(self.sequence.next_ids(count))
     }
 
     /// [`Sequence::lease`].
@@ -46,7 +46,7 @@ impl<'a> BlockingSequence<'a> {
     /// # Errors
     /// As for [`Client::lease`](crate::client::Client::lease).
     pub fn lease(self, count: RangeCount) -> Result<Grant, NextError> {
-        hold(self.sequence.lease(count))
+        block_on(self.sequence.lease(count))
     }
 
     /// [`Sequence::ids`].
@@ -59,12 +59,12 @@ impl<'a> BlockingSequence<'a> {
 
     /// [`Sequence::close`].
     pub fn close(self) -> Vec<Range> {
-        hold(self.sequence.close())
+        block_on(self.sequence.close())
     }
 }
 
 /// Holds this thread until it is done.
-fn hold<T>(work: impl Future<Output = T>) -> T {
+fn block_on<T>(work: impl Future<Output = T>) -> T {
     // A task of tokio's that has waited often is told to let others go on, and woken only once it has: which it cannot, here.
     pollster::block_on(unconstrained(work))
 }

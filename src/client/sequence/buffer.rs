@@ -31,7 +31,7 @@ impl fmt::Debug for Piece {
 
 /// What a caller took, and whether it is the one to have the next range fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Taken {
+pub(super) struct Allocation {
     pub(super) piece: Piece,
     pub(super) is_low: bool,
 }
@@ -40,16 +40,16 @@ pub(super) struct Taken {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Empty {
     /// Both ranges are used up.
-    Dry,
+    Drained,
     /// The handle is closed.
     Closed,
 }
 
 /// The word: which range is in use, counted from the first, and how many of its values are gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place(u64);
+pub(super) struct Cursor(u64);
 
-impl Place {
+impl Cursor {
     #[inline]
     fn generation(self) -> u64 {
         (self.0 & !CLOSED) >> 32
@@ -98,7 +98,7 @@ impl Slot {
 
     /// What is left of it where so many are used.
     #[inline]
-    fn rest(&self, used: u64) -> Option<Piece> {
+    fn remainder(&self, used: u64) -> Option<Piece> {
         let count = self.count.load(Ordering::Acquire).checked_sub(used)?;
         let count = u32::try_from(count).ok().filter(|count| 0 < *count)?;
         let increment = self.increment.load(Ordering::Acquire);
@@ -116,20 +116,20 @@ impl Slot {
 #[derive(Debug)]
 #[repr(align(128))]
 pub(super) struct Buffer {
-    place: AtomicU64,
+    cursor: AtomicU64,
     slots: [Slot; 2],
     /// Whether somebody was told to fetch the next range.
-    is_asked: AtomicBool,
+    refill_claimed: AtomicBool,
 }
 
 impl Buffer {
     /// Without a value.
     pub(super) fn new() -> Self {
         Self {
-            place: AtomicU64::new(0),
+            cursor: AtomicU64::new(0),
             // The second holds no range either: its number is one that the first range in it does not have.
             slots: [Slot::empty(0), Slot::empty(0)],
-            is_asked: AtomicBool::new(false),
+            refill_claimed: AtomicBool::new(false),
         }
     }
 
@@ -138,50 +138,50 @@ impl Buffer {
     /// # Errors
     /// [`Empty`] where there is none.
     #[inline]
-    pub(super) fn take(&self, most: u32) -> Result<Taken, Empty> {
+    pub(super) fn take(&self, max_count: u32) -> Result<Allocation, Empty> {
         loop {
-            let place = self.place();
-            let slot = self.slot(place);
-            let Some(rest) = slot.rest(place.used()) else {
-                self.turn(place)?;
+            let cursor = self.cursor();
+            let slot = self.slot(cursor);
+            let Some(rest) = slot.remainder(cursor.used()) else {
+                self.advance_range(cursor)?;
                 continue;
             };
-            let count = rest.count.min(most);
-            let moved = place.0 + u64::from(count);
-            if self.moves(place, Place(moved)) {
-                let is_low = slot.low_at.load(Ordering::Acquire) <= Place(moved).used()
-                    && !self.holds(place.next());
+            let count = rest.count.min(max_count);
+            let moved = cursor.0 + u64::from(count);
+            if self.try_move(cursor, Cursor(moved)) {
+                let is_low = slot.low_at.load(Ordering::Acquire) <= Cursor(moved).used()
+                    && !self.holds(cursor.next());
                 let piece = Piece { count, ..rest };
-                return Ok(Taken { piece, is_low });
+                return Ok(Allocation { piece, is_low });
             }
         }
     }
 
     /// Goes on to the next range.
     #[cold]
-    fn turn(&self, place: Place) -> Result<(), Empty> {
-        if place.is_closed() {
+    fn advance_range(&self, cursor: Cursor) -> Result<(), Empty> {
+        if cursor.is_closed() {
             return Err(Empty::Closed);
         }
-        if !self.holds(place.next()) {
-            return Err(Empty::Dry);
+        if !self.holds(cursor.next()) {
+            return Err(Empty::Drained);
         }
         // Where another caller did so first, the place is where it should be.
-        self.moves(place, place.next());
+        self.try_move(cursor, cursor.next());
         Ok(())
     }
 
     /// True for the one caller that is to have the next range fetched. Nobody else is, until [`Buffer::refilled`], after which it is to be seen
     /// whether the buffer is low again.
-    pub(super) fn ask(&self) -> bool {
-        !self.is_asked.swap(true, Ordering::AcqRel)
+    pub(super) fn claim_refill(&self) -> bool {
+        !self.refill_claimed.swap(true, Ordering::AcqRel)
     }
 
     /// The fetching is over, whatever came of it: somebody can be asked again.
-    pub(super) fn refilled(&self) {
+    pub(super) fn finish_refill(&self) {
         // Exchanged, not stored: who saw that somebody was asked already, moved the place before, and is seen to have done so
         // by whoever looks after this.
-        self.is_asked.swap(false, Ordering::AcqRel);
+        self.refill_claimed.swap(false, Ordering::AcqRel);
     }
 
     /// Puts a range behind the one in use. Only who was asked may, and only once.
@@ -189,16 +189,16 @@ impl Buffer {
     /// # Errors
     /// The range, where the handle is closed or holds two already.
     pub(super) fn put(&self, range: Piece, low_at: u32) -> Result<(), Piece> {
-        let place = self.place();
-        if place.is_closed() || self.holds(place.next()) {
+        let cursor = self.cursor();
+        if cursor.is_closed() || self.holds(cursor.next()) {
             return Err(range);
         }
-        let slot = self.slot(place.next());
+        let slot = self.slot(cursor.next());
         slot.first.store(range.first, Ordering::Release);
         slot.increment.store(range.increment, Ordering::Release);
         slot.count.store(u64::from(range.count), Ordering::Release);
         slot.low_at.store(u64::from(low_at), Ordering::Release);
-        let generation = place.next().generation();
+        let generation = cursor.next().generation();
         slot.generation.store(generation, Ordering::Release);
         Ok(())
     }
@@ -209,59 +209,59 @@ impl Buffer {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.place().is_closed()
+        self.cursor().is_closed()
     }
 
     /// Ends it: nothing is taken from now on. The place where it ended, for the first that ends it.
-    pub(super) fn close(&self) -> Option<Place> {
+    pub(super) fn close(&self) -> Option<Cursor> {
         // All of the range counts as used, so that callers leave the fast path.
-        let ended = Place(self.place.fetch_or(CLOSED | USED, Ordering::AcqRel));
-        (!ended.is_closed()).then_some(ended)
+        let final_cursor = Cursor(self.cursor.fetch_or(CLOSED | USED, Ordering::AcqRel));
+        (!final_cursor.is_closed()).then_some(final_cursor)
     }
 
     /// What nobody took, of a buffer that was closed there and into which nothing is put any more.
-    pub(super) fn rest(&self, ended: Place) -> Vec<Piece> {
-        let rest = self.slot(ended).rest(ended.used());
-        let next = self.slot(ended.next()).rest(0);
-        let next = next.filter(|_| self.holds(ended.next()));
+    pub(super) fn unused(&self, final_cursor: Cursor) -> Vec<Piece> {
+        let rest = self.slot(final_cursor).remainder(final_cursor.used());
+        let next = self.slot(final_cursor.next()).remainder(0);
+        let next = next.filter(|_| self.holds(final_cursor.next()));
         rest.into_iter().chain(next).collect()
     }
 
     /// How many values there are.
     pub(super) fn remaining(&self) -> u64 {
-        let place = self.place();
-        if place.is_closed() {
+        let cursor = self.cursor();
+        if cursor.is_closed() {
             return 0;
         }
         let count = |rest: Option<Piece>| rest.map_or(0, |rest| u64::from(rest.count));
-        let next = self.slot(place.next()).rest(0);
-        count(self.slot(place).rest(place.used()))
-            + count(next.filter(|_| self.holds(place.next())))
+        let next = self.slot(cursor.next()).remainder(0);
+        count(self.slot(cursor).remainder(cursor.used()))
+            + count(next.filter(|_| self.holds(cursor.next())))
     }
 
     /// Whether the next range is to be fetched.
     pub(super) fn is_low(&self) -> bool {
-        let place = self.place();
-        let low_at = self.slot(place).low_at.load(Ordering::Acquire);
-        !place.is_closed() && low_at <= place.used() && !self.holds(place.next())
+        let cursor = self.cursor();
+        let low_at = self.slot(cursor).low_at.load(Ordering::Acquire);
+        !cursor.is_closed() && low_at <= cursor.used() && !self.holds(cursor.next())
     }
 
     #[inline]
-    fn place(&self) -> Place {
-        Place(self.place.load(Ordering::Acquire))
+    fn cursor(&self) -> Cursor {
+        Cursor(self.cursor.load(Ordering::Acquire))
     }
 
     #[inline]
-    fn moves(&self, from: Place, to: Place) -> bool {
-        self.place
+    fn try_move(&self, from: Cursor, to: Cursor) -> bool {
+        self.cursor
             .compare_exchange(from.0, to.0, Ordering::AcqRel, Ordering::Relaxed)
             .is_ok()
     }
 
     #[inline]
-    fn slot(&self, place: Place) -> &Slot {
+    fn slot(&self, cursor: Cursor) -> &Slot {
         let [even, odd] = &self.slots;
-        if place.generation().is_multiple_of(2) {
+        if cursor.generation().is_multiple_of(2) {
             even
         } else {
             odd
@@ -270,7 +270,7 @@ impl Buffer {
 
     /// Whether the range that begins there is in its slot.
     #[inline]
-    fn holds(&self, beginning: Place) -> bool {
-        self.slot(beginning).generation.load(Ordering::Acquire) == beginning.generation()
+    fn holds(&self, start: Cursor) -> bool {
+        self.slot(start).generation.load(Ordering::Acquire) == start.generation()
     }
 }

@@ -19,11 +19,11 @@ use crate::sequence::{Range, RangeCount, SequenceName};
 pub(super) struct Handle {
     pub(super) supply: Arc<Supply>,
     background: Arc<Background>,
-    refill: Mutex<Option<Running>>,
+    refill: Mutex<Option<RefillTask>>,
 }
 
 #[derive(Debug)]
-struct Running {
+struct RefillTask {
     task: JoinHandle<Option<Piece>>,
     /// Dropping it stops the task.
     closing: oneshot::Sender<()>,
@@ -44,7 +44,7 @@ impl Handle {
         Ok(Self {
             supply,
             background,
-            refill: Mutex::new(Some(Running { task, closing })),
+            refill: Mutex::new(Some(RefillTask { task, closing })),
         })
     }
 
@@ -59,7 +59,7 @@ impl Handle {
                 None => self.supply.wait(missing).await?,
             };
             missing -= piece.count;
-            let value = |place| piece.first + u64::from(place) * piece.increment;
+            let value = |index| piece.first + u64::from(index) * piece.increment;
             ids.extend((0..piece.count).map(value));
         }
         Ok(ids)
@@ -79,12 +79,12 @@ impl Handle {
         let running = (self.refill.lock())
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        let (Some(running), Some(ended)) = (running, self.supply.close()) else {
+        let (Some(running), Some(final_cursor)) = (running, self.supply.close()) else {
             return Vec::new();
         };
         drop(running.closing);
         let late = running.task.await.ok().flatten();
-        let unused = self.supply.rest(ended).into_iter().chain(late);
+        let unused = self.supply.unused(final_cursor).into_iter().chain(late);
         self.supply.count_unused(unused)
     }
 }

@@ -11,7 +11,7 @@ use crate::sequence::{Range, SequenceName};
 mod facade {
     use super::*;
 
-    pub(super) fn leased(sequence: &SequenceName, count: u32, elapsed: Duration) {
+    pub(super) fn record_lease(sequence: &SequenceName, count: u32, elapsed: Duration) {
         let sequence = || sequence.to_string();
         metrics::counter!("highwater_client_values_leased_total", "sequence" => sequence())
             .increment(count.into());
@@ -28,29 +28,29 @@ mod facade {
 mod facade {
     use super::*;
 
-    pub(super) fn leased(_sequence: &SequenceName, _count: u32, _elapsed: Duration) {}
+    pub(super) fn record_lease(_sequence: &SequenceName, _count: u32, _elapsed: Duration) {}
 
     pub(super) fn count(_name: &'static str, _sequence: &SequenceName, _by: u64) {}
 }
 
 /// A range was leased, and how long that took.
-pub(super) fn leased(sequence: &SequenceName, count: u32, elapsed: Duration) {
-    facade::leased(sequence, count, elapsed);
+pub(super) fn record_lease(sequence: &SequenceName, count: u32, elapsed: Duration) {
+    facade::record_lease(sequence, count, elapsed);
 }
 
 /// A lease failed, however often it was tried.
-pub(super) fn failed(sequence: &SequenceName, error: &ClientError) {
+pub(super) fn record_failure(sequence: &SequenceName, error: &ClientError) {
     tracing::debug!(%sequence, %error, "no range was leased");
     facade::count("highwater_client_leases_failed_total", sequence, 1);
 }
 
 /// A caller found no value, and waits.
-pub(super) fn waited(sequence: &SequenceName) {
+pub(super) fn record_wait(sequence: &SequenceName) {
     facade::count("highwater_client_waits_total", sequence, 1);
 }
 
 /// A handle discarded these values or was closed with them.
-pub(super) fn unused(sequence: &SequenceName, ranges: &[Range]) {
+pub(super) fn record_unused(sequence: &SequenceName, ranges: &[Range]) {
     let count = ranges.iter().map(Range::count).sum();
     facade::count("highwater_client_values_unused_total", sequence, count);
 }

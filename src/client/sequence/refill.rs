@@ -22,9 +22,9 @@ use crate::sequence::RangeCount;
 use crate::wire::Problem;
 
 /// How long it rests after a first failure: the call itself has asked every node, again and again, for its whole deadline.
-const REST_FIRST: Duration = Duration::from_millis(100);
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
 /// The longest rest, where nobody waits. Who begins to wait ends it.
-const REST_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How often a lease shrinks to fit a limit, a quota or the rest of a sequence. The last attempt requests one value.
 const SMALLER_LEASES_MAX: u32 = 5;
 /// The divisor for a lease that competes with other workers for a rate quota.
@@ -45,11 +45,11 @@ pub(super) struct Refill {
 
 /// What comes after a failure.
 #[derive(Debug, PartialEq, Eq)]
-enum After {
+enum NextStep {
     /// Another try.
-    Again,
+    Retry,
     /// None, until values are asked for again.
-    Over,
+    Idle,
 }
 
 impl Refill {
@@ -69,20 +69,20 @@ impl Refill {
         loop {
             tokio::select! {
                 _ = &mut closing => return None,
-                () = supply.woken() => {}
+                () = supply.wait_for_demand() => {}
             }
-            while supply.is_low() || supply.refilled() {
+            while supply.is_low() || supply.finish_refill() {
                 // A lease that was begun is waited for also where the handle is closed: its values are to be told of.
                 match self.fetch().await {
                     Ok(None) => {}
                     Ok(unused) => return unused,
                     Err(error) => {
-                        let after = tokio::select! {
+                        let next_step = tokio::select! {
                             _ = &mut closing => return None,
-                            after = self.rest(error) => after,
+                            next_step = self.back_off(error) => next_step,
                         };
-                        if after == After::Over {
-                            supply.refilled();
+                        if next_step == NextStep::Idle {
+                            supply.finish_refill();
                             break;
                         }
                     }
@@ -94,7 +94,7 @@ impl Refill {
     /// Leases a range. What of it is nobody's, because the handle was closed.
     async fn fetch(&mut self) -> Result<Option<Piece>, ClientError> {
         let supply = Arc::clone(&self.supply);
-        let begun = Instant::now();
+        let started = Instant::now();
         let version = supply.version();
         if mem::replace(&mut self.changes, version.changes) != version.changes {
             self.sizer.forget_limit();
@@ -102,10 +102,10 @@ impl Refill {
         let failure = self.failures.as_ref().map(|(error, _)| error.clone());
         let count = match &failure {
             // How many are used while there are none says nothing.
-            Some(_) => self.sizer.again(),
-            None => self.sizer.next(begun, supply.used()),
+            Some(_) => self.sizer.current(),
+            None => self.sizer.next(started, supply.used()),
         };
-        let grant = match attend(&supply, failure, self.lease(count)).await {
+        let grant = match run_with_waiter_timeouts(&supply, failure, self.lease(count)).await {
             Ok(grant) => grant,
             // The error may predate the change, so try again.
             Err(ClientError::Refused { .. }) if supply.version() != version => return Ok(None),
@@ -119,9 +119,10 @@ impl Refill {
                 return Err(error);
             }
         };
-        meter::leased(supply.sequence(), grant.count(), begun.elapsed());
+        meter::record_lease(supply.sequence(), grant.count(), started.elapsed());
         if self.failures.take().is_some() {
-            self.sizer.begin_again(Instant::now(), supply.used());
+            self.sizer
+                .restart_measurement(Instant::now(), supply.used());
         }
         self.highest = Some(grant.last());
         let range = Piece {
@@ -145,13 +146,17 @@ impl Refill {
                 Err(ClientError::Refused { problem }) if 0 < tries_left => problem,
                 done => return done,
             };
-            let most = match problem.code.as_str() {
+            let max_count = match problem.code.as_str() {
                 "quota" => self.fit_quota(&problem, count.get()),
                 "invalid_count" | "exhausted" => self.fit_sequence(count.get()).await?,
                 _ => 0,
             };
-            let most = if tries_left == 1 { most.min(1) } else { most };
-            let Ok(smaller) = RangeCount::try_from(u64::from(most)) else {
+            let max_count = if tries_left == 1 {
+                max_count.min(1)
+            } else {
+                max_count
+            };
+            let Ok(smaller) = RangeCount::try_from(u64::from(max_count)) else {
                 return Err(ClientError::Refused { problem });
             };
             count = smaller;
@@ -166,7 +171,7 @@ impl Refill {
             // One second's quota keeps each wait well within the default deadline.
             Some(rate) => rate,
             None => {
-                let reported = quota::lease_max(problem).filter(|most| *most < count);
+                let reported = quota::lease_max(problem).filter(|max_count| *max_count < count);
                 reported.unwrap_or(count / 2)
             }
         };
@@ -176,70 +181,74 @@ impl Refill {
 
     /// Returns the count to request after the sequence rejected `count`, or 0 if it is exhausted.
     async fn fit_sequence(&mut self, count: u32) -> Result<u32, ClientError> {
-        let shown = self.supply.client().show_sequence(self.supply.sequence());
-        let shown = shown.await?;
-        if shown.max_lease < count {
-            self.sizer.limit(Instant::now(), shown.max_lease);
+        let state = self.supply.client().show_sequence(self.supply.sequence());
+        let state = state.await?;
+        if state.max_lease < count {
+            self.sizer.limit(Instant::now(), state.max_lease);
         }
-        let left = match shown.remaining.get().unwrap_or(u64::MAX) {
+        let left = match state.remaining.get().unwrap_or(u64::MAX) {
             // The last values of a cached sequence are reserved, and do not count as remaining.
-            0 if 0 < shown.cache => count / 2,
+            0 if 0 < state.cache => count / 2,
             left => u32::try_from(left).unwrap_or(u32::MAX),
         };
-        Ok(left.min(shown.max_lease).min(count))
+        Ok(left.min(state.max_lease).min(count))
     }
 
     /// Tells who has to know, and waits until another try makes sense.
-    async fn rest(&mut self, error: ClientError) -> After {
-        meter::failed(self.supply.sequence(), &error);
+    async fn back_off(&mut self, error: ClientError) -> NextStep {
+        meter::record_failure(self.supply.sequence(), &error);
         let failed_before = self.failures.take().map_or(0, |(_, times)| times);
-        let is_final = matches!(
+        let is_permanent = matches!(
             error,
             ClientError::Refused { .. } | ClientError::Fenced { .. }
         );
-        if is_final {
-            self.supply.answer(|_| Some(Err(error.clone().into())));
+        if is_permanent {
+            self.supply
+                .wake_waiters(|_| Some(Err(error.clone().into())));
         } else {
-            self.supply.answer(|waiting| {
-                let is_due = waiting.until <= Instant::now();
+            self.supply.wake_waiters(|waiter| {
+                let is_due = waiter.until <= Instant::now();
                 is_due.then(|| Err(error.clone().into()))
             });
             self.failures = Some((error, failed_before + 1));
         }
-        let rest = if is_final {
-            REST_MAX
-        } else if self.supply.is_awaited() {
-            REST_FIRST
+        let delay = if is_permanent {
+            BACKOFF_MAX
+        } else if self.supply.has_waiters() {
+            BACKOFF_FIRST
         } else {
-            let rest = REST_FIRST.saturating_mul(1 << failed_before.min(10));
-            rest.min(REST_MAX)
+            let delay = BACKOFF_FIRST.saturating_mul(1 << failed_before.min(10));
+            delay.min(BACKOFF_MAX)
         };
         // Workers that failed together shall not come back together.
-        let until = Instant::now() + rest.mul_f64(rand::rng().random_range(1.0..1.25));
+        let until = Instant::now() + delay.mul_f64(rand::rng().random_range(1.0..1.25));
         // Who has waited for long enough is told by the next try.
-        let until = self.supply.due().map_or(until, |due| until.min(due));
+        let until = self
+            .supply
+            .earliest_deadline()
+            .map_or(until, |due| until.min(due));
         tokio::select! {
             () = sleep_until(until.into()) => {}
-            () = self.supply.woken() => {}
+            () = self.supply.wait_for_demand() => {}
             () = self.supply.changed() => {}
         }
-        if is_final && !self.supply.is_awaited() {
-            After::Over
+        if is_permanent && !self.supply.has_waiters() {
+            NextStep::Idle
         } else {
-            After::Again
+            NextStep::Retry
         }
     }
 }
 
 /// Does the work, and tells those meanwhile who have waited for long enough.
-pub(super) async fn attend<T>(
+pub(super) async fn run_with_waiter_timeouts<T>(
     supply: &Supply,
     failure: Option<ClientError>,
     work: impl Future<Output = T>,
 ) -> T {
     let mut work = pin!(work);
     loop {
-        let due = supply.due();
+        let due = supply.earliest_deadline();
         let first_due = async {
             match due {
                 Some(due) => sleep_until(due.into()).await,
@@ -249,9 +258,9 @@ pub(super) async fn attend<T>(
         tokio::select! {
             done = &mut work => return done,
             // Another waits, for a time of its own.
-            () = supply.woken() => {}
-            () = first_due => supply.answer(|waiting| {
-                let is_due = waiting.until <= Instant::now();
+            () = supply.wait_for_demand() => {}
+            () = first_due => supply.wake_waiters(|waiter| {
+                let is_due = waiter.until <= Instant::now();
                 is_due.then(|| Err(elapsed(supply, failure.as_ref()).into()))
             }),
         }
@@ -279,18 +288,22 @@ mod tests {
     use crate::client::FakeCluster;
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_waits_is_not_left_to_the_longest_rest_between_leases_that_fail() {
+    async fn backoff_is_short_while_a_caller_waits() {
         let client = FakeCluster::new().client_builder().build().unwrap();
         let supply = Supply::new(client, "photos".parse().unwrap());
-        let (answer, _answered) = oneshot::channel();
-        supply.await_for_test(Instant::now() + REST_MAX * 10, answer);
+        let (sender, _receiver) = oneshot::channel();
+        supply.add_waiter_for_test(Instant::now() + BACKOFF_MAX * 10, sender);
         let error = elapsed(&supply, None);
         let mut refill = Refill::new(Arc::new(supply), Sizer::new(1..=10));
         refill.failures = Some((error.clone(), 10));
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
 
-        assert_eq!(refill.rest(error).await, After::Again);
+        assert_eq!(refill.back_off(error).await, NextStep::Retry);
 
-        assert!(begun.elapsed() < REST_FIRST * 2, "{:?}", begun.elapsed());
+        assert!(
+            started.elapsed() < BACKOFF_FIRST * 2,
+            "{:?}",
+            started.elapsed()
+        );
     }
 }

@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 use crate::sequence::RangeCount;
 
 /// A range is to last so long.
-const RANGE_LASTS: Duration = Duration::from_secs(10);
+const RANGE_DURATION: Duration = Duration::from_secs(10);
 /// The next range is fetched while the one in use lasts so long, or has the part below left, whichever is more.
-const AHEAD: Duration = Duration::from_secs(2);
+const REFILL_LEAD_TIME: Duration = Duration::from_secs(2);
 /// The part of a range, a fifth, with which the next is fetched.
-const AHEAD_PART: u32 = 5;
+const REFILL_DIVISOR: u32 = 5;
 /// From one range to the next the size at most doubles and at most halves: a burst is no rate.
-const STEP: u32 = 2;
+const GROWTH_FACTOR: u32 = 2;
 /// The size of a first range, within the bounds.
-const FIRST: u32 = 100;
+const INITIAL_SIZE: u32 = 100;
 /// How long a limit from the cluster applies. A larger lease then detects whether the limit was raised.
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -32,19 +32,19 @@ pub(super) struct Sizer {
     /// When the last range was fetched, and how many values had been used by then.
     last: Option<(Instant, u64)>,
     /// How many were used between the last two, and in which time.
-    pace: Option<(u64, Duration)>,
+    rate: Option<(u64, Duration)>,
 }
 
 impl Sizer {
     /// Within these bounds, whose lower end is at least 1.
     pub(super) fn new(bounds: RangeInclusive<u32>) -> Self {
-        let size = FIRST.clamp(*bounds.start(), *bounds.end());
+        let size = INITIAL_SIZE.clamp(*bounds.start(), *bounds.end());
         Self {
             bounds,
             size,
             limit: None,
             last: None,
-            pace: None,
+            rate: None,
         }
     }
 
@@ -56,32 +56,34 @@ impl Sizer {
             let time = now
                 .saturating_duration_since(before)
                 .max(Duration::from_nanos(1));
-            let pace = (used.saturating_sub(used_before), time);
-            let least = self.size / STEP;
-            let most = self.size.saturating_mul(STEP);
-            self.size = used_in(RANGE_LASTS, pace).clamp(least, most);
-            self.pace = Some(pace);
+            let rate = (used.saturating_sub(used_before), time);
+            let min_count = self.size / GROWTH_FACTOR;
+            let max_count = self.size.saturating_mul(GROWTH_FACTOR);
+            self.size = used_in(RANGE_DURATION, rate).clamp(min_count, max_count);
+            self.rate = Some(rate);
         }
-        let count = self.again();
+        let count = self.current();
         self.size = count.get();
         count
     }
 
     /// The last range was not granted: how many values are to be asked for once more.
-    pub(super) fn again(&self) -> RangeCount {
+    pub(super) fn current(&self) -> RangeCount {
         let size = self.size.clamp(*self.bounds.start(), *self.bounds.end());
-        let size = self.limit.map_or(size, |(most, _)| size.min(most));
+        let size = self
+            .limit
+            .map_or(size, |(max_count, _)| size.min(max_count));
         RangeCount::try_from(u64::from(size)).unwrap_or(RangeCount::ONE)
     }
 
     /// After an outage the pace is measured from now on, where so many were used in all.
-    pub(super) fn begin_again(&mut self, now: Instant, used: u64) {
+    pub(super) fn restart_measurement(&mut self, now: Instant, used: u64) {
         self.last = Some((now, used));
     }
 
     /// Records that the cluster allows at most `most` values in one lease.
-    pub(super) fn limit(&mut self, now: Instant, most: u32) {
-        self.limit = Some((most, now));
+    pub(super) fn limit(&mut self, now: Instant, max_count: u32) {
+        self.limit = Some((max_count, now));
     }
 
     /// Forgets the limit, because the sequence's settings have changed.
@@ -91,8 +93,8 @@ impl Sizer {
 
     /// How many values of a range are used when the next is to be fetched.
     pub(super) fn low_at(&self, count: u32) -> u32 {
-        let soon = self.pace.map_or(0, |pace| used_in(AHEAD, pace));
-        count.saturating_sub(soon.max(count.div_ceil(AHEAD_PART)))
+        let soon = self.rate.map_or(0, |rate| used_in(REFILL_LEAD_TIME, rate));
+        count.saturating_sub(soon.max(count.div_ceil(REFILL_DIVISOR)))
     }
 }
 
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_doubles_until_it_lasts_for_ten_seconds() {
+    fn size_doubles_under_high_demand() {
         let mut sizer = Sizer::new(10..=1_000_000);
 
         // Each is used up within a second: what ten seconds use is out of reach.
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_steady_pace_is_leased_for_ten_seconds() {
+    fn steady_rate_yields_ten_second_ranges() {
         let mut sizer = Sizer::new(10..=1_000_000);
         let begin = Instant::now();
 
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_halves_down_to_the_bound_where_few_are_used() {
+    fn size_halves_to_the_minimum_under_low_demand() {
         let mut sizer = Sizer::new(10..=1_000_000);
 
         let slow = sizes(&mut sizer, Duration::from_secs(3600), 6);
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_stays_within_the_bounds_and_what_the_sequence_gives() {
+    fn size_respects_bounds_and_cluster_limit() {
         let mut sizer = Sizer::new(1..=1_000);
         sizes(&mut sizer, Duration::ZERO, 10);
         let now = Instant::now();

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use tokio::sync::{Notify, oneshot};
 
-use super::buffer::{Buffer, Empty, Piece, Place, Taken};
+use super::buffer::{Allocation, Buffer, Cursor, Empty, Piece};
 use super::{NextError, meter};
 use crate::client::Client;
 use crate::sequence::{IdForm, Range, RangeCount, SequenceName};
@@ -22,7 +22,7 @@ pub(super) struct Supply {
     buffer: Buffer,
     /// Held while a range is put or the buffer is drained, so that no stale range enters the buffer after a discard.
     ledger: Mutex<Ledger>,
-    waiting: Mutex<Vec<Waiting>>,
+    waiters: Mutex<Vec<Waiter>>,
     /// Somebody waits, or the buffer is low.
     wake: Notify,
     /// The client changed the sequence.
@@ -49,10 +49,10 @@ pub(super) struct Version {
 
 /// A caller that found no value.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct Waiter {
     /// For so long.
     pub(super) until: Instant,
-    answer: oneshot::Sender<Result<(), NextError>>,
+    reply: oneshot::Sender<Result<(), NextError>>,
 }
 
 impl Supply {
@@ -66,7 +66,7 @@ impl Supply {
                 form: IdForm::Number,
                 supplied: 0,
             }),
-            waiting: Mutex::default(),
+            waiters: Mutex::default(),
             wake: Notify::new(),
             changed: Notify::new(),
         }
@@ -104,11 +104,11 @@ impl Supply {
 
     /// Takes what is there, up to `most` values that follow one another.
     #[inline]
-    pub(super) fn take(&self, most: u32) -> Option<Piece> {
-        match self.take_there(most) {
+    pub(super) fn take(&self, max_count: u32) -> Option<Piece> {
+        match self.take_buffered(max_count) {
             Ok(piece) => Some(piece),
             Err(_empty) => {
-                self.ask();
+                self.request_refill();
                 None
             }
         }
@@ -116,30 +116,30 @@ impl Supply {
 
     /// Takes it, and has the next range fetched where this one is low then.
     #[inline]
-    fn take_there(&self, most: u32) -> Result<Piece, Empty> {
-        let Taken { piece, is_low } = self.buffer.take(most)?;
+    fn take_buffered(&self, max_count: u32) -> Result<Piece, Empty> {
+        let Allocation { piece, is_low } = self.buffer.take(max_count)?;
         if is_low {
-            self.ask();
+            self.request_refill();
         }
         Ok(piece)
     }
 
     /// Waits for values, at most for the client's deadline.
-    pub(super) async fn wait(&self, most: u32) -> Result<Piece, NextError> {
+    pub(super) async fn wait(&self, max_count: u32) -> Result<Piece, NextError> {
         let until = Instant::now() + self.client.deadline();
-        meter::waited(&self.sequence);
+        meter::record_wait(&self.sequence);
         loop {
-            let (answer, answered) = oneshot::channel();
-            self.waiting().push(Waiting { until, answer });
+            let (reply, replies) = oneshot::channel();
+            self.waiters().push(Waiter { until, reply });
             self.wake.notify_one();
             // Once more: what came before this stood in the list was told to nobody.
-            match self.take_there(most) {
+            match self.take_buffered(max_count) {
                 Ok(piece) => return Ok(piece),
                 Err(Empty::Closed) => return Err(NextError::Closed),
-                Err(Empty::Dry) => {}
+                Err(Empty::Drained) => {}
             }
-            match answered.await {
-                Ok(answer) => answer?,
+            match replies.await {
+                Ok(reply) => reply?,
                 Err(_gone) => return Err(NextError::Closed),
             }
         }
@@ -147,8 +147,8 @@ impl Supply {
 
     /// Has the next range fetched, where nobody else does.
     #[cold]
-    fn ask(&self) {
-        if self.buffer.ask() {
+    fn request_refill(&self) {
+        if self.buffer.claim_refill() {
             self.wake.notify_one();
         }
     }
@@ -178,14 +178,14 @@ impl Supply {
     /// Counts the pieces as unused in the metrics, and returns them as ranges.
     pub(super) fn count_unused(&self, pieces: impl IntoIterator<Item = Piece>) -> Vec<Range> {
         let unused: Vec<Range> = pieces.into_iter().filter_map(to_range).collect();
-        meter::unused(&self.sequence, &unused);
+        meter::record_unused(&self.sequence, &unused);
         unused
     }
 
     /// Whether somebody waits.
-    pub(super) fn is_awaited(&self) -> bool {
-        let waiting = self.waiting();
-        waiting.iter().any(|waiting| !waiting.answer.is_closed())
+    pub(super) fn has_waiters(&self) -> bool {
+        let waiting = self.waiters();
+        waiting.iter().any(|waiting| !waiting.reply.is_closed())
     }
 
     /// Whether a range is to be fetched. Whoever waits found that it is.
@@ -194,13 +194,13 @@ impl Supply {
     }
 
     /// Until somebody begins to wait, or the buffer is low and nobody was asked.
-    pub(super) async fn woken(&self) {
+    pub(super) async fn wait_for_demand(&self) {
         self.wake.notified().await;
     }
 
     /// The fetching is over, whatever came of it. True where there is to be more.
-    pub(super) fn refilled(&self) -> bool {
-        self.buffer.refilled();
+    pub(super) fn finish_refill(&self) -> bool {
+        self.buffer.finish_refill();
         self.buffer.is_low()
     }
 
@@ -225,60 +225,60 @@ impl Supply {
         self.buffer.put(range, low_at)?;
         ledger.supplied = ledger.supplied.saturating_add(range.count.into());
         drop(ledger);
-        self.answer(|_| Some(Ok(())));
+        self.wake_waiters(|_| Some(Ok(())));
         Ok(())
     }
 
     /// Tells those that wait: all of them, or those for whom there is an answer.
-    pub(super) fn answer(&self, answer: impl Fn(&Waiting) -> Option<Result<(), NextError>>) {
-        let mut waiting = self.waiting();
-        let (answered, others) = mem::take(&mut *waiting)
+    pub(super) fn wake_waiters(&self, reply: impl Fn(&Waiter) -> Option<Result<(), NextError>>) {
+        let mut waiting = self.waiters();
+        let (replies, others) = mem::take(&mut *waiting)
             .into_iter()
-            .map(|waiting| (answer(&waiting), waiting))
-            .partition::<Vec<_>, _>(|(answer, _)| answer.is_some());
+            .map(|waiting| (reply(&waiting), waiting))
+            .partition::<Vec<_>, _>(|(reply, _)| reply.is_some());
         waiting.extend(others.into_iter().map(|(_, waiting)| waiting));
         drop(waiting);
-        for (answer, waiting) in answered {
+        for (reply, waiting) in replies {
             // Who went away needs no answer.
-            drop(answer.map(|answer| waiting.answer.send(answer)));
+            drop(reply.map(|reply| waiting.reply.send(reply)));
         }
     }
 
     /// When the first of those that wait has waited for long enough.
-    pub(super) fn due(&self) -> Option<Instant> {
-        self.waiting().iter().map(|waiting| waiting.until).min()
+    pub(super) fn earliest_deadline(&self) -> Option<Instant> {
+        self.waiters().iter().map(|waiting| waiting.until).min()
     }
 
     /// Nothing is taken from now on, and nobody waits. The place where it ended, for the first that closes it.
-    pub(super) fn close(&self) -> Option<Place> {
-        let ended = self.buffer.close();
-        self.answer(|_| Some(Err(NextError::Closed)));
-        ended
+    pub(super) fn close(&self) -> Option<Cursor> {
+        let final_cursor = self.buffer.close();
+        self.wake_waiters(|_| Some(Err(NextError::Closed)));
+        final_cursor
     }
 
     /// What nobody took, once the refill has ended.
-    pub(super) fn rest(&self, ended: Place) -> Vec<Piece> {
-        self.buffer.rest(ended)
+    pub(super) fn unused(&self, final_cursor: Cursor) -> Vec<Piece> {
+        self.buffer.unused(final_cursor)
     }
 
     /// Has somebody wait until then.
     #[cfg(test)]
-    pub(super) fn await_for_test(
+    pub(super) fn add_waiter_for_test(
         &self,
         until: Instant,
-        answer: oneshot::Sender<Result<(), NextError>>,
+        reply: oneshot::Sender<Result<(), NextError>>,
     ) {
-        self.waiting().push(Waiting { until, answer });
+        self.waiters().push(Waiter { until, reply });
     }
 
     /// Whether nobody had been asked to fetch a range.
     #[cfg(test)]
-    pub(super) fn ask_for_test(&self) -> bool {
-        self.buffer.ask()
+    pub(super) fn claim_refill_for_test(&self) -> bool {
+        self.buffer.claim_refill()
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Vec<Waiting>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {

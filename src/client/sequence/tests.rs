@@ -20,7 +20,7 @@ use crate::client::{Client, ClientError, FakeCluster, FakeFault};
 use crate::wire::{CreateBody, ProblemOutcome};
 
 /// For what has to happen: a minute, which nothing needs.
-const WITHIN: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster with a sequence `photos`, and a client that tries for this long.
 async fn cluster(settings: CreateBody, deadline: Duration) -> (FakeCluster, Client) {
@@ -36,7 +36,7 @@ async fn photos(settings: CreateBody) -> (FakeCluster, Sequence) {
     (cluster, client.sequence("photos").unwrap())
 }
 
-async fn taken(sequence: &Sequence, count: u32) -> Vec<u64> {
+async fn take_ids(sequence: &Sequence, count: u32) -> Vec<u64> {
     let mut ids = Vec::new();
     for _ in 0..count {
         ids.push(sequence.next_id().await.unwrap());
@@ -45,7 +45,7 @@ async fn taken(sequence: &Sequence, count: u32) -> Vec<u64> {
 }
 
 async fn wait_until(what: &str, holds: impl Fn() -> bool) {
-    let until = Instant::now() + WITHIN;
+    let until = Instant::now() + TEST_TIMEOUT;
     while !holds() {
         assert!(Instant::now() < until, "{what}");
         sleep(Duration::from_millis(5)).await;
@@ -53,17 +53,17 @@ async fn wait_until(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn values_come_one_by_one_and_in_order_out_of_few_ranges() {
+async fn ids_are_served_in_order_from_few_leases() {
     let (cluster, photos) = photos(CreateBody::default()).await;
 
-    let ids = taken(&photos, 1_000).await;
+    let ids = take_ids(&photos, 1_000).await;
 
     assert!(ids.iter().copied().eq(1..=1_000));
     assert!(cluster.leases() < 10, "{} leases", cluster.leases());
 }
 
 #[tokio::test]
-async fn several_values_may_be_of_two_ranges_and_of_any_increment() {
+async fn next_ids_spans_ranges_and_respects_increment() {
     let ten = CreateBody {
         start: Some(5.into()),
         increment: Some(10.into()),
@@ -78,7 +78,7 @@ async fn several_values_may_be_of_two_ranges_and_of_any_increment() {
 }
 
 #[tokio::test]
-async fn values_above_2_to_53_are_exact() {
+async fn ids_above_2_pow_53_are_exact() {
     let start = (1 << 53) + 1;
     let large = CreateBody {
         start: Some(start.into()),
@@ -87,17 +87,17 @@ async fn values_above_2_to_53_are_exact() {
     };
     let (_cluster, photos) = photos(large).await;
 
-    assert_eq!(taken(&photos, 2).await, [start, start + 1]);
+    assert_eq!(take_ids(&photos, 2).await, [start, start + 1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn callers_that_share_a_handle_get_different_values_and_each_rising_ones() {
+async fn shared_handle_gives_each_caller_unique_increasing_ids() {
     let (_cluster, photos) = photos(CreateBody::default()).await;
     let photos = Arc::new(photos);
     let mut callers = JoinSet::new();
     for _ in 0..8 {
         let photos = Arc::clone(&photos);
-        callers.spawn(async move { taken(&photos, 5_000).await });
+        callers.spawn(async move { take_ids(&photos, 5_000).await });
     }
 
     let mut all = BTreeSet::new();
@@ -112,34 +112,34 @@ async fn callers_that_share_a_handle_get_different_values_and_each_rising_ones()
 }
 
 #[tokio::test]
-async fn an_outage_is_not_noticed_while_there_are_values() {
+async fn buffered_ids_hide_an_outage() {
     let (cluster, photos) = photos(CreateBody::default()).await;
-    let mut ids = taken(&photos, 50).await;
+    let mut ids = take_ids(&photos, 50).await;
     cluster.set_fault(FakeFault::Unreachable);
 
     // It begins to fetch at 80, which fails; the hundredth is there nevertheless.
-    ids.extend(taken(&photos, 50).await);
+    ids.extend(take_ids(&photos, 50).await);
     assert_eq!(photos.try_next_id(), None);
     cluster.set_fault(FakeFault::None);
-    ids.extend(taken(&photos, 50).await);
+    ids.extend(take_ids(&photos, 50).await);
 
     assert!(ids.iter().copied().eq(1..=150));
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_refill_while_there_are_values() {
+async fn hanging_refill_does_not_block_buffered_ids() {
     let (cluster, photos) = photos(CreateBody::default()).await;
     let first = photos.next_id().await.unwrap();
     // The second range is asked for on the way, and never comes.
     cluster.set_fault(FakeFault::NotAnswered);
 
-    let at_hand = std::iter::from_fn(|| photos.try_next_id());
+    let buffered = std::iter::from_fn(|| photos.try_next_id());
 
-    assert_eq!((first, at_hand.count()), (1, 99));
+    assert_eq!((first, buffered.count()), (1, 99));
 }
 
 #[tokio::test]
-async fn an_outage_that_outlasts_the_values_is_told_and_then_forgotten() {
+async fn empty_handle_reports_outage_and_recovers() {
     let (cluster, client) = cluster(CreateBody::default(), Duration::from_millis(100)).await;
     let photos = client.sequence("photos").unwrap();
     cluster.set_fault(FakeFault::Unreachable);
@@ -154,11 +154,11 @@ async fn an_outage_that_outlasts_the_values_is_told_and_then_forgotten() {
         "{error}"
     );
     cluster.set_fault(FakeFault::None);
-    assert_eq!(taken(&photos, 3).await, [1, 2, 3]);
+    assert_eq!(take_ids(&photos, 3).await, [1, 2, 3]);
 }
 
 #[tokio::test]
-async fn a_lost_answer_costs_no_value() {
+async fn lost_response_wastes_no_ids() {
     let (cluster, photos) = photos(CreateBody::default()).await;
     cluster.set_fault(FakeFault::AnswersLost);
     let mut waiting = JoinSet::new();
@@ -173,7 +173,7 @@ async fn a_lost_answer_costs_no_value() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_told_at_once_and_a_later_call_tries_again() {
+async fn rejection_is_reported_and_next_call_retries() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
     let albums = client.sequence("albums").unwrap();
 
@@ -183,18 +183,18 @@ async fn a_refusal_is_told_at_once_and_a_later_call_tries_again() {
     let name = "albums".parse().unwrap();
     let created = client.create_sequence(&name, &CreateBody::default()).await;
     created.unwrap();
-    assert_eq!(taken(&albums, 2).await, [1, 2]);
+    assert_eq!(take_ids(&albums, 2).await, [1, 2]);
 }
 
 #[tokio::test]
-async fn a_sequence_is_used_to_its_last_value() {
+async fn handle_uses_sequence_up_to_its_last_id() {
     let seven = CreateBody {
         max_value: Some(7.into()),
         ..CreateBody::default()
     };
     let (cluster, photos) = photos(seven).await;
 
-    assert_eq!(taken(&photos, 7).await, [1, 2, 3, 4, 5, 6, 7]);
+    assert_eq!(take_ids(&photos, 7).await, [1, 2, 3, 4, 5, 6, 7]);
 
     let NextError::Client(ClientError::Refused { problem }) = photos.next_id().await.unwrap_err()
     else {
@@ -205,21 +205,21 @@ async fn a_sequence_is_used_to_its_last_value() {
 }
 
 #[tokio::test]
-async fn ranges_are_no_larger_than_the_sequence_gives() {
+async fn ranges_respect_max_lease() {
     let small = CreateBody {
         max_lease: Some(3.into()),
         ..CreateBody::default()
     };
     let (_cluster, photos) = photos(small).await;
 
-    assert!(taken(&photos, 50).await.into_iter().eq(1..=50));
+    assert!(take_ids(&photos, 50).await.into_iter().eq(1..=50));
     assert!(photos.remaining() <= 6);
 }
 
 #[tokio::test]
-async fn a_closed_handle_tells_what_nobody_took_and_gives_no_more() {
+async fn close_returns_unused_ids_and_fails_later_calls() {
     let (_cluster, photos) = photos(CreateBody::default()).await;
-    taken(&photos, 3).await;
+    take_ids(&photos, 3).await;
 
     let unused = photos.close().await;
 
@@ -237,12 +237,12 @@ async fn a_closed_handle_tells_what_nobody_took_and_gives_no_more() {
 }
 
 #[tokio::test]
-async fn what_was_granted_while_a_handle_was_closed_is_told_of() {
+async fn close_includes_the_range_of_a_refill_in_flight() {
     let (cluster, photos) = photos(CreateBody::default()).await;
-    taken(&photos, 1).await;
+    take_ids(&photos, 1).await;
     cluster.set_fault(FakeFault::AnswersLost);
     // Low: a second range is granted, and its answer is lost.
-    taken(&photos, 90).await;
+    take_ids(&photos, 90).await;
     wait_until("a second range is granted", || cluster.leases() == 2).await;
 
     let (unused, ()) = tokio::join!(photos.close(), async {
@@ -257,7 +257,7 @@ async fn what_was_granted_while_a_handle_was_closed_is_told_of() {
 }
 
 #[tokio::test]
-async fn a_stream_gives_the_same_values() {
+async fn stream_yields_ids_in_order() {
     let (_cluster, photos) = photos(CreateBody::default()).await;
     let mut ids = pin!(photos.ids());
 
@@ -268,7 +268,7 @@ async fn a_stream_gives_the_same_values() {
 }
 
 #[test]
-fn a_program_without_a_runtime_waits_by_its_thread() {
+fn blocking_handle_works_without_a_runtime() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -285,7 +285,7 @@ fn a_program_without_a_runtime_waits_by_its_thread() {
 }
 
 #[tokio::test]
-async fn a_task_may_wait_by_its_thread_and_is_served_nevertheless() {
+async fn blocking_handle_works_inside_a_runtime() {
     // One thread for all: were ranges fetched on it, this would wait for ever.
     let (_cluster, photos) = photos(CreateBody::default()).await;
 
@@ -300,7 +300,7 @@ async fn a_task_may_wait_by_its_thread_and_is_served_nevertheless() {
 }
 
 #[tokio::test]
-async fn a_task_may_wait_by_its_thread_however_often() {
+async fn blocking_handle_ignores_cooperative_budget() {
     let (_cluster, photos) = photos(CreateBody::default()).await;
 
     // More often than tokio lets a task go on without a break.
@@ -314,7 +314,7 @@ async fn a_task_may_wait_by_its_thread_however_often() {
 }
 
 #[tokio::test]
-async fn whoever_takes_the_last_values_after_a_wait_has_the_next_range_fetched() {
+async fn waiter_that_drains_the_buffer_requests_a_refill() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
     let supply = Supply::new(client, "photos".parse().unwrap());
     let ten = Piece {
@@ -328,11 +328,11 @@ async fn whoever_takes_the_last_values_after_a_wait_has_the_next_range_fetched()
 
     assert_eq!(supply.wait(10).await.unwrap(), ten);
 
-    assert!(!supply.ask_for_test(), "nobody was asked");
+    assert!(!supply.claim_refill_for_test(), "nobody was asked");
 }
 
 #[tokio::test]
-async fn so_many_values_as_no_memory_holds_are_refused_like_any_that_are_not_there() {
+async fn huge_count_fails_as_exhausted_without_allocating() {
     let seven = CreateBody {
         max_value: Some(7.into()),
         ..CreateBody::default()
@@ -345,10 +345,10 @@ async fn so_many_values_as_no_memory_holds_are_refused_like_any_that_are_not_the
 }
 
 #[tokio::test]
-async fn after_an_outage_ranges_are_as_large_as_before() {
+async fn outage_does_not_shrink_ranges() {
     let (cluster, client) = cluster(CreateBody::default(), Duration::from_millis(50)).await;
     let photos = client.sequence("photos").unwrap();
-    taken(&photos, 3_000).await;
+    take_ids(&photos, 3_000).await;
     cluster.set_fault(FakeFault::Unreachable);
     while photos.next_id().await.is_ok() {}
     for _ in 0..10 {
@@ -363,13 +363,15 @@ async fn after_an_outage_ranges_are_as_large_as_before() {
 }
 
 #[tokio::test]
-async fn a_caller_hears_after_its_deadline_though_a_lease_is_under_way() {
+async fn waiter_times_out_while_a_lease_is_in_flight() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
     let supply = Supply::new(client, "photos".parse().unwrap());
-    let (answer, answered) = oneshot::channel();
-    supply.await_for_test(std::time::Instant::now(), answer);
+    let (sender, receiver) = oneshot::channel();
+    supply.add_waiter_for_test(std::time::Instant::now(), sender);
 
-    let told = refill::attend(&supply, None, answered).await.unwrap();
+    let told = refill::run_with_waiter_timeouts(&supply, None, receiver)
+        .await
+        .unwrap();
 
     let told = told.unwrap_err().to_string();
     assert!(told.contains("in-memory gave no answer in time"), "{told}");
@@ -382,9 +384,9 @@ fn bounds(ranges: &[Range]) -> Vec<(u64, u64)> {
 
 #[tokio::test]
 async fn discard_drops_both_buffered_ranges() {
-    let (_cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let (_cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let photos = client.sequence_sized("photos", 10..=10).unwrap();
-    taken(&photos, 9).await;
+    take_ids(&photos, 9).await;
     wait_until("the second range arrives", || photos.remaining() == 11).await;
 
     let dropped = photos.discard();
@@ -396,7 +398,7 @@ async fn discard_drops_both_buffered_ranges() {
 
 #[tokio::test]
 async fn discard_drops_the_range_of_a_refill_in_flight() {
-    let (cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let (cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let photos = client.sequence_sized("photos", 10..=10).unwrap();
     cluster.set_fault(FakeFault::AnswersLost);
     assert_eq!(photos.try_next_id(), None);
@@ -410,9 +412,9 @@ async fn discard_drops_the_range_of_a_refill_in_flight() {
 
 #[tokio::test]
 async fn discarded_ids_do_not_grow_the_ranges() {
-    let (_cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let (_cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let photos = client.sequence("photos").unwrap();
-    taken(&photos, 3).await;
+    take_ids(&photos, 3).await;
 
     photos.discard();
 
@@ -422,12 +424,12 @@ async fn discarded_ids_do_not_grow_the_ranges() {
 
 #[tokio::test]
 async fn advance_drops_the_buffers_of_all_handles_to_that_sequence() {
-    let (_cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let (_cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let (name, settings) = ("albums".parse().unwrap(), CreateBody::default());
     client.create_sequence(&name, &settings).await.unwrap();
     let handles = ["photos", "photos", "albums"].map(|name| client.sequence(name).unwrap());
     for handle in &handles {
-        taken(handle, 1).await;
+        take_ids(handle, 1).await;
     }
 
     client.advance(handles[0].name(), 5_000).await.unwrap();
@@ -441,7 +443,7 @@ async fn advance_drops_the_buffers_of_all_handles_to_that_sequence() {
 async fn advance_with_an_unknown_outcome_drops_the_buffer() {
     let (cluster, client) = cluster(CreateBody::default(), Duration::from_secs(1)).await;
     let photos = client.sequence("photos").unwrap();
-    taken(&photos, 1).await;
+    take_ids(&photos, 1).await;
     cluster.set_fault(FakeFault::AnswersLost);
 
     let error = client.advance(photos.name(), 5_000).await.unwrap_err();
@@ -452,9 +454,9 @@ async fn advance_with_an_unknown_outcome_drops_the_buffer() {
 
 #[tokio::test]
 async fn create_drops_the_buffer_only_if_it_may_have_created_the_sequence() {
-    let (cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let (cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let (photos, settings) = (client.sequence("photos").unwrap(), CreateBody::default());
-    taken(&photos, 1).await;
+    take_ids(&photos, 1).await;
     let create = || client.create_sequence(photos.name(), &settings);
     create().await.unwrap();
     assert_eq!(photos.remaining(), 99);
@@ -468,9 +470,9 @@ async fn create_drops_the_buffer_only_if_it_may_have_created_the_sequence() {
 
 #[tokio::test]
 async fn cancelled_advance_drops_the_buffer() {
-    let (cluster, client) = cluster(CreateBody::default(), WITHIN).await;
+    let (cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let photos = client.sequence("photos").unwrap();
-    taken(&photos, 1).await;
+    take_ids(&photos, 1).await;
     cluster.set_fault(FakeFault::NotAnswered);
 
     let advance = client.advance(photos.name(), 5_000);
@@ -481,7 +483,7 @@ async fn cancelled_advance_drops_the_buffer() {
 }
 
 #[tokio::test]
-async fn sizes_that_leave_no_range_are_refused() {
+async fn invalid_sizes_and_names_are_rejected() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(5)).await;
 
     #[expect(clippy::reversed_empty_ranges, reason = "that is what is refused")]
@@ -491,13 +493,13 @@ async fn sizes_that_leave_no_range_are_refused() {
     }
     assert!(client.sequence("a/b").is_err());
     assert_eq!(
-        taken(&client.sequence_sized("photos", 1..=1).unwrap(), 3).await,
+        take_ids(&client.sequence_sized("photos", 1..=1).unwrap(), 3).await,
         [1, 2, 3]
     );
 }
 
 #[tokio::test]
-async fn the_thread_ends_with_the_last_handle() {
+async fn background_thread_exits_with_the_last_handle() {
     let threads = || {
         let tasks = fs::read_dir("/proc/self/task").unwrap();
         let name = |task: fs::DirEntry| fs::read_to_string(task.path().join("comm"));
@@ -508,7 +510,7 @@ async fn the_thread_ends_with_the_last_handle() {
     };
     let before = threads();
     let (_cluster, photos) = photos(CreateBody::default()).await;
-    taken(&photos, 1).await;
+    take_ids(&photos, 1).await;
     assert!(before < threads());
 
     drop(photos);
@@ -517,7 +519,7 @@ async fn the_thread_ends_with_the_last_handle() {
 }
 
 #[test]
-fn handles_of_one_client_have_each_their_ranges() {
+fn separate_handles_get_disjoint_ids() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

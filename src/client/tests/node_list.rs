@@ -7,7 +7,7 @@ async fn node(cluster: &str, epoch: u64, first: u64) -> Stub {
     let grants = (0..10).map(|number| {
         let body = grant_of("photos", first + number * 3, 3);
         let identity = format!("\"epoch\":{epoch},\"cluster\":\"{cluster}\"");
-        answers(
+        http_reply(
             201,
             &body.replace("\"epoch\":1,\"cluster\":\"c\"", &identity),
         )
@@ -41,7 +41,7 @@ async fn two_clusters_are_rejected_before_any_request_until_they_agree() {
 
         assert_mismatch(&leased);
         assert_mismatch(&advanced.unwrap_err());
-        assert_eq!((wiped.asked().len(), old.asked().len()), (0, 0));
+        assert_eq!((wiped.requests().len(), old.requests().len()), (0, 0));
         wiped.reply_to_probes([Reply::Close]);
         assert_eq!(lease(&client).await.unwrap().first(), 101);
     }
@@ -50,7 +50,7 @@ async fn two_clusters_are_rejected_before_any_request_until_they_agree() {
 #[tokio::test]
 async fn check_waits_for_a_busy_node() {
     let (wiped, busy) = (node("new", 1, 1).await, node("c", 1, 101).await);
-    busy.reply_to_probes([refused(503, "overloaded"), member_of("c", 1)]);
+    busy.reply_to_probes([rejected(503, "overloaded"), member_of("c", 1)]);
 
     let leased = lease(&builder(&[&wiped, &busy]).build().unwrap()).await;
 
@@ -61,14 +61,14 @@ async fn check_waits_for_a_busy_node() {
 async fn check_passes_without_nodes_that_hang_or_are_down() {
     let (hangs, good) = (Stub::start([Reply::Hang]).await, node("c", 1, 1).await);
     hangs.reply_to_probes([Reply::Hang]);
-    let minority = builder(&[&hangs, &good]).nodes([nobody().await]);
+    let minority = builder(&[&hangs, &good]).nodes([unused_address().await]);
     let majority = builder(&[&hangs, &good, &good]);
 
     for client in [minority, majority] {
         lease(&client.build().unwrap()).await.unwrap();
     }
 
-    assert_eq!((hangs.asked().len(), good.asked().len()), (0, 2));
+    assert_eq!((hangs.requests().len(), good.requests().len()), (0, 2));
 }
 
 #[tokio::test]
@@ -101,7 +101,7 @@ async fn wiped_node_cannot_replace_the_cluster_that_a_majority_reported() {
         }
     }
 
-    assert_eq!(wiped.asked().len(), 2);
+    assert_eq!(wiped.requests().len(), 2);
 }
 
 #[tokio::test]
@@ -135,8 +135,8 @@ async fn concurrent_and_later_calls_share_one_check() {
 #[tokio::test]
 async fn proxies_that_forward_only_leases_are_usable() {
     let stubs = [node("c", 1, 1).await, node("c", 1, 101).await];
-    stubs[0].reply_to_probes([answers(404, "not found")]);
-    stubs[1].reply_to_probes([refused(403, "denied")]);
+    stubs[0].reply_to_probes([http_reply(404, "not found")]);
+    stubs[1].reply_to_probes([rejected(403, "denied")]);
 
     let leased = lease(&builder(&[&stubs[0], &stubs[1]]).build().unwrap()).await;
 
@@ -175,5 +175,5 @@ async fn pinned_client_uses_only_nodes_of_its_cluster() {
     }
 
     assert_mismatch(&lease(&pinned(&[&other])).await.unwrap_err());
-    assert_eq!(other.asked().len(), 0);
+    assert_eq!(other.requests().len(), 0);
 }

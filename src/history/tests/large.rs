@@ -10,7 +10,7 @@ const LINES: u64 = 200_000;
 /// A small part of what those take.
 const MEMORY_BYTES: usize = 512 * 1024;
 
-fn judged(lines: &str, memory_bytes: usize) -> Report {
+fn check_with_memory(lines: &str, memory_bytes: usize) -> Report {
     let checker = Checker::new(GapRule::MustBeExplained).source(Source::text("h", lines));
     checker.memory_bytes(memory_bytes).check().unwrap()
 }
@@ -19,13 +19,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn a_history_that_does_not_fit_into_memory_is_judged_alike(lines in history()) {
-        prop_assert_eq!(judged(&text(&lines), 1), check(&lines));
+    fn spilling_does_not_change_the_report(lines in history()) {
+        prop_assert_eq!(check_with_memory(&text(&lines), 1), check(&lines));
     }
 }
 
 #[test]
-fn a_fault_among_many_lines_is_found_wherever_they_are_put() {
+fn faults_in_large_history_are_found_with_and_without_spilling() {
     let all = (1..=LINES).map(|value| {
         // Each goes on while the next two hundred are asked for, and they are not told in order.
         let times = (value * 10, value * 10 + 2_000 + value % 7 * 100);
@@ -40,9 +40,9 @@ fn a_fault_among_many_lines_is_found_wherever_they_are_put() {
     lines.remove(100_000);
     let lines = text(&lines);
 
-    let spilled = judged(&lines, MEMORY_BYTES);
+    let spilled = check_with_memory(&lines, MEMORY_BYTES);
 
-    assert_eq!(spilled, judged(&lines, usize::MAX));
+    assert_eq!(spilled, check_with_memory(&lines, usize::MAX));
     assert_eq!((spilled.overlaps, spilled.gaps_unexplained), (1, 1));
     let witnesses = &spilled.violations[0].witnesses;
     let numbers: Vec<u64> = witnesses.iter().map(|witness| witness.number).collect();

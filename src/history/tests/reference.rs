@@ -112,8 +112,8 @@ impl Counter {
                     LeaseOutcome::Unknown => None,
                     LeaseOutcome::NotApplied => return Some(after),
                 };
-                if let Some((asked, kept)) = kept {
-                    let same = range.is_none_or(|range| range == *kept && count == *asked);
+                if let Some((request, kept)) = kept {
+                    let same = range.is_none_or(|range| range == *kept && count == *request);
                     return same.then_some(after);
                 }
                 let given = match self.mark {
@@ -158,7 +158,7 @@ impl Counter {
     }
 }
 
-fn is_answered(line: &Line) -> bool {
+fn has_known_outcome(line: &Line) -> bool {
     !matches!(
         &line.operation,
         Operation::Lease {
@@ -172,8 +172,8 @@ fn is_answered(line: &Line) -> bool {
 }
 
 /// Whether the lines that are left can follow.
-fn can_follow(counter: &Counter, left: &[&Line], values: &Values) -> bool {
-    if !left.iter().any(|line| is_answered(line)) {
+fn is_linearizable(counter: &Counter, left: &[&Line], values: &Values) -> bool {
+    if !left.iter().any(|line| has_known_outcome(line)) {
         return true;
     }
     (0..left.len()).any(|index| {
@@ -181,71 +181,71 @@ fn can_follow(counter: &Counter, left: &[&Line], values: &Values) -> bool {
         let rest: Vec<&Line> = [&left[..index], &left[index + 1..]].concat();
         let waits = rest
             .iter()
-            .any(|other| is_answered(other) && other.received_ns < next.sent_ns);
+            .any(|other| has_known_outcome(other) && other.received_ns < next.sent_ns);
         !waits
             && counter
                 .after(next, values)
-                .is_some_and(|after| can_follow(&after, &rest, values))
+                .is_some_and(|after| is_linearizable(&after, &rest, values))
     })
 }
 
-fn slow_verdict(lines: &[Line]) -> Verdict {
+fn brute_force_verdict(lines: &[Line]) -> Verdict {
     let nothing = Counter {
         mark: None,
         keys: BTreeMap::new(),
     };
     let lines_left: Vec<&Line> = lines.iter().collect();
     match Values::of(lines) {
-        Some(values) if can_follow(&nothing, &lines_left, &values) => Verdict::Holds,
+        Some(values) if is_linearizable(&nothing, &lines_left, &values) => Verdict::Holds,
         _ => Verdict::Violated,
     }
 }
 
 /// What was asked of a counter.
 #[derive(Debug, Clone)]
-struct Asked {
+struct Request {
     sent: u64,
     took: u64,
     /// When it was carried out, from the first moment to the last.
     done_at: u64,
-    what: What,
+    kind: RequestKind,
     answered: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum What {
+enum RequestKind {
     Lease { count: u64, key: Option<u8> },
     Read,
     FinalRead,
     Advance { by: u64 },
 }
 
-fn what() -> impl Strategy<Value = What> {
+fn kind() -> impl Strategy<Value = RequestKind> {
     prop_oneof![
-        6 => (1..4_u64).prop_map(|count| What::Lease { count, key: None }),
-        3 => (0..2_u8).prop_map(|key| What::Lease { count: u64::from(key) + 1, key: Some(key) }),
-        3 => Just(What::Read),
-        1 => Just(What::FinalRead),
-        1 => (0..6_u64).prop_map(|by| What::Advance { by }),
+        6 => (1..4_u64).prop_map(|count| RequestKind::Lease { count, key: None }),
+        3 => (0..2_u8).prop_map(|key| RequestKind::Lease { count: u64::from(key) + 1, key: Some(key) }),
+        3 => Just(RequestKind::Read),
+        1 => Just(RequestKind::FinalRead),
+        1 => (0..6_u64).prop_map(|by| RequestKind::Advance { by }),
     ]
 }
 
 prop_compose! {
-    fn asked()(
+    fn request()(
         sent in 0..12_u64,
         took in 0..6_u64,
         done_at in 0..6_u64,
-        what in what(),
+        kind in kind(),
         answered in prop::bool::weighted(0.75),
-    ) -> Asked {
-        Asked { sent, took, done_at: sent + done_at.min(took), what, answered }
+    ) -> Request {
+        Request { sent, took, done_at: sent + done_at.min(took), kind, answered }
     }
 }
 
 /// What a counter answers that carries out everything at its moment.
-fn served(asked: &[Asked], start: u64, increment: u64) -> Vec<Line> {
-    let mut by_time = asked.to_vec();
-    by_time.sort_by_key(|asked| asked.done_at);
+fn correct_history(request: &[Request], start: u64, increment: u64) -> Vec<Line> {
+    let mut by_time = request.to_vec();
+    by_time.sort_by_key(|request| request.done_at);
     let values = Values {
         start: Some(start),
         increment,
@@ -254,10 +254,10 @@ fn served(asked: &[Asked], start: u64, increment: u64) -> Vec<Line> {
     };
     let mut mark: Option<u64> = None;
     let mut keys: BTreeMap<u8, (u64, u64)> = BTreeMap::new();
-    let answer = |asked: Asked| {
-        let times = (asked.sent, asked.sent + asked.took);
-        match asked.what {
-            What::Lease { count, key } => {
+    let answer = |request: Request| {
+        let times = (request.sent, request.sent + request.took);
+        match request.kind {
+            RequestKind::Lease { count, key } => {
                 let kept = key.and_then(|key| keys.get(&key).copied());
                 let (first, last) = kept.unwrap_or_else(|| {
                     let first = values.next(mark);
@@ -268,7 +268,7 @@ fn served(asked: &[Asked], start: u64, increment: u64) -> Vec<Line> {
                 if let Some(key) = key {
                     keys.insert(key, (first, last));
                 }
-                let line = if asked.answered {
+                let line = if request.answered {
                     stepped(times, (first, last), increment)
                 } else {
                     unknown(times, count)
@@ -278,23 +278,23 @@ fn served(asked: &[Asked], start: u64, increment: u64) -> Vec<Line> {
                     None => line,
                 }
             }
-            What::Read | What::FinalRead => {
+            RequestKind::Read | RequestKind::FinalRead => {
                 let shown = Mark {
                     high: mark,
                     start: mark.is_none().then_some(start),
                     cached: false,
                 };
-                if matches!(asked.what, What::Read) {
+                if matches!(request.kind, RequestKind::Read) {
                     operation(times, Operation::Read(shown))
                 } else {
                     operation(times, Operation::FinalRead(shown))
                 }
             }
-            What::Advance { by } => {
+            RequestKind::Advance { by } => {
                 let previous = mark;
                 let to = mark.unwrap_or(start) + by;
                 mark = mark.max(Some(to));
-                if asked.answered {
+                if request.answered {
                     advance(times, to, previous, mark.unwrap())
                 } else {
                     unknown_advance(times, to)
@@ -328,27 +328,27 @@ fn fault() -> impl Strategy<Value = Fault> {
     ]
 }
 
-fn planted(mut lines: Vec<Line>, fault: Fault, place: prop::sample::Index) -> Vec<Line> {
+fn inject_fault(mut lines: Vec<Line>, fault: Fault, position: prop::sample::Index) -> Vec<Line> {
     if lines.is_empty() {
         return lines;
     }
-    let place = place.index(lines.len());
+    let position = position.index(lines.len());
     let moved = |value: &mut u64, by: i64| *value = value.saturating_add_signed(by);
     match fault {
         Fault::None => {}
-        Fault::Dropped => drop(lines.remove(place)),
-        Fault::Twice => lines.push(lines[place].clone()),
+        Fault::Dropped => drop(lines.remove(position)),
+        Fault::Twice => lines.push(lines[position].clone()),
         Fault::Sent(by) => {
-            let line = &mut lines[place];
+            let line = &mut lines[position];
             moved(&mut line.sent_ns, by);
             line.sent_ns = line.sent_ns.min(line.received_ns);
         }
         Fault::Received(by) => {
-            let line = &mut lines[place];
+            let line = &mut lines[position];
             moved(&mut line.received_ns, by);
             line.received_ns = line.received_ns.max(line.sent_ns);
         }
-        Fault::Shifted(by) => match &mut lines[place].operation {
+        Fault::Shifted(by) => match &mut lines[position].operation {
             Operation::Lease {
                 outcome: LeaseOutcome::Granted { first, last, .. },
                 ..
@@ -378,14 +378,14 @@ fn planted(mut lines: Vec<Line>, fault: Fault, place: prop::sample::Index) -> Ve
 prop_compose! {
     /// A history of a counter, mostly with a fault.
     pub(super) fn history()(
-        asked in prop::collection::vec(asked(), 0..8),
+        request in prop::collection::vec(request(), 0..8),
         start in 0..3_u64,
         increment in prop::sample::select(vec![1, 1, 3_u64]),
         faults in prop::collection::vec((fault(), any::<prop::sample::Index>()), 1..3),
     ) -> Vec<Line> {
         faults
             .into_iter()
-            .fold(served(&asked, start, increment), |lines, (fault, place)| planted(lines, fault, place))
+            .fold(correct_history(&request, start, increment), |lines, (fault, position)| inject_fault(lines, fault, position))
     }
 }
 
@@ -442,17 +442,17 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn the_checker_agrees_with_the_slow_judge(lines in history()) {
+    fn checker_agrees_with_brute_force(lines in history()) {
         let report = check(&lines);
 
-        let slow = slow_verdict(&lines);
+        let slow = brute_force_verdict(&lines);
         if slow == Verdict::Holds || (report.gaps_undecided == 0 && lines.iter().any(Line::is_grant)) {
             prop_assert_eq!(report.verdict(), slow, "{}{:#?}", text(&lines), report);
         }
     }
 
     #[test]
-    fn each_rule_counts_what_all_pairs_show(lines in prop::collection::vec(any_line(), 0..9)) {
+    fn rule_counts_match_pairwise_checker(lines in prop::collection::vec(any_line(), 0..9)) {
         let report = check_by(GapRule::Allowed, &lines);
         let pairs = Pairs { lines: &lines };
 
@@ -474,11 +474,11 @@ proptest! {
     }
 
     #[test]
-    fn what_a_correct_counter_answers_holds(
-        asked in prop::collection::vec(asked(), 0..40),
+    fn history_of_correct_counter_is_valid(
+        request in prop::collection::vec(request(), 0..40),
         (start, increment) in (0..9_u64, 1..9_u64),
     ) {
-        let lines = served(&asked, start, increment);
+        let lines = correct_history(&request, start, increment);
 
         let report = check(&lines);
 

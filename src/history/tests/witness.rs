@@ -16,7 +16,7 @@ fn faults(lines: &[Line]) -> Vec<(ViolationKind, String)> {
         .collect()
 }
 
-fn assert_witnesses_are_smallest(lines: &[Line]) {
+fn assert_witnesses_are_minimal(lines: &[Line]) {
     let report = check(lines);
     for (fault, violation) in faults(lines).iter().zip(&report.violations) {
         let witnesses = violation.witnesses.iter();
@@ -35,12 +35,12 @@ fn assert_witnesses_are_smallest(lines: &[Line]) {
 }
 
 #[test]
-fn every_kind_of_violation_has_a_smallest_witness() {
+fn every_violation_kind_has_a_minimal_witness() {
     let far = [grant((1, 2), 1, 3), grant((3, 4), 4, 6)];
     for (kind, bad) in [
         (ViolationKind::Overlap, vec![grant((3, 9), 6, 6)]),
         (ViolationKind::Order, vec![grant((5, 6), 0, 0)]),
-        (ViolationKind::Lost, vec![read_finally((5, 6), 3)]),
+        (ViolationKind::Lost, vec![final_read((5, 6), 3)]),
         (
             ViolationKind::Key,
             vec![
@@ -51,9 +51,9 @@ fn every_kind_of_violation_has_a_smallest_witness() {
         (ViolationKind::Read, vec![read((3, 9), 5)]),
         (ViolationKind::Read, vec![read((5, 6), 3)]),
         (ViolationKind::Malformed, vec![stepped((5, 6), (7, 9), 2)]),
-        (ViolationKind::Malformed, vec![nothing((0, 0), 2)]),
+        (ViolationKind::Malformed, vec![empty_read((0, 0), 2)]),
         (ViolationKind::Gap, vec![grant((5, 6), 8, 8)]),
-        (ViolationKind::Gap, vec![nothing((0, 0), 0)]),
+        (ViolationKind::Gap, vec![empty_read((0, 0), 0)]),
     ] {
         let lines = [&far[..], &bad].concat();
 
@@ -61,12 +61,12 @@ fn every_kind_of_violation_has_a_smallest_witness() {
             faults(&lines).iter().any(|(found, _)| *found == kind),
             "{kind:?}"
         );
-        assert_witnesses_are_smallest(&lines);
+        assert_witnesses_are_minimal(&lines);
     }
 }
 
 #[test]
-fn a_witness_that_needs_a_third_line_for_the_lattice_has_it() {
+fn witness_includes_the_line_that_defines_the_lattice() {
     let lines = [
         advance((1, 2), 20, None, 20),
         read((3, 4), 22),
@@ -75,32 +75,32 @@ fn a_witness_that_needs_a_third_line_for_the_lattice_has_it() {
 
     let report = check(&lines);
 
-    assert_eq!(shown(&report), [(ViolationKind::Read, vec![1, 2, 3])]);
-    assert_witnesses_are_smallest(&lines);
+    assert_eq!(reported(&report), [(ViolationKind::Read, vec![1, 2, 3])]);
+    assert_witnesses_are_minimal(&lines);
 }
 
 #[test]
-fn a_witness_that_needs_the_line_of_the_sequences_start_has_it() {
+fn witness_includes_the_line_that_defines_the_start() {
     let lines = [
-        nothing((0, 0), 2),
+        empty_read((0, 0), 2),
         advance((1, 2), 4, None, 4),
         stepped((1, 6), (4, 7), 3),
-        read_finally((9, 11), 11),
+        final_read((9, 11), 11),
     ];
 
-    assert_witnesses_are_smallest(&lines);
+    assert_witnesses_are_minimal(&lines);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn whatever_is_violated_has_a_smallest_witness(lines in history()) {
-        assert_witnesses_are_smallest(&lines);
+    fn random_violations_have_minimal_witnesses(lines in history()) {
+        assert_witnesses_are_minimal(&lines);
     }
 
     #[test]
-    fn the_witnesses_of_all_violations_together_show_all_of_them(lines in history()) {
+    fn combined_witnesses_reproduce_all_violation_kinds(lines in history()) {
         let report = check(&lines);
 
         let few: Vec<Line> = report.witnesses().iter().map(|witness| witness.line.clone()).collect();

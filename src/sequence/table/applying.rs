@@ -9,104 +9,107 @@ use std::hash::{BuildHasher, RandomState};
 
 use super::Table;
 use super::sequence::{Advance, Sequence};
-use super::sessions::Turn;
-use super::trial::Trial;
+use super::sessions::BatchAction;
+use super::trial::StagedGrants;
 #[cfg(test)]
-use crate::sequence::Applied;
+use crate::sequence::EntryOutcome;
 use crate::sequence::{
-    Answered, Batch, BatchOutcome, Command, EntryId, FeatureLevel, GrantPart, Imported,
-    KeyedAnswer, NodeCard, Origin, Outcome, RangeCount, Refusal, RequestKey, SequenceName,
-    SessionId, Settings, Taken, TokenChange, Window, WindowParts,
+    Batch, BatchOutcome, BatchResult, Command, EntryId, FeatureLevel, GrantPart, ImportOutcome,
+    KeyedReply, NodeInfo, Origin, Outcome, RangeCount, Refusal, RequestKey, SequenceName,
+    SessionId, Settings, TokenChange, Window, WindowParts, WindowRange,
 };
 
 /// One entry while it is applied.
-pub(super) struct Applying<'table> {
+pub(super) struct EntryApplier<'table> {
     table: &'table mut Table,
     entry: EntryId,
     /// What it touched last: a run of grants of one sequence is hashed once.
-    touched: Option<Touched>,
+    pending: Option<PendingChange>,
 }
 
 /// A sequence that an entry touched.
-struct Touched {
+struct PendingChange {
     name: SequenceName,
     /// What it was, if it was there.
     before: Option<Sequence>,
     now: Sequence,
 }
 
-impl<'table> Applying<'table> {
+impl<'table> EntryApplier<'table> {
     pub(super) fn new(table: &'table mut Table, entry: EntryId) -> Self {
         Self {
             table,
             entry,
-            touched: None,
+            pending: None,
         }
     }
 
     /// Brings what is counted over all sequences, the state hash above all, up to what the entry has done so far.
-    pub(super) fn settle(&mut self) {
-        if let Some(Touched { name, before, now }) = self.touched.take()
+    pub(super) fn flush(&mut self) {
+        if let Some(PendingChange { name, before, now }) = self.pending.take()
             && before.as_ref() != Some(&now)
         {
-            self.table.replaced(&name, before.as_ref(), Some(&now));
+            self.table
+                .update_derived_state(&name, before.as_ref(), Some(&now));
         }
     }
 
     /// Applies the batches in no order that another node would have.
     #[cfg(test)]
-    pub(super) fn batches_in_hash_order(mut self, batches: &[Batch]) -> Applied {
-        let chance = RandomState::new();
-        let mut places: Vec<usize> = (0..batches.len()).collect();
-        places.sort_by_key(|place| chance.hash_one(place));
-        let outcomes: BTreeMap<_, _> = places
+    pub(super) fn apply_in_hash_order(mut self, batches: &[Batch]) -> EntryOutcome {
+        let hasher = RandomState::new();
+        let mut indexes: Vec<usize> = (0..batches.len()).collect();
+        indexes.sort_by_key(|index| hasher.hash_one(index));
+        let outcomes: BTreeMap<_, _> = indexes
             .into_iter()
-            .map(|place| (place, self.batch(&batches[place])))
+            .map(|index| (index, self.apply_batch(&batches[index])))
             .collect();
-        self.settle();
-        Applied {
+        self.flush();
+        EntryOutcome {
             batches: outcomes.into_values().collect(),
         }
     }
 
     /// Applies a batch, once.
-    pub(super) fn batch(&mut self, batch: &Batch) -> BatchOutcome {
+    pub(super) fn apply_batch(&mut self, batch: &Batch) -> BatchOutcome {
         if batch.session == SessionId::NONE {
-            return BatchOutcome::Applied(self.commands(batch));
+            return BatchOutcome::Applied(self.apply_commands(batch));
         }
         let Table { sessions, sum, .. } = &mut *self.table;
-        match sessions.take(batch, sum) {
-            Turn::Stale => BatchOutcome::Stale,
-            Turn::Again(answered) => BatchOutcome::Applied(answered),
-            Turn::Apply => {
-                let answered = self.commands(batch);
+        match sessions.classify(batch, sum) {
+            BatchAction::Stale => BatchOutcome::Stale,
+            BatchAction::Replay(result) => BatchOutcome::Applied(result),
+            BatchAction::Apply => {
+                let result = self.apply_commands(batch);
                 let Table { sessions, sum, .. } = &mut *self.table;
-                sessions.keep(batch, answered.clone(), sum);
-                BatchOutcome::Applied(answered)
+                sessions.store_result(batch, result.clone(), sum);
+                BatchOutcome::Applied(result)
             }
         }
     }
 
-    fn commands(&mut self, batch: &Batch) -> Answered {
+    fn apply_commands(&mut self, batch: &Batch) -> BatchResult {
         let commands = batch.commands.iter();
-        Answered {
+        BatchResult {
             entry: self.entry,
-            outcomes: commands.map(|command| self.command(command)).collect(),
+            outcomes: commands
+                .map(|command| self.apply_command(command))
+                .collect(),
         }
     }
 
     /// Applies a command. Of what it changes, the windows end.
-    pub(super) fn command(&mut self, command: &Command) -> Outcome {
-        let outcome = self.carry_out(command);
+    pub(super) fn apply_command(&mut self, command: &Command) -> Outcome {
+        let outcome = self.execute(command);
         // Of an import some parts may be refused.
-        let is_whole = !matches!(command, Command::Import { .. });
-        if is_whole && !self.table.windows.is_empty() && !outcome.is_unchanged() {
-            command.each_closed(|name| self.table.set_window(name, None));
+        let is_atomic = !matches!(command, Command::Import { .. });
+        if is_atomic && !self.table.windows.is_empty() && !outcome.is_unchanged() {
+            command.for_each_closed_window(|name| self.table.set_window(name, None));
         }
         outcome
     }
 
-    fn carry_out(&mut self, command: &Command) -> Outcome {
+    fn execute(&mut self, command: &Command) -> Outcome {
         let done = match command {
             Command::Grant { sequence, count } => self.grant(sequence, *count),
             Command::Create { sequence, settings } => self.create(sequence, settings),
@@ -114,21 +117,21 @@ impl<'table> Applying<'table> {
             Command::Alter { sequence, changes } => self.alter(sequence, changes),
             Command::Retire { sequence } => self.retire(sequence),
             Command::GrantAll { parts, create } => {
-                return self.grant_all(parts.iter().map(bare), create.as_ref());
+                return self.grant_all(parts.iter().map(without_window), create.as_ref());
             }
             Command::GrantAllKeyed { key, parts, create } => {
                 let grants = parts.iter().count();
-                return self.once(*key, grants, |applying| {
-                    applying.grant_all(parts.iter().map(bare), create.as_ref())
+                return self.with_idempotency_key(*key, grants, |applier| {
+                    applier.grant_all(parts.iter().map(without_window), create.as_ref())
                 });
             }
-            Command::GrantTaken { key, parts, create } => {
-                return self.grant_taken(*key, parts, create.as_ref());
+            Command::GrantFromWindows { key, parts, create } => {
+                return self.grant_from_windows(*key, parts, create.as_ref());
             }
             Command::Reserve { sequence, count } => self.reserve(sequence, *count),
             Command::AdvanceKeyed { key, sequence, to } => {
-                return self.once(*key, 1, |applying| {
-                    let advanced = applying.advance(sequence, *to);
+                return self.with_idempotency_key(*key, 1, |applier| {
+                    let advanced = applier.advance(sequence, *to);
                     advanced.unwrap_or_else(Outcome::Refused)
                 });
             }
@@ -138,13 +141,13 @@ impl<'table> Applying<'table> {
                 let parts = parts.iter().map(|part| self.import(part));
                 return Outcome::Imported {
                     parts: parts
-                        .map(|done| done.unwrap_or_else(Imported::Refused))
+                        .map(|done| done.unwrap_or_else(ImportOutcome::Refused))
                         .collect(),
                 };
             }
             Command::RaiseLevel { to } => Ok(self.raise_level(*to)),
             Command::Token(change) => self.change_token(change),
-            Command::GrantEntitled {
+            Command::GrantWithToken {
                 token,
                 sequence,
                 count,
@@ -152,12 +155,12 @@ impl<'table> Applying<'table> {
                 let valid = self.table.tokens.check(*token);
                 valid.and_then(|()| self.grant(sequence, *count))
             }
-            Command::GrantAllEntitled {
+            Command::GrantAllWithToken {
                 token,
                 key,
                 parts,
                 create,
-            } => self.grant_all_entitled(*token, *key, parts, create.as_ref()),
+            } => self.grant_all_with_token(*token, *key, parts, create.as_ref()),
             Command::FinishRestore => Ok(self.finish_restore()),
             Command::LimitNames { token, limit } => self.limit_names(token, *limit),
         };
@@ -166,13 +169,13 @@ impl<'table> Applying<'table> {
 
     fn grant(&mut self, name: &SequenceName, count: RangeCount) -> Result<Outcome, Refusal> {
         let index = self.entry.index;
-        let granted = self.change(name, |found| found.living()?.grant(index, count));
+        let granted = self.change(name, |found| found.active()?.grant(index, count));
         granted.map(Outcome::Granted)
     }
 
     fn advance(&mut self, name: &SequenceName, to: u64) -> Result<Outcome, Refusal> {
         self.change(name, |found| {
-            let Advance { previous, high } = found.living()?.advance(to)?;
+            let Advance { previous, high } = found.active()?.advance(to)?;
             Ok(Outcome::Advanced {
                 previous,
                 high,
@@ -191,13 +194,13 @@ impl<'table> Applying<'table> {
 
     fn reserve(&mut self, name: &SequenceName, count: RangeCount) -> Result<Outcome, Refusal> {
         let index = self.entry.index;
-        let reserved = self.change(name, |found| found.living()?.reserve(index, count))?;
+        let reserved = self.change(name, |found| found.active()?.reserve(index, count))?;
         let first = reserved.range.first();
         self.table.set_window(name, Some(Window { index, first }));
         Ok(Outcome::Reserved(reserved))
     }
 
-    fn grant_taken(
+    fn grant_from_windows(
         &mut self,
         key: Option<RequestKey>,
         parts: &WindowParts,
@@ -205,8 +208,8 @@ impl<'table> Applying<'table> {
     ) -> Outcome {
         let with_taken = || parts.iter().map(|part| (&part.part, part.taken.as_ref()));
         match key {
-            Some(key) => self.once(key, parts.iter().len(), |applying| {
-                applying.grant_all(with_taken(), create)
+            Some(key) => self.with_idempotency_key(key, parts.iter().len(), |applier| {
+                applier.grant_all(with_taken(), create)
             }),
             None => self.grant_all(with_taken(), create),
         }
@@ -214,19 +217,21 @@ impl<'table> Applying<'table> {
 
     fn grant_all<'part>(
         &mut self,
-        parts: impl Iterator<Item = (&'part GrantPart, Option<&'part Taken>)>,
+        parts: impl Iterator<Item = (&'part GrantPart, Option<&'part WindowRange>)>,
         create: Option<&Settings>,
     ) -> Outcome {
         let index = self.entry.index;
-        let mut trial = Trial::default();
+        let mut staged = StagedGrants::default();
         let mut grants = Vec::new();
         for (position, (GrantPart { sequence, count }, taken)) in (0..).zip(parts) {
-            let found = trial.copy(self.table, sequence, create);
+            let found = staged.working_copy(self.table, sequence, create);
             let granted = found.and_then(|found| match taken {
-                None => found.living()?.grant(index, *count),
+                None => found.active()?.grant(index, *count),
                 Some(taken) => {
                     let window = self.table.windows.get(sequence);
-                    found.living()?.give(index, *count, (taken, window))
+                    found
+                        .active()?
+                        .grant_from_window(index, *count, (taken, window))
                 }
             });
             match granted {
@@ -234,14 +239,14 @@ impl<'table> Applying<'table> {
                 Err(refusal) => return Outcome::RefusedAt { position, refusal },
             }
         }
-        for (name, sequence) in trial.copies {
+        for (name, sequence) in staged.copies {
             self.put(name, sequence);
         }
         Outcome::GrantedAll { grants }
     }
 
     /// Does what was not done under this key before. What is refused may be tried under it again.
-    fn once(
+    fn with_idempotency_key(
         &mut self,
         key: RequestKey,
         grants: usize,
@@ -250,25 +255,25 @@ impl<'table> Applying<'table> {
         let now_ms = self.table.header.state_time_ms;
         match self.table.keys.find(key) {
             Ok(None) => {}
-            Ok(Some(kept)) => {
+            Ok(Some(stored)) => {
                 return Outcome::Replayed {
-                    entry: kept.entry,
-                    answer: kept.answer.clone(),
+                    entry: stored.entry,
+                    reply: stored.reply.clone(),
                 };
             }
             Err(refusal) => return Outcome::Refused(refusal),
         }
-        if let Err(refusal) = self.table.keys.check_room(grants, now_ms) {
+        if let Err(refusal) = self.table.keys.check_capacity(grants, now_ms) {
             return Outcome::Refused(refusal);
         }
         let outcome = work(self);
-        let answer = match &outcome {
-            Outcome::GrantedAll { grants } => KeyedAnswer::Granted(grants.clone()),
+        let reply = match &outcome {
+            Outcome::GrantedAll { grants } => KeyedReply::Granted(grants.clone()),
             Outcome::Advanced {
                 previous,
                 high,
                 id_form,
-            } => KeyedAnswer::Advanced {
+            } => KeyedReply::Advanced {
                 previous: *previous,
                 high: *high,
                 id_form: *id_form,
@@ -276,7 +281,7 @@ impl<'table> Applying<'table> {
             _ => return outcome,
         };
         let Table { keys, sum, .. } = &mut *self.table;
-        keys.keep(key, (self.entry, now_ms), answer, sum);
+        keys.insert(key, (self.entry, now_ms), reply, sum);
         outcome
     }
 
@@ -288,7 +293,7 @@ impl<'table> Applying<'table> {
         }
     }
 
-    fn admit(&mut self, node: &NodeCard) -> Result<Outcome, Refusal> {
+    fn admit(&mut self, node: &NodeInfo) -> Result<Outcome, Refusal> {
         let Table { nodes, sum, .. } = &mut *self.table;
         nodes.admit(node, sum).map(|id| Outcome::Admitted { id })
     }
@@ -321,7 +326,7 @@ impl<'table> Applying<'table> {
             work(found).map(|done| (done, before, found.clone()))
         });
         let (done, before, now) = changed.ok_or(Refusal::UnknownSequence)??;
-        self.touch(name, Some(before), now);
+        self.record_change(name, Some(before), now);
         Ok(done)
     }
 
@@ -331,22 +336,22 @@ impl<'table> Applying<'table> {
         if before.is_none() {
             self.table.clear_restore_steps(Some(name));
         }
-        self.touch(name, before, now);
+        self.record_change(name, before, now);
     }
 
-    fn touch(&mut self, name: &SequenceName, before: Option<Sequence>, now: Sequence) {
-        match &mut self.touched {
-            Some(touched) if touched.name == *name => touched.now = now,
+    fn record_change(&mut self, name: &SequenceName, before: Option<Sequence>, now: Sequence) {
+        match &mut self.pending {
+            Some(pending) if pending.name == *name => pending.now = now,
             _ => {
-                self.settle();
+                self.flush();
                 let name = name.clone();
-                self.touched = Some(Touched { name, before, now });
+                self.pending = Some(PendingChange { name, before, now });
             }
         }
     }
 }
 
 /// A lease of what comes next.
-fn bare(part: &GrantPart) -> (&GrantPart, Option<&Taken>) {
+fn without_window(part: &GrantPart) -> (&GrantPart, Option<&WindowRange>) {
     (part, None)
 }

@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use crate::planted::Bug;
 use crate::sequence::state_hash::{Part, PartsSum};
-use crate::sequence::{EntryId, KeyedAnswer, Refusal, RequestKey};
+use crate::sequence::{EntryId, KeyedReply, Refusal, RequestKey};
 
 /// How long a key is kept, in milliseconds of state time.
-pub(crate) const KEPT_MS: u64 = 10 * 60 * 1_000;
+pub(crate) const RETENTION_MS: u64 = 10 * 60 * 1_000;
 /// How long it is kept whatever comes, in milliseconds of state time: a request with the default deadline may be repeated as
 /// often as that.
-pub(crate) const KEPT_MIN_MS: u64 = 15 * 1_000;
+pub(crate) const RETENTION_MIN_MS: u64 = 15 * 1_000;
 /// The most ranges that all keys together stand for; an advance counts as one.
 pub(crate) const GRANTS_MAX: usize = 1_000_000;
 /// The most keys that one entry forgets because of their age.
@@ -27,7 +27,7 @@ const EXPIRED_PER_ENTRY_MAX: usize = 1_000;
 /// All keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Keys {
-    by_id: OrdMap<u128, Arc<Kept>>,
+    by_id: OrdMap<u128, Arc<StoredReply>>,
     /// The ids, the oldest first.
     by_order: OrdMap<u64, u128>,
     /// The ranges that they stand for.
@@ -39,7 +39,7 @@ pub(crate) struct Keys {
 
 /// What is kept of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct StoredReply {
     /// Its key.
     pub(crate) key: RequestKey,
     /// Rises from each key to the next.
@@ -49,14 +49,14 @@ pub(crate) struct Kept {
     /// The entry that applied it.
     pub(crate) entry: EntryId,
     /// What it was answered.
-    pub(crate) answer: KeyedAnswer,
+    pub(crate) reply: KeyedReply,
 }
 
-impl Kept {
+impl StoredReply {
     fn grants(&self) -> usize {
-        match &self.answer {
-            KeyedAnswer::Granted(grants) => grants.len(),
-            KeyedAnswer::Advanced { .. } => 1,
+        match &self.reply {
+            KeyedReply::Granted(grants) => grants.len(),
+            KeyedReply::Advanced { .. } => 1,
         }
     }
 
@@ -71,9 +71,9 @@ impl Kept {
 
 impl Keys {
     /// All of them, the oldest first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Kept> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &StoredReply> {
         let ids = self.by_order.values();
-        ids.filter_map(|id| self.by_id.get(id).map(|kept| &**kept))
+        ids.filter_map(|id| self.by_id.get(id).map(|stored| &**stored))
     }
 
     /// How many there are. A snapshot with two of them at one place is found out by it: only one of those is there.
@@ -88,7 +88,7 @@ impl Keys {
 
     /// The ranges of all keys that are too recent to be evicted at this state time. It includes up to 1 second of older keys.
     pub(crate) fn recent_grants(&self, now_ms: u64) -> usize {
-        let since = now_ms.saturating_sub(KEPT_MIN_MS) / 1_000;
+        let since = now_ms.saturating_sub(RETENTION_MIN_MS) / 1_000;
         let seconds = self.grants_by_second.range(since..);
         seconds.map(|(_, grants)| grants).sum()
     }
@@ -97,9 +97,9 @@ impl Keys {
     ///
     /// # Errors
     /// [`Refusal::KeyReused`] where another request was.
-    pub(super) fn find(&self, key: RequestKey) -> Result<Option<&Kept>, Refusal> {
+    pub(super) fn find(&self, key: RequestKey) -> Result<Option<&StoredReply>, Refusal> {
         match self.by_id.get(&key.id) {
-            Some(kept) if kept.key.request == key.request => Ok(Some(kept)),
+            Some(stored) if stored.key.request == key.request => Ok(Some(stored)),
             Some(_) => Err(Refusal::KeyReused),
             None => Ok(None),
         }
@@ -108,14 +108,14 @@ impl Keys {
     /// Forgets what is too old, some of it by each entry.
     pub(super) fn expire(&mut self, now_ms: u64, sum: &mut PartsSum) {
         for _ in 0..EXPIRED_PER_ENTRY_MAX {
-            let kept_ms = KEPT_MS;
+            let retention_ms = RETENTION_MS;
             #[cfg(test)]
-            let kept_ms = if Bug::KeyForgotten.is_planted() {
+            let retention_ms = if Bug::KeyForgotten.is_injected() {
                 500
             } else {
-                kept_ms
+                retention_ms
             };
-            if !self.forget_oldest(kept_ms, now_ms, sum) {
+            if !self.remove_oldest(retention_ms, now_ms, sum) {
                 return;
             }
         }
@@ -125,74 +125,74 @@ impl Keys {
     ///
     /// # Errors
     /// [`Refusal::TooManyKeys`] where those that would have to go are too young.
-    pub(super) fn check_room(&self, grants: usize, now_ms: u64) -> Result<(), Refusal> {
+    pub(super) fn check_capacity(&self, grants: usize, now_ms: u64) -> Result<(), Refusal> {
         let mut left = self.grants + grants;
-        for kept in self.iter() {
+        for stored in self.iter() {
             if left <= GRANTS_MAX {
                 break;
             }
-            if kept.age_ms(now_ms) < KEPT_MIN_MS {
+            if stored.age_ms(now_ms) < RETENTION_MIN_MS {
                 return Err(Refusal::TooManyKeys {
                     limit: GRANTS_MAX as u64,
-                    seconds: KEPT_MIN_MS / 1_000,
+                    seconds: RETENTION_MIN_MS / 1_000,
                 });
             }
-            left -= kept.grants();
+            left -= stored.grants();
         }
         Ok(())
     }
 
     /// Keeps what a new request was answered, for which there is room. The oldest go for it.
-    pub(super) fn keep(
+    pub(super) fn insert(
         &mut self,
         key: RequestKey,
         (entry, at_ms): (EntryId, u64),
-        answer: KeyedAnswer,
+        reply: KeyedReply,
         sum: &mut PartsSum,
     ) {
         let newest = self.by_order.get_max().map_or(0, |(order, _)| *order);
-        let kept = Kept {
+        let stored = StoredReply {
             key,
             order: newest + 1,
             at_ms,
             entry,
-            answer,
+            reply,
         };
-        self.restore(kept, sum);
-        while GRANTS_MAX < self.grants && self.forget_oldest(KEPT_MIN_MS, at_ms, sum) {}
+        self.restore(stored, sum);
+        while GRANTS_MAX < self.grants && self.remove_oldest(RETENTION_MIN_MS, at_ms, sum) {}
     }
 
     /// Puts back one key of a snapshot.
-    pub(super) fn restore(&mut self, kept: Kept, sum: &mut PartsSum) {
-        self.forget(kept.key.id, sum);
-        sum.add(Part::Key(&kept));
-        self.grants += kept.grants();
-        *self.grants_by_second.entry(kept.second()).or_default() += kept.grants();
-        self.by_order.insert(kept.order, kept.key.id);
-        self.by_id.insert(kept.key.id, Arc::new(kept));
+    pub(super) fn restore(&mut self, stored: StoredReply, sum: &mut PartsSum) {
+        self.remove(stored.key.id, sum);
+        sum.add(Part::Key(&stored));
+        self.grants += stored.grants();
+        *self.grants_by_second.entry(stored.second()).or_default() += stored.grants();
+        self.by_order.insert(stored.order, stored.key.id);
+        self.by_id.insert(stored.key.id, Arc::new(stored));
     }
 
     /// Forgets the oldest, if it is at least this old.
-    fn forget_oldest(&mut self, age_ms: u64, now_ms: u64, sum: &mut PartsSum) -> bool {
+    fn remove_oldest(&mut self, age_ms: u64, now_ms: u64, sum: &mut PartsSum) -> bool {
         let oldest = self.by_order.get_min().map(|(_, id)| *id);
         let oldest = oldest.filter(|id| {
-            let kept = self.by_id.get(id);
-            kept.is_some_and(|kept| age_ms <= kept.age_ms(now_ms))
+            let stored = self.by_id.get(id);
+            stored.is_some_and(|stored| age_ms <= stored.age_ms(now_ms))
         });
-        oldest.is_some_and(|id| self.forget(id, sum))
+        oldest.is_some_and(|id| self.remove(id, sum))
     }
 
-    fn forget(&mut self, id: u128, sum: &mut PartsSum) -> bool {
-        let Some(kept) = self.by_id.remove(&id) else {
+    fn remove(&mut self, id: u128, sum: &mut PartsSum) -> bool {
+        let Some(stored) = self.by_id.remove(&id) else {
             return false;
         };
-        sum.remove(Part::Key(&kept));
-        self.grants -= kept.grants();
-        match self.grants_by_second.get_mut(&kept.second()) {
-            Some(grants) if kept.grants() < *grants => *grants -= kept.grants(),
-            _ => _ = self.grants_by_second.remove(&kept.second()),
+        sum.remove(Part::Key(&stored));
+        self.grants -= stored.grants();
+        match self.grants_by_second.get_mut(&stored.second()) {
+            Some(grants) if stored.grants() < *grants => *grants -= stored.grants(),
+            _ => _ = self.grants_by_second.remove(&stored.second()),
         }
-        self.by_order.remove(&kept.order);
+        self.by_order.remove(&stored.order);
         true
     }
 }
@@ -238,14 +238,14 @@ mod tests {
 
     /// Applies the commands by one entry, so many milliseconds after the last.
     fn run(table: &mut Table, elapsed_ms: u32, commands: Vec<Command>) -> Vec<Outcome> {
-        let place = Position {
+        let position = Position {
             elapsed_ms,
             ..at(7)
         };
-        outcomes(table.apply(place, &[batch(commands)])).concat()
+        outcomes(table.apply(position, &[batch(commands)])).concat()
     }
 
-    fn pass(table: &mut Table, millis: u64) {
+    fn advance_time(table: &mut Table, millis: u64) {
         for _ in 0..millis / 60_000 {
             run(table, 60_000, Vec::new());
         }
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_request_gets_its_first_answer_and_its_entry() {
+    fn retry_replays_original_reply_and_entry() {
         let mut table = table();
         let Outcome::GrantedAll { grants } = run(&mut table, 0, vec![leases(key(1), 2)]).remove(0)
         else {
@@ -267,17 +267,17 @@ mod tests {
 
         let again = table.apply(at(9), &[batch(vec![leases(key(1), 2)])]);
 
-        let answer = KeyedAnswer::Granted(grants);
+        let reply = KeyedReply::Granted(grants);
         let entry = at(7).entry;
         assert_eq!(
             outcomes(again).concat(),
-            [Outcome::Replayed { entry, answer }]
+            [Outcome::Replayed { entry, reply }]
         );
         assert_eq!(high(&table), 3);
     }
 
     #[test]
-    fn a_repeated_advance_changes_nothing_more() {
+    fn retried_advance_replays_original_marks() {
         let mut table = table();
         let advance = |to| Command::AdvanceKeyed {
             key: key(1),
@@ -293,7 +293,7 @@ mod tests {
             matches!(
                 again,
                 Outcome::Replayed {
-                    answer: KeyedAnswer::Advanced {
+                    reply: KeyedReply::Advanced {
                         previous: None,
                         high: Some(5),
                         ..
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn another_request_under_a_used_key_is_refused_and_changes_nothing() {
+    fn key_reuse_for_different_request_is_rejected() {
         let mut table = table();
         run(&mut table, 0, vec![leases(key(1), 1)]);
         let before = table.clone();
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_may_be_tried_again_under_its_key() {
+    fn rejected_request_can_be_retried_with_same_key() {
         let mut table = Table::default();
         let refused = run(&mut table, 0, vec![leases(key(1), 1)]).remove(0);
         assert!(matches!(refused, Outcome::RefusedAt { .. }), "{refused:?}");
@@ -337,11 +337,11 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_kept_for_ten_minutes_of_state_time_and_no_longer() {
+    fn key_expires_after_10_minutes_of_state_time() {
         let mut table = table();
         run(&mut table, 0, vec![leases(key(1), 1)]);
 
-        pass(&mut table, KEPT_MS - 1);
+        advance_time(&mut table, RETENTION_MS - 1);
         let inside = run(&mut table, 0, vec![leases(key(1), 1)]);
         assert!(
             matches!(inside[..], [Outcome::Replayed { .. }]),
@@ -357,11 +357,11 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_forgets_a_thousand_keys_of_those_that_are_too_old() {
+    fn entry_removes_at_most_1000_expired_keys() {
         let mut table = table();
         let old = (0..2_500).map(|id| leases(key(id), 1));
         run(&mut table, 0, old.collect());
-        pass(&mut table, KEPT_MS - 1);
+        advance_time(&mut table, RETENTION_MS - 1);
 
         let left = [1_500, 500, 0, 0].map(|_| {
             run(&mut table, 1, Vec::new());
@@ -383,9 +383,9 @@ mod tests {
     }
 
     #[test]
-    fn under_a_flood_no_key_younger_than_15_seconds_is_forgotten_and_the_next_is_refused() {
+    fn full_store_evicts_only_keys_at_least_15_seconds_old() {
         let (mut table, next) = full();
-        pass(&mut table, KEPT_MIN_MS - 1);
+        advance_time(&mut table, RETENTION_MIN_MS - 1);
         let before = table.clone();
 
         let refused = run(&mut table, 0, vec![leases(key(next), 1)]);
@@ -411,9 +411,9 @@ mod tests {
     }
 
     #[test]
-    fn where_keys_are_used_up_what_is_refused_costs_no_other_its_key() {
+    fn rejected_request_evicts_no_key() {
         let (mut table, next) = full();
-        pass(&mut table, KEPT_MIN_MS);
+        advance_time(&mut table, RETENTION_MIN_MS);
         let before = table.clone();
         let retire = Command::Retire { sequence: name() };
         run(&mut table, 0, vec![retire]);

@@ -136,7 +136,7 @@ mod tests {
             create: Some(Settings::default()),
         };
         let id = table.tokens().get(&token(by)).unwrap().credential.id;
-        match run(table, command.entitled(Some(id))) {
+        match run(table, command.with_token(Some(id))) {
             Outcome::Refused(refusal) | Outcome::RefusedAt { refusal, .. } => Some(refusal),
             _ => None,
         }

@@ -15,7 +15,7 @@ pub(crate) const NODES_MAX: usize = 16;
 
 /// A node as it introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeCard {
+pub(crate) struct NodeInfo {
     /// Its data directory's.
     pub(crate) incarnation: u128,
     /// Where workers reach it.
@@ -28,7 +28,7 @@ pub(crate) struct NodeCard {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownNode {
     /// Who it is.
-    pub(crate) card: NodeCard,
+    pub(crate) info: NodeInfo,
     /// Whether the last committed membership names it.
     pub(crate) member: bool,
 }
@@ -61,9 +61,9 @@ impl Nodes {
     }
 
     /// Those that were admitted and are no members yet.
-    pub(crate) fn waiting(&self) -> impl Iterator<Item = (&u64, &NodeCard)> {
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = (&u64, &NodeInfo)> {
         let waiting = self.by_id.iter().filter(|(_, node)| !node.member);
-        waiting.map(|(id, node)| (id, &node.card))
+        waiting.map(|(id, node)| (id, &node.info))
     }
 
     /// Whether a node had this id, and nobody has it any more.
@@ -85,11 +85,11 @@ impl Nodes {
     }
 
     /// Gives the node an id. It may ask again: one directory is one node.
-    pub(super) fn admit(&mut self, card: &NodeCard, sum: &mut PartsSum) -> Result<u64, Refusal> {
+    pub(super) fn admit(&mut self, info: &NodeInfo, sum: &mut PartsSum) -> Result<u64, Refusal> {
         let known = self
             .by_id
             .iter()
-            .find(|(_, known)| known.card.incarnation == card.incarnation);
+            .find(|(_, known)| known.info.incarnation == info.incarnation);
         let id = match known {
             // The addresses of a member are the membership's.
             Some((id, KnownNode { member: true, .. })) => return Ok(*id),
@@ -103,7 +103,7 @@ impl Nodes {
         };
         self.next = self.next.max(id.saturating_add(1));
         let node = KnownNode {
-            card: card.clone(),
+            info: info.clone(),
             member: false,
         };
         self.put(id, node, sum);
@@ -111,7 +111,7 @@ impl Nodes {
     }
 
     /// A membership is committed: who was a member and is not named is gone.
-    pub(super) fn set_members(&mut self, members: &BTreeMap<u64, NodeCard>, sum: &mut PartsSum) {
+    pub(super) fn set_members(&mut self, members: &BTreeMap<u64, NodeInfo>, sum: &mut PartsSum) {
         let gone = self
             .by_id
             .iter()
@@ -122,10 +122,10 @@ impl Nodes {
                 sum.remove(Part::Node(id, &node));
             }
         }
-        for (id, card) in members {
+        for (id, info) in members {
             self.next = self.next.max(id.saturating_add(1));
             let node = KnownNode {
-                card: card.clone(),
+                info: info.clone(),
                 member: true,
             };
             self.put(*id, node, sum);
@@ -146,8 +146,8 @@ mod tests {
     use crate::sequence::testing::{at, batch, outcomes};
     use crate::sequence::{Command, Outcome, Table};
 
-    fn card(incarnation: u128) -> NodeCard {
-        NodeCard {
+    fn info(incarnation: u128) -> NodeInfo {
+        NodeInfo {
             incarnation,
             api: format!("127.0.0.1:{}", 7100 + incarnation),
             peer: format!("127.0.0.1:{}", 7200 + incarnation),
@@ -155,27 +155,27 @@ mod tests {
     }
 
     /// The members 1 to 3 of a cluster that was just formed.
-    fn three() -> Table {
+    fn three_members() -> Table {
         let mut table = Table::default();
-        table.set_members((1..=3).map(|id| (id, card(id.into()))).collect());
+        table.set_members((1..=3).map(|id| (id, info(id.into()))).collect());
         table
     }
 
     fn admit(table: &mut Table, index: u64, incarnation: u128) -> Outcome {
         let command = Command::Admit {
-            node: card(incarnation),
+            node: info(incarnation),
         };
-        let mut answers = outcomes(table.apply(at(index), &[batch(vec![command])]));
-        answers.remove(0).remove(0)
+        let mut results = outcomes(table.apply(at(index), &[batch(vec![command])]));
+        results.remove(0).remove(0)
     }
 
     fn members(table: &mut Table, ids: &[u64]) {
-        table.set_members(ids.iter().map(|id| (*id, card((*id).into()))).collect());
+        table.set_members(ids.iter().map(|id| (*id, info((*id).into()))).collect());
     }
 
     #[test]
-    fn a_node_is_given_the_next_id_and_the_same_one_as_often_as_it_asks() {
-        let mut table = three();
+    fn admit_assigns_next_id_and_is_idempotent() {
+        let mut table = three_members();
 
         assert_eq!(admit(&mut table, 1, 40), Outcome::Admitted { id: 4 });
         assert_eq!(admit(&mut table, 2, 50), Outcome::Admitted { id: 5 });
@@ -187,8 +187,8 @@ mod tests {
 
     // openraft's FAQ on reuse of node ids, databendlabs/openraft#2002: a new node under an old id makes two quorums.
     #[test]
-    fn the_id_of_a_node_that_left_is_never_given_again() {
-        let mut table = three();
+    fn id_of_removed_node_is_not_reused() {
+        let mut table = three_members();
         assert_eq!(admit(&mut table, 1, 4), Outcome::Admitted { id: 4 });
         members(&mut table, &[1, 2, 3, 4]);
 
@@ -200,8 +200,8 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_stays_while_others_come_and_go() {
-        let mut table = three();
+    fn admitted_node_survives_membership_change() {
+        let mut table = three_members();
         admit(&mut table, 1, 40);
 
         members(&mut table, &[1, 2]);
@@ -211,8 +211,8 @@ mod tests {
     }
 
     #[test]
-    fn there_are_so_many_nodes_and_no_more() {
-        let mut table = three();
+    fn admit_is_rejected_at_node_limit() {
+        let mut table = three_members();
         for incarnation in 4..=NODES_MAX as u128 {
             assert!(matches!(
                 admit(&mut table, 1, 100 + incarnation),
@@ -230,8 +230,8 @@ mod tests {
     }
 
     #[test]
-    fn the_state_hash_follows_who_is_known_and_the_next_id() {
-        let mut table = three();
+    fn state_hash_covers_nodes_and_next_id() {
+        let mut table = three_members();
         let before = table.state_hash();
         admit(&mut table, 1, 4);
         let waiting = table.state_hash();

@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::Table;
-use crate::sequence::{GrantPart, GrantParts, Range, Refusal, Taken, WindowPart, WindowParts};
+use crate::sequence::{
+    GrantPart, GrantParts, Range, Refusal, WindowPart, WindowParts, WindowRange,
+};
 
 /// Whether the log would reserve a window for a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +48,7 @@ impl Table {
                     .filter(|range| Some(range.last()) <= sequence.high)?;
                 *first = range.last().checked_add(increment.get());
                 let index = window.index;
-                Some(Taken { index, range })
+                Some(WindowRange { index, range })
             };
             WindowPart {
                 taken: take(),

@@ -84,7 +84,7 @@ impl RestoreSteps {
     }
 
     /// The steps that apply to this name.
-    pub(super) fn of(&self, name: &SequenceName) -> &[RestoreStep] {
+    pub(super) fn for_name(&self, name: &SequenceName) -> &[RestoreStep] {
         self.named.get(name).unwrap_or(&self.pending)
     }
 
@@ -142,7 +142,7 @@ impl Table {
         settings: Settings,
     ) -> Result<Sequence, Refusal> {
         let mut sequence = Sequence::new(settings);
-        sequence.replay(self.restore_steps.of(name), None)?;
+        sequence.replay(self.restore_steps.for_name(name), None)?;
         Ok(sequence)
     }
 }

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use crate::planted::Bug;
 use crate::sequence::{
-    Changes, FixedSetting, Grant, Range, RangeCount, Refusal, Reserved, Settings, Taken, Window,
+    Changes, FixedSetting, Grant, Range, RangeCount, Refusal, Reservation, Settings, Window,
+    WindowRange,
 };
 
 /// One sequence: its settings and how far it has come.
@@ -45,7 +46,7 @@ impl Sequence {
     }
 
     /// The sequence, where it can still grant.
-    pub(super) fn living(&mut self) -> Result<&mut Self, Refusal> {
+    pub(super) fn active(&mut self) -> Result<&mut Self, Refusal> {
         if self.retired {
             Err(Refusal::Retired)
         } else {
@@ -54,9 +55,9 @@ impl Sequence {
     }
 
     pub(super) fn grant(&mut self, index: u64, count: RangeCount) -> Result<Grant, Refusal> {
-        self.fits_one_lease(count)?;
-        let range = self.next(count)?;
-        self.take(index, range);
+        self.check_lease_size(count)?;
+        let range = self.next_range(count)?;
+        self.consume(index, range);
         Ok(Grant {
             range,
             id_form: self.settings.id_form(),
@@ -64,18 +65,22 @@ impl Sequence {
     }
 
     /// Takes the next values for a window: as many as the sequence's cache, but at least `count`, and not more than are left.
-    pub(super) fn reserve(&mut self, index: u64, count: RangeCount) -> Result<Reserved, Refusal> {
-        self.fits_one_lease(count)?;
-        let mut range = self.next(count)?;
+    pub(super) fn reserve(
+        &mut self,
+        index: u64,
+        count: RangeCount,
+    ) -> Result<Reservation, Refusal> {
+        self.check_lease_size(count)?;
+        let mut range = self.next_range(count)?;
         let left = u64::try_from(self.settings.remaining_above(self.high)).unwrap_or(u64::MAX);
         let cache = self.settings.cache().min(left).min(u32::MAX.into());
         if let Ok(cache) = RangeCount::try_from(cache)
             && count < cache
         {
-            range = self.next(cache)?;
+            range = self.next_range(cache)?;
         }
-        self.take(index, range);
-        Ok(Reserved {
+        self.consume(index, range);
+        Ok(Reservation {
             range,
             id_form: self.settings.id_form(),
             max_lease: self.settings.max_lease(),
@@ -83,13 +88,13 @@ impl Sequence {
     }
 
     /// Gives what was taken out of the sequence's window for this lease, where that is the window it was taken from.
-    pub(super) fn give(
+    pub(super) fn grant_from_window(
         &mut self,
         index: u64,
         count: RangeCount,
-        (taken, window): (&Taken, Option<&Window>),
+        (taken, window): (&WindowRange, Option<&Window>),
     ) -> Result<Grant, Refusal> {
-        self.fits_one_lease(count)?;
+        self.check_lease_size(count)?;
         let range = taken.range;
         let increment = self.settings.increment();
         let is_inside = window.is_some_and(|window| {
@@ -108,16 +113,16 @@ impl Sequence {
         })
     }
 
-    fn fits_one_lease(&self, asked: RangeCount) -> Result<(), Refusal> {
+    fn check_lease_size(&self, requested: RangeCount) -> Result<(), Refusal> {
         let limit = self.settings.max_lease();
-        if limit < asked {
-            return Err(Refusal::LeaseTooLarge { asked, limit });
+        if limit < requested {
+            return Err(Refusal::LeaseTooLarge { requested, limit });
         }
         Ok(())
     }
 
     /// The next values above the mark.
-    fn next(&self, count: RangeCount) -> Result<Range, Refusal> {
+    fn next_range(&self, count: RangeCount) -> Result<Range, Refusal> {
         let range = self
             .settings
             .next_above(self.high)
@@ -130,11 +135,14 @@ impl Sequence {
                 .remaining_above(self.high)
                 .min(u128::from(u32::MAX));
             let left = u32::try_from(left).unwrap_or(u32::MAX);
-            Refusal::Exhausted { asked: count, left }
+            Refusal::Exhausted {
+                requested: count,
+                left,
+            }
         })
     }
 
-    fn take(&mut self, index: u64, range: Range) {
+    fn consume(&mut self, index: u64, range: Range) {
         assert!(
             self.high < Some(range.first()),
             "I1: {range} is not above the mark {:?}",
@@ -142,7 +150,7 @@ impl Sequence {
         );
         let last = range.last();
         #[cfg(test)]
-        let last = last - u64::from(Bug::RangeEnd.is_planted());
+        let last = last - u64::from(Bug::RangeEnd.is_injected());
         self.raise(last);
         self.last_grant_index = Some(index);
     }
@@ -164,11 +172,11 @@ impl Sequence {
     }
 
     pub(super) fn alter(&mut self, changes: &Changes) -> Result<(), Refusal> {
-        stays(FixedSetting::Start, self.settings.start(), changes.start)?;
+        check_unchanged(FixedSetting::Start, self.settings.start(), changes.start)?;
         let increment = self.settings.increment().get();
-        stays(FixedSetting::Increment, increment, changes.increment)?;
+        check_unchanged(FixedSetting::Increment, increment, changes.increment)?;
         let max_value = changes.max_value.unwrap_or(self.settings.max_value());
-        self.covers_the_mark(max_value)?;
+        self.check_max_value(max_value)?;
         let Some(altered) = self.settings.altered(changes) else {
             let start = self.settings.start();
             return Err(Refusal::BelowStart { max_value, start });
@@ -183,7 +191,7 @@ impl Sequence {
 
     /// Gives a retired name new settings. Its mark stays, so it continues above.
     pub(super) fn revive(&mut self, settings: Settings) -> Result<(), Refusal> {
-        self.covers_the_mark(settings.max_value())?;
+        self.check_max_value(settings.max_value())?;
         self.settings = settings;
         self.retired = false;
         Ok(())
@@ -193,7 +201,7 @@ impl Sequence {
         self.retired = true;
     }
 
-    fn covers_the_mark(&self, max_value: u64) -> Result<(), Refusal> {
+    fn check_max_value(&self, max_value: u64) -> Result<(), Refusal> {
         match self.high {
             Some(high) if max_value < high => Err(Refusal::BelowGranted { max_value, high }),
             _ => Ok(()),
@@ -210,12 +218,16 @@ impl Sequence {
     }
 }
 
-fn stays(setting: FixedSetting, fixed: u64, asked: Option<u64>) -> Result<(), Refusal> {
-    match asked {
-        Some(asked) if asked != fixed => Err(Refusal::ImmutableSetting {
+fn check_unchanged(
+    setting: FixedSetting,
+    fixed: u64,
+    requested: Option<u64>,
+) -> Result<(), Refusal> {
+    match requested {
+        Some(requested) if requested != fixed => Err(Refusal::ImmutableSetting {
             setting,
             fixed,
-            asked,
+            requested,
         }),
         _ => Ok(()),
     }

@@ -135,11 +135,11 @@ impl Sequences {
         }
         let mut digests = Vec::new();
         for command in commands {
-            command.each_closed(|name| digests.push(Digest::of(name)));
+            command.for_each_closed_window(|name| digests.push(Digest::of(name)));
         }
         let hints: Vec<_> = digests
             .into_iter()
-            .filter_map(|digest| self.index.likely(digest))
+            .filter_map(|digest| self.index.probable_slot(digest))
             .collect();
         let numbers: Vec<usize> = hints.into_iter().filter_map(Hint::number).collect();
         let row = |number| self.definitions.get(number).zip(self.marks.get(number));
@@ -159,15 +159,15 @@ impl Sequences {
 
     fn find(&self, name: &SequenceName) -> Option<usize> {
         let digest = Digest::of(name);
-        let is_there = |number| {
+        let holds_name = |number| {
             self.definitions
                 .get(number)
-                .is_some_and(|there| there.name == *name)
+                .is_some_and(|definition| definition.name == *name)
         };
         match self.index.hint(digest) {
-            Some(number) if is_there(number) => Some(number),
+            Some(number) if holds_name(number) => Some(number),
             // The name would have left one. A start asks this of each that it reads.
-            None if self.index.has_room(digest) => None,
+            None if self.index.has_capacity(digest) => None,
             Some(_) | None => self.order.get(name).copied(),
         }
     }
@@ -271,24 +271,24 @@ impl Index {
     }
 
     /// Where it nearly always is, found without a look at it.
-    fn likely(&self, Digest { shard, tag }: Digest) -> Option<&Hint> {
+    fn probable_slot(&self, Digest { shard, tag }: Digest) -> Option<&Hint> {
         self.0.get(usize::from(shard))?.find(widened(tag), |_| true)
     }
 
     /// Where it has, it always had: no hint is removed.
-    fn has_room(&self, digest: Digest) -> bool {
+    fn has_capacity(&self, digest: Digest) -> bool {
         let hints = self.0.get(usize::from(digest.shard));
         hints.is_some_and(|hints| hints.len() < SHARD_HINTS_MAX)
     }
 
     fn add(&mut self, digest @ Digest { shard, tag }: Digest, row: usize) {
-        if self.has_room(digest)
+        if self.has_capacity(digest)
             && let Some(hints) = Arc::make_mut(&mut self.0).get_mut(usize::from(shard))
             && let Ok(row) = row.try_into()
         {
-            let is_it = |hint: &Hint| hint.tag == tag;
-            let place = Arc::make_mut(hints).entry(widened(tag), is_it, |hint| widened(hint.tag));
-            place.or_insert(Hint { tag, row });
+            let has_tag = |hint: &Hint| hint.tag == tag;
+            let slot = Arc::make_mut(hints).entry(widened(tag), has_tag, |hint| widened(hint.tag));
+            slot.or_insert(Hint { tag, row });
         }
     }
 }
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_an_ordered_map_whose_clones_stay_as_they_were() {
+    fn matches_btree_map_and_clones_are_isolated() {
         let (mut sequences, mut model) = (Sequences::default(), BTreeMap::new());
         let mut clones = Vec::new();
 
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn beside_a_clone_a_grant_copies_no_definition_and_a_retirement_does() {
+    fn grant_does_not_copy_shared_definitions_but_retire_does() {
         let mut sequences = of([1]);
         let clone = sequences.clone();
 
@@ -367,13 +367,13 @@ mod tests {
     }
 
     #[test]
-    fn the_order_in_which_they_came_makes_no_difference() {
+    fn equality_ignores_insertion_order() {
         assert_eq!(of([1, 2, 3]), of([3, 1, 2]));
         assert_ne!(of([1, 2, 3]), of([1, 2, 4]));
     }
 
     #[test]
-    fn names_of_one_digest_are_told_apart() {
+    fn names_with_colliding_digests_stay_distinct() {
         let mut sequences = of([1]);
         // As if it were the first one's.
         sequences.index.add(Digest::of(&name(2)), 0);
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_for_which_the_index_has_no_room_is_found_all_the_same() {
+    fn lookup_falls_back_to_tree_when_shard_is_full() {
         let mut sequences = of([1]);
         let digest = Digest::of(&name(2));
         for tag in (0..).take(SHARD_HINTS_MAX) {

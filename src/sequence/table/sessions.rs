@@ -7,10 +7,10 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::sequence::state_hash::{Part, PartsSum};
-use crate::sequence::{Answered, Batch, BatchHash, Origin, SessionId};
+use crate::sequence::{Batch, BatchHash, BatchResult, Origin, SessionId};
 
 /// Batches of one session whose outcomes are kept; an origin has fewer in flight. What comes beyond is stale.
-pub(crate) const ANSWERS_MAX: usize = 64;
+pub(crate) const RESULTS_MAX: usize = 64;
 /// Sessions of one node: of its present life, and of the one before, whose batches may still be on their way.
 pub(crate) const SESSIONS_PER_NODE_MAX: usize = 2;
 
@@ -28,25 +28,25 @@ pub(crate) struct Session {
     /// The origin waits for no batch up to this number. Never falls.
     pub(crate) ack: u64,
     /// What became of those above it that are applied.
-    pub(crate) answers: OrdMap<u64, Answer>,
+    pub(crate) results: OrdMap<u64, StoredResult>,
 }
 
 /// What became of a batch, and which one it was.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct StoredResult {
     /// The batch's.
     pub(crate) hash: BatchHash,
     /// What its origin is told, however often it asks.
-    pub(crate) answered: Answered,
+    pub(crate) result: BatchResult,
 }
 
 /// What to do with a batch of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum BatchAction {
     /// It is new: apply it, and [`Sessions::keep`] what it was answered.
     Apply,
     /// It was applied before.
-    Again(Answered),
+    Replay(BatchResult),
     /// Nothing.
     Stale,
 }
@@ -65,7 +65,7 @@ impl Sessions {
     /// Puts back one session of a snapshot.
     pub(super) fn restore(&mut self, id: SessionId, session: Session, sum: &mut PartsSum) {
         self.drop_session(id, sum);
-        add(id, &session, sum);
+        add_to_sum(id, &session, sum);
         self.by_id.insert(id, session);
     }
 
@@ -87,9 +87,9 @@ impl Sessions {
         let session = Session {
             origin,
             ack: 0,
-            answers: OrdMap::new(),
+            results: OrdMap::new(),
         };
-        add(id, &session, sum);
+        add_to_sum(id, &session, sum);
         self.by_id.insert(id, session);
         let of_node = self
             .by_id
@@ -103,37 +103,42 @@ impl Sessions {
     }
 
     /// What is to be done with this batch. Forgets what its origin waits for no more.
-    pub(super) fn take(&mut self, batch: &Batch, sum: &mut PartsSum) -> Turn {
+    pub(super) fn classify(&mut self, batch: &Batch, sum: &mut PartsSum) -> BatchAction {
         let Some(session) = self.by_id.get_mut(&batch.session) else {
-            return Turn::Stale;
+            return BatchAction::Stale;
         };
         session.acknowledge(batch.session, batch.ack, sum);
         if batch.number <= session.ack {
-            return Turn::Stale;
+            return BatchAction::Stale;
         }
-        match session.answers.get(&batch.number) {
-            Some(known) if known.hash == batch.hash => Turn::Again(known.answered.clone()),
+        match session.results.get(&batch.number) {
+            Some(known) if known.hash == batch.hash => BatchAction::Replay(known.result.clone()),
             // Another batch under the same number is a fault of its origin. To stop over it would stop every node that
             // has it in its log, for ever.
-            Some(_) => Turn::Stale,
-            None if session.answers.len() < ANSWERS_MAX => Turn::Apply,
-            None => Turn::Stale,
+            Some(_) => BatchAction::Stale,
+            None if session.results.len() < RESULTS_MAX => BatchAction::Apply,
+            None => BatchAction::Stale,
         }
     }
 
     /// Keeps what a new batch was answered.
-    pub(super) fn keep(&mut self, batch: &Batch, answered: Answered, sum: &mut PartsSum) {
+    pub(super) fn store_result(&mut self, batch: &Batch, result: BatchResult, sum: &mut PartsSum) {
         if let Some(session) = self.by_id.get_mut(&batch.session) {
             let hash = batch.hash;
-            sum.add(Part::Answer(batch.session, batch.number, &hash, &answered));
-            let answer = Answer { hash, answered };
-            session.answers.insert(batch.number, answer);
+            sum.add(Part::BatchResult(
+                batch.session,
+                batch.number,
+                &hash,
+                &result,
+            ));
+            let answer = StoredResult { hash, result };
+            session.results.insert(batch.number, answer);
         }
     }
 
     /// Drops the sessions of all nodes but these.
-    pub(super) fn retain_nodes(&mut self, stays: impl Fn(u64) -> bool, sum: &mut PartsSum) {
-        let gone = self.by_id.iter().filter(|(_, of)| !stays(of.origin.node));
+    pub(super) fn retain_nodes(&mut self, keep: impl Fn(u64) -> bool, sum: &mut PartsSum) {
+        let gone = self.by_id.iter().filter(|(_, of)| !keep(of.origin.node));
         let gone: Vec<SessionId> = gone.map(|(id, _)| *id).collect();
         for id in gone {
             self.drop_session(id, sum);
@@ -143,8 +148,8 @@ impl Sessions {
     fn drop_session(&mut self, id: SessionId, sum: &mut PartsSum) {
         if let Some(gone) = self.by_id.remove(&id) {
             sum.remove(Part::Session(id, &gone));
-            for (number, Answer { hash, answered }) in &gone.answers {
-                sum.remove(Part::Answer(id, *number, hash, answered));
+            for (number, StoredResult { hash, result }) in &gone.results {
+                sum.remove(Part::BatchResult(id, *number, hash, result));
             }
         }
     }
@@ -158,19 +163,19 @@ impl Session {
         sum.remove(Part::Session(id, self));
         self.ack = ack;
         sum.add(Part::Session(id, self));
-        while let Some((number, _)) = self.answers.get_min().filter(|(number, _)| *number <= ack) {
+        while let Some((number, _)) = self.results.get_min().filter(|(number, _)| *number <= ack) {
             let number = *number;
-            if let Some(Answer { hash, answered }) = self.answers.remove(&number) {
-                sum.remove(Part::Answer(id, number, &hash, &answered));
+            if let Some(StoredResult { hash, result }) = self.results.remove(&number) {
+                sum.remove(Part::BatchResult(id, number, &hash, &result));
             }
         }
     }
 }
 
-fn add(id: SessionId, session: &Session, sum: &mut PartsSum) {
+fn add_to_sum(id: SessionId, session: &Session, sum: &mut PartsSum) {
     sum.add(Part::Session(id, session));
-    for (number, Answer { hash, answered }) in &session.answers {
-        sum.add(Part::Answer(id, *number, hash, answered));
+    for (number, StoredResult { hash, result }) in &session.results {
+        sum.add(Part::BatchResult(id, *number, hash, result));
     }
 }
 
@@ -182,7 +187,7 @@ mod tests {
 
     use super::*;
     use crate::sequence::testing::{at, batch};
-    use crate::sequence::{BatchOutcome, Command, NodeCard, Outcome, RangeCount, Settings, Table};
+    use crate::sequence::{BatchOutcome, Command, NodeInfo, Outcome, RangeCount, Settings, Table};
 
     const ORIGIN: Origin = Origin { node: 1, nonce: 5 };
 
@@ -197,7 +202,7 @@ mod tests {
     fn open(table: &mut Table, origin: Origin, index: u64) -> Option<SessionId> {
         let open = batch(vec![Command::OpenSession { origin }]);
         match &apply(table, index, &open) {
-            BatchOutcome::Applied(Answered { outcomes, .. }) => match outcomes[..] {
+            BatchOutcome::Applied(BatchResult { outcomes, .. }) => match outcomes[..] {
                 [Outcome::Opened { session }] => session,
                 _ => panic!("{outcomes:?}"),
             },
@@ -240,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_is_sent_again_is_applied_once_and_answered_the_same() {
+    fn retried_batch_is_applied_once_with_same_result() {
         let (mut table, session) = with_session();
         let sent = lease(session, 1, 0);
 
@@ -249,17 +254,17 @@ mod tests {
         let again = apply(&mut table, 5, &sent);
         let twice_in_one = table.apply(at(6), &[sent.clone(), sent]).batches;
 
-        let BatchOutcome::Applied(answered) = &first else {
+        let BatchOutcome::Applied(result) = &first else {
             panic!("{first:?}");
         };
-        assert_eq!(answered.entry.index, 3);
+        assert_eq!(result.entry.index, 3);
         assert_eq!(again, first);
         assert_eq!(twice_in_one, [first.clone(), first]);
         assert_eq!(high(&table), Some(2));
     }
 
     #[test]
-    fn a_batch_that_nobody_waits_for_changes_nothing() {
+    fn stale_batch_changes_nothing() {
         let (mut table, session) = with_session();
         apply(&mut table, 3, &lease(session, 4, 3));
         let before = table.clone();
@@ -278,13 +283,13 @@ mod tests {
     }
 
     #[test]
-    fn outcomes_are_kept_until_the_origin_has_them_and_only_so_many() {
+    fn results_are_stored_until_acknowledged_up_to_limit() {
         let (mut table, session) = with_session();
-        let kept = |table: &Table| table.sessions().by_id[&session].answers.len();
-        for number in (1..).take(ANSWERS_MAX) {
+        let kept = |table: &Table| table.sessions().by_id[&session].results.len();
+        for number in (1..).take(RESULTS_MAX) {
             apply(&mut table, 3, &lease(session, number, 0));
         }
-        assert_eq!(kept(&table), ANSWERS_MAX);
+        assert_eq!(kept(&table), RESULTS_MAX);
 
         let beyond = lease(session, 65, 0);
         assert_eq!(apply(&mut table, 4, &beyond), BatchOutcome::Stale);
@@ -296,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_has_one_session_however_often_it_asks() {
+    fn opening_session_is_idempotent() {
         let (mut table, session) = with_session();
         apply(&mut table, 3, &lease(session, 1, 0));
         let before = table.clone();
@@ -306,12 +311,12 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_opens_one_session_and_the_other_origin_asks_again() {
+    fn entry_opens_at_most_one_session() {
         let mut table = Table::default();
         let other = Origin { node: 2, nonce: 6 };
-        let asked = [ORIGIN, other].map(|origin| batch(vec![Command::OpenSession { origin }]));
+        let requests = [ORIGIN, other].map(|origin| batch(vec![Command::OpenSession { origin }]));
 
-        let answers = crate::sequence::testing::outcomes(table.apply(at(7), &asked)).concat();
+        let answers = crate::sequence::testing::outcomes(table.apply(at(7), &requests)).concat();
 
         let session = Some(SessionId::opened_at(7));
         assert_eq!(
@@ -325,17 +330,17 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_the_sessions_of_two_lives() {
+    fn node_keeps_sessions_of_last_two_processes() {
         let (mut table, first) = with_session();
-        let life = |nonce| Origin { node: 1, nonce };
-        let second = open(&mut table, life(6), 3).unwrap();
+        let process = |nonce| Origin { node: 1, nonce };
+        let second = open(&mut table, process(6), 3).unwrap();
         open(&mut table, Origin { node: 2, nonce: 7 }, 4).unwrap();
         assert_ne!(
             apply(&mut table, 5, &lease(first, 1, 0)),
             BatchOutcome::Stale
         );
 
-        let third = open(&mut table, life(8), 6).unwrap();
+        let third = open(&mut table, process(8), 6).unwrap();
 
         assert_eq!(
             apply(&mut table, 7, &lease(first, 1, 0)),
@@ -350,8 +355,8 @@ mod tests {
         assert_eq!(table.sessions().len(), 3);
     }
 
-    fn card() -> NodeCard {
-        NodeCard {
+    fn card() -> NodeInfo {
+        NodeInfo {
             incarnation: 1,
             api: String::new(),
             peer: String::new(),
@@ -359,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_leaves_takes_its_sessions_with_it() {
+    fn removing_node_drops_its_sessions() {
         let (mut table, _) = with_session();
         let empty_hash = {
             let mut without = table.clone();
@@ -388,7 +393,7 @@ mod tests {
     }
 
     /// What is sent: which of some batches, each frozen once, in any order and as often as it likes.
-    fn sends() -> impl Strategy<Value = (Vec<(u64, u64)>, Vec<prop::sample::Index>)> {
+    fn deliveries() -> impl Strategy<Value = (Vec<(u64, u64)>, Vec<prop::sample::Index>)> {
         let batches = prop::collection::vec(0..4_u64, 1..30);
         let acks = batches.prop_map(|lags| {
             let place = |(number, lag): (u64, u64)| (number, (number - 1).saturating_sub(lag));
@@ -403,9 +408,9 @@ mod tests {
     proptest! {
         // I1, I4: an origin sends a batch to whoever leads until it is answered; networks and old leaders keep copies.
         #[test]
-        fn however_batches_arrive_each_is_applied_at_most_once((places, order) in sends()) {
+        fn reordered_and_duplicated_batches_apply_at_most_once((places, order) in deliveries()) {
             let (mut table, session) = with_session();
-            let mut answered: BTreeMap<u64, Answered> = BTreeMap::new();
+            let mut result: BTreeMap<u64, BatchResult> = BTreeMap::new();
             let mut acked = 0;
             let mut entries = 3..;
 
@@ -418,13 +423,13 @@ mod tests {
                 match outcome {
                     BatchOutcome::Applied(now) => {
                         prop_assert!(acked < number);
-                        let first = answered.entry(number).or_insert_with(|| now.clone());
+                        let first = result.entry(number).or_insert_with(|| now.clone());
                         prop_assert_eq!(&*first, &now);
                     }
                     BatchOutcome::Stale => prop_assert!(number <= acked),
                 }
                 // One value each, in the order in which they were applied first.
-                prop_assert_eq!(high(&table).unwrap_or(0), answered.len() as u64);
+                prop_assert_eq!(high(&table).unwrap_or(0), result.len() as u64);
                 let hash = table.state_hash();
                 let mut rebuilt = Table::with_header(table.header());
                 for (name, sequence) in table.iter() {

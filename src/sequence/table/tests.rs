@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::sequence::testing::{at, batch, outcomes};
 use crate::sequence::{
-    Changes, FixedSetting, Grant, GrantPart, GrantParts, IdForm, ImportPart, Imported,
+    Changes, FixedSetting, Grant, GrantPart, GrantParts, IdForm, ImportOutcome, ImportPart,
     NUMBER_SAFE_MAX, NamedSettings, Range, RangeCount, Settings, comparisons,
 };
 
@@ -58,7 +58,7 @@ fn settings(start: u64, increment: u64, max_value: u64) -> Settings {
 }
 
 #[test]
-fn two_leases_of_three_are_one_to_three_and_four_to_six() {
+fn consecutive_leases_get_consecutive_ranges() {
     let mut table = Table::default();
 
     let outcomes = run(
@@ -79,7 +79,7 @@ fn two_leases_of_three_are_one_to_three_and_four_to_six() {
 }
 
 #[test]
-fn grants_of_one_entry_follow_the_order_of_its_batches() {
+fn grants_follow_batch_order_within_entry() {
     let mut table = Table::default();
     run(&mut table, vec![create("p", Settings::default())]);
 
@@ -95,7 +95,7 @@ fn grants_of_one_entry_follow_the_order_of_its_batches() {
 }
 
 #[test]
-fn a_refused_command_changes_nothing_and_stops_nobody() {
+fn rejected_command_changes_nothing_and_later_commands_run() {
     let mut table = Table::default();
     let small = Settings::new(1, 1, 10, count(4)).unwrap();
     run(&mut table, vec![create("p", small)]);
@@ -120,7 +120,7 @@ fn a_refused_command_changes_nothing_and_stops_nobody() {
         ),
         (
             Refusal::LeaseTooLarge {
-                asked: count(5),
+                requested: count(5),
                 limit: count(4),
             },
             "a lease of 5 values is too large: lease at most 4 at once",
@@ -149,7 +149,7 @@ fn a_refused_command_changes_nothing_and_stops_nobody() {
 }
 
 #[test]
-fn creating_again_with_the_same_settings_finds_the_sequence_as_it_is() {
+fn create_with_same_settings_is_idempotent() {
     let mut table = Table::default();
     run(
         &mut table,
@@ -171,7 +171,7 @@ fn creating_again_with_the_same_settings_finds_the_sequence_as_it_is() {
 
 // duckdb/duckdb#2692: the last value can be granted once, and a range past it is refused whole.
 #[test]
-fn a_range_that_does_not_fit_is_refused_whole_and_the_last_value_is_granted_once() {
+fn range_past_max_value_is_rejected_entirely() {
     for max_value in [20, NUMBER_SAFE_MAX, u64::MAX] {
         for back in 0..3_u64 {
             for of in [1, 2, 3, 10, u32::MAX] {
@@ -189,7 +189,7 @@ fn a_range_that_does_not_fit_is_refused_whole_and_the_last_value_is_granted_once
                     assert_eq!(
                         outcome,
                         Outcome::Refused(Refusal::Exhausted {
-                            asked: count(of),
+                            requested: count(of),
                             left
                         })
                     );
@@ -204,7 +204,7 @@ fn a_range_that_does_not_fit_is_refused_whole_and_the_last_value_is_granted_once
 }
 
 #[test]
-fn the_very_last_number_is_granted_once() {
+fn u64_max_is_granted_exactly_once() {
     let mut table = Table::default();
     run(
         &mut table,
@@ -222,7 +222,7 @@ fn the_very_last_number_is_granted_once() {
                 id_form: IdForm::Text
             }),
             Outcome::Refused(Refusal::Exhausted {
-                asked: count(1),
+                requested: count(1),
                 left: 0
             }),
         ]
@@ -230,7 +230,7 @@ fn the_very_last_number_is_granted_once() {
 }
 
 #[test]
-fn an_advance_raises_the_mark_and_never_lowers_it() {
+fn advance_raises_mark_and_never_lowers_it() {
     let mut table = Table::default();
     run(&mut table, vec![create("p", settings(10, 10, 1000))]);
     let advanced = |previous, high| Outcome::Advanced {
@@ -262,7 +262,7 @@ fn an_advance_raises_the_mark_and_never_lowers_it() {
             granted(30, 40, 10),
             advanced(Some(40), Some(1000)),
             Outcome::Refused(Refusal::Exhausted {
-                asked: count(1),
+                requested: count(1),
                 left: 0
             }),
         ]
@@ -270,7 +270,7 @@ fn an_advance_raises_the_mark_and_never_lowers_it() {
 }
 
 #[test]
-fn state_time_is_the_sum_of_bounded_steps() {
+fn state_time_sums_capped_steps() {
     let mut table = Table::default();
 
     table.apply(
@@ -298,7 +298,7 @@ fn alter(sequence: &str, changes: Changes) -> Command {
     }
 }
 
-fn bound(max_value: u64) -> Changes {
+fn new_max_value(max_value: u64) -> Changes {
     Changes {
         max_value: Some(max_value),
         ..Changes::default()
@@ -324,7 +324,10 @@ fn grant_all(parts: &[(&str, u32)], create: Option<Settings>) -> Command {
 }
 
 /// Each command is refused like this, and the table is what it was, by its hash too.
-fn refuses(table: &mut Table, cases: impl IntoIterator<Item = (Command, Refusal, &'static str)>) {
+fn assert_rejected(
+    table: &mut Table,
+    cases: impl IntoIterator<Item = (Command, Refusal, &'static str)>,
+) {
     for (command, refusal, text) in cases {
         let before = table.clone();
 
@@ -339,7 +342,7 @@ fn refuses(table: &mut Table, cases: impl IntoIterator<Item = (Command, Refusal,
 
 // yugabyte/yugabyte-db#26657: a changed setting is no reservation, nothing that was free is used up by it.
 #[test]
-fn an_altered_sequence_goes_on_where_it_was() {
+fn alter_consumes_no_values() {
     let mut table = Table::default();
     run(
         &mut table,
@@ -361,7 +364,7 @@ fn an_altered_sequence_goes_on_where_it_was() {
             grant("p", 4),
             grant("p", 3),
             grant("p", 3),
-            alter("p", bound(7)),
+            alter("p", new_max_value(7)),
             grant("p", 1),
         ],
     );
@@ -380,14 +383,14 @@ fn an_altered_sequence_goes_on_where_it_was() {
             altered(1),
             altered(1),
             Outcome::Refused(Refusal::LeaseTooLarge {
-                asked: count(4),
+                requested: count(4),
                 limit: count(3)
             }),
             granted(2, 4, 1),
             granted(5, 7, 1),
             altered(7),
             Outcome::Refused(Refusal::Exhausted {
-                asked: count(1),
+                requested: count(1),
                 left: 0
             }),
         ]
@@ -395,7 +398,7 @@ fn an_altered_sequence_goes_on_where_it_was() {
 }
 
 /// Of `p`, which starts at 10 in steps of 2 and has come to 14, `wide` up to 2^64 − 1, and `none` of 5 to 9.
-fn contradictions() -> [(Command, Refusal, &'static str); 7] {
+fn invalid_alterations() -> [(Command, Refusal, &'static str); 7] {
     let start = Changes {
         start: Some(11),
         ..Changes::default()
@@ -404,10 +407,10 @@ fn contradictions() -> [(Command, Refusal, &'static str); 7] {
         increment: Some(0),
         ..Changes::default()
     };
-    let fixed = |setting, fixed, asked| Refusal::ImmutableSetting {
+    let fixed = |setting, fixed, requested| Refusal::ImmutableSetting {
         setting,
         fixed,
-        asked,
+        requested,
     };
     let form = |max_value, id_form| Refusal::FormFixed { max_value, id_form };
 
@@ -428,7 +431,7 @@ fn contradictions() -> [(Command, Refusal, &'static str); 7] {
             "increment is 2 for the sequence's whole life: it cannot become 0",
         ),
         (
-            alter("p", bound(13)),
+            alter("p", new_max_value(13)),
             Refusal::BelowGranted {
                 max_value: 13,
                 high: 14,
@@ -436,7 +439,7 @@ fn contradictions() -> [(Command, Refusal, &'static str); 7] {
             "max_value 13 is below the high-water mark: use 14 or more",
         ),
         (
-            alter("none", bound(4)),
+            alter("none", new_max_value(4)),
             Refusal::BelowStart {
                 max_value: 4,
                 start: 5,
@@ -444,12 +447,12 @@ fn contradictions() -> [(Command, Refusal, &'static str); 7] {
             "max_value 4 is below start 5: no value could be granted",
         ),
         (
-            alter("p", bound(NUMBER_SAFE_MAX + 1)),
+            alter("p", new_max_value(NUMBER_SAFE_MAX + 1)),
             form(NUMBER_SAFE_MAX + 1, IdForm::Number),
             "max_value cannot become 9007199254740992: the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below",
         ),
         (
-            alter("wide", bound(NUMBER_SAFE_MAX)),
+            alter("wide", new_max_value(NUMBER_SAFE_MAX)),
             form(NUMBER_SAFE_MAX, IdForm::Text),
             "max_value cannot become 9007199254740991: the sequence's ids are JSON strings, so stay above 2^53 - 1",
         ),
@@ -457,7 +460,7 @@ fn contradictions() -> [(Command, Refusal, &'static str); 7] {
 }
 
 #[test]
-fn settings_that_would_contradict_what_was_granted_are_refused() {
+fn invalid_alterations_are_rejected() {
     let mut table = Table::default();
     run(
         &mut table,
@@ -469,16 +472,16 @@ fn settings_that_would_contradict_what_was_granted_are_refused() {
         ],
     );
 
-    refuses(&mut table, contradictions());
+    assert_rejected(&mut table, invalid_alterations());
 
     let outcomes = run(
         &mut table,
         vec![
-            alter("p", bound(14)),
-            alter("p", bound(NUMBER_SAFE_MAX)),
-            alter("wide", bound(NUMBER_SAFE_MAX + 1)),
-            alter("wide", bound(u64::MAX)),
-            alter("none", bound(5)),
+            alter("p", new_max_value(14)),
+            alter("p", new_max_value(NUMBER_SAFE_MAX)),
+            alter("wide", new_max_value(NUMBER_SAFE_MAX + 1)),
+            alter("wide", new_max_value(u64::MAX)),
+            alter("none", new_max_value(5)),
         ],
     );
     assert!(
@@ -490,7 +493,7 @@ fn settings_that_would_contradict_what_was_granted_are_refused() {
 }
 
 #[test]
-fn a_retired_name_gives_nothing_and_keeps_its_mark() {
+fn retired_sequence_rejects_commands_and_keeps_mark() {
     let mut table = Table::default();
     run(
         &mut table,
@@ -509,12 +512,16 @@ fn a_retired_name_gives_nothing_and_keeps_its_mark() {
 
     assert_eq!(outcomes, [retired.clone(), retired]);
     let text = "the sequence is retired: create it again, and it continues above its mark";
-    refuses(
+    assert_rejected(
         &mut table,
-        [grant("p", 1), advance("p", 50), alter("p", bound(90))]
-            .map(|command| (command, Refusal::Retired, text)),
+        [
+            grant("p", 1),
+            advance("p", 50),
+            alter("p", new_max_value(90)),
+        ]
+        .map(|command| (command, Refusal::Retired, text)),
     );
-    refuses(
+    assert_rejected(
         &mut table,
         [
             (
@@ -536,7 +543,7 @@ fn a_retired_name_gives_nothing_and_keeps_its_mark() {
 
 // pingcap/tidb#69781: what undoes or repeats a creation never takes a mark back.
 #[test]
-fn a_name_created_again_continues_above_its_mark_on_its_new_lattice() {
+fn recreated_sequence_continues_above_mark_with_new_settings() {
     let mut table = Table::default();
     run(
         &mut table,
@@ -583,14 +590,14 @@ fn a_name_created_again_continues_above_its_mark_on_its_new_lattice() {
     assert_eq!(
         outcomes[8],
         Outcome::Refused(Refusal::Exhausted {
-            asked: count(1),
+            requested: count(1),
             left: 0
         })
     );
 }
 
 #[test]
-fn both_ends_of_the_number_space_survive_retirement() {
+fn marks_at_0_and_u64_max_survive_retirement() {
     let mut table = Table::default();
     let all = settings(0, 1, u64::MAX);
     run(
@@ -623,14 +630,14 @@ fn both_ends_of_the_number_space_survive_retirement() {
     assert_eq!(
         outcomes[2],
         Outcome::Refused(Refusal::Exhausted {
-            asked: count(1),
+            requested: count(1),
             left: 0
         })
     );
-    refuses(
+    assert_rejected(
         &mut table,
         [(
-            alter("high", bound(u64::MAX - 1)),
+            alter("high", new_max_value(u64::MAX - 1)),
             Refusal::BelowGranted {
                 max_value: u64::MAX - 1,
                 high: u64::MAX,
@@ -651,7 +658,7 @@ fn granted_all(ranges: &[(u64, u64)]) -> Outcome {
 }
 
 #[test]
-fn several_leases_are_granted_in_order_all_of_them_or_none() {
+fn multi_lease_is_ordered_and_atomic() {
     let mut table = Table::default();
     run(
         &mut table,
@@ -675,7 +682,7 @@ fn several_leases_are_granted_in_order_all_of_them_or_none() {
     assert_eq!(outcomes[1], granted(6, 6, 1));
     let unknown = Refusal::UnknownSequence;
     let exhausted = Refusal::Exhausted {
-        asked: count(3),
+        requested: count(3),
         left: 2,
     };
     for (parts, position, refusal) in [
@@ -694,7 +701,7 @@ fn several_leases_are_granted_in_order_all_of_them_or_none() {
 }
 
 #[test]
-fn leases_may_create_what_is_not_there_but_only_together_with_all_of_them() {
+fn auto_create_takes_effect_only_if_all_leases_succeed() {
     let mut table = Table::default();
     run(
         &mut table,
@@ -726,7 +733,7 @@ fn leases_may_create_what_is_not_there_but_only_together_with_all_of_them() {
 }
 
 #[test]
-fn a_list_of_leases_has_one_to_256() {
+fn multi_lease_holds_1_to_256_parts() {
     let part = GrantPart {
         sequence: name("p"),
         count: count(1),
@@ -741,7 +748,7 @@ fn a_list_of_leases_has_one_to_256() {
 }
 
 #[test]
-fn a_full_table_takes_no_other_name_not_even_for_a_retired_one() {
+fn full_table_rejects_new_names_and_counts_retired_ones() {
     let mut table = Table::default();
     let retired = Sequence {
         retired: true,
@@ -774,7 +781,7 @@ fn a_full_table_takes_no_other_name_not_even_for_a_retired_one() {
             refusal: full.clone()
         }
     );
-    refuses(
+    assert_rejected(
         &mut table,
         [(
             create("b", Settings::default()),
@@ -787,7 +794,7 @@ fn a_full_table_takes_no_other_name_not_even_for_a_retired_one() {
 }
 
 #[test]
-fn a_dry_run_answers_what_an_apply_would_and_changes_nothing() {
+fn dry_run_matches_apply_and_changes_nothing() {
     let mut table = Table::default();
     run(
         &mut table,
@@ -796,8 +803,8 @@ fn a_dry_run_answers_what_an_apply_would_and_changes_nothing() {
     let commands = [
         create("q", Settings::default()),
         create("p", Settings::default()),
-        alter("p", bound(50)),
-        alter("p", bound(4)),
+        alter("p", new_max_value(50)),
+        alter("p", new_max_value(4)),
         advance("p", 60),
         advance("p", 101),
         retire("p"),
@@ -827,9 +834,9 @@ fn many(sequences: usize) -> Table {
 }
 
 #[test]
-fn a_lease_looks_at_a_few_names_however_many_sequences_are_idle() {
+fn lease_comparisons_do_not_grow_with_table_size() {
     let lease = |table: &mut Table| {
-        comparisons::of(|| {
+        comparisons::measure(|| {
             assert!(!table.is_cached(&name("s77")));
             assert_eq!(run(table, vec![grant("s77", 1)]), [granted(1, 1, 1)]);
         })
@@ -841,7 +848,7 @@ fn a_lease_looks_at_a_few_names_however_many_sequences_are_idle() {
 }
 
 #[test]
-fn a_cached_sequence_that_is_put_back_over_itself_is_still_cached() {
+fn cached_sequence_stays_cached_when_restored_twice() {
     let mut table = Table::default();
     let cached = Sequence::new(Settings::default().with_cache(10));
     table.restore(name("a"), cached.clone());
@@ -852,10 +859,10 @@ fn a_cached_sequence_that_is_put_back_over_itself_is_still_cached() {
 }
 
 #[test]
-fn a_page_costs_the_same_wherever_it_begins() {
+fn page_needs_few_comparisons_at_any_offset() {
     let table = many(50_000);
     let page = |after: &SequenceName| {
-        comparisons::of(|| assert_eq!(table.page(None, Some(after)).take(100).count(), 100))
+        comparisons::measure(|| assert_eq!(table.page(None, Some(after)).take(100).count(), 100))
     };
     let names: Vec<&SequenceName> = table.iter().map(|(name, _)| name).collect();
 
@@ -868,7 +875,7 @@ fn a_page_costs_the_same_wherever_it_begins() {
 }
 
 #[test]
-fn a_page_holds_what_begins_with_the_prefix_and_comes_after_the_name() {
+fn page_filters_by_prefix_and_cursor() {
     let mut table = Table::default();
     let names = ["a", "a.b", "a.c", "a.c.d", "ab", "b"];
     run(
@@ -896,7 +903,7 @@ fn a_page_holds_what_begins_with_the_prefix_and_comes_after_the_name() {
 
 /// The simplest thing that could be right: for each name, all values up to its bound, without those up to its mark.
 #[derive(Debug, Clone)]
-struct Known {
+struct ModelSequence {
     settings: Settings,
     mark: Option<u64>,
     retired: bool,
@@ -904,18 +911,18 @@ struct Known {
 
 #[derive(Debug, Clone, Default)]
 struct Model {
-    sequences: BTreeMap<String, Known>,
+    sequences: BTreeMap<String, ModelSequence>,
 }
 
 impl Model {
-    fn living(&mut self, id: &str) -> Option<&mut Known> {
+    fn active(&mut self, id: &str) -> Option<&mut ModelSequence> {
         self.sequences.get_mut(id).filter(|known| !known.retired)
     }
 
     fn create(&mut self, id: &str, settings: Settings) -> bool {
         match self.sequences.get_mut(id) {
             None => {
-                let known = Known {
+                let known = ModelSequence {
                     settings,
                     mark: None,
                     retired: false,
@@ -939,13 +946,13 @@ impl Model {
     }
 
     fn reserve(&mut self, id: &str, of: u32) -> Option<Vec<u64>> {
-        let cache = self.living(id)?.settings.cache();
+        let cache = self.active(id)?.settings.cache();
         self.take(id, of, of.max(cache.try_into().unwrap()))
     }
 
     /// Takes so many values or fewer, if there are as many as are needed.
     fn take(&mut self, id: &str, needed: u32, wanted: u32) -> Option<Vec<u64>> {
-        let known = self.living(id)?;
+        let known = self.active(id)?;
         let settings = known.settings;
         let increment = usize::try_from(settings.increment().get()).unwrap();
         let values: Vec<u64> = (settings.start()..=settings.max_value())
@@ -961,7 +968,7 @@ impl Model {
     }
 
     fn advance(&mut self, id: &str, to: u64) -> bool {
-        match self.living(id) {
+        match self.active(id) {
             Some(known) if to <= known.settings.max_value() => {
                 known.mark = known.mark.max(Some(to));
                 true
@@ -971,12 +978,12 @@ impl Model {
     }
 
     fn alter(&mut self, id: &str, changes: &Changes) -> bool {
-        let Some(known) = self.living(id) else {
+        let Some(known) = self.active(id) else {
             return false;
         };
         let now = known.settings;
         let lattice = (now.start(), now.increment().get());
-        let asked = (
+        let requested = (
             changes.start.unwrap_or(lattice.0),
             changes.increment.unwrap_or(lattice.1),
         );
@@ -985,7 +992,7 @@ impl Model {
         let cache = changes.cache.unwrap_or(now.cache());
         let settings = Settings::new(lattice.0, lattice.1, max_value, max_lease);
         match settings {
-            Ok(settings) if asked == lattice && known.mark <= Some(max_value) => {
+            Ok(settings) if requested == lattice && known.mark <= Some(max_value) => {
                 known.settings = settings.with_cache(cache);
                 true
             }
@@ -1037,7 +1044,7 @@ impl Model {
 }
 
 #[test]
-fn the_feature_level_rises_and_never_falls() {
+fn feature_level_never_decreases() {
     let level = |number| FeatureLevel::from_number(number).unwrap();
     let mut table = Table::default();
     let before = table.state_hash();
@@ -1058,7 +1065,7 @@ fn the_feature_level_rises_and_never_falls() {
     assert_eq!(table.restored(9).header().level, level(3));
 }
 
-fn shapes() -> impl Strategy<Value = Settings> {
+fn arbitrary_settings() -> impl Strategy<Value = Settings> {
     (0..3_u64, 1..4_u64, 0..60_u64, 0..12_u64, 1..9_u32).prop_map(
         |(start, increment, extra, cache, lease)| {
             let settings = Settings::new(start, increment, start + extra, count(lease));
@@ -1093,7 +1100,7 @@ fn commands() -> impl Strategy<Value = Vec<Command>> {
         count: count(of),
     });
     let parts = prop::collection::vec(part, 1..6);
-    let import = (id(), shapes(), any::<bool>(), 0..70_u64).prop_map(
+    let import = (id(), arbitrary_settings(), any::<bool>(), 0..70_u64).prop_map(
         |(sequence, settings, named, at_least)| {
             let part = ImportPart {
                 sequence,
@@ -1106,13 +1113,13 @@ fn commands() -> impl Strategy<Value = Vec<Command>> {
         },
     );
     let command = prop_oneof![
-        3 => (id(), shapes()).prop_map(|(sequence, settings)| Command::Create { sequence, settings }),
+        3 => (id(), arbitrary_settings()).prop_map(|(sequence, settings)| Command::Create { sequence, settings }),
         2 => (id(), 0..70_u64).prop_map(|(sequence, to)| Command::Advance { sequence, to }),
         3 => (id(), changes()).prop_map(|(sequence, changes)| Command::Alter { sequence, changes }),
         2 => id().prop_map(|sequence| Command::Retire { sequence }),
         8 => (id(), 1..10_u32).prop_map(|(sequence, of)| Command::Grant { sequence, count: count(of) }),
         3 => (id(), 1..10_u32).prop_map(|(sequence, of)| Command::Reserve { sequence, count: count(of) }),
-        4 => (parts, prop::option::weighted(0.3, shapes()))
+        4 => (parts, prop::option::weighted(0.3, arbitrary_settings()))
             .prop_map(|(parts, create)| Command::GrantAll { parts: parts.try_into().unwrap(), create }),
         3 => import,
     ];
@@ -1166,10 +1173,10 @@ fn expected(model: &mut Model, command: &Command) -> Result<Vec<Vec<u64>>, usize
         | Command::Admit { .. }
         | Command::RaiseLevel { .. }
         | Command::Token(_)
-        | Command::GrantEntitled { .. }
-        | Command::GrantAllEntitled { .. }
+        | Command::GrantWithToken { .. }
+        | Command::GrantAllWithToken { .. }
         | Command::GrantAllKeyed { .. }
-        | Command::GrantTaken { .. }
+        | Command::GrantFromWindows { .. }
         | Command::FinishRestore
         | Command::LimitNames { .. }
         | Command::AdvanceKeyed { .. } => Ok(Vec::new()),
@@ -1177,7 +1184,7 @@ fn expected(model: &mut Model, command: &Command) -> Result<Vec<Vec<u64>>, usize
 }
 
 /// What the table did, in the model's words.
-fn answered(outcome: &Outcome) -> Result<Vec<Vec<u64>>, usize> {
+fn actual(outcome: &Outcome) -> Result<Vec<Vec<u64>>, usize> {
     match outcome {
         Outcome::Granted(grant) => Ok(vec![values(grant.range)]),
         Outcome::Reserved(reserved) => Ok(vec![values(reserved.range)]),
@@ -1196,7 +1203,7 @@ fn answered(outcome: &Outcome) -> Result<Vec<Vec<u64>>, usize> {
         | Outcome::TokensChanged
         | Outcome::Replayed { .. } => Ok(Vec::new()),
         Outcome::Imported { parts } => match parts[..] {
-            [Imported::Done { .. }] => Ok(Vec::new()),
+            [ImportOutcome::Done { .. }] => Ok(Vec::new()),
             _ => Err(0),
         },
         Outcome::Refused(_) => Err(0),
@@ -1205,7 +1212,7 @@ fn answered(outcome: &Outcome) -> Result<Vec<Vec<u64>>, usize> {
 }
 
 /// The names whose values a command asks for, in the order of its grants.
-fn asked(command: &Command) -> Vec<SequenceName> {
+fn requested(command: &Command) -> Vec<SequenceName> {
     match command {
         Command::Grant { sequence, .. } | Command::Reserve { sequence, .. } => {
             vec![sequence.clone()]
@@ -1217,7 +1224,7 @@ fn asked(command: &Command) -> Vec<SequenceName> {
 
 proptest! {
     #[test]
-    fn the_table_agrees_with_a_list_of_free_values(commands in commands()) {
+    fn table_agrees_with_reference_model(commands in commands()) {
         let mut table = Table::default();
         let mut model = Model::default();
         let mut last: BTreeMap<SequenceName, u64> = BTreeMap::new();
@@ -1226,13 +1233,13 @@ proptest! {
             let before = table.clone();
             let outcome = run(&mut table, vec![command.clone()]).remove(0);
 
-            let grants = answered(&outcome);
+            let grants = actual(&outcome);
             prop_assert_eq!(&grants, &expected(&mut model, &command), "{:?}", command);
             if grants.is_err() {
                 prop_assert_eq!(&table, &before, "I5: {:?}", command);
                 prop_assert_eq!(table.state_hash(), before.state_hash());
             }
-            for (name, values) in asked(&command).into_iter().zip(grants.unwrap_or_default()) {
+            for (name, values) in requested(&command).into_iter().zip(grants.unwrap_or_default()) {
                 for value in values {
                     let previous = last.insert(name.clone(), value);
                     prop_assert!(previous < Some(value), "I1: {} of {}", value, name);
@@ -1243,7 +1250,7 @@ proptest! {
 
     // I8: how a log is cut into entries and batches is no part of the marks it leaves.
     #[test]
-    fn the_same_commands_leave_the_same_sequences(commands in commands(), cut in 1..7_usize) {
+    fn state_is_independent_of_batch_boundaries(commands in commands(), cut in 1..7_usize) {
         let mut whole = Table::default();
         let mut parts = Table::default();
 
@@ -1259,7 +1266,7 @@ proptest! {
     }
 
     #[test]
-    fn the_hash_that_follows_each_entry_is_the_hash_of_the_whole(
+    fn incremental_hash_equals_recomputed_hash(
         entries in prop::collection::vec(commands(), 1..6),
     ) {
         let mut table = Table::default();
@@ -1271,8 +1278,8 @@ proptest! {
             same.apply(at(index), &batch);
 
             let whole = rebuilt(&table);
-            let said = "I8: what the hash became entry by entry is not the hash of the table";
-            prop_assert_eq!(table.state_hash(), whole.state_hash(), "{}: {:?}", said, table);
+            let message = "I8: what the hash became entry by entry is not the hash of the table";
+            prop_assert_eq!(table.state_hash(), whole.state_hash(), "{}: {:?}", message, table);
             prop_assert_eq!(&table, &whole);
             prop_assert_eq!(table.state_hash(), same.state_hash(), "I8: of the same entries");
         }

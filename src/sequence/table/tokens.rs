@@ -122,7 +122,7 @@ pub(crate) enum TokenChange {
         name: TokenName,
     },
     /// Note when secrets were used last, in milliseconds since 1970. Who is not there any more is passed over.
-    Note {
+    RecordUses {
         /// Which, and when.
         uses: Vec<(TokenId, u64)>,
     },
@@ -135,7 +135,7 @@ pub(crate) struct Tokens {
     changes: u64,
     by_name: OrdMap<TokenName, Token>,
     /// Whose secrets are accepted.
-    living: OrdSet<TokenId>,
+    active: OrdSet<TokenId>,
 }
 
 impl Tokens {
@@ -164,7 +164,7 @@ impl Tokens {
     /// # Errors
     /// [`Refusal::Revoked`] where it was.
     pub(crate) fn check(&self, id: TokenId) -> Result<(), Refusal> {
-        if self.living.contains(&id) {
+        if self.active.contains(&id) {
             Ok(())
         } else {
             Err(Refusal::Revoked)
@@ -178,7 +178,7 @@ impl Tokens {
         tokens: impl IntoIterator<Item = (TokenName, Token)>,
         sum: &mut PartsSum,
     ) {
-        self.count(changes, sum);
+        self.set_changes(changes, sum);
         for (name, token) in tokens {
             self.put(name, Some(token), sum);
         }
@@ -210,7 +210,7 @@ impl Tokens {
                         Err(Refusal::TokenExists)
                     };
                 }
-                self.check_fresh(*hash)?;
+                self.check_secret_unused(*hash)?;
                 if TOKENS_MAX <= self.len() {
                     return Err(Refusal::TooManyTokens {
                         limit: TOKENS_MAX as u64,
@@ -221,7 +221,7 @@ impl Tokens {
                     limits: *limits,
                     made_ms: *now_ms,
                     used_ms: None,
-                    credential: self.credential(*hash, (*now_ms, *expires_ms), sum),
+                    credential: self.new_credential(*hash, (*now_ms, *expires_ms), sum),
                     former: None,
                 };
                 self.put(name.clone(), Some(token), sum);
@@ -237,16 +237,17 @@ impl Tokens {
                 if found.credential.hash == *hash {
                     return Ok(());
                 }
-                self.check_fresh(*hash)?;
-                let ends_ms = found.credential.expires_ms;
+                self.check_secret_unused(*hash)?;
+                let old_expires_ms = found.credential.expires_ms;
                 let former = Credential {
                     expires_ms: Some(
-                        ends_ms.map_or(*former_until_ms, |ends| ends.min(*former_until_ms)),
+                        old_expires_ms
+                            .map_or(*former_until_ms, |expires| expires.min(*former_until_ms)),
                     ),
                     ..found.credential
                 };
                 let token = Token {
-                    credential: self.credential(*hash, (*now_ms, *expires_ms), sum),
+                    credential: self.new_credential(*hash, (*now_ms, *expires_ms), sum),
                     former: Some(former),
                     ..found
                 };
@@ -256,16 +257,16 @@ impl Tokens {
                 if !self.by_name.contains_key(name) {
                     return Err(Refusal::UnknownToken);
                 }
-                self.count(self.changes + 1, sum);
+                self.set_changes(self.changes + 1, sum);
                 self.put(name.clone(), None, sum);
             }
-            TokenChange::Note { uses } => self.note(uses, sum),
+            TokenChange::RecordUses { uses } => self.record_uses(uses, sum),
         }
         Ok(())
     }
 
     /// One text is one token, because it says who asks.
-    fn check_fresh(&self, hash: TokenHash) -> Result<(), Refusal> {
+    fn check_secret_unused(&self, hash: TokenHash) -> Result<(), Refusal> {
         let mut known = self.by_name.values().flat_map(Token::credentials);
         if known.any(|credential| credential.hash == hash) {
             return Err(Refusal::TokenReused);
@@ -274,13 +275,13 @@ impl Tokens {
     }
 
     /// A new one, which nobody else's number was.
-    fn credential(
+    fn new_credential(
         &mut self,
         hash: TokenHash,
         (made_ms, expires_ms): (u64, Option<u64>),
         sum: &mut PartsSum,
     ) -> Credential {
-        self.count(self.changes + 1, sum);
+        self.set_changes(self.changes + 1, sum);
         Credential {
             id: TokenId(self.changes),
             hash,
@@ -289,7 +290,7 @@ impl Tokens {
         }
     }
 
-    fn note(&mut self, uses: &[(TokenId, u64)], sum: &mut PartsSum) {
+    fn record_uses(&mut self, uses: &[(TokenId, u64)], sum: &mut PartsSum) {
         let used = |token: &Token| {
             let ids = token.credentials().map(|credential| credential.id);
             let uses = ids.filter_map(|id| uses.iter().find(|(used, _)| *used == id));
@@ -312,7 +313,7 @@ impl Tokens {
         }
     }
 
-    fn count(&mut self, changes: u64, sum: &mut PartsSum) {
+    fn set_changes(&mut self, changes: u64, sum: &mut PartsSum) {
         // Where there never was a token, the state is what it was before there were any at all.
         if 0 < self.changes {
             sum.remove(Part::TokenChanges(self.changes));
@@ -327,12 +328,12 @@ impl Tokens {
         if let Some(before) = self.by_name.remove(&name) {
             sum.remove(Part::Token(&name, &before));
             for credential in before.credentials() {
-                self.living.remove(&credential.id);
+                self.active.remove(&credential.id);
             }
         }
         if let Some(token) = token {
             sum.add(Part::Token(&name, &token));
-            self.living
+            self.active
                 .extend(token.credentials().map(|credential| credential.id));
             self.by_name.insert(name, token);
         }
@@ -398,14 +399,14 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_made_once_and_may_be_asked_for_again() {
+    fn create_is_idempotent_and_rejects_conflicts() {
         let mut table = Table::default();
 
-        let made = change(&mut table, create("w", 1));
+        let created = change(&mut table, create("w", 1));
         let again = change(&mut table, create("w", 1));
 
-        assert_eq!(made, Outcome::TokensChanged);
-        assert_eq!(made, again);
+        assert_eq!(created, Outcome::TokensChanged);
+        assert_eq!(created, again);
         assert_eq!(table.tokens().changes(), 1);
         let exists = Outcome::Refused(Refusal::TokenExists);
         assert_eq!(change(&mut table, create("w", 2)), exists);
@@ -414,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_rotation_both_secrets_are_accepted_and_the_old_one_ends() {
+    fn rotation_keeps_old_secret_for_grace_period() {
         let mut table = Table::default();
         change(&mut table, create("w", 1));
         let [old] = ids(&table, "w")[..] else {
@@ -449,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_granted_to_a_token_that_is_revoked_wherever_it_was_shown() {
+    fn lease_with_revoked_token_is_rejected() {
         let mut table = Table::default();
         let sequence = "p".parse().unwrap();
         let settings = Settings::default();
@@ -468,7 +469,7 @@ mod tests {
             parts: part.into(),
             create: None,
         };
-        let commands = [lease, several].map(|command| command.entitled(Some(token)));
+        let commands = [lease, several].map(|command| command.with_token(Some(token)));
         for command in &commands {
             let outcome = run(&mut table, command.clone());
             assert!(!outcome.is_unchanged(), "{outcome:?}");
@@ -492,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_so_many_tokens_and_no_more() {
+    fn create_is_rejected_at_token_limit() {
         let mut table = Table::default();
         let hash = |number: usize| {
             let mut bytes = [0; 32];
@@ -529,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_use_of_either_secret_is_noted() {
+    fn latest_use_of_either_secret_is_recorded() {
         let mut table = Table::default();
         change(&mut table, create("w", 1));
         change(&mut table, create("v", 3));
@@ -545,7 +546,7 @@ mod tests {
             (vec![(new, 30), (TokenId(99), 70)], 30),
         ] {
             assert_eq!(
-                change(&mut table, TokenChange::Note { uses }),
+                change(&mut table, TokenChange::RecordUses { uses }),
                 Outcome::TokensChanged
             );
             let used = |text| table.tokens().get(&name(text)).unwrap().used_ms;
@@ -559,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_hash_follows_the_tokens_and_that_there_were_some() {
+    fn state_hash_covers_tokens_and_change_count() {
         let mut table = Table::default();
         let mut hashes = vec![table.state_hash()];
         for next in [

@@ -22,10 +22,10 @@ use futures::future::{BoxFuture, Either};
 use smol_str::SmolStr;
 use tokio::time::Instant;
 
-pub(super) use self::known::{Shown, now_ms};
+pub(super) use self::known::{CachedCredential, now_ms};
 
-use self::known::Known;
-use super::connections::Seat;
+use self::known::TokenCache;
+use super::connections::ConnectionPermit;
 use super::error::ApiError;
 use super::key_shares::KeyUsage;
 use super::{Api, Service};
@@ -35,7 +35,7 @@ use crate::server::store::TableReader;
 
 /// What a route needs of whoever asks. `admin` is enough for all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Permission {
     /// Nothing: probes have no token.
     Nothing,
     /// Nothing: the page for those who look after the cluster asks for their token itself.
@@ -56,17 +56,18 @@ pub(super) enum Need {
 
 /// What this node knows of tokens.
 #[derive(Debug, Default)]
-pub(crate) struct Access {
+pub(crate) struct Authenticator {
     /// The token in the node's own file.
-    admin: Option<Arc<Shown>>,
+    admin: Option<Arc<CachedCredential>>,
     tables: OnceLock<TableReader>,
-    known: RwLock<Arc<Known>>,
+    token_cache: RwLock<Arc<TokenCache>>,
 }
 
-impl Access {
+impl Authenticator {
     /// With the token of the node's own file, if it has one: then everybody needs one.
     pub(crate) fn new(admin: Option<&TokenSecret>) -> Self {
-        let admin = admin.map(|token| Arc::new(Shown::of_file(TokenHash(token.hash()))));
+        let admin =
+            admin.map(|token| Arc::new(CachedCredential::for_admin_file(TokenHash(token.hash()))));
         Self {
             admin,
             ..Self::default()
@@ -74,29 +75,37 @@ impl Access {
     }
 
     /// What is known of the cluster's tokens now.
-    pub(super) fn known(&self, tables: &TableReader) -> Arc<Known> {
+    pub(super) fn token_cache(&self, tables: &TableReader) -> Arc<TokenCache> {
         // Nothing panics while it is held.
-        let known = Arc::clone(&self.known.read().unwrap_or_else(PoisonError::into_inner));
+        let known = Arc::clone(
+            &self
+                .token_cache
+                .read()
+                .unwrap_or_else(PoisonError::into_inner),
+        );
         if known.changes() == tables.token_changes() {
             return known;
         }
-        let known = Arc::new(known.renewed(&tables.tokens()));
-        *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&known);
+        let known = Arc::new(known.rebuild(&tables.tokens()));
+        *self
+            .token_cache
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = Arc::clone(&known);
         known
     }
 }
 
 /// The name of the token that was shown, in the answer: for the audit log.
 #[derive(Debug, Clone)]
-pub(super) struct AskedBy(SmolStr);
+pub(super) struct CallerName(SmolStr);
 
-impl AskedBy {
+impl CallerName {
     pub(super) fn new(name: &str) -> Self {
         Self(name.into())
     }
 }
 
-impl fmt::Display for AskedBy {
+impl fmt::Display for CallerName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -105,42 +114,42 @@ impl fmt::Display for AskedBy {
 /// Who asks, by the token that was shown, and for what.
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
-    shown: Arc<Shown>,
-    need: Need,
+    credential: Arc<CachedCredential>,
+    permission: Permission,
 }
 
 impl Caller {
     /// The token's name. That of a node's own file has one that no other token can have.
     pub(super) fn name(&self) -> &str {
-        self.shown.name()
+        self.credential.name()
     }
 
     /// The secret that was shown; `None` where it is that of the node's own file.
     pub(super) fn token(&self) -> Option<TokenId> {
-        self.shown.id()
+        self.credential.id()
     }
 
     /// The token's recent idempotency keys; `None` for an admin token, whose share is not limited.
     pub(super) fn key_usage(&self) -> Option<&KeyUsage> {
-        let is_limited = !self.shown.scopes().administer();
-        is_limited.then(|| self.shown.quota().key_usage())
+        let is_limited = !self.credential.scopes().administer();
+        is_limited.then(|| self.credential.quota().key_usage())
     }
 
     /// Charges values that a request discards to the token, if its rate has room for them.
-    pub(super) fn take_discarded(&self, values: u64) -> bool {
-        self.shown.quota().take_discarded(values)
+    pub(super) fn charge_discarded(&self, values: u64) -> bool {
+        self.credential.quota().charge_discarded(values)
     }
 
     /// Counts the leases against what may be asked with the token.
     ///
     /// # Errors
     /// [`ApiError::Quota`].
-    pub(super) fn count<'a>(
+    pub(super) fn charge_ids<'a>(
         &self,
         parts: impl Iterator<Item = &'a GrantPart>,
     ) -> Result<(), ApiError> {
         let counts = parts.map(|part| part.count);
-        Ok(self.shown.quota().take_ids(counts)?)
+        Ok(self.credential.quota().charge_ids(counts)?)
     }
 
     /// Holds the sequence in the path against what the route needs.
@@ -148,9 +157,9 @@ impl Caller {
     /// # Errors
     /// [`ApiError::Denied`].
     pub(super) fn check_path(&self, sequence: &SequenceName) -> Result<(), ApiError> {
-        match self.need {
-            Need::ReadSequence if self.shown.scopes().read() => self.allow(),
-            Need::ReadSequence | Need::Lease => self.check_lease(sequence),
+        match self.permission {
+            Permission::ReadSequence if self.credential.scopes().read() => self.allow(),
+            Permission::ReadSequence | Permission::Lease => self.check_lease(sequence),
             _ => Ok(()),
         }
     }
@@ -160,7 +169,7 @@ impl Caller {
     /// # Errors
     /// [`ApiError::Denied`].
     pub(super) fn check_lease(&self, sequence: &SequenceName) -> Result<(), ApiError> {
-        if self.shown.scopes().lease(sequence) {
+        if self.credential.scopes().lease(sequence) {
             return self.allow();
         }
         Err(self.denied(format!("lease:{sequence}")))
@@ -168,18 +177,18 @@ impl Caller {
 
     /// What is refused is no use of a token.
     fn allow(&self) -> Result<(), ApiError> {
-        self.shown.note_use();
+        self.credential.record_use();
         Ok(())
     }
 
-    fn check_need(&self) -> Result<(), ApiError> {
-        let scopes = self.shown.scopes();
-        let (is_enough, missing) = match self.need {
+    fn check_permission(&self) -> Result<(), ApiError> {
+        let scopes = self.credential.scopes();
+        let (is_enough, missing) = match self.permission {
             // The path and the body tell more.
-            Need::ReadSequence | Need::Lease | Need::Leases => return Ok(()),
-            Need::Nothing | Need::Page | Need::Token => (true, ""),
-            Need::Read => (scopes.read(), "read"),
-            Need::Admin => (scopes.administer(), "admin"),
+            Permission::ReadSequence | Permission::Lease | Permission::Leases => return Ok(()),
+            Permission::Nothing | Permission::Page | Permission::Token => (true, ""),
+            Permission::Read => (scopes.read(), "read"),
+            Permission::Admin => (scopes.administer(), "admin"),
         };
         if is_enough {
             self.allow()
@@ -202,19 +211,24 @@ impl Api {
     /// # Errors
     /// [`ApiError::Unauthenticated`] without a token that counts, [`ApiError::Denied`] where it is not good for this, and
     /// [`ApiError::Quota`] where it is shown too often.
-    fn admit(&self, request: &Request, need: Need) -> Result<Option<Caller>, ApiError> {
-        let access = &self.shared.access;
+    fn authenticate(
+        &self,
+        request: &Request,
+        permission: Permission,
+    ) -> Result<Option<Caller>, ApiError> {
+        let access = &self.shared.authenticator;
         let tables = self.tables();
-        let ever_had_some = tables.is_some_and(|tables| 0 < tables.token_changes());
-        if matches!(need, Need::Nothing | Need::Page) || (access.admin.is_none() && !ever_had_some)
+        let has_had_tokens = tables.is_some_and(|tables| 0 < tables.token_changes());
+        if matches!(permission, Permission::Nothing | Permission::Page)
+            || (access.admin.is_none() && !has_had_tokens)
         {
             return Ok(None);
         }
-        let shown = bearer(request.headers()).ok_or(ApiError::Unauthenticated)?;
-        let hash = TokenHash(crate::secrets::hash_of(shown));
-        let own = access.admin.iter().find(|own| own.is(hash));
-        let known = || tables.and_then(|tables| access.known(tables).find(hash));
-        let Some(shown) = own.cloned().or_else(known) else {
+        let credential = bearer(request.headers()).ok_or(ApiError::Unauthenticated)?;
+        let hash = TokenHash(crate::secrets::hash_of(credential));
+        let admin = access.admin.iter().find(|admin| admin.matches_hash(hash));
+        let known = || tables.and_then(|tables| access.token_cache(tables).find(hash));
+        let Some(credential) = admin.cloned().or_else(known) else {
             // It may be a new one, of which this node has not read yet: another one knows.
             let has_caught_up = self.service()?.consensus.has_caught_up();
             return Err(if has_caught_up {
@@ -223,18 +237,21 @@ impl Api {
                 ApiError::Starting
             });
         };
-        let caller = Caller { shown, need };
-        caller.check_need()?;
-        let quota = caller.shown.quota();
-        if let Some(seat) = request.extensions().get::<Arc<Seat>>() {
-            seat.count_for(quota)?;
+        let caller = Caller {
+            credential,
+            permission,
+        };
+        caller.check_permission()?;
+        let quota = caller.credential.quota();
+        if let Some(permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
+            permit.charge_token(quota)?;
         }
-        quota.take_request()?;
+        quota.charge_request()?;
         Ok(Some(caller))
     }
 
     fn tables(&self) -> Option<&TableReader> {
-        let tables = &self.shared.access.tables;
+        let tables = &self.shared.authenticator.tables;
         match tables.get() {
             Some(tables) => Some(tables),
             None => {
@@ -245,8 +262,8 @@ impl Api {
     }
 
     /// Sees that what was shown is not revoked, as far as this node has read the log by now.
-    fn check_again(&self, caller: &Caller) -> Result<(), ApiError> {
-        let is_known = |id| self.tables().is_some_and(|tables| tables.knows_token(id));
+    fn check_not_revoked(&self, caller: &Caller) -> Result<(), ApiError> {
+        let is_known = |id| self.tables().is_some_and(|tables| tables.accepts_token(id));
         if caller.token().is_none_or(is_known) {
             Ok(())
         } else {
@@ -255,17 +272,17 @@ impl Api {
     }
 
     /// The same with a proof that nothing newer was committed, for what is not a lease: those are judged by the log itself.
-    pub(super) async fn check_change(
+    pub(super) async fn confirm_admin_token(
         &self,
         caller: &Caller,
         service: &Service,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        if caller.need != Need::Admin || caller.token().is_none() {
+        if caller.permission != Permission::Admin || caller.token().is_none() {
             return Ok(());
         }
         service.consensus.linearize(deadline).await?;
-        self.check_again(caller)
+        self.check_not_revoked(caller)
     }
 }
 
@@ -282,13 +299,16 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 /// A handler behind what it needs. There is no other way to a route.
 #[derive(Debug, Clone)]
 pub(super) struct Guarded<H> {
-    need: Need,
+    permission: Permission,
     handler: H,
 }
 
 impl<H> Guarded<H> {
-    pub(super) fn new(need: Need, handler: H) -> Self {
-        Self { need, handler }
+    pub(super) fn new(permission: Permission, handler: H) -> Self {
+        Self {
+            permission,
+            handler,
+        }
     }
 }
 
@@ -300,28 +320,28 @@ where
     type Future = Either<Ready<Response>, Either<H::Future, BoxFuture<'static, Response>>>;
 
     fn call(self, mut request: Request, api: Api) -> Self::Future {
-        let caller = match api.admit(&request, self.need) {
+        let caller = match api.authenticate(&request, self.permission) {
             Ok(Some(caller)) => caller,
             Ok(None) => return Either::Right(Either::Left(self.handler.call(request, api))),
-            Err(refusal) => return Either::Left(ready(refusal.into_response())),
+            Err(error) => return Either::Left(ready(error.into_response())),
         };
         request.extensions_mut().insert(caller.clone());
-        let reads = request.method().is_safe();
-        if !reads && self.need != Need::Admin {
+        let is_read = request.method().is_safe();
+        if !is_read && self.permission != Permission::Admin {
             return Either::Right(Either::Left(self.handler.call(request, api)));
         }
-        let answer = self.handler.call(request, api.clone());
-        let judged = answer.map(move |answer| {
-            let mut answer = match api.check_again(&caller) {
-                Err(refusal) if reads => refusal.into_response(),
+        let response = self.handler.call(request, api.clone());
+        let rechecked = response.map(move |response| {
+            let mut response = match api.check_not_revoked(&caller) {
+                Err(error) if is_read => error.into_response(),
                 // A change was judged before it was made.
-                _ => answer,
+                _ => response,
             };
-            let name = AskedBy::new(caller.name());
-            answer.extensions_mut().insert(name);
-            answer
+            let name = CallerName::new(caller.name());
+            response.extensions_mut().insert(name);
+            response
         });
-        Either::Right(Either::Right(judged.boxed()))
+        Either::Right(Either::Right(rechecked.boxed()))
     }
 }
 
@@ -332,7 +352,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_stands_behind_bearer_in_one_header() {
+    fn bearer_token_requires_exactly_one_authorization_header() {
         let given = |values: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for value in values {
@@ -341,8 +361,8 @@ mod tests {
             bearer(&headers).map(str::to_owned)
         };
 
-        for shown in ["Bearer hwt_1", "bearer hwt_1", "BEARER  hwt_1 "] {
-            assert_eq!(given(&[shown]).as_deref(), Some("hwt_1"));
+        for credential in ["Bearer hwt_1", "bearer hwt_1", "BEARER  hwt_1 "] {
+            assert_eq!(given(&[credential]).as_deref(), Some("hwt_1"));
         }
         for wrong in [
             &[] as &[&str],

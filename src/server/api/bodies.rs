@@ -22,61 +22,66 @@ const SMALL_BODY_BYTES_MAX: usize = 4 * 1024;
 pub(super) const BODIES_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Answers up to this size are not counted: those to changes never are, because they have happened.
-pub(super) const SMALL_ANSWER_BYTES_MAX: usize = 32 * 1024;
+pub(super) const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
 /// The most bytes of larger answers at once, of which a page of a list has half a megabyte.
-pub(super) const ANSWERS_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(super) const RESPONSES_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The budgets.
 #[derive(Debug)]
-pub(super) struct Bodies {
+pub(super) struct BodyBudget {
     requests: Arc<Semaphore>,
-    answers: Arc<Semaphore>,
+    responses: Arc<Semaphore>,
 }
 
-impl Default for Bodies {
+impl Default for BodyBudget {
     fn default() -> Self {
         Self {
             requests: Arc::new(Semaphore::new(BODIES_BYTES_MAX)),
-            answers: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
+            responses: Arc::new(Semaphore::new(RESPONSES_BYTES_MAX)),
         }
     }
 }
 
-impl Bodies {
+impl BodyBudget {
     /// Lets a request with a large body in while there is room for it. The room is held until the request is answered.
-    pub(super) fn admit(
+    pub(super) fn reserve_request(
         &self,
         body: &impl HttpBody,
     ) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
-        let Some(bytes) = counted(body) else {
+        let Some(bytes) = charged_bytes(body) else {
             return Ok(None);
         };
-        let room = Arc::clone(&self.requests).try_acquire_many_owned(bytes);
-        room.map(Some).map_err(|_full| ApiError::BodiesFull)
+        let permit = Arc::clone(&self.requests).try_acquire_many_owned(bytes);
+        permit.map(Some).map_err(|_full| ApiError::BodiesFull)
     }
 
     /// Lets a large answer to a read out while there is room for it, and holds the room until it is sent.
-    pub(super) fn hold(&self, answer: Response) -> Response {
-        let bytes = answer.body().size_hint().lower();
+    pub(super) fn reserve_response(&self, response: Response) -> Response {
+        let bytes = response.body().size_hint().lower();
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        if bytes <= SMALL_ANSWER_BYTES_MAX {
-            return answer;
+        if bytes <= SMALL_RESPONSE_BYTES_MAX {
+            return response;
         }
-        let bytes = u32::try_from(bytes.min(ANSWERS_BYTES_MAX)).unwrap_or(u32::MAX);
-        match Arc::clone(&self.answers).try_acquire_many_owned(bytes) {
-            Ok(room) => answer.map(|body| Body::new(Held { body, _room: room })),
-            Err(_full) => ApiError::AnswersFull.into_response(),
+        let bytes = u32::try_from(bytes.min(RESPONSES_BYTES_MAX)).unwrap_or(u32::MAX);
+        match Arc::clone(&self.responses).try_acquire_many_owned(bytes) {
+            Ok(permit) => response.map(|body| {
+                Body::new(BudgetedBody {
+                    body,
+                    _permit: permit,
+                })
+            }),
+            Err(_full) => ApiError::ResponsesFull.into_response(),
         }
     }
 }
 
 /// An answer's body with its room, which is given back when the body is sent or given up.
-struct Held {
+struct BudgetedBody {
     body: Body,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl HttpBody for Held {
+impl HttpBody for BudgetedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -97,7 +102,7 @@ impl HttpBody for Held {
 }
 
 /// How many bytes to count for a request's body: those announced, or the most there may be.
-fn counted(body: &impl HttpBody) -> Option<u32> {
+fn charged_bytes(body: &impl HttpBody) -> Option<u32> {
     let size = body.size_hint();
     // What is announced as larger is refused unread.
     let bytes = size.exact().unwrap_or(u64::MAX);

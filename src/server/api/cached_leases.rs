@@ -12,11 +12,11 @@ use tokio::time::Instant;
 use super::Service;
 use super::access::Caller;
 use super::error::ApiError;
-use super::extract::By;
+use super::extract::RequestContext;
 use super::names::uncounted_names;
 use crate::sequence::{
     Command, EntryId, GrantPart, GrantParts, Outcome, Range, RangeCount, Refusal, RequestKey,
-    Reservable, SequenceName, Table, Taken, WindowPart, WindowParts,
+    Reservable, SequenceName, Table, WindowPart, WindowParts, WindowRange,
 };
 use crate::server::batcher::{Committed, SubmitError};
 use crate::server::consensus::CachedReply;
@@ -38,7 +38,7 @@ struct Claim {
     tries_left: usize,
     /// Whether it is granted above the mark.
     skips_window: bool,
-    taken: Option<Taken>,
+    taken: Option<WindowRange>,
 }
 
 impl Service {
@@ -51,23 +51,23 @@ impl Service {
         caller: Option<&Caller>,
         key: Option<RequestKey>,
         parts: &GrantParts,
-        by: By,
+        context: RequestContext,
     ) -> Result<Committed, ApiError> {
         let create = self.settings_to_create();
-        let command = |parts| Command::GrantTaken { key, parts, create };
+        let command = |parts| Command::GrantFromWindows { key, parts, create };
         let tables = self.consensus.tables();
-        let mut claims = match tables.while_read(|table| self.single_claim(table, key, parts)) {
+        let mut claims = match tables.with_table(|table| self.single_claim(table, key, parts)) {
             Some(claims) => claims,
             None => {
                 let dry_run = |table: &Table| {
-                    let best_case = command(table.best_case(parts)).entitled(by.token);
+                    let best_case = command(table.best_case(parts)).with_token(context.token);
                     self.claims_or_outcome(table, &best_case, parts)
                 };
                 let local = dry_run(&tables.table());
                 // Only a table that has all committed entries may reject or replay the request.
                 let confirmed = match local {
                     Ok(claims) => Ok(claims),
-                    Err(_) => dry_run(&self.table_for_write(by.deadline).await?.0),
+                    Err(_) => dry_run(&self.table_for_write(context.deadline).await?.0),
                 };
                 match confirmed {
                     Ok(claims) => claims,
@@ -79,10 +79,12 @@ impl Service {
             if let Err(error) = self.charge_failed_claims(caller, &mut claims) {
                 break Err(error);
             }
-            if let Err(error) = self.take_claims(&mut claims, by.deadline).await {
-                break self.replay_or(error, key, parts, by).await;
+            if let Err(error) = self.take_claims(&mut claims, context.deadline).await {
+                break self.replay_or(error, key, parts, context).await;
             }
-            let committed = self.submit(command(with_taken(parts, &claims)), by).await;
+            let committed = self
+                .submit(command(with_taken(parts, &claims)), context)
+                .await;
             let Some(closed) = closed_sequence(&committed, parts) else {
                 break committed;
             };
@@ -142,7 +144,7 @@ impl Service {
         error: ApiError,
         key: Option<RequestKey>,
         parts: &GrantParts,
-        by: By,
+        context: RequestContext,
     ) -> Result<Committed, ApiError> {
         // Of the errors of taking, only the leader's rejections have a position.
         let (Some(_), ApiError::At { .. }) = (key, &error) else {
@@ -152,14 +154,14 @@ impl Service {
             return Err(error);
         };
         // No window is reserved at log index 0.
-        let taken = Some(Taken { index: 0, range });
+        let taken = Some(WindowRange { index: 0, range });
         let parts = parts.map(|part| WindowPart {
             part: part.clone(),
             taken,
         });
         let create = None;
         let probed = self
-            .submit(Command::GrantTaken { key, parts, create }, by)
+            .submit(Command::GrantFromWindows { key, parts, create }, context)
             .await?;
         match probed.outcome {
             Outcome::Replayed { .. } | Outcome::Refused(Refusal::KeyReused) => Ok(probed),
@@ -210,13 +212,13 @@ impl Service {
             }
             let name = &claim.total.sequence;
             let pay = |values| {
-                caller.is_none_or(|caller| caller.take_discarded(values))
-                    && self.quotas.take_discarded(name, values)
+                caller.is_none_or(|caller| caller.charge_discarded(values))
+                    && self.quotas.charge_discarded(name, values)
             };
             let (sequence, reservable) = self
                 .consensus
                 .tables()
-                .while_read(|table| (table.get(name), table.reservable(&claim.total)));
+                .with_table(|table| (table.get(name), table.reservable(&claim.total)));
             // Near `max_value`, only the window may still have enough values.
             let fits_above_mark = !matches!(reservable, Reservable::No(_));
             if fits_above_mark && pay(sequence.map_or(0, |sequence| sequence.settings.cache())) {
@@ -240,9 +242,9 @@ impl Service {
 impl Claim {
     fn record(&mut self, reply: CachedReply) -> Result<(), ApiError> {
         match reply {
-            CachedReply::Given(grant, entry) => {
+            CachedReply::Granted(grant, entry) => {
                 let (index, range) = (entry.index, grant.range);
-                self.taken = Some(Taken { index, range });
+                self.taken = Some(WindowRange { index, range });
                 self.tries_left -= 1;
             }
             CachedReply::NotCached => self.skips_window = true,
@@ -251,7 +253,7 @@ impl Claim {
                 return Err(ApiError::Refused(refusal).at(position));
             }
             CachedReply::DiskFull => return Err(SubmitError::DiskFull.into()),
-            CachedReply::NotTaken | CachedReply::Unproved => {
+            CachedReply::NotTaken | CachedReply::Unconfirmed => {
                 return Err(SubmitError::NoLeader.into());
             }
         }
@@ -268,13 +270,13 @@ impl Claim {
     }
 
     /// The taken values of each lease, by its position.
-    fn split(&self) -> impl Iterator<Item = (u32, Taken)> {
+    fn split(&self) -> impl Iterator<Item = (u32, WindowRange)> {
         let mut first = self.taken.map(|taken| taken.range.first());
         self.leases.iter().map_while(move |(position, count)| {
-            let Taken { index, range } = self.taken?;
+            let WindowRange { index, range } = self.taken?;
             let range = Range::starting_at(first?, *count, range.increment())?;
             first = range.last().checked_add(range.increment().get());
-            Some((*position, Taken { index, range }))
+            Some((*position, WindowRange { index, range }))
         })
     }
 }
@@ -311,7 +313,7 @@ fn claims(table: &Table, parts: &GrantParts) -> Vec<Claim> {
 }
 
 fn with_taken(parts: &GrantParts, claims: &[Claim]) -> WindowParts {
-    let taken: BTreeMap<u32, Taken> = claims.iter().flat_map(Claim::split).collect();
+    let taken: BTreeMap<u32, WindowRange> = claims.iter().flat_map(Claim::split).collect();
     let mut positions = 0_u32..;
     parts.map(|part| WindowPart {
         part: part.clone(),

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::error::ApiError;
-use super::extract::{Options, Timeout, Write, WriteOptions};
+use super::extract::{Options, Timeout, WriteOptions, WriteRequest};
 use super::json::Object;
 use super::{Api, Service, restore};
 use crate::server::consensus::{ClusterView, MemberView};
@@ -21,7 +21,7 @@ use crate::wire::{
 };
 
 /// How long the members are waited for: longer than a slow sync, shorter than a person's patience.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -42,29 +42,32 @@ pub(super) async fn show(
 ) -> Result<Json<ClusterStatusBody>, ApiError> {
     let deadline = options.timeout.deadline();
     let service = api.running()?;
-    let cluster = survey(&service, deadline).await?;
+    let cluster = collect_status(&service, deadline).await?;
     let tables = service.consensus.tables();
-    let restore = tables.while_read(|table| restore::describe(table.restore_steps()));
+    let restore = tables.with_table(|table| restore::describe(table.restore_steps()));
     Ok(Json(ClusterStatusBody { cluster, restore }))
 }
 
 /// The cluster as its members say it is just now.
-pub(super) async fn survey(service: &Service, deadline: Instant) -> Result<ClusterBody, ApiError> {
-    let latest = deadline.min(Instant::now() + SURVEY_TIMEOUT);
+pub(super) async fn collect_status(
+    service: &Service,
+    deadline: Instant,
+) -> Result<ClusterBody, ApiError> {
+    let latest = deadline.min(Instant::now() + STATUS_TIMEOUT);
     let view = service.consensus.cluster(latest).await?;
     Ok(describe(service, view))
 }
 
 /// Has whoever leads hand over to the named voter, or to whichever is fit.
 pub(super) async fn transfer_leader(
-    write: Write<StatusOptions, Object<TransferBody>>,
+    write: WriteRequest<StatusOptions, Object<TransferBody>>,
 ) -> Result<Json<TransferredBody>, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     let to = write.body.0.to.map(NodeId::from);
     let leader = write
         .service
         .consensus
-        .hand_over(to, write.deadline)
+        .request_leader_transfer(to, write.deadline)
         .await?;
     Ok(Json(TransferredBody {
         leader: leader.get(),
@@ -78,7 +81,7 @@ pub(super) async fn live() -> &'static str {
 
 /// 200 where a request sent now would be served by a leader with a quorum, and this node's disk takes its part in it.
 pub(super) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) {
-    let unready = |why| (StatusCode::SERVICE_UNAVAILABLE, why);
+    let unready = |reason| (StatusCode::SERVICE_UNAVAILABLE, reason);
     let Ok(service) = api.service() else {
         return unready("starting\n");
     };
@@ -88,7 +91,7 @@ pub(super) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
     match service.consensus.disk().state() {
         // First, because it keeps the node from hearing of its leader.
         DiskState::Stuck => unready("disk does not answer\n"),
-        _ if !service.consensus.in_touch() => unready("no leader\n"),
+        _ if !service.consensus.has_leader_contact() => unready("no leader\n"),
         DiskState::Full => unready("disk full\n"),
         DiskState::Fit if !service.batcher.has_session() => unready("starting\n"),
         DiskState::Fit => (StatusCode::OK, "ok\n"),

@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tower_service::Service;
 
-use super::quota::{Place, Quota, QuotaError};
+use super::quota::{Quota, QuotaError, TokenConnectionPermit};
 
 /// Requests of one connection that came together and are served at once.
 pub(super) const PIPELINED_MAX: u64 = 8;
@@ -40,83 +40,85 @@ pub(super) struct Connections {
 struct Shared {
     max: usize,
     /// Asked for when a connection comes and when it goes, never by a request.
-    open: Mutex<BTreeMap<u64, Arc<Client>>>,
+    open: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
     /// Numbers connections, and moments at which one became quiet.
     last: AtomicU64,
     /// One permit, for which pipelined requests stand in line: at most one of each connection.
-    line: Semaphore,
+    throttle_queue: Semaphore,
 }
 
 /// What is known of the client at the other end.
 #[derive(Debug)]
-struct Client {
+struct ConnectionState {
     /// The moment since which it waits for no answer, which is later for any that was answered than for those that never
     /// sent a whole request; or one of the two below.
-    quiet: AtomicU64,
+    idle_since: AtomicU64,
     /// Wakes whoever reads from it.
     reader: AtomicWaker,
 }
 
 /// Added to the moment of a client that was answered.
-const ANSWERED: u64 = 1 << 63;
+const SERVED: u64 = 1 << 63;
 /// It waits for an answer.
-const WORKS: u64 = u64::MAX;
+const BUSY: u64 = u64::MAX;
 /// Another has its place.
-const ENDED: u64 = u64::MAX - 1;
+const EVICTED: u64 = u64::MAX - 1;
 
 impl Connections {
     /// None yet, and at most so many.
-    pub(super) fn at_most(max: usize) -> Self {
+    pub(super) fn with_limit(max: usize) -> Self {
         Self {
             shared: Arc::new(Shared {
                 max,
                 open: Mutex::default(),
                 last: AtomicU64::new(0),
-                line: Semaphore::new(1),
+                throttle_queue: Semaphore::new(1),
             }),
         }
     }
 
     /// A place for one more, for which a quiet one may have to go; none where all are busy.
-    pub(super) fn open(&self) -> Option<Seat> {
+    pub(super) fn open(&self) -> Option<ConnectionPermit> {
         let mut open = self.shared.open();
         if self.shared.max <= open.len() {
-            let gone = end_quietest(&open)?;
-            open.remove(&gone);
+            let evicted = evict_longest_idle(&open)?;
+            open.remove(&evicted);
         }
         let id = self.shared.next();
-        let client = Arc::new(Client {
-            quiet: AtomicU64::new(id),
+        let state = Arc::new(ConnectionState {
+            idle_since: AtomicU64::new(id),
             reader: AtomicWaker::new(),
         });
-        open.insert(id, Arc::clone(&client));
+        open.insert(id, Arc::clone(&state));
         drop(open);
-        Some(Seat {
+        Some(ConnectionPermit {
             id,
-            place: Mutex::default(),
+            token_permit: Mutex::default(),
             pipelined: AtomicU64::new(0),
-            client,
+            state,
             shared: Arc::clone(&self.shared),
         })
     }
 }
 
 /// Ends the connection that has to go first.
-fn end_quietest(open: &BTreeMap<u64, Arc<Client>>) -> Option<u64> {
+fn evict_longest_idle(open: &BTreeMap<u64, Arc<ConnectionState>>) -> Option<u64> {
     loop {
-        let quiet = open.iter().map(|(id, client)| (client.since(), id, client));
-        let quiet = quiet.filter(|(since, _, _)| *since < ENDED);
-        let (since, id, client) = quiet.min_by_key(|(since, _, _)| *since)?;
+        let idle = open
+            .iter()
+            .map(|(id, state)| (state.idle_since(), id, state));
+        let idle = idle.filter(|(since, _, _)| *since < EVICTED);
+        let (since, id, state) = idle.min_by_key(|(since, _, _)| *since)?;
         // It may have begun to work meanwhile: then it stays.
-        if client.turn(since, ENDED) {
-            client.reader.wake();
+        if state.transition(since, EVICTED) {
+            state.reader.wake();
             return Some(*id);
         }
     }
 }
 
 impl Shared {
-    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Client>>> {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ConnectionState>>> {
         // Nothing panics while it is changed.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -126,13 +128,13 @@ impl Shared {
     }
 }
 
-impl Client {
-    fn since(&self) -> u64 {
-        self.quiet.load(Ordering::Acquire)
+impl ConnectionState {
+    fn idle_since(&self) -> u64 {
+        self.idle_since.load(Ordering::Acquire)
     }
 
-    fn turn(&self, from: u64, to: u64) -> bool {
-        self.quiet
+    fn transition(&self, from: u64, to: u64) -> bool {
+        self.idle_since
             .compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire)
             .is_ok()
     }
@@ -140,21 +142,21 @@ impl Client {
 
 /// A connection's place. Dropped, it is free.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(super) struct ConnectionPermit {
     id: u64,
     /// Among the connections of the token that was shown last, where those are limited.
-    place: Mutex<Option<Place>>,
+    token_permit: Mutex<Option<TokenConnectionPermit>>,
     /// Requests since something was last read from the socket.
     pipelined: AtomicU64,
-    client: Arc<Client>,
+    state: Arc<ConnectionState>,
     shared: Arc<Shared>,
 }
 
-impl Seat {
+impl ConnectionPermit {
     /// Ready when the connection has to go.
-    pub(super) fn poll_ended(&self, context: &Context<'_>) -> Poll<()> {
-        self.client.reader.register(context.waker());
-        if self.client.since() == ENDED {
+    pub(super) fn poll_evicted(&self, context: &Context<'_>) -> Poll<()> {
+        self.state.reader.register(context.waker());
+        if self.state.idle_since() == EVICTED {
             Poll::Ready(())
         } else {
             Poll::Pending
@@ -162,18 +164,18 @@ impl Seat {
     }
 
     /// Something was read from the socket.
-    pub(super) fn heard(&self) {
+    pub(super) fn reset_pipelined(&self) {
         self.pipelined.store(0, Ordering::Relaxed);
     }
 
     /// Counts a request; whether it came together with too many before it.
-    fn floods(&self) -> bool {
+    fn exceeds_pipeline_limit(&self) -> bool {
         PIPELINED_MAX <= self.pipelined.fetch_add(1, Ordering::Relaxed)
     }
 
-    async fn take_turn(&self) {
+    async fn throttle(&self) {
         // It is never closed.
-        let _turn = self.shared.line.acquire().await;
+        let _permit = self.shared.throttle_queue.acquire().await;
         sleep(PIPELINED_INTERVAL).await;
     }
 
@@ -181,54 +183,60 @@ impl Seat {
     ///
     /// # Errors
     /// [`QuotaError::Connections`] where it is one too many.
-    pub(super) fn count_for(&self, quota: &Arc<Quota>) -> Result<(), QuotaError> {
+    pub(super) fn charge_token(&self, quota: &Arc<Quota>) -> Result<(), QuotaError> {
         if quota.limits().connections.is_none() {
             return Ok(());
         }
         // Nothing panics while it is held, and only this connection asks for it.
-        let mut place = self.place.lock().unwrap_or_else(PoisonError::into_inner);
-        if !place.as_ref().is_some_and(|place| place.is_of(quota)) {
-            *place = Some(quota.connect()?);
+        let mut token_permit = self
+            .token_permit
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if !token_permit
+            .as_ref()
+            .is_some_and(|token_permit| token_permit.belongs_to(quota))
+        {
+            *token_permit = Some(quota.connect()?);
         }
         Ok(())
     }
 
     /// The connection waits for an answer as long as the guard lives.
-    fn work(self: Arc<Self>) -> Working {
+    fn mark_busy(self: Arc<Self>) -> BusyGuard {
         // Only this connection's own task makes it work and rest: where the turn fails, it was ended.
-        let since = self.client.since();
-        if since != ENDED {
-            self.client.turn(since, WORKS);
+        let since = self.state.idle_since();
+        if since != EVICTED {
+            self.state.transition(since, BUSY);
         }
-        Working { seat: self }
+        BusyGuard { permit: self }
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.shared.open().remove(&self.id);
     }
 }
 
-struct Working {
-    seat: Arc<Seat>,
+struct BusyGuard {
+    permit: Arc<ConnectionPermit>,
 }
 
-impl Drop for Working {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
-        let since = ANSWERED | self.seat.shared.next();
-        self.seat.client.turn(WORKS, since);
+        let since = SERVED | self.permit.shared.next();
+        self.permit.state.transition(BUSY, since);
     }
 }
 
 /// A connection's service, which says when it works.
 #[derive(Debug, Clone)]
-pub(super) struct Seated<S> {
+pub(super) struct TrackedService<S> {
     pub(super) service: S,
-    pub(super) seat: Arc<Seat>,
+    pub(super) permit: Arc<ConnectionPermit>,
 }
 
-impl<S, B> Service<Request<B>> for Seated<S>
+impl<S, B> Service<Request<B>> for TrackedService<S>
 where
     S: Service<Request<B>, Response = Response>,
     S::Future: Send + 'static,
@@ -242,18 +250,18 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let working = Arc::clone(&self.seat).work();
+        let busy = Arc::clone(&self.permit).mark_busy();
         if request.headers().contains_key(AUTHORIZATION) {
-            request.extensions_mut().insert(Arc::clone(&self.seat));
+            request.extensions_mut().insert(Arc::clone(&self.permit));
         }
-        let answer = self.service.call(request);
-        if self.seat.floods() {
+        let response = self.service.call(request);
+        if self.permit.exceeds_pipeline_limit() {
             return Box::pin(async move {
-                working.seat.take_turn().await;
-                answer.await
+                busy.permit.throttle().await;
+                response.await
             });
         }
-        answer.inspect(move |_| drop(working)).boxed()
+        response.inspect(move |_| drop(busy)).boxed()
     }
 }
 
@@ -261,46 +269,49 @@ where
 mod tests {
     use super::*;
 
-    fn is_ended(seat: &Seat) -> bool {
-        seat.client.since() == ENDED
+    fn is_evicted(permit: &ConnectionPermit) -> bool {
+        permit.state.idle_since() == EVICTED
     }
 
     #[test]
-    fn a_new_connection_takes_the_place_of_the_one_that_is_quiet_for_longest() {
-        let connections = Connections::at_most(3);
+    fn new_connection_evicts_the_longest_idle_one() {
+        let connections = Connections::with_limit(3);
         let [first, second, third] = [(); 3].map(|()| Arc::new(connections.open().unwrap()));
-        drop(Arc::clone(&first).work());
-        let working = Arc::clone(&second).work();
+        drop(Arc::clone(&first).mark_busy());
+        let busy = Arc::clone(&second).mark_busy();
 
         let fourth = connections.open().unwrap();
-        assert!(is_ended(&third), "it never asked anything");
+        assert!(is_evicted(&third), "it never asked anything");
         let fifth = connections.open().unwrap();
-        assert!(is_ended(&fourth), "nor did this one");
-        assert!(!is_ended(&first) && !is_ended(&second));
+        assert!(is_evicted(&fourth), "nor did this one");
+        assert!(!is_evicted(&first) && !is_evicted(&second));
 
         let fifth = Arc::new(fifth);
-        let also_working = Arc::clone(&fifth).work();
+        let also_busy = Arc::clone(&fifth).mark_busy();
         let sixth = Arc::new(connections.open().unwrap());
-        assert!(is_ended(&first), "it was answered, and asked nothing since");
+        assert!(
+            is_evicted(&first),
+            "it was answered, and asked nothing since"
+        );
 
-        let all_working = Arc::clone(&sixth).work();
+        let all_busy = Arc::clone(&sixth).mark_busy();
         assert!(
             connections.open().is_none(),
             "all of them wait for an answer"
         );
-        drop((working, also_working, all_working));
+        drop((busy, also_busy, all_busy));
         connections.open().unwrap();
-        assert!(is_ended(&second));
+        assert!(is_evicted(&second));
     }
 
     #[test]
-    fn a_connection_that_ends_leaves_its_place() {
-        let connections = Connections::at_most(1);
+    fn closed_connection_frees_its_slot() {
+        let connections = Connections::with_limit(1);
         for _ in 0..3 {
-            let seat = Arc::new(connections.open().unwrap());
-            let working = Arc::clone(&seat).work();
+            let permit = Arc::new(connections.open().unwrap());
+            let busy = Arc::clone(&permit).mark_busy();
             assert!(connections.open().is_none());
-            drop((working, seat));
+            drop((busy, permit));
         }
 
         assert!(connections.shared.open().is_empty());

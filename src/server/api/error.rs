@@ -9,18 +9,18 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 
-use self::cluster::{hand_over_kind, level_kind, members_kind, older_node_kind};
+use self::cluster::{leader_transfer_kind, level_kind, members_kind, older_node_kind};
 use self::table::refusal_kind;
-use super::access::AskedBy;
-use super::bodies::{ANSWERS_BYTES_MAX, BODIES_BYTES_MAX};
+use super::access::CallerName;
+use super::bodies::{BODIES_BYTES_MAX, RESPONSES_BYTES_MAX};
 use super::quota::QuotaError;
 use crate::browsers::{CROSS_SITE_HINT, CrossSite};
 use crate::sequence::{
-    GrantPartsError, ImportPartsError, LaterLevel, NameError, Refusal, SettingsError,
-    TokenNameError, UNAUTHENTICATED,
+    GrantPartsError, ImportPartsError, NameError, Refusal, SettingsError, TokenNameError,
+    UNAUTHENTICATED, UnsupportedLevel,
 };
 use crate::server::batcher::SubmitError;
-use crate::server::consensus::{HandOverError, LevelError, MemberError, ReadError};
+use crate::server::consensus::{LeaderTransferError, LevelError, MemberError, ReadError};
 use crate::wire::{
     ColumnOverflow, IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode, ProblemOutcome,
 };
@@ -43,7 +43,7 @@ pub(super) enum ApiError {
     NameEncoding,
     #[error("the request has {count} Host headers: HTTP/1.1 has exactly one")]
     Hosts { count: usize },
-    #[error("count {} is not 1 to {max}", shown(count), max = u32::MAX)]
+    #[error("count {} is not 1 to {max}", quoted_count(count), max = u32::MAX)]
     InvalidCount { count: String },
     #[error("the count is given twice, in the query and in the body")]
     CountTwice,
@@ -82,8 +82,8 @@ pub(super) enum ApiError {
     BodyTooLarge { limit: usize },
     #[error("large bodies of {BODIES_BYTES_MAX} bytes are on their way to this node already")]
     BodiesFull,
-    #[error("large answers of {ANSWERS_BYTES_MAX} bytes are on their way from this node already")]
-    AnswersFull,
+    #[error("large answers of {RESPONSES_BYTES_MAX} bytes are on their way from this node already")]
+    ResponsesFull,
     #[error("{max} {what} are being sent by this node already")]
     StreamsFull { max: usize, what: &'static str },
     #[error(transparent)]
@@ -98,7 +98,7 @@ pub(super) enum ApiError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
-    HandOver(#[from] HandOverError),
+    LeaderTransfer(#[from] LeaderTransferError),
     #[error("{text:?} is no node id: it is a whole number")]
     InvalidNodeId { text: String },
     #[error(transparent)]
@@ -107,7 +107,7 @@ pub(super) enum ApiError {
     Level(#[from] LevelError),
     /// Of a node that wants to join.
     #[error(transparent)]
-    OlderNode(#[from] LaterLevel),
+    OlderNode(#[from] UnsupportedLevel),
     #[error("{UNAUTHENTICATED}")]
     Unauthenticated,
     #[error("this needs the scope {scope}, which the token {token} does not have")]
@@ -126,17 +126,17 @@ pub(super) enum ApiError {
 
 /// The problem that an answer tells of, for those who count them, and for the name that the client gave to its request.
 #[derive(Debug, Clone)]
-pub(super) struct Told {
+pub(super) struct ProblemExtension {
     /// Its code.
     pub(super) code: ProblemCode,
     problem: Problem,
 }
 
-impl Told {
+impl ProblemExtension {
     /// Logs what is the node's fault, under the name that the answer has: the client's own, where it gave one.
-    pub(super) fn log(&self, named: Option<&str>) {
+    pub(super) fn log(&self, client_request_id: Option<&str>) {
         if self.code.status().is_server_error() {
-            let request_id = named.unwrap_or(&self.problem.request_id);
+            let request_id = client_request_id.unwrap_or(&self.problem.request_id);
             tracing::debug!(
                 request_id,
                 error = self.problem.detail,
@@ -148,11 +148,11 @@ impl Told {
     /// The body, of a request that has this name.
     pub(super) fn body_for(mut self, request_id: String) -> Body {
         self.problem.request_id = request_id;
-        body_of(&self.problem)
+        problem_body(&self.problem)
     }
 }
 
-fn body_of(problem: &Problem) -> Body {
+fn problem_body(problem: &Problem) -> Body {
     Body::from(serde_json::to_vec(problem).unwrap_or_default())
 }
 
@@ -240,7 +240,7 @@ impl ApiError {
                 "send JSON as it is, with content type application/json",
             ),
             Self::BodyTooLarge { .. } => kind(ProblemCode::BodyTooLarge, "send a smaller body"),
-            Self::BodiesFull | Self::AnswersFull | Self::StreamsFull { .. } => overloaded(),
+            Self::BodiesFull | Self::ResponsesFull | Self::StreamsFull { .. } => overloaded(),
             Self::Refused(refusal) => refusal_kind(refusal),
             Self::At { error, .. } => error.kind(),
             Self::Starting => kind(
@@ -248,7 +248,7 @@ impl ApiError {
                 "ask another node, or this one when /readyz is 200",
             ),
             Self::Submit(error) => submit_kind(*error),
-            Self::HandOver(error) => hand_over_kind(error),
+            Self::LeaderTransfer(error) => leader_transfer_kind(error),
             Self::InvalidNodeId { .. } => kind(
                 ProblemCode::InvalidNodeId,
                 "GET /v1/cluster/members to see the members",
@@ -269,7 +269,7 @@ impl ApiError {
 
 fn read_kind(error: &ReadError) -> Kind {
     match error {
-        ReadError::Crowded => overloaded(),
+        ReadError::Overloaded => overloaded(),
         ReadError::NoLeader | ReadError::Stopped => kind(
             ProblemCode::NoLeader,
             "repeat the read; if it lasts, look for a quorum of nodes",
@@ -311,7 +311,7 @@ fn submit_kind(error: SubmitError) -> Kind {
 }
 
 /// Digits as they are, anything else so that it can be seen where it begins and ends.
-fn shown(count: &str) -> String {
+fn quoted_count(count: &str) -> String {
     match !count.is_empty() && count.bytes().all(|byte| byte.is_ascii_digit()) {
         true => count.to_owned(),
         false => format!("{count:?}"),
@@ -319,7 +319,7 @@ fn shown(count: &str) -> String {
 }
 
 /// What is wrong stands in front; what is quoted from the request may be as long as a body.
-fn shortened(text: String) -> String {
+fn truncate_detail(text: String) -> String {
     match text.char_indices().nth(DETAIL_CHARS_MAX) {
         None => text,
         Some((end, _)) => format!("{}…", text.split_at(end).0),
@@ -339,7 +339,7 @@ impl ApiError {
     /// What a client is told.
     pub(super) fn problem(&self) -> Problem {
         let Kind { code, hint } = self.kind();
-        let problem = code.problem(shortened(self.to_string()), hint);
+        let problem = code.problem(truncate_detail(self.to_string()), hint);
         Problem {
             position: self.position(),
             retryable: problem.retryable || self.retry_after().is_some(),
@@ -353,7 +353,7 @@ impl IntoResponse for ApiError {
         let status = self.kind().code.status();
         let retry_after = self.retry_after();
         let problem = self.problem();
-        let mut response = (status, body_of(&problem)).into_response();
+        let mut response = (status, problem_body(&problem)).into_response();
         let headers = response.headers_mut();
         let is_problem = HeaderValue::from_static("application/problem+json");
         headers.insert(CONTENT_TYPE, is_problem);
@@ -364,9 +364,11 @@ impl IntoResponse for ApiError {
             headers.insert(RETRY_AFTER, seconds.into());
         }
         let code = self.kind().code;
-        response.extensions_mut().insert(Told { code, problem });
+        response
+            .extensions_mut()
+            .insert(ProblemExtension { code, problem });
         if let Self::Denied { token, .. } = &self {
-            response.extensions_mut().insert(AskedBy::new(token));
+            response.extensions_mut().insert(CallerName::new(token));
         }
         response
     }
@@ -387,7 +389,7 @@ mod tests {
     pub(super) type Case = (ApiError, u16, &'static str, &'static str);
 
     /// Refused for its path or its query.
-    fn refused_by_the_url() -> Vec<Case> {
+    fn url_errors() -> Vec<Case> {
         let reason = || "reason".to_owned();
         let name = "a/b".parse::<SequenceName>().unwrap_err();
         vec![
@@ -451,7 +453,7 @@ mod tests {
     }
 
     /// Refused for its body.
-    fn refused_by_the_body() -> Vec<Case> {
+    fn body_errors() -> Vec<Case> {
         let reason = || "reason".to_owned();
         vec![
             (
@@ -505,7 +507,7 @@ mod tests {
     }
 
     /// What the table refuses. Its texts are tested beside it.
-    fn refused_by_the_table() -> Vec<(Refusal, u16, &'static str)> {
+    fn sequence_refusals() -> Vec<(Refusal, u16, &'static str)> {
         let one = RangeCount::ONE;
         vec![
             (Refusal::UnknownSequence, 404, "unknown_sequence"),
@@ -513,7 +515,7 @@ mod tests {
             (Refusal::SequenceExists, 409, "sequence_exists"),
             (
                 Refusal::LeaseTooLarge {
-                    asked: one,
+                    requested: one,
                     limit: one,
                 },
                 400,
@@ -521,7 +523,7 @@ mod tests {
             ),
             (
                 Refusal::Exhausted {
-                    asked: one,
+                    requested: one,
                     left: 0,
                 },
                 409,
@@ -540,7 +542,7 @@ mod tests {
                 Refusal::ImmutableSetting {
                     setting: FixedSetting::Start,
                     fixed: 1,
-                    asked: 2,
+                    requested: 2,
                 },
                 409,
                 "immutable_setting",
@@ -578,7 +580,7 @@ mod tests {
     }
 
     /// What it refuses because of a request key.
-    fn refused_by_the_keys() -> Vec<(Refusal, u16, &'static str)> {
+    fn key_refusals() -> Vec<(Refusal, u16, &'static str)> {
         let (limit, seconds) = (1, 1);
         vec![
             (Refusal::KeyReused, 422, "key_reused"),
@@ -586,15 +588,15 @@ mod tests {
         ]
     }
 
-    fn from_the_table() -> impl Iterator<Item = (Refusal, u16, &'static str)> {
-        refused_by_the_table()
+    fn all_refusals() -> impl Iterator<Item = (Refusal, u16, &'static str)> {
+        sequence_refusals()
             .into_iter()
-            .chain(refused_by_the_keys())
-            .chain(access_cases::refused_by_the_tokens())
+            .chain(key_refusals())
+            .chain(access_cases::token_refusals())
     }
 
     /// Not served, by no fault of its own.
-    fn not_served() -> Vec<Case> {
+    fn submit_errors() -> Vec<Case> {
         vec![
             (
                 ApiError::Starting,
@@ -654,7 +656,7 @@ mod tests {
     }
 
     /// Reads, and what is too large together.
-    fn not_read() -> Vec<Case> {
+    fn read_errors() -> Vec<Case> {
         vec![
             (
                 ApiError::Read(ReadError::NoLeader),
@@ -663,7 +665,7 @@ mod tests {
                 "no leader proved itself in time",
             ),
             (
-                ApiError::Read(ReadError::Crowded),
+                ApiError::Read(ReadError::Overloaded),
                 503,
                 "overloaded",
                 "the read waited behind others until its deadline",
@@ -675,7 +677,7 @@ mod tests {
                 "large bodies of 16777216 bytes are on their way to this node already",
             ),
             (
-                ApiError::AnswersFull,
+                ApiError::ResponsesFull,
                 503,
                 "overloaded",
                 "large answers of 33554432 bytes are on their way from this node already",
@@ -698,25 +700,25 @@ mod tests {
         ]
     }
 
-    fn not_from_the_table() -> impl Iterator<Item = Case> {
+    fn other_errors() -> impl Iterator<Item = Case> {
         let cases = [
-            refused_by_the_url(),
-            refused_by_the_body(),
-            not_served(),
-            not_read(),
-            cluster_cases::not_handed_over(),
-            cluster_cases::members_not_asked_for(),
-            cluster_cases::members_not_changed(),
-            cluster_cases::members_at_risk(),
-            cluster_cases::level_not_known(),
-            access_cases::not_allowed(),
+            url_errors(),
+            body_errors(),
+            submit_errors(),
+            read_errors(),
+            cluster_cases::leader_transfer_errors(),
+            cluster_cases::member_request_errors(),
+            cluster_cases::member_state_errors(),
+            cluster_cases::member_safety_errors(),
+            cluster_cases::feature_level_errors(),
+            access_cases::auth_errors(),
         ];
         cases.into_iter().flatten()
     }
 
     #[test]
     fn every_error_has_its_status_code_and_text() {
-        for (error, status, code, text) in not_from_the_table() {
+        for (error, status, code, text) in other_errors() {
             let kind = error.kind();
             assert_eq!(
                 (kind.code.status().as_u16(), kind.code.name()),
@@ -724,7 +726,7 @@ mod tests {
             );
             assert_eq!(error.to_string(), text);
         }
-        for (refusal, status, code) in from_the_table() {
+        for (refusal, status, code) in all_refusals() {
             let error = ApiError::Refused(refusal.clone());
             let kind = error.kind();
             assert_eq!(
@@ -736,18 +738,18 @@ mod tests {
     }
 
     #[test]
-    fn a_detail_is_cut_between_two_characters() {
+    fn detail_is_truncated_at_a_character_boundary() {
         let fits = "é".repeat(DETAIL_CHARS_MAX);
 
-        assert_eq!(shortened(fits.clone()), fits);
-        assert_eq!(shortened(format!("{fits}e")), format!("{fits}…"));
+        assert_eq!(truncate_detail(fits.clone()), fits);
+        assert_eq!(truncate_detail(format!("{fits}e")), format!("{fits}…"));
     }
 
     #[test]
-    fn a_client_error_never_happened_and_a_server_error_says_whether_it_did() {
-        let errors = not_from_the_table()
+    fn outcome_is_unknown_exactly_for_status_504() {
+        let errors = other_errors()
             .map(|(error, ..)| error)
-            .chain(from_the_table().map(|(refusal, ..)| ApiError::Refused(refusal)));
+            .chain(all_refusals().map(|(refusal, ..)| ApiError::Refused(refusal)));
         for error in errors {
             let kind = error.kind();
             let unknown = kind.code.outcome() == ProblemOutcome::Unknown;
@@ -760,7 +762,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_in_a_list_is_of_its_own_kind_and_names_its_position() {
+    fn list_error_keeps_its_code_and_reports_its_position() {
         let error = ApiError::Refused(Refusal::Retired).at(Some(3));
 
         let kind = error.kind();

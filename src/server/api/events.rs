@@ -25,16 +25,16 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What streams are made of.
 #[derive(Debug)]
-pub(super) struct Streams {
+pub(super) struct EventStreams {
     events: Events,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
-impl Streams {
+impl EventStreams {
     pub(super) fn new(events: Events) -> Self {
         Self {
             events,
-            places: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
+            permits: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
         }
     }
 
@@ -43,15 +43,15 @@ impl Streams {
         &self,
         after: Option<&str>,
     ) -> Result<impl Stream<Item = Result<Event, axum::Error>> + use<>, ApiError> {
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_full| ApiError::StreamsFull {
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let permit = permit.map_err(|_full| ApiError::StreamsFull {
             max: EVENT_STREAMS_MAX,
             what: "streams of events",
         })?;
-        let reader = (self.events.after(after), place);
-        let events = futures::stream::unfold(reader, async |(mut reader, place)| {
+        let reader = (self.events.subscribe_after(after), permit);
+        let events = futures::stream::unfold(reader, async |(mut reader, permit)| {
             let (id, event) = reader.next().await?;
-            Some((Event::default().id(id).json_data(event), (reader, place)))
+            Some((Event::default().id(id).json_data(event), (reader, permit)))
         });
         Ok(events.take_until(sleep(EVENT_STREAM_TIME_MAX)))
     }
@@ -74,8 +74,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_sends_64_streams_of_events_and_refuses_another() {
-        let streams = Streams::new(Events::default());
+    async fn event_stream_beyond_the_limit_is_rejected() {
+        let streams = EventStreams::new(Events::default());
         let mut open: Vec<_> = (0..EVENT_STREAMS_MAX)
             .map(|_| streams.open(None).ok().unwrap())
             .collect();
@@ -91,8 +91,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_of_events_ends_after_a_minute() {
-        let streams = Streams::new(Events::default());
+    async fn event_stream_closes_after_a_minute() {
+        let streams = EventStreams::new(Events::default());
         let events = streams.open(None).ok().unwrap();
         let mut events = std::pin::pin!(events);
 

@@ -20,7 +20,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
 use super::access::Caller;
-use super::audited::Heard;
+use super::audited::AuditedBody;
 use super::error::ApiError;
 use super::keys::KeyText;
 use super::{Api, Service, json};
@@ -44,7 +44,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        let name = if let Some(name) = leased_from(parts.uri.path()) {
+        let name = if let Some(name) = lease_path_sequence(parts.uri.path()) {
             name
         } else if let Ok(Path(text)) = Path::<String>::from_request_parts(parts, state).await {
             text.parse().map_err(ApiError::InvalidName)?
@@ -59,7 +59,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
 }
 
 /// The sequence, where this is the path of its leases with nothing in it to decode or to refuse.
-pub(super) fn leased_from(path: &str) -> Option<SequenceName> {
+pub(super) fn lease_path_sequence(path: &str) -> Option<SequenceName> {
     let name = path.strip_prefix("/v1/sequences/")?;
     name.strip_suffix("/leases")?.parse().ok()
 }
@@ -74,7 +74,7 @@ impl<S: Send + Sync, Q: DeserializeOwned> FromRequestParts<S> for Options<Q> {
         match Query::try_from_uri(&parts.uri) {
             Ok(Query(options)) => Ok(Self(options)),
             Err(rejection) => Err(ApiError::InvalidQuery {
-                reason: deepest(&rejection),
+                reason: root_cause(&rejection),
             }),
         }
     }
@@ -87,7 +87,7 @@ pub(super) trait WriteOptions {
 }
 
 /// A request that changes something, read whole. Every handler of one begins with it.
-pub(super) struct Write<Q, B> {
+pub(super) struct WriteRequest<Q, B> {
     pub(super) service: Arc<Service>,
     pub(super) deadline: Instant,
     pub(super) options: Q,
@@ -100,19 +100,19 @@ pub(super) struct Write<Q, B> {
 
 /// By when a request is answered, and by which token it is allowed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct By {
+pub(super) struct RequestContext {
     pub(super) deadline: Instant,
     pub(super) token: Option<TokenId>,
 }
 
-impl From<Instant> for By {
+impl From<Instant> for RequestContext {
     fn from(deadline: Instant) -> Self {
         let token = None;
         Self { deadline, token }
     }
 }
 
-impl<Q, B> FromRequest<Api> for Write<Q, B>
+impl<Q, B> FromRequest<Api> for WriteRequest<Q, B>
 where
     Q: DeserializeOwned + WriteOptions + Send,
     B: DeserializeOwned + Default,
@@ -126,13 +126,13 @@ where
         let service = api.service()?;
         let caller = parts.extensions.remove::<Caller>();
         if let Some(caller) = &caller {
-            Box::pin(api.check_change(caller, &service, deadline)).await?;
+            Box::pin(api.confirm_admin_token(caller, &service, deadline)).await?;
         }
-        let key = KeyText::of(&parts.headers, caller.as_ref().map(Caller::name))?;
+        let key = KeyText::from_headers(&parts.headers, caller.as_ref().map(Caller::name))?;
         let bytes = read(&parts.headers, body).await?;
-        let body = understood(&parts.headers, &bytes)?;
-        if let Some(heard) = parts.extensions.remove::<Heard>() {
-            heard.keep(bytes);
+        let body = parse_body(&parts.headers, &bytes)?;
+        if let Some(audited_body) = parts.extensions.remove::<AuditedBody>() {
+            audited_body.set(bytes);
         }
         Ok(Self {
             service,
@@ -146,17 +146,17 @@ where
     }
 }
 
-impl<Q, B> Write<Q, B> {
+impl<Q, B> WriteRequest<Q, B> {
     /// What its commands are sent with.
-    pub(super) fn by(&self) -> By {
-        By {
+    pub(super) fn context(&self) -> RequestContext {
+        RequestContext {
             deadline: self.deadline,
             token: self.caller.as_ref().and_then(Caller::token),
         }
     }
 
     /// To ignore a key would promise an answer that is not kept (I4).
-    pub(super) fn refuse_key(&self) -> Result<(), ApiError> {
+    pub(super) fn reject_idempotency_key(&self) -> Result<(), ApiError> {
         match self.key {
             Some(_) => Err(ApiError::NoKey),
             None => Ok(()),
@@ -234,21 +234,21 @@ impl TryFrom<String> for Consistency {
 }
 
 /// The JSON body, or the default where there is none.
-fn understood<T: DeserializeOwned + Default>(
+fn parse_body<T: DeserializeOwned + Default>(
     headers: &HeaderMap,
     bytes: &[u8],
 ) -> Result<T, ApiError> {
     if bytes.is_empty() {
         return Ok(T::default());
     }
-    refuse_other_media(headers)?;
+    check_media_type(headers)?;
     json::parse(bytes)
 }
 
 /// Refuses a body that says of itself that it is not JSON. What common clients say of a body they know nothing about
 /// is let through: the parser decides.
-fn refuse_other_media(headers: &HeaderMap) -> Result<(), ApiError> {
-    let refuse = |value: &HeaderValue, what| {
+fn check_media_type(headers: &HeaderMap) -> Result<(), ApiError> {
+    let reject = |value: &HeaderValue, what| {
         let text = String::from_utf8_lossy(value.as_bytes());
         Err(ApiError::UnsupportedMediaType {
             reason: format!("its {what} is {text:?}"),
@@ -256,11 +256,11 @@ fn refuse_other_media(headers: &HeaderMap) -> Result<(), ApiError> {
     };
     let mut types = headers.get_all(CONTENT_TYPE).iter();
     if let Some(other) = types.find(|value| !may_be_json(value)) {
-        return refuse(other, "content type");
+        return reject(other, "content type");
     }
     let mut encodings = headers.get_all(CONTENT_ENCODING).iter();
     match encodings.find(|value| !value.as_bytes().eq_ignore_ascii_case(b"identity")) {
-        Some(other) => refuse(other, "content encoding"),
+        Some(other) => reject(other, "content encoding"),
         None => Ok(()),
     }
 }
@@ -280,18 +280,18 @@ fn may_be_json(content_type: &HeaderValue) -> bool {
 }
 
 async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
-    let announced = headers
+    let declared = headers
         .get(CONTENT_LENGTH)
         .and_then(|value| value.to_str().ok()?.parse().ok());
-    if announced.is_some_and(|length: usize| BODY_BYTES_MAX < length) {
+    if declared.is_some_and(|length: usize| BODY_BYTES_MAX < length) {
         return Err(ApiError::BodyTooLarge {
             limit: BODY_BYTES_MAX,
         });
     }
-    match all_of(body).await {
+    match collect_body(body).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(error)) => {
-            let reason = deepest(&error);
+            let reason = root_cause(&error);
             if reason == "length limit exceeded" {
                 return Err(ApiError::BodyTooLarge {
                     limit: BODY_BYTES_MAX,
@@ -306,7 +306,7 @@ async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
 }
 
 /// The body's bytes. A timer is set where they have not come with the head.
-async fn all_of(body: Body) -> Result<Result<Bytes, axum::Error>, Elapsed> {
+async fn collect_body(body: Body) -> Result<Result<Bytes, axum::Error>, Elapsed> {
     let mut reading = pin!(axum::body::to_bytes(body, BODY_BYTES_MAX));
     let first = poll_fn(|context| {
         let first = reading.as_mut().poll(context);
@@ -330,7 +330,7 @@ pub(super) fn wants_text(headers: &HeaderMap) -> bool {
 }
 
 /// The innermost cause: what serde says, without the layers' words around it.
-fn deepest(error: &dyn Error) -> String {
+fn root_cause(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(next) = cause.source() {
         cause = next;
@@ -343,8 +343,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_does_not_come_is_waited_for_ten_seconds() {
-        let begun = Instant::now();
+    async fn missing_body_times_out_after_ten_seconds() {
+        let started = Instant::now();
         let never = futures::stream::pending::<Result<Bytes, std::io::Error>>();
 
         let read = read(&HeaderMap::new(), Body::from_stream(never)).await;
@@ -354,11 +354,11 @@ mod tests {
             error.to_string(),
             "the body is not understood: the body did not arrive within 10 s"
         );
-        assert_eq!(begun.elapsed(), BODY_TIMEOUT);
+        assert_eq!(started.elapsed(), BODY_TIMEOUT);
     }
 
     #[test]
-    fn a_consistency_is_one_of_two_words() {
+    fn consistency_is_linearizable_or_local() {
         let parse = |text: &str| Consistency::try_from(text.to_owned());
 
         assert_eq!(parse("local"), Ok(Consistency::Local));
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_may_say_that_it_is_json_or_what_clients_say_by_themselves() {
+    fn json_and_client_default_content_types_are_accepted() {
         for (text, accepted) in [
             ("application/json", true),
             ("Application/JSON; charset=utf-8", true),
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_is_digits_and_a_unit_within_bounds() {
+    fn timeout_requires_a_unit_and_is_range_checked() {
         for (text, millis) in [("10ms", 10), ("500ms", 500), ("5s", 5_000), ("60s", 60_000)] {
             let timeout = Timeout::try_from(text.to_owned()).unwrap();
 

@@ -20,10 +20,10 @@ use futures::future::{BoxFuture, Either};
 use tower_service::Service;
 
 use super::Api;
-use super::audited::Question;
-use super::error::{ApiError, Told};
+use super::audited::AuditedRequest;
+use super::error::{ApiError, ProblemExtension};
 use super::routes::is_lease;
-use super::told::{RequestId, ToLog};
+use super::told::{PendingGrantRecord, RequestId};
 use crate::browsers::{BrowserPolicy, CrossSite};
 use crate::server::audit::Audit;
 use crate::server::trace::Span;
@@ -35,7 +35,7 @@ const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
 
 /// The routes with what stands around them.
 #[derive(Debug, Clone)]
-pub(crate) struct Front {
+pub(crate) struct Middleware {
     api: Api,
     routes: Router,
     audit: Audit,
@@ -44,7 +44,7 @@ pub(crate) struct Front {
     client: Option<SocketAddr>,
 }
 
-impl Front {
+impl Middleware {
     /// These routes with what stands around the API's.
     pub(super) fn new(api: Api, routes: Router) -> Self {
         Self {
@@ -57,7 +57,7 @@ impl Front {
     }
 
     /// The same, which tells this log who administers and who is refused.
-    pub(crate) fn telling(self, audit: Audit) -> Self {
+    pub(crate) fn with_audit(self, audit: Audit) -> Self {
         Self { audit, ..self }
     }
 
@@ -79,13 +79,13 @@ impl Front {
     }
 
     /// The same for one connection.
-    pub(super) fn of_client(self, client: SocketAddr) -> Self {
+    pub(super) fn for_client(self, client: SocketAddr) -> Self {
         let client = Some(client);
         Self { client, ..self }
     }
 }
 
-impl<B> Service<Request<B>> for Front
+impl<B> Service<Request<B>> for Middleware
 where
     B: HttpBody<Data = Bytes> + Send + 'static,
     B::Error: Into<axum::BoxError>,
@@ -101,79 +101,85 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let api = self.api.clone();
-        let bodies = &api.shared.bodies;
-        let admitted = one_host(&request).and_then(|()| bodies.admit(request.body()));
-        let id = RequestId::of(request.headers());
-        let room = match admitted {
-            Ok(room) => room,
-            Err(refusal) => {
-                return Box::pin(async move { Ok(api.signed(refusal.into_response(), id)) });
+        let budget = &api.shared.body_budget;
+        let admitted =
+            check_single_host(&request).and_then(|()| budget.reserve_request(request.body()));
+        let id = RequestId::from_headers(request.headers());
+        let body_permit = match admitted {
+            Ok(body_permit) => body_permit,
+            Err(error) => {
+                return Box::pin(async move { Ok(api.finish_response(error.into_response(), id)) });
             }
         };
-        let reads = request.method() == Method::GET;
-        let audit = self.audit.is_kept().then(|| self.audit.clone());
-        let told = audit.map(|audit| (audit, Question::new(&mut request, self.client)));
+        let is_read = request.method() == Method::GET;
+        let audit = self.audit.is_enabled().then(|| self.audit.clone());
+        let record = audit.map(|audit| (audit, AuditedRequest::new(&mut request, self.client)));
         let client = self.client;
-        let recorded = recorded(&request);
+        let sampled_span = sampled_span(&request);
         let request = request.map(Body::new);
-        let answer = if let Err(rejected) = self.check_browser(&request) {
+        let response = if let Err(rejected) = self.check_browser(&request) {
             Either::Right(ready(ApiError::from(rejected).into_response()).boxed())
         } else if is_lease(&request) {
             Either::Left(api.clone().lease(request))
         } else {
-            Either::Right(self.routes.call(request).map(|Ok(answer)| answer).boxed())
+            Either::Right(
+                self.routes
+                    .call(request)
+                    .map(|Ok(response)| response)
+                    .boxed(),
+            )
         };
-        let answer = match recorded {
-            None => Either::Left(answer),
-            Some((span, asked)) => Either::Right(Box::pin(async move {
-                let status = |answer: &Response| answer.status().as_u16();
-                span.serve(&asked, answer, status).await
+        let response = match sampled_span {
+            None => Either::Left(response),
+            Some((span, request_line)) => Either::Right(Box::pin(async move {
+                let status = |response: &Response| response.status().as_u16();
+                span.serve(&request_line, response, status).await
             })),
         };
-        Box::pin(answer.map(move |mut answer| {
-            drop(room);
-            if let Some(to_log) = answer.extensions_mut().remove::<ToLog>() {
-                to_log.write(client, id.as_ref());
+        Box::pin(response.map(move |mut response| {
+            drop(body_permit);
+            if let Some(grant_record) = response.extensions_mut().remove::<PendingGrantRecord>() {
+                grant_record.write(client, id.as_ref());
             }
-            if let Some((audit, question)) = told {
-                question.answered(&answer, &audit);
+            if let Some((audit, audited)) = record {
+                audited.record(&response, &audit);
             }
-            let answer = if reads {
-                api.shared.bodies.hold(answer)
+            let response = if is_read {
+                api.shared.body_budget.reserve_response(response)
             } else {
-                answer
+                response
             };
-            Ok(api.signed(answer, id))
+            Ok(api.finish_response(response, id))
         }))
     }
 }
 
 impl Api {
     /// The answer with this node's id, once it has one, and with what the client calls the request. What it refuses is counted.
-    fn signed(&self, mut answer: Response, request_id: Option<RequestId>) -> Response {
-        if let Some(told) = answer.extensions_mut().remove::<Told>() {
-            self.shared.metrics.leases.refused(told.code.name());
-            let named = request_id.as_ref().map(RequestId::text);
-            told.log(named.as_deref());
-            if let Some(id) = named {
-                *answer.body_mut() = told.body_for(id);
+    fn finish_response(&self, mut response: Response, request_id: Option<RequestId>) -> Response {
+        if let Some(record) = response.extensions_mut().remove::<ProblemExtension>() {
+            self.shared.metrics.leases.refused(record.code.name());
+            let client_request_id = request_id.as_ref().map(RequestId::text);
+            record.log(client_request_id.as_deref());
+            if let Some(id) = client_request_id {
+                *response.body_mut() = record.body_for(id);
                 // It was that of the other.
-                answer.headers_mut().remove(CONTENT_LENGTH);
+                response.headers_mut().remove(CONTENT_LENGTH);
             }
         }
         if let Some(id) = request_id {
-            id.mark(&mut answer);
+            id.echo(&mut response);
         }
         if let Some(id) = self.shared.node.get() {
             let id = self.shared.node_text.get_or_init(|| id.get().into());
-            answer.headers_mut().insert(NODE_HEADER, id.clone());
+            response.headers_mut().insert(NODE_HEADER, id.clone());
         }
-        answer
+        response
     }
 }
 
 /// The span that called, where it is recorded, and what it asks for.
-fn recorded<B>(request: &Request<B>) -> Option<(Span, String)> {
+fn sampled_span<B>(request: &Request<B>) -> Option<(Span, String)> {
     let span = request.headers().get(TRACE_HEADER)?;
     let span = span.to_str().ok()?.parse().ok()?;
     Some((
@@ -183,7 +189,7 @@ fn recorded<B>(request: &Request<B>) -> Option<(Span, String)> {
 }
 
 /// Refuses a request that two readers could take for two hosts' (RFC 9112 §3.2).
-fn one_host<B>(request: &Request<B>) -> Result<(), ApiError> {
+fn check_single_host<B>(request: &Request<B>) -> Result<(), ApiError> {
     let count = request.headers().get_all(HOST).iter().count();
     if request.version() == Version::HTTP_11 && count != 1 {
         return Err(ApiError::Hosts { count });
@@ -197,50 +203,50 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
-    use crate::server::api::Access;
-    use crate::server::api::bodies::{ANSWERS_BYTES_MAX, SMALL_ANSWER_BYTES_MAX};
+    use crate::server::api::Authenticator;
+    use crate::server::api::bodies::{RESPONSES_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
     use crate::server::events::Events;
     use crate::server::metrics::Metrics;
 
     const PAGE: usize = 512 * 1024;
 
-    fn front() -> Front {
+    fn middleware() -> Middleware {
         let page = || async { vec![b'x'; PAGE] };
-        let small = || async { vec![b'x'; SMALL_ANSWER_BYTES_MAX] };
+        let small = || async { vec![b'x'; SMALL_RESPONSE_BYTES_MAX] };
         let routes = Router::new()
             .route("/", get(page).post(page))
             .route("/small", get(small));
         let (_node, service) = watch::channel(None);
-        Front::new(
+        Middleware::new(
             Api::new(
                 Arc::default(),
                 service,
                 Metrics::default(),
-                Access::default(),
+                Authenticator::default(),
                 Events::default(),
             ),
             routes,
         )
     }
 
-    async fn ask(front: &mut Front, method: Method, path: &str) -> Response {
+    async fn send(middleware: &mut Middleware, method: Method, path: &str) -> Response {
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(HOST, "h");
         let request = request.body(Body::empty()).unwrap();
-        front.call(request).await.unwrap()
+        middleware.call(request).await.unwrap()
     }
 
     #[tokio::test]
-    async fn large_answers_beyond_their_budget_are_refused_until_others_are_sent() {
-        let mut front = front();
+    async fn large_responses_are_rejected_while_the_budget_is_exhausted() {
+        let mut middleware = middleware();
         let mut unsent = Vec::new();
-        for _ in 0..ANSWERS_BYTES_MAX / PAGE {
-            unsent.push(ask(&mut front, Method::GET, "/").await);
+        for _ in 0..RESPONSES_BYTES_MAX / PAGE {
+            unsent.push(send(&mut middleware, Method::GET, "/").await);
         }
 
-        let refused = ask(&mut front, Method::GET, "/").await;
+        let refused = send(&mut middleware, Method::GET, "/").await;
 
         assert_eq!(refused.status(), 503);
         let text = axum::body::to_bytes(refused.into_body(), 4096).await;
@@ -248,13 +254,16 @@ mod tests {
         let expected = "large answers of 33554432 bytes are on their way from this node already";
         assert!(text.contains(expected), "{text}");
         // Those to changes are never refused, small ones are not counted.
-        assert_eq!(ask(&mut front, Method::POST, "/").await.status(), 200);
-        assert_eq!(ask(&mut front, Method::GET, "/small").await.status(), 200);
+        assert_eq!(send(&mut middleware, Method::POST, "/").await.status(), 200);
+        assert_eq!(
+            send(&mut middleware, Method::GET, "/small").await.status(),
+            200
+        );
 
         let sent = unsent.pop().unwrap();
         assert_eq!(sent.body().size_hint().exact(), Some(PAGE as u64));
         let body = axum::body::to_bytes(sent.into_body(), PAGE).await.unwrap();
         assert_eq!(body.len(), PAGE);
-        assert_eq!(ask(&mut front, Method::GET, "/").await.status(), 200);
+        assert_eq!(send(&mut middleware, Method::GET, "/").await.status(), 200);
     }
 }

@@ -17,20 +17,20 @@ use crate::wire::{
 
 /// Bodies of requests, of every kind.
 pub fn bodies(bytes: &[u8]) {
-    stays::<CreateBody>(bytes);
-    stays::<AlterBody>(bytes);
+    assert_round_trip::<CreateBody>(bytes);
+    assert_round_trip::<AlterBody>(bytes);
     drop(parse::<Object<WithColumn<CreateBody>>>(bytes));
-    stays::<LeaseBody>(bytes);
-    stays::<AdvanceBody>(bytes);
-    stays::<TransferBody>(bytes);
-    stays::<AdmitBody>(bytes);
-    stays::<ReplaceBody>(bytes);
-    stay::<LeasePartBody>(bytes);
-    stay::<ImportBody>(bytes);
+    assert_round_trip::<LeaseBody>(bytes);
+    assert_round_trip::<AdvanceBody>(bytes);
+    assert_round_trip::<TransferBody>(bytes);
+    assert_round_trip::<AdmitBody>(bytes);
+    assert_round_trip::<ReplaceBody>(bytes);
+    assert_list_round_trip::<LeasePartBody>(bytes);
+    assert_list_round_trip::<ImportBody>(bytes);
 }
 
 /// An object that is understood is written so that the same is understood.
-fn stays<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
+fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     let Ok(Object(body)) = parse::<Object<T>>(bytes) else {
         return;
     };
@@ -42,12 +42,12 @@ fn stays<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
 }
 
 /// So is a list.
-fn stay<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
+fn assert_list_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     let Ok(List(bodies)) = parse::<List<Object<T>>>(bytes) else {
         return;
     };
     for Object(body) in bodies {
         let written = serde_json::to_vec(&body).unwrap_or_default();
-        stays::<T>(&written);
+        assert_round_trip::<T>(&written);
     }
 }

@@ -14,12 +14,12 @@ use crate::sequence::{Sequence, SequenceName, Table};
 use crate::server::consensus::Consensus;
 use crate::server::events::{Event, Events};
 use crate::server::host;
-use crate::server::store::{Pace, Speeds};
+use crate::server::store::{RateTracker, Rates};
 
 /// So many of the fullest sequences have a metric of their own, and as many of the busiest. The rest is told as one.
-const TOLD_MAX: usize = 25;
+const REPORTED_MAX: usize = 25;
 /// A look at all sequences is good for so many times as long as it took: one processor in fifty looks at them at most.
-const REST_FACTOR: u32 = 50;
+const SCAN_CACHE_FACTOR: u32 = 50;
 /// How often a leader looks whether it has to warn.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// At these parts of all values, in hundredths, a leader warns.
@@ -44,28 +44,28 @@ pub(super) struct Headroom {
 }
 
 impl Headroom {
-    pub(super) fn of(name: &SequenceName, sequence: &Sequence, speeds: Option<&Speeds>) -> Self {
-        Self::rising(sequence, speeds.map(|speeds| speeds.of(name, sequence)))
+    pub(super) fn of(name: &SequenceName, sequence: &Sequence, rates: Option<&Rates>) -> Self {
+        Self::with_rate(sequence, rates.map(|rates| rates.rate(name, sequence)))
     }
 
     /// Of one whose mark rises by so much a second.
-    pub(super) fn rising(sequence: &Sequence, speed: Option<f64>) -> Self {
+    pub(super) fn with_rate(sequence: &Sequence, rate: Option<f64>) -> Self {
         let settings = &sequence.settings;
         let remaining = settings.remaining_above(sequence.high);
         let increment = float(settings.increment().get().into());
-        let ids_per_second = speed.map(|speed| speed / increment);
-        let moving = ids_per_second.filter(|speed| 0.0 < *speed);
+        let ids_per_second = rate.map(|rate| rate / increment);
+        let moving = ids_per_second.filter(|rate| 0.0 < *rate);
         Self {
             high: sequence.high,
             remaining,
             used_ratio: used_ratio(remaining, settings.remaining_above(None)),
             ids_per_second,
-            exhausted_in_seconds: moving.map(|speed| whole(float(remaining) / speed)),
+            exhausted_in_seconds: moving.map(|rate| whole(float(remaining) / rate)),
         }
     }
 
     /// Whether somebody should look after it.
-    pub(super) fn is_near_end(&self) -> bool {
+    pub(super) fn is_near_exhaustion(&self) -> bool {
         let soon = self.exhausted_in_seconds;
         NEAR_END_RATIO <= self.used_ratio || soon.is_some_and(|soon| soon < NEAR_END_SECONDS)
     }
@@ -81,7 +81,7 @@ impl Headroom {
 #[derive(Debug, Default)]
 pub(super) struct Overview {
     /// The fullest and the busiest, by name.
-    pub(super) told: BTreeMap<SequenceName, Headroom>,
+    pub(super) reported: BTreeMap<SequenceName, Headroom>,
     /// How many others there are.
     pub(super) others: usize,
     /// Values that these gave a second.
@@ -89,30 +89,32 @@ pub(super) struct Overview {
 }
 
 impl Overview {
-    fn of(table: &Table, speeds: Option<&Speeds>) -> Self {
+    fn of(table: &Table, rates: Option<&Rates>) -> Self {
         let (mut fullest, mut busiest) = (Top::default(), Top::default());
         let (mut count, mut ids_per_second) = (0, 0.0);
-        let mut in_order = speeds.map(Speeds::in_order);
+        let mut in_order = rates.map(Rates::in_order);
         for (name, sequence) in table.iter().filter(|(_, sequence)| !sequence.retired) {
-            let rise = in_order.as_mut().map(|speed| speed(name, &sequence));
-            let headroom = Headroom::rising(&sequence, rise);
-            let speed = headroom.ids_per_second.unwrap_or(0.0);
+            let rise = in_order.as_mut().map(|rate| rate(name, &sequence));
+            let headroom = Headroom::with_rate(&sequence, rise);
+            let rate = headroom.ids_per_second.unwrap_or(0.0);
             count += 1;
-            ids_per_second += speed;
+            ids_per_second += rate;
             fullest.add(whole(headroom.used_ratio * 1e15), name);
-            busiest.add(whole(speed * 1e3), name);
+            busiest.add(whole(rate * 1e3), name);
         }
         let names = fullest.names().chain(busiest.names());
-        let told = names.filter_map(|name| {
-            let headroom = Headroom::of(&name, &table.get(&name)?, speeds);
+        let reported = names.filter_map(|name| {
+            let headroom = Headroom::of(&name, &table.get(&name)?, rates);
             Some((name, headroom))
         });
-        let told: BTreeMap<_, _> = told.collect();
-        let told_speeds = told.values().filter_map(|headroom| headroom.ids_per_second);
+        let reported: BTreeMap<_, _> = reported.collect();
+        let reported_rates = reported
+            .values()
+            .filter_map(|headroom| headroom.ids_per_second);
         Self {
-            others: count - told.len(),
-            others_ids_per_second: (ids_per_second - told_speeds.sum::<f64>()).max(0.0),
-            told,
+            others: count - reported.len(),
+            others_ids_per_second: (ids_per_second - reported_rates.sum::<f64>()).max(0.0),
+            reported,
         }
     }
 }
@@ -122,12 +124,12 @@ impl Overview {
 struct Top(BinaryHeap<Reverse<(u64, SequenceName)>>);
 
 impl Top {
-    fn add(&mut self, figure: u64, name: &SequenceName) {
+    fn add(&mut self, score: u64, name: &SequenceName) {
         let least = self.0.peek().map(|Reverse((least, _))| *least);
-        if self.0.len() < TOLD_MAX || least < Some(figure) {
-            self.0.push(Reverse((figure, name.clone())));
+        if self.0.len() < REPORTED_MAX || least < Some(score) {
+            self.0.push(Reverse((score, name.clone())));
         }
-        if TOLD_MAX < self.0.len() {
+        if REPORTED_MAX < self.0.len() {
             self.0.pop();
         }
     }
@@ -139,31 +141,31 @@ impl Top {
 
 /// Looks at all sequences for whoever asks. Clones share what they saw.
 #[derive(Debug, Clone)]
-pub(crate) struct Lookout {
+pub(crate) struct HeadroomMonitor {
     consensus: Consensus,
-    pace: Pace,
-    last: Arc<Mutex<Option<Seen>>>,
+    rate_tracker: RateTracker,
+    last: Arc<Mutex<Option<CachedOverview>>>,
 }
 
 #[derive(Debug, Clone)]
-struct Seen {
+struct CachedOverview {
     overview: Arc<Overview>,
     until: Instant,
 }
 
-impl Lookout {
+impl HeadroomMonitor {
     /// Over the sequences of this node's table.
-    pub(crate) fn new(consensus: Consensus, pace: Pace) -> Self {
+    pub(crate) fn new(consensus: Consensus, rate_tracker: RateTracker) -> Self {
         Self {
             consensus,
-            pace,
+            rate_tracker,
             last: Arc::default(),
         }
     }
 
     /// How fast marks rise.
-    pub(super) fn speeds(&self) -> Option<Speeds> {
-        self.pace.speeds()
+    pub(super) fn rates(&self) -> Option<Rates> {
+        self.rate_tracker.rates()
     }
 
     /// All sequences as they are now, or as they were a moment ago where it takes long to look.
@@ -176,62 +178,62 @@ impl Lookout {
         if let Some(last) = last.filter(|last| Instant::now() < last.until) {
             return last.overview;
         }
-        let (table, speeds) = (self.consensus.tables().table(), self.speeds());
-        let begun = Instant::now();
-        let overview = host::blocking(move || Overview::of(&table, speeds.as_ref())).await;
+        let (table, rates) = (self.consensus.tables().table(), self.rates());
+        let started = Instant::now();
+        let overview = host::blocking(move || Overview::of(&table, rates.as_ref())).await;
         // The only error is the process's end.
         let overview = Arc::new(overview.unwrap_or_default());
-        let seen = Seen {
+        let cached = CachedOverview {
             overview: Arc::clone(&overview),
-            until: Instant::now() + begun.elapsed() * REST_FACTOR,
+            until: Instant::now() + started.elapsed() * SCAN_CACHE_FACTOR,
         };
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(seen);
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(cached);
         overview
     }
 
     /// Warns of sequences that come near their end, and of those that suddenly rise fast, for as long as the node runs. Of
     /// the nodes only the leader does.
-    pub(crate) async fn warn(self, events: Events) {
+    pub(crate) async fn run_warnings(self, events: Events) {
         let mut warned = BTreeMap::new();
-        let mut burning = Vec::new();
+        let mut spikes = Vec::new();
         loop {
             sleep(WARN_INTERVAL).await;
             if self.consensus.leadership().is_none() {
                 continue;
             }
             let overview = self.overview().await;
-            warned = warn_of_ends(&overview, &warned, &events);
-            burning = self.warn_of_burning(&burning, &events);
+            warned = warn_of_exhaustion(&overview, &warned, &events);
+            spikes = self.warn_of_spikes(&spikes, &events);
         }
     }
 
-    fn warn_of_burning(&self, known: &[SequenceName], events: &Events) -> Vec<SequenceName> {
-        let burning = self.pace.burning();
-        for one in burning.iter().filter(|one| !known.contains(&one.sequence)) {
+    fn warn_of_spikes(&self, warned: &[SequenceName], events: &Events) -> Vec<SequenceName> {
+        let spikes = self.rate_tracker.spikes();
+        for one in spikes.iter().filter(|one| !warned.contains(&one.sequence)) {
             tracing::warn!(
                 sequence = %one.sequence,
                 ids_per_second = whole(one.now),
                 mean_of_a_day = one.mean,
                 "a sequence is used up more than ten times as fast as it was over the last day: look for a client that leases without need"
             );
-            events.tell(Event::BurnRate {
+            events.publish(Event::BurnRate {
                 sequence: one.sequence.clone(),
                 ids_per_second: whole(one.now),
             });
         }
-        burning.iter().map(|one| one.sequence.clone()).collect()
+        spikes.iter().map(|one| one.sequence.clone()).collect()
     }
 }
 
 /// Says what was not said yet, and returns what is said by now.
-fn warn_of_ends(
+fn warn_of_exhaustion(
     overview: &Overview,
-    known: &BTreeMap<SequenceName, u8>,
+    warned: &BTreeMap<SequenceName, u8>,
     events: &Events,
 ) -> BTreeMap<SequenceName, u8> {
-    let due = overview.told.iter().filter_map(|(name, headroom)| {
+    let due = overview.reported.iter().filter_map(|(name, headroom)| {
         let at = headroom.warning()?;
-        if known.get(name) < Some(&at) {
+        if warned.get(name) < Some(&at) {
             tracing::warn!(
                 sequence = %name,
                 used_percent = at,
@@ -239,7 +241,7 @@ fn warn_of_ends(
                 exhausted_in_seconds = headroom.exhausted_in_seconds,
                 "a sequence comes near its end: raise its max_value, or create another one"
             );
-            events.tell(Event::NearExhaustion {
+            events.publish(Event::NearExhaustion {
                 sequence: name.clone(),
                 used_percent: at,
                 exhausted_in_seconds: headroom.exhausted_in_seconds,
@@ -293,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fullest_have_a_metric_of_their_own_and_the_others_are_one() {
+    fn overview_reports_the_fullest_sequences_and_counts_the_rest() {
         let mut table = Table::default();
         for high in 1..=100 {
             table.restore(format!("s{high}").parse().unwrap(), used(high));
@@ -306,26 +308,29 @@ mod tests {
 
         let overview = Overview::of(&table, None);
 
-        let told = overview.told.values().filter_map(|headroom| headroom.high);
-        let told: BTreeSet<u64> = told.collect();
-        let fullest = 101 - u64::try_from(TOLD_MAX).unwrap()..=100;
-        assert!(fullest.into_iter().all(|high| told.contains(&high)));
-        assert!(overview.told.len() <= 2 * TOLD_MAX);
-        assert_eq!(overview.told.len() + overview.others, 100);
+        let reported = overview
+            .reported
+            .values()
+            .filter_map(|headroom| headroom.high);
+        let reported: BTreeSet<u64> = reported.collect();
+        let fullest = 101 - u64::try_from(REPORTED_MAX).unwrap()..=100;
+        assert!(fullest.into_iter().all(|high| reported.contains(&high)));
+        assert!(overview.reported.len() <= 2 * REPORTED_MAX);
+        assert_eq!(overview.reported.len() + overview.others, 100);
     }
 
     #[test]
-    fn each_warning_is_given_once() {
+    fn highest_reached_warning_threshold_is_remembered() {
         let name: SequenceName = "s".parse().unwrap();
         let overview = |high| Overview {
-            told: [(name.clone(), Headroom::of(&name, &used(high), None))].into(),
+            reported: [(name.clone(), Headroom::of(&name, &used(high), None))].into(),
             ..Overview::default()
         };
 
-        let mut warned = warn_of_ends(&overview(79), &BTreeMap::new(), &Events::default());
+        let mut warned = warn_of_exhaustion(&overview(79), &BTreeMap::new(), &Events::default());
         assert_eq!(warned, BTreeMap::new());
         for (high, at) in [(80, 80), (89, 80), (90, 90), (95, 95), (100, 95)] {
-            warned = warn_of_ends(&overview(high), &warned, &Events::default());
+            warned = warn_of_exhaustion(&overview(high), &warned, &Events::default());
             assert_eq!(warned, BTreeMap::from([(name.clone(), at)]), "{high}");
         }
     }

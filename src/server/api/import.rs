@@ -4,30 +4,30 @@ use axum::http::StatusCode;
 use axum::response::Response;
 
 use super::error::ApiError;
-use super::extract::Write;
+use super::extract::WriteRequest;
 use super::json::{List, Object};
-use super::leases::mismatched;
+use super::leases::unexpected_outcome;
 use super::sequences::{ANY_VALUE, ChangeOptions, bounded, settings};
-use crate::sequence::{Command, ImportPart, ImportParts, Imported, NamedSettings, Outcome};
+use crate::sequence::{Command, ImportOutcome, ImportPart, ImportParts, NamedSettings, Outcome};
 use crate::wire::{ImportBody, ImportResult, ImportedBody, ImportsBody, Number};
 
 pub(super) async fn import(
-    mut write: Write<ChangeOptions, List<Object<ImportBody>>>,
+    mut write: WriteRequest<ChangeOptions, List<Object<ImportBody>>>,
 ) -> Result<Response, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     let parts = parts(std::mem::take(&mut write.body))?;
     let names: Vec<String> = parts.iter().map(|part| part.sequence.to_string()).collect();
     let Outcome::Imported { parts } = write.outcome(Command::Import { parts }).await? else {
-        return Err(mismatched());
+        return Err(unexpected_outcome());
     };
     if parts.len() != names.len() {
-        return Err(mismatched());
+        return Err(unexpected_outcome());
     }
     let parts = names.into_iter().zip(parts);
     let body = ImportsBody {
         sequences: parts.map(|(name, part)| describe(name, part)).collect(),
     };
-    Ok(write.answer(StatusCode::OK, body))
+    Ok(write.respond(StatusCode::OK, body))
 }
 
 fn parts(List(bodies): List<Object<ImportBody>>) -> Result<ImportParts, ApiError> {
@@ -57,9 +57,9 @@ fn part(body: &ImportBody) -> Result<ImportPart, ApiError> {
     })
 }
 
-fn describe(sequence: String, part: Imported) -> ImportedBody {
+fn describe(sequence: String, part: ImportOutcome) -> ImportedBody {
     match part {
-        Imported::Done {
+        ImportOutcome::Done {
             fresh,
             previous,
             high,
@@ -80,7 +80,7 @@ fn describe(sequence: String, part: Imported) -> ImportedBody {
                 problem: None,
             }
         }
-        Imported::Refused(refusal) => ImportedBody {
+        ImportOutcome::Refused(refusal) => ImportedBody {
             sequence,
             result: ImportResult::Refused,
             changed: false,

@@ -18,7 +18,7 @@ use super::error::ApiError;
 const GRANT_BYTES: usize = 320;
 
 /// The value as an answer's body. For leases, whose size is known: what axum makes grows as it is written.
-pub(super) fn written(value: &impl Serialize) -> impl IntoResponse {
+pub(super) fn json_response(value: &impl Serialize) -> impl IntoResponse {
     let mut bytes = Vec::with_capacity(GRANT_BYTES);
     match serde_json::to_writer(&mut bytes, value) {
         Ok(()) => Ok((
@@ -32,11 +32,11 @@ pub(super) fn written(value: &impl Serialize) -> impl IntoResponse {
 /// The value that these bytes are.
 pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     // Where nothing is wrong, nobody asks for the place.
-    serde_json::from_slice(bytes).or_else(|_wrong| parse_explaining(bytes))
+    serde_json::from_slice(bytes).or_else(|_wrong| parse_with_path(bytes))
 }
 
 /// The same, which knows the place of what is wrong.
-fn parse_explaining<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+fn parse_with_path<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let parsed = serde_path_to_error::deserialize(&mut json).map_err(|error| {
         let position = match error.path().iter().next() {
@@ -48,22 +48,22 @@ fn parse_explaining<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
         let error = match field.as_deref() {
             _ if reason.starts_with("unknown field") => ApiError::UnknownField { reason },
             Some("count") if error.inner().is_data() => ApiError::NoCount {
-                reason: in_our_words(&error),
+                reason: reword_error(&error),
             },
             _ => ApiError::InvalidBody {
-                reason: in_our_words(&error),
+                reason: reword_error(&error),
             },
         };
         error.at(position)
     })?;
     json.end().map_err(|error| ApiError::InvalidBody {
-        reason: in_our_words(&error),
+        reason: reword_error(&error),
     })?;
     Ok(parsed)
 }
 
 /// A sequence is something else here.
-fn in_our_words(error: &impl fmt::Display) -> String {
+fn reword_error(error: &impl fmt::Display) -> String {
     let text = error.to_string();
     text.replace("invalid type: sequence,", "invalid type: list,")
         .replace("invalid type: map,", "invalid type: object,")
@@ -75,14 +75,14 @@ pub(super) struct Object<T>(pub(super) T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        T::deserialize(ByName(deserializer)).map(Self)
+        T::deserialize(MapOnlyDeserializer(deserializer)).map(Self)
     }
 }
 
 /// Reads a struct from nothing but a map.
-struct ByName<D>(D);
+struct MapOnlyDeserializer<D>(D);
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for ByName<D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for MapOnlyDeserializer<D> {
     type Error = D::Error;
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -145,29 +145,29 @@ mod tests {
     use super::*;
     use crate::wire::{AdvanceBody, LeaseBody, LeasePartBody};
 
-    fn not_understood(reason: &str) -> ApiError {
+    fn invalid_body(reason: &str) -> ApiError {
         ApiError::InvalidBody {
             reason: reason.to_owned(),
         }
     }
 
     #[test]
-    fn a_body_that_is_not_understood_is_refused_with_the_place() {
+    fn invalid_body_error_reports_the_location() {
         let unknown = |reason: &str| ApiError::UnknownField {
             reason: reason.to_owned(),
         };
         for (body, error) in [
             (
                 "{",
-                not_understood("EOF while parsing an object at line 1 column 1"),
+                invalid_body("EOF while parsing an object at line 1 column 1"),
             ),
             (
                 "{} 1",
-                not_understood("trailing characters at line 1 column 4"),
+                invalid_body("trailing characters at line 1 column 4"),
             ),
             (
                 "{\"count\":1,\"count\":1}",
-                not_understood("duplicate field `count` at line 1 column 18"),
+                invalid_body("duplicate field `count` at line 1 column 18"),
             ),
             (
                 "{\"count\":true}",
@@ -183,11 +183,11 @@ mod tests {
             ),
             (
                 "[5]",
-                not_understood("invalid type: list, expected an object at line 1 column 0"),
+                invalid_body("invalid type: list, expected an object at line 1 column 0"),
             ),
             (
                 "5",
-                not_understood("invalid type: integer `5`, expected an object at line 1 column 1"),
+                invalid_body("invalid type: integer `5`, expected an object at line 1 column 1"),
             ),
         ] {
             let read = parse::<Object<LeaseBody>>(body.as_bytes());
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_refused_with_the_position_of_what_is_wrong() {
+    fn invalid_list_error_reports_the_position() {
         for (body, position) in [
             (
                 "[{\"sequence\":\"p\"},{\"sequence\":\"p\",\"count\":-1}]",
@@ -222,7 +222,7 @@ mod tests {
         let error = parse::<List<Object<LeasePartBody>>>(b"{}").unwrap_err();
         assert_eq!(
             error,
-            not_understood("invalid type: object, expected a list at line 1 column 0")
+            invalid_body("invalid type: object, expected a list at line 1 column 0")
         );
     }
 }

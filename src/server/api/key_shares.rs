@@ -15,9 +15,9 @@ use tokio::time::Instant;
 use super::Service;
 use super::access::Caller;
 use super::error::ApiError;
-use super::extract::By;
+use super::extract::RequestContext;
 use super::quota::QuotaError;
-use crate::sequence::{KEY_GRANTS_MAX, KEY_KEPT_MIN_MS, Outcome, RequestKey, Table};
+use crate::sequence::{KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, Outcome, RequestKey, Table};
 use crate::server::batcher::Committed;
 use crate::wire::ProblemOutcome;
 
@@ -26,7 +26,7 @@ const SHARED_MAX: usize = 800_000;
 /// The load above which only admin tokens are admitted.
 const WORKERS_MAX: usize = 950_000;
 /// For how many seconds a key counts against its token.
-const RECENT_SECONDS: u64 = KEY_KEPT_MIN_MS / 1_000;
+const RECENT_SECONDS: u64 = KEY_RETENTION_MIN_MS / 1_000;
 /// For how many seconds a request with an unknown outcome counts as still in flight.
 const UNKNOWN_SECONDS: u64 = 2;
 
@@ -77,18 +77,18 @@ impl Service {
         caller: Option<&'a Caller>,
         key: RequestKey,
         ranges: usize,
-        by: By,
+        context: RequestContext,
     ) -> Result<Option<Charge<'a>>, ApiError> {
         let Some(usage) = caller.and_then(Caller::key_usage) else {
             return Ok(None);
         };
         let tables = self.consensus.tables();
-        let charge = tables.while_read(|table| self.key_shares.admit(table, usage, ranges));
+        let charge = tables.with_table(|table| self.key_shares.admit(table, usage, ranges));
         if charge.is_some() {
             return Ok(charge);
         }
         // A retry of a stored key adds nothing. Another node may have stored it just now.
-        let (table, _) = self.table_for_write(by.deadline).await?;
+        let (table, _) = self.table_for_write(context.deadline).await?;
         if table.keys().contains(key) {
             return Ok(None);
         }
@@ -216,7 +216,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::sequence::{EntryId, Grant, IdForm, Kept, KeyedAnswer, NodeCard, Range, Refusal};
+    use crate::sequence::{
+        EntryId, Grant, IdForm, KeyedReply, NodeInfo, Range, Refusal, StoredReply,
+    };
 
     /// Ranges under each key of a flood.
     const RANGES: usize = 250;
@@ -230,7 +232,7 @@ mod tests {
 
     impl Cluster {
         fn new(size: u64) -> Self {
-            let card = |id: u64| NodeCard {
+            let card = |id: u64| NodeInfo {
                 incarnation: id.into(),
                 api: String::new(),
                 peer: String::new(),
@@ -267,12 +269,12 @@ mod tests {
         let grants = vec![Grant { range, id_form }; RANGES];
         let order = table.keys().len() as u64 + 1;
         let id = order.into();
-        table.restore_key(Kept {
+        table.restore_key(StoredReply {
             key: RequestKey { id, request: 0 },
             order,
             at_ms: 0,
             entry: ENTRY,
-            answer: KeyedAnswer::Granted(grants.clone()),
+            reply: KeyedReply::Granted(grants.clone()),
         });
         let (outcome, entry) = (Outcome::GrantedAll { grants }, ENTRY);
         Ok(Committed { outcome, entry })

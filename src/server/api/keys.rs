@@ -9,7 +9,7 @@ use crate::sequence::{GrantParts, RequestKey, SequenceName};
 use crate::wire::{IdempotencyKey, KEY_HEADER, REPLAYED_HEADER};
 
 /// What makes a retry the same request.
-const REQUEST_KEY: HeaderName = HeaderName::from_static(KEY_HEADER);
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(KEY_HEADER);
 /// The header of an answer that was given before.
 const REPLAYED: HeaderName = HeaderName::from_static(REPLAYED_HEADER);
 
@@ -18,7 +18,7 @@ const REPLAYED: HeaderName = HeaderName::from_static(REPLAYED_HEADER);
 pub(super) struct KeyText {
     key: IdempotencyKey,
     /// The name of the token that was shown; nothing where none is asked for.
-    asker: SmolStr,
+    token_name: SmolStr,
 }
 
 impl KeyText {
@@ -26,16 +26,19 @@ impl KeyText {
     ///
     /// # Errors
     /// [`ApiError::InvalidKey`] where it is none, or there are several.
-    pub(super) fn of(headers: &HeaderMap, asker: Option<&str>) -> Result<Option<Self>, ApiError> {
-        let mut given = headers.get_all(REQUEST_KEY).iter();
+    pub(super) fn from_headers(
+        headers: &HeaderMap,
+        token_name: Option<&str>,
+    ) -> Result<Option<Self>, ApiError> {
+        let mut given = headers.get_all(IDEMPOTENCY_KEY).iter();
         let Some(first) = given.next() else {
             return Ok(None);
         };
         let text = first.to_str().ok().filter(|_| given.next().is_none());
         let key = text.and_then(|text| text.parse().ok());
         let key = key.ok_or(ApiError::InvalidKey)?;
-        let asker = asker.unwrap_or_default().into();
-        Ok(Some(Self { key, asker }))
+        let token_name = token_name.unwrap_or_default().into();
+        Ok(Some(Self { key, token_name }))
     }
 
     /// The key of a lease.
@@ -50,17 +53,17 @@ impl KeyText {
 
     /// The key of an advance.
     pub(super) fn of_advance(&self, sequence: &SequenceName, to: u64) -> RequestKey {
-        self.names(b'A', [sequence], &to.to_le_bytes())
+        self.hash_request(b'A', [sequence], &to.to_le_bytes())
     }
 
     fn of_grants(&self, operation: u8, parts: &GrantParts) -> RequestKey {
         let counts = parts.iter().flat_map(|part| part.count.get().to_le_bytes());
         let names = parts.iter().map(|part| &part.sequence);
-        self.names(operation, names, &counts.collect::<Vec<_>>())
+        self.hash_request(operation, names, &counts.collect::<Vec<_>>())
     }
 
     /// The same key of another client, operation or name is another key; the same one with other numbers is refused.
-    fn names<'a>(
+    fn hash_request<'a>(
         &self,
         operation: u8,
         names: impl IntoIterator<Item = &'a SequenceName>,
@@ -71,41 +74,41 @@ impl KeyText {
             hasher.update(&(bytes.len() as u64).to_le_bytes());
             hasher.update(bytes);
         };
-        add(self.asker.as_bytes());
+        add(self.token_name.as_bytes());
         add(&[operation]);
         add(self.key.as_str().as_bytes());
         for name in names {
             add(name.as_str().as_bytes());
         }
-        let id = short(&hasher);
+        let id = hash_128(&hasher);
         hasher.update(numbers);
         RequestKey {
             id,
-            request: short(&hasher),
+            request: hash_128(&hasher),
         }
     }
 }
 
 /// When a request was carried out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum CarriedOut {
+pub(super) enum Execution {
     /// By this very send.
-    Now,
+    Fresh,
     /// When it was sent before, under the same key.
-    Before,
+    Replayed,
 }
 
 /// The answer, marked where it was given before.
-pub(super) fn marked(mut answer: Response, when: CarriedOut) -> Response {
-    if when == CarriedOut::Before {
-        let said = HeaderValue::from_static("true");
-        answer.headers_mut().insert(REPLAYED, said);
+pub(super) fn mark_replayed(mut response: Response, execution: Execution) -> Response {
+    if execution == Execution::Replayed {
+        let value = HeaderValue::from_static("true");
+        response.headers_mut().insert(REPLAYED, value);
     }
-    answer
+    response
 }
 
 /// BLAKE3, cut to 128 bits.
-fn short(hasher: &blake3::Hasher) -> u128 {
+fn hash_128(hasher: &blake3::Hasher) -> u128 {
     let mut bytes = [0; 16];
     hasher.finalize_xof().fill(&mut bytes);
     u128::from_le_bytes(bytes)
@@ -121,10 +124,10 @@ mod tests {
         key_of("", text)
     }
 
-    fn key_of(asker: &str, text: &str) -> KeyText {
+    fn key_of(token_name: &str, text: &str) -> KeyText {
         KeyText {
             key: text.parse().unwrap(),
-            asker: asker.into(),
+            token_name: token_name.into(),
         }
     }
 
@@ -138,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn another_token_key_operation_or_name_is_another_key() {
+    fn key_id_depends_on_token_text_operation_and_names() {
         let one = parts(&[("p", 1)]);
         let ids = [
             key("k").of_lease(&one).id,
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn other_numbers_are_another_request_under_the_same_key() {
+    fn numbers_change_the_request_hash_but_not_the_key_id() {
         let of = |leases: &[(&str, u32)]| key("k").of_leases(&parts(leases));
         let (there, back) = (of(&[("p", 1), ("q", 2)]), of(&[("p", 2), ("q", 1)]));
         assert_eq!(there.id, back.id);
@@ -173,13 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_one_to_255_visible_characters_and_stands_once() {
+    fn key_must_be_one_header_of_1_to_255_visible_characters() {
         let given = |values: &[&[u8]]| {
             let mut headers = HeaderMap::new();
             for value in values {
-                headers.append(REQUEST_KEY, HeaderValue::from_bytes(value).unwrap());
+                headers.append(IDEMPOTENCY_KEY, HeaderValue::from_bytes(value).unwrap());
             }
-            KeyText::of(&headers, None)
+            KeyText::from_headers(&headers, None)
         };
 
         assert_eq!(given(&[]), Ok(None));

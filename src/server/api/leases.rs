@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use super::Service;
 use super::access::Caller;
 use super::error::ApiError;
-use super::extract::{By, Name, Timeout, Write, WriteOptions, wants_text};
+use super::extract::{Name, RequestContext, Timeout, WriteOptions, WriteRequest, wants_text};
 use super::json::{self, List, Object};
-use super::keys::{CarriedOut, marked};
-use super::told::Lease;
+use super::keys::{Execution, mark_replayed};
+use super::told::LeaseAccounting;
 use crate::sequence::{
-    Command, EntryId, Grant, GrantPart, GrantParts, KeyedAnswer, Outcome, RangeCount, Refusal,
+    Command, EntryId, Grant, GrantPart, GrantParts, KeyedReply, Outcome, RangeCount, Refusal,
     RequestKey, Settings,
 };
 use crate::server::batcher::{Committed, SubmitError};
@@ -38,44 +38,44 @@ impl WriteOptions for LeaseOptions {
 
 pub(super) async fn lease(
     Name(sequence): Name,
-    write: Write<LeaseOptions, Object<LeaseBody>>,
+    write: WriteRequest<LeaseOptions, Object<LeaseBody>>,
 ) -> Result<Response, ApiError> {
-    let begun = Instant::now();
-    let by = write.by();
+    let started = Instant::now();
+    let context = write.context();
     let count = count(write.options.count, write.body.0.count)?;
     let part = GrantPart { sequence, count };
     let service = &write.service;
-    service.count(write.caller.as_ref(), iter::once(&part))?;
+    service.charge_quotas(write.caller.as_ref(), iter::once(&part))?;
     let cached = service.consensus.is_cached(&part.sequence);
     let committed = match &write.key {
         Some(key) => {
             let parts = GrantParts::from(part.clone());
             let key = key.of_lease(&parts);
-            Box::pin(service.lease_all(write.caller.as_ref(), Some(key), parts, by)).await?
+            Box::pin(service.lease_all(write.caller.as_ref(), Some(key), parts, context)).await?
         }
-        None if cached => service.lease_cached(&part, by).await?,
-        None => service.lease(&part, by).await?,
+        None if cached => service.lease_cached(&part, context).await?,
+        None => service.lease(&part, context).await?,
     };
-    let Leased {
+    let LeaseResult {
         grants,
         entry,
-        when,
-    } = leased(committed).map_err(ApiError::without_position)?;
-    let grant = *grants.first().ok_or_else(mismatched)?;
-    let granted = Granted {
+        execution,
+    } = lease_result(committed).map_err(ApiError::without_position)?;
+    let grant = *grants.first().ok_or_else(unexpected_outcome)?;
+    let granted = GrantedLease {
         part,
         grant,
         cached,
     };
     let text = || granted.text();
     let body = || granted.body(service, entry);
-    let answer = answer(&write.headers, when, text, body);
-    let lease = Lease {
+    let response = response(&write.headers, execution, text, body);
+    let lease = LeaseAccounting {
         service,
         caller: write.caller.as_ref(),
-        begun,
+        started,
     };
-    Ok(lease.tell(answer, (std::slice::from_ref(&granted), entry, when)))
+    Ok(lease.record_grants(response, (std::slice::from_ref(&granted), entry, execution)))
 }
 
 #[derive(Debug, Deserialize)]
@@ -92,87 +92,95 @@ impl WriteOptions for LeaseAllOptions {
 }
 
 pub(super) async fn lease_all(
-    write: Write<LeaseAllOptions, List<Object<LeasePartBody>>>,
+    write: WriteRequest<LeaseAllOptions, List<Object<LeasePartBody>>>,
 ) -> Result<Response, ApiError> {
-    let begun = Instant::now();
-    let by = write.by();
+    let started = Instant::now();
+    let context = write.context();
     let parts = parts(write.body)?;
     if let Some(caller) = &write.caller {
         for (position, part) in (0..).zip(parts.iter()) {
-            let may = caller.check_lease(&part.sequence);
-            may.map_err(|denied| denied.at(Some(position)))?;
+            let allowed = caller.check_lease(&part.sequence);
+            allowed.map_err(|denied| denied.at(Some(position)))?;
         }
     }
     let key = write.key.as_ref().map(|key| key.of_leases(&parts));
     let service = &write.service;
-    service.count(write.caller.as_ref(), parts.iter())?;
-    let committed = service.lease_all(write.caller.as_ref(), key, parts.clone(), by);
-    let Leased {
+    service.charge_quotas(write.caller.as_ref(), parts.iter())?;
+    let committed = service.lease_all(write.caller.as_ref(), key, parts.clone(), context);
+    let LeaseResult {
         grants,
         entry,
-        when,
-    } = leased(committed.await?)?;
+        execution,
+    } = lease_result(committed.await?)?;
     let parts = Vec::from(parts);
     if parts.len() != grants.len() {
-        return Err(mismatched());
+        return Err(unexpected_outcome());
     }
     let granted = parts.into_iter().zip(grants);
-    let granted: Vec<Granted> = granted
-        .map(|(part, grant)| Granted {
+    let granted: Vec<GrantedLease> = granted
+        .map(|(part, grant)| GrantedLease {
             cached: service.consensus.is_cached(&part.sequence),
             part,
             grant,
         })
         .collect();
-    let text = || granted.iter().map(Granted::text).collect();
+    let text = || granted.iter().map(GrantedLease::text).collect();
     let body = || GrantsBody {
         grants: granted
             .iter()
             .map(|granted| granted.body(service, entry))
             .collect(),
     };
-    let answer = answer(&write.headers, when, text, body);
-    let lease = Lease {
+    let response = response(&write.headers, execution, text, body);
+    let lease = LeaseAccounting {
         service,
         caller: write.caller.as_ref(),
-        begun,
+        started,
     };
-    Ok(lease.tell(answer, (&granted, entry, when)))
+    Ok(lease.record_grants(response, (&granted, entry, execution)))
 }
 
 impl Service {
     /// Holds leases against the quotas of whoever asks and of this node. They count also where nothing comes of them.
-    fn count<'a>(
+    fn charge_quotas<'a>(
         &self,
         caller: Option<&Caller>,
         parts: impl Iterator<Item = &'a GrantPart> + Clone,
     ) -> Result<(), ApiError> {
         if let Some(caller) = caller {
-            caller.count(parts.clone())?;
+            caller.charge_ids(parts.clone())?;
         }
-        Ok(self.quotas.take(parts)?)
+        Ok(self.quotas.charge(parts)?)
     }
 
     /// One lease of a cached sequence, which needs no commit of its own.
-    async fn lease_cached(&self, part: &GrantPart, by: By) -> Result<Committed, ApiError> {
-        let By { deadline, token } = by;
+    async fn lease_cached(
+        &self,
+        part: &GrantPart,
+        context: RequestContext,
+    ) -> Result<Committed, ApiError> {
+        let RequestContext { deadline, token } = context;
         match self.cached.lease(part.clone(), token, deadline).await? {
-            Some(leased) => Ok(leased),
-            None => Box::pin(self.lease(part, by)).await,
+            Some(lease_result) => Ok(lease_result),
+            None => Box::pin(self.lease(part, context)).await,
         }
     }
 
     /// One lease.
-    async fn lease(&self, part: &GrantPart, by: By) -> Result<Committed, ApiError> {
+    async fn lease(
+        &self,
+        part: &GrantPart,
+        context: RequestContext,
+    ) -> Result<Committed, ApiError> {
         let grant = Command::Grant {
             sequence: part.sequence.clone(),
             count: part.count,
         };
-        let committed = self.submit(grant, by).await?;
+        let committed = self.submit(grant, context).await?;
         let unknown = committed.outcome == Outcome::Refused(Refusal::UnknownSequence);
         if unknown && self.auto_create == AutoCreate::On {
             // In one command: what is refused has created nothing (I5).
-            return Box::pin(self.lease_all(None, None, part.clone().into(), by)).await;
+            return Box::pin(self.lease_all(None, None, part.clone().into(), context)).await;
         }
         Ok(committed)
     }
@@ -183,23 +191,23 @@ impl Service {
         caller: Option<&Caller>,
         key: Option<RequestKey>,
         parts: GrantParts,
-        by: By,
+        context: RequestContext,
     ) -> Result<Committed, ApiError> {
         let ranges = parts.iter().len();
         let charge = match key {
-            Some(key) => self.charge_key(caller, key, ranges, by).await?,
+            Some(key) => self.charge_key(caller, key, ranges, context).await?,
             None => None,
         };
         let is_cached = |part: &GrantPart| self.consensus.is_cached(&part.sequence);
         let committed = if parts.iter().any(is_cached) {
-            Box::pin(self.lease_from_windows(caller, key, &parts, by)).await
+            Box::pin(self.lease_from_windows(caller, key, &parts, context)).await
         } else {
             let create = self.settings_to_create();
             let command = match key {
                 Some(key) => Command::GrantAllKeyed { key, parts, create },
                 None => Command::GrantAll { parts, create },
             };
-            self.submit(command, by).await
+            self.submit(command, context).await
         };
         if let Some(charge) = charge {
             charge.settle(&committed);
@@ -217,40 +225,40 @@ impl Service {
 }
 
 /// What was given, by which entry, and whether that was before.
-struct Leased {
+struct LeaseResult {
     grants: Vec<Grant>,
     entry: EntryId,
-    when: CarriedOut,
+    execution: Execution,
 }
 
-fn leased(Committed { outcome, entry }: Committed) -> Result<Leased, ApiError> {
-    let (grants, entry, when) = match outcome {
-        Outcome::Granted(grant) => (vec![grant], entry, CarriedOut::Now),
-        Outcome::GrantedAll { grants } => (grants, entry, CarriedOut::Now),
+fn lease_result(Committed { outcome, entry }: Committed) -> Result<LeaseResult, ApiError> {
+    let (grants, entry, execution) = match outcome {
+        Outcome::Granted(grant) => (vec![grant], entry, Execution::Fresh),
+        Outcome::GrantedAll { grants } => (grants, entry, Execution::Fresh),
         Outcome::Replayed {
             entry,
-            answer: KeyedAnswer::Granted(grants),
-        } => (grants, entry, CarriedOut::Before),
+            reply: KeyedReply::Granted(grants),
+        } => (grants, entry, Execution::Replayed),
         Outcome::Refused(refusal) => return Err(ApiError::Refused(refusal)),
         Outcome::RefusedAt { position, refusal } => {
             return Err(ApiError::Refused(refusal).at(Some(position)));
         }
-        _ => return Err(mismatched()),
+        _ => return Err(unexpected_outcome()),
     };
-    Ok(Leased {
+    Ok(LeaseResult {
         grants,
         entry,
-        when,
+        execution,
     })
 }
 
-pub(super) struct Granted {
+pub(super) struct GrantedLease {
     pub(super) part: GrantPart,
     pub(super) grant: Grant,
     cached: bool,
 }
 
-impl Granted {
+impl GrantedLease {
     fn text(&self) -> String {
         let range = self.grant.range;
         format!("{} {}\n", range.first(), range.last())
@@ -274,18 +282,18 @@ impl Granted {
     }
 }
 
-fn answer<B: Serialize>(
+fn response<B: Serialize>(
     headers: &HeaderMap,
-    when: CarriedOut,
+    execution: Execution,
     text: impl FnOnce() -> String,
     body: impl FnOnce() -> B,
 ) -> Response {
-    let answer = if wants_text(headers) {
+    let response = if wants_text(headers) {
         (StatusCode::CREATED, text()).into_response()
     } else {
-        (StatusCode::CREATED, json::written(&body())).into_response()
+        (StatusCode::CREATED, json::json_response(&body())).into_response()
     };
-    marked(answer, when)
+    mark_replayed(response, execution)
 }
 
 fn parts(List(bodies): List<Object<LeasePartBody>>) -> Result<GrantParts, ApiError> {
@@ -299,12 +307,12 @@ fn parts(List(bodies): List<Object<LeasePartBody>>) -> Result<GrantParts, ApiErr
 fn part(
     LeasePartBody {
         sequence,
-        count: asked,
+        count: requested,
     }: LeasePartBody,
 ) -> Result<GrantPart, ApiError> {
     Ok(GrantPart {
         sequence: sequence.parse().map_err(ApiError::InvalidName)?,
-        count: count(None, asked)?,
+        count: count(None, requested)?,
     })
 }
 
@@ -325,7 +333,7 @@ fn count(query: Option<String>, body: Option<Number>) -> Result<RangeCount, ApiE
 
 /// An outcome of another command's kind. The outcomes of an entry are in the order of its commands, so this
 /// cannot be; if it were, nobody would know what happened.
-pub(super) fn mismatched() -> ApiError {
+pub(super) fn unexpected_outcome() -> ApiError {
     tracing::error!("a command was answered with another command's outcome");
     ApiError::Submit(SubmitError::LeaderLost)
 }
@@ -339,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn the_count_is_in_the_query_or_in_the_body_or_one() {
+    fn count_comes_from_query_or_body_and_defaults_to_one() {
         assert_eq!(count(None, None), Ok(RangeCount::ONE));
         assert_eq!(
             count(Some("7".to_owned()), None),
@@ -353,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_is_none_is_refused_by_its_own_text() {
+    fn invalid_count_error_quotes_the_input() {
         for text in [
             "",
             "0",
@@ -390,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_leases_is_refused_with_the_position_of_what_is_wrong() {
+    fn invalid_lease_list_error_reports_the_position() {
         let error = parts(list(&[("p", 1), ("a/b", 1)])).unwrap_err();
         assert_eq!(
             error.to_string(),

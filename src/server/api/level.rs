@@ -5,8 +5,8 @@ use tokio::time::Instant;
 
 use super::Service;
 use super::error::ApiError;
-use super::extract::By;
-use super::leases::mismatched;
+use super::extract::RequestContext;
+use super::leases::unexpected_outcome;
 use crate::sequence::{Command, FeatureLevel, Outcome};
 use crate::server::batcher::Committed;
 
@@ -18,16 +18,16 @@ impl Service {
     pub(super) async fn submit(
         &self,
         command: Command,
-        By { deadline, token }: By,
+        RequestContext { deadline, token }: RequestContext,
     ) -> Result<Committed, ApiError> {
-        let needed = command.needs();
+        let needed = command.required_level();
         // What every program knows, leases among it, goes on without a look.
         if FeatureLevel::FIRST < needed {
             Box::pin(self.raise_level(needed, deadline)).await?;
         }
         // A token came after the level that it needs.
-        let command = command.entitled(token);
-        if let Command::GrantAllEntitled {
+        let command = command.with_token(token);
+        if let Command::GrantAllWithToken {
             create: Some(_), ..
         } = command
         {
@@ -46,7 +46,7 @@ impl Service {
         if to <= self.consensus.level() {
             return Ok(());
         }
-        self.consensus.all_know(to, deadline).await?;
+        self.consensus.check_level_supported(to, deadline).await?;
         let raise = Command::RaiseLevel { to };
         let raised = self.batcher.submit(raise, deadline).await?;
         match raised.outcome {
@@ -54,7 +54,7 @@ impl Service {
                 tracing::info!(%level, "feature level raised");
                 Ok(())
             }
-            _ => Err(mismatched()),
+            _ => Err(unexpected_outcome()),
         }
     }
 }

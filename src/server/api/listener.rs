@@ -15,10 +15,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
-use super::audited::Fronts;
-use super::connections::{Connections, Seat, Seated};
-use super::front::Front;
-use super::tls::{Stream, TlsDoor};
+use super::audited::MakeMiddleware;
+use super::connections::{ConnectionPermit, Connections, TrackedService};
+use super::front::Middleware;
+use super::tls::{Stream, TlsAcceptor};
 use crate::server::protection::ApiTls;
 
 /// Connections at once, where the system lets this process open as many files. A further one takes the place of the one
@@ -40,19 +40,19 @@ pub(super) const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// Where the listener cannot be used.
 pub(crate) async fn serve(
     listener: TcpListener,
-    front: Front,
+    middleware: Middleware,
     handle: Handle<SocketAddr>,
     connections_max: usize,
     tls: Option<ApiTls>,
 ) -> io::Result<()> {
-    let bounded = Bounded {
-        connections: Connections::at_most(connections_max),
-        tls: tls.map(TlsDoor::new),
+    let acceptor = ConnectionAcceptor {
+        connections: Connections::with_limit(connections_max),
+        tls: tls.map(TlsAcceptor::new),
     };
     // Only HTTP/1.1: otherwise the protocol is guessed from the first bytes.
     let mut server = axum_server::from_tcp(listener)?
         .http1_only()
-        .acceptor(bounded)
+        .acceptor(acceptor)
         .first_request_timeout(FIRST_HEAD_TIMEOUT)
         .handle(handle);
     server
@@ -60,64 +60,64 @@ pub(crate) async fn serve(
         .http1()
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX);
-    server.serve(Fronts(front)).await
+    server.serve(MakeMiddleware(middleware)).await
 }
 
 /// Gives each connection a seat, which it keeps as long as its stream lives.
 #[derive(Debug, Clone)]
-struct Bounded {
+struct ConnectionAcceptor {
     connections: Connections,
-    tls: Option<TlsDoor>,
+    tls: Option<TlsAcceptor>,
 }
 
-impl Bounded {
-    fn count(&self, stream: TcpStream) -> io::Result<Counted> {
-        let seat = self.connections.open();
-        let seat = seat.ok_or_else(|| io::Error::other("too many connections"))?;
+impl ConnectionAcceptor {
+    fn track(&self, stream: TcpStream) -> io::Result<TrackedStream> {
+        let permit = self.connections.open();
+        let permit = permit.ok_or_else(|| io::Error::other("too many connections"))?;
         stream.set_nodelay(true)?;
-        Ok(Counted {
+        Ok(TrackedStream {
             stream,
             stalled: None,
-            seat: Arc::new(seat),
+            permit: Arc::new(permit),
         })
     }
 }
 
-impl<S: Send + 'static> Accept<TcpStream, S> for Bounded {
+impl<S: Send + 'static> Accept<TcpStream, S> for ConnectionAcceptor {
     type Stream = Stream;
-    type Service = Seated<S>;
-    type Future = BoxFuture<'static, io::Result<(Stream, Seated<S>)>>;
+    type Service = TrackedService<S>;
+    type Future = BoxFuture<'static, io::Result<(Stream, TrackedService<S>)>>;
 
     fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
-        let stream = match self.count(stream) {
+        let stream = match self.track(stream) {
             Ok(stream) => stream,
             Err(error) => return Box::pin(ready(Err(error))),
         };
-        let seat = Arc::clone(&stream.seat);
-        let seated = Seated { service, seat };
+        let permit = Arc::clone(&stream.permit);
+        let tracked_service = TrackedService { service, permit };
         let Some(tls) = self.tls.clone() else {
-            return Box::pin(ready(Ok((Stream::Plain(stream), seated))));
+            return Box::pin(ready(Ok((Stream::Plain(stream), tracked_service))));
         };
-        Box::pin(async move { Ok((tls.open(stream).await?, seated)) })
+        Box::pin(async move { Ok((tls.accept(stream).await?, tracked_service)) })
     }
 }
 
 /// A connection that is counted. It ends where another needs its place, and where its client takes nothing of an answer.
 #[derive(Debug)]
-pub(super) struct Counted {
+pub(super) struct TrackedStream {
     stream: TcpStream,
     /// Runs while the client takes nothing.
     stalled: Option<Pin<Box<Sleep>>>,
-    seat: Arc<Seat>,
+    permit: Arc<ConnectionPermit>,
 }
 
-impl Counted {
+impl TrackedStream {
     /// What comes first, which stays to be read.
     pub(super) async fn first_byte(&self) -> io::Result<u8> {
         let mut first = [0];
         let mut first = ReadBuf::new(&mut first);
         let peeked = poll_fn(|context| {
-            if self.seat.poll_ended(context).is_ready() {
+            if self.permit.poll_evicted(context).is_ready() {
                 return Poll::Ready(Ok(0));
             }
             self.stream.poll_peek(context, &mut first)
@@ -128,7 +128,7 @@ impl Counted {
     }
 
     /// The result of a write, or an error where it waits for too long.
-    fn unless_stalled<T>(
+    fn apply_write_timeout<T>(
         &mut self,
         context: &mut Context<'_>,
         written: Poll<io::Result<T>>,
@@ -147,32 +147,32 @@ impl Counted {
     }
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for TrackedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.seat.poll_ended(context).is_ready() {
+        if self.permit.poll_evicted(context).is_ready() {
             // As if the client had closed it.
             return Poll::Ready(Ok(()));
         }
         let read = Pin::new(&mut self.stream).poll_read(context, into);
         if read.is_ready() {
-            self.seat.heard();
+            self.permit.reset_pipelined();
         }
         read
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for TrackedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.unless_stalled(context, written)
+        self.apply_write_timeout(context, written)
     }
 
     fn poll_write_vectored(
@@ -181,7 +181,7 @@ impl AsyncWrite for Counted {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.unless_stalled(context, written)
+        self.apply_write_timeout(context, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -190,7 +190,7 @@ impl AsyncWrite for Counted {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        self.unless_stalled(context, flushed)
+        self.apply_write_timeout(context, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -216,15 +216,15 @@ mod tests {
     use super::*;
     use crate::server::api::connections::PIPELINED_MAX;
     use crate::server::api::tls::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
-    use crate::server::config::Protection;
+    use crate::server::config::SecurityConfig;
     use crate::server::events::Events;
     use crate::server::metrics::Metrics;
-    use crate::server::protection::Guards;
-    use crate::server::protection::testing::Authority;
+    use crate::server::protection::NodeCredentials;
+    use crate::server::protection::testing::TestCa;
     use crate::trust;
 
     /// Long enough for any machine.
-    const AT_MOST: Duration = Duration::from_secs(20);
+    const WAIT_LIMIT: Duration = Duration::from_secs(20);
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: h\r\n\r\n";
 
     struct Api {
@@ -232,7 +232,7 @@ mod tests {
         /// Has a permit for each request that reached `/slow`.
         arrived: Arc<Semaphore>,
         /// Lets one of them be answered.
-        answer: Arc<Notify>,
+        release: Arc<Notify>,
         _server: JoinSet<()>,
     }
 
@@ -243,9 +243,9 @@ mod tests {
     fn api_over(connections_max: usize, tls: Option<ApiTls>) -> Api {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let answer = Arc::new(Notify::new());
+        let response = Arc::new(Notify::new());
         let arrived = Arc::new(Semaphore::new(0));
-        let (arrives, waits) = (Arc::clone(&arrived), Arc::clone(&answer));
+        let (arrives, waits) = (Arc::clone(&arrived), Arc::clone(&response));
         let slow = async move || {
             arrives.add_permits(1);
             waits.notified().await;
@@ -256,7 +256,7 @@ mod tests {
             .route("/slow", get(slow))
             .route("/large", get(async || vec![b'x'; 64 * 1024 * 1024]));
         let (_node, service) = watch::channel(None);
-        let access = super::super::Access::default();
+        let access = super::super::Authenticator::default();
         let api = super::super::Api::new(
             Arc::default(),
             service,
@@ -264,17 +264,17 @@ mod tests {
             access,
             Events::default(),
         );
-        let front = Front::new(api, routes);
+        let middleware = Middleware::new(api, routes);
         let mut server = JoinSet::new();
         server.spawn(async move {
-            serve(listener, front, Handle::new(), connections_max, tls)
+            serve(listener, middleware, Handle::new(), connections_max, tls)
                 .await
                 .unwrap();
         });
         Api {
             address,
             arrived,
-            answer,
+            release: response,
             _server: server,
         }
     }
@@ -285,32 +285,34 @@ mod tests {
         }
 
         /// A connection whose request waits for its answer.
-        async fn waiting(&self) -> TcpStream {
+        async fn busy_connection(&self) -> TcpStream {
             let mut stream = self.connect().await;
             let slow = b"GET /slow HTTP/1.1\r\nhost: h\r\n\r\n";
             stream.write_all(slow).await.unwrap();
-            let arrived = timeout(AT_MOST, self.arrived.acquire()).await.unwrap();
+            let arrived = timeout(WAIT_LIMIT, self.arrived.acquire()).await.unwrap();
             arrived.unwrap().forget();
             stream
         }
 
         /// A connection that was answered once.
-        async fn answered(&self) -> TcpStream {
+        async fn served_connection(&self) -> TcpStream {
             let mut stream = self.connect().await;
-            assert_eq!(ask(&mut stream, REQUEST).await, "ok");
+            assert_eq!(send(&mut stream, REQUEST).await, "ok");
             stream
         }
     }
 
     /// Sends a request; the last line of what comes back, empty where the connection is closed.
-    async fn ask(stream: &mut TcpStream, request: &[u8]) -> String {
+    async fn send(stream: &mut TcpStream, request: &[u8]) -> String {
         // It may be closed already.
         stream.write_all(request).await.ok();
-        let mut answer = vec![0; 4096];
-        let read = timeout(AT_MOST, stream.read(&mut answer)).await.unwrap();
-        answer.truncate(read.unwrap_or(0));
-        let answer = String::from_utf8(answer).unwrap();
-        answer.lines().last().unwrap_or_default().to_owned()
+        let mut response = vec![0; 4096];
+        let read = timeout(WAIT_LIMIT, stream.read(&mut response))
+            .await
+            .unwrap();
+        response.truncate(read.unwrap_or(0));
+        let response = String::from_utf8(response).unwrap();
+        response.lines().last().unwrap_or_default().to_owned()
     }
 
     /// Waits in no time at all.
@@ -320,7 +322,7 @@ mod tests {
     }
 
     /// Waits until the connection is closed; what came before that.
-    async fn end(stream: &mut TcpStream) -> usize {
+    async fn wait_for_close(stream: &mut TcpStream) -> usize {
         let mut rest = Vec::new();
         let ended = timeout(10 * HEAD_TIMEOUT, stream.read_to_end(&mut rest)).await;
         // An error where it was closed with something unread.
@@ -329,162 +331,185 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_sends_no_request_is_closed_after_ten_seconds() {
+    async fn silent_connection_times_out() {
         let api = api(4);
-        let begun = Instant::now();
+        let started = Instant::now();
 
         let mut stream = api.connect().await;
-        let sent = end(&mut stream).await;
+        let sent = wait_for_close(&mut stream).await;
 
         assert_eq!(sent, 0);
-        assert!(FIRST_HEAD_TIMEOUT <= begun.elapsed());
-        assert!(begun.elapsed() < HEAD_TIMEOUT);
+        assert!(FIRST_HEAD_TIMEOUT <= started.elapsed());
+        assert!(started.elapsed() < HEAD_TIMEOUT);
     }
 
     #[tokio::test]
-    async fn a_client_that_sends_half_a_request_is_closed_after_ten_seconds() {
+    async fn partial_first_request_times_out() {
         let api = api(4);
         let mut stream = api.connect().await;
         stream.write_all(b"GET / HTTP/1.1\r\nhost:").await.unwrap();
 
         tokio::time::pause();
-        let begun = Instant::now();
-        end(&mut stream).await;
+        let started = Instant::now();
+        wait_for_close(&mut stream).await;
 
-        assert!(begun.elapsed() < HEAD_TIMEOUT);
+        assert!(started.elapsed() < HEAD_TIMEOUT);
     }
 
     #[tokio::test]
-    async fn a_client_that_sends_no_further_request_is_closed_after_75_seconds() {
+    async fn idle_keep_alive_connection_times_out() {
         let api = api(4);
         // The node's time runs from its answer, which comes before we have read it.
-        let begun = Instant::now();
-        let mut stream = api.answered().await;
+        let started = Instant::now();
+        let mut stream = api.served_connection().await;
 
         tokio::time::pause();
-        let sent = end(&mut stream).await;
+        let sent = wait_for_close(&mut stream).await;
 
         assert_eq!(sent, 0);
-        assert!(HEAD_TIMEOUT <= begun.elapsed());
+        assert!(HEAD_TIMEOUT <= started.elapsed());
     }
 
     #[tokio::test]
-    async fn a_client_that_does_not_take_its_answer_is_closed_after_ten_seconds() {
+    async fn unread_response_times_out() {
         let api = api(4);
         let mut stream = api.connect().await;
         stream
             .write_all(b"GET /large HTTP/1.1\r\nhost: h\r\n\r\n")
             .await
             .unwrap();
-        timeout(AT_MOST, stream.readable()).await.unwrap().unwrap();
+        timeout(WAIT_LIMIT, stream.readable())
+            .await
+            .unwrap()
+            .unwrap();
 
         wait_on_a_paused_clock(WRITE_TIMEOUT * 2).await;
-        let received = end(&mut stream).await;
+        let received = wait_for_close(&mut stream).await;
 
         assert!(received < 64 * 1024 * 1024, "the answer came whole");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_requests_that_came_together_eight_are_served_at_once_and_the_others_in_turn() {
+    async fn pipelined_requests_beyond_the_limit_are_throttled() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(address).await.unwrap();
-        let bounded = Bounded {
-            connections: Connections::at_most(1),
+        let acceptor = ConnectionAcceptor {
+            connections: Connections::with_limit(1),
             tls: None,
         };
         let routes: Router = Router::new().route("/", get(async || "ok"));
-        let accepted = bounded.accept(listener.accept().await.unwrap().0, routes);
+        let accepted = acceptor.accept(listener.accept().await.unwrap().0, routes);
         let (mut stream, mut service) = accepted.await.unwrap();
-        let mut ask = || service.call(Request::<String>::default());
+        let mut send = || service.call(Request::<String>::default());
 
         for _ in 0..PIPELINED_MAX {
-            assert!(ask().now_or_never().is_some());
+            assert!(send().now_or_never().is_some());
         }
-        let mut further = ask();
+        let mut further = send();
         assert!((&mut further).now_or_never().is_none());
         assert_eq!(further.await.unwrap().status(), 200);
 
         client.write_u8(b'G').await.unwrap();
         stream.read_u8().await.unwrap();
-        assert!(ask().now_or_never().is_some(), "this one came by itself");
+        assert!(send().now_or_never().is_some(), "this one came by itself");
     }
 
     #[tokio::test]
-    async fn a_request_head_above_16_kib_is_refused_and_the_connection_closed() {
+    async fn oversized_request_head_is_rejected_with_431() {
         let api = api(4);
         let mut stream = api.connect().await;
         let name = "n".repeat(HEAD_BYTES_MAX);
         let head = format!("GET /{name} HTTP/1.1\r\nhost: h\r\n\r\n");
 
         stream.write_all(head.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        timeout(AT_MOST, stream.read_to_end(&mut answer))
+        let mut response = Vec::new();
+        timeout(WAIT_LIMIT, stream.read_to_end(&mut response))
             .await
             .unwrap()
             .ok();
 
-        let answer = String::from_utf8(answer).unwrap();
-        assert!(answer.starts_with("HTTP/1.1 431 "), "{answer}");
-        assert_eq!(ask(&mut api.answered().await, REQUEST).await, "ok");
+        let response = String::from_utf8(response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
+        assert_eq!(
+            send(&mut api.served_connection().await, REQUEST).await,
+            "ok"
+        );
     }
 
     #[tokio::test]
-    async fn idle_connections_make_room_and_those_that_wait_for_an_answer_do_not() {
+    async fn idle_connections_are_evicted_but_busy_ones_are_not() {
         let api = api(3);
-        let mut waiting = api.waiting().await;
-        let mut kept = api.answered().await;
+        let mut waiting = api.busy_connection().await;
+        let mut kept = api.served_connection().await;
         let mut idle = api.connect().await;
 
         let mut flood = Vec::new();
         for _ in 0..20 {
             flood.push(api.connect().await);
         }
-        let mut normal = api.answered().await;
+        let mut normal = api.served_connection().await;
 
-        assert_eq!(timeout(AT_MOST, end(&mut idle)).await.unwrap(), 0);
-        assert_eq!(timeout(AT_MOST, end(&mut flood[0])).await.unwrap(), 0);
         assert_eq!(
-            ask(&mut kept, REQUEST).await,
+            timeout(WAIT_LIMIT, wait_for_close(&mut idle))
+                .await
+                .unwrap(),
+            0
+        );
+        assert_eq!(
+            timeout(WAIT_LIMIT, wait_for_close(&mut flood[0]))
+                .await
+                .unwrap(),
+            0
+        );
+        assert_eq!(
+            send(&mut kept, REQUEST).await,
             "ok",
             "it was answered before"
         );
-        assert_eq!(ask(&mut normal, REQUEST).await, "ok");
-        api.answer.notify_one();
-        let mut answer = [0; 4096];
-        assert_ne!(waiting.read(&mut answer).await.unwrap(), 0);
+        assert_eq!(send(&mut normal, REQUEST).await, "ok");
+        api.release.notify_one();
+        let mut response = [0; 4096];
+        assert_ne!(waiting.read(&mut response).await.unwrap(), 0);
     }
 
     #[tokio::test]
-    async fn where_all_wait_for_an_answer_the_next_connection_is_closed() {
+    async fn new_connection_is_closed_when_all_are_busy() {
         let api = api(2);
-        let mut waiting = [api.waiting().await, api.waiting().await];
+        let mut waiting = [api.busy_connection().await, api.busy_connection().await];
         let mut refused = api.connect().await;
 
-        assert_eq!(ask(&mut refused, REQUEST).await, "");
+        assert_eq!(send(&mut refused, REQUEST).await, "");
 
         for stream in &mut waiting {
-            api.answer.notify_one();
-            let mut answer = [0; 4096];
-            let read = timeout(AT_MOST, stream.read(&mut answer)).await.unwrap();
+            api.release.notify_one();
+            let mut response = [0; 4096];
+            let read = timeout(WAIT_LIMIT, stream.read(&mut response))
+                .await
+                .unwrap();
             assert_ne!(read.unwrap(), 0);
         }
-        assert_eq!(ask(&mut api.answered().await, REQUEST).await, "ok");
+        assert_eq!(
+            send(&mut api.served_connection().await, REQUEST).await,
+            "ok"
+        );
     }
 
     /// The same over TLS, and what believes its certificate.
     fn secure_api() -> (Api, TlsConnector) {
         let directory = tempfile::tempdir().unwrap();
-        let authority = Authority::new("ours");
-        let files = Protection {
+        let authority = TestCa::new("ours");
+        let files = SecurityConfig {
             api: Some(authority.node(directory.path(), "node")),
-            ..Protection::default()
+            ..SecurityConfig::default()
         };
-        let tls = Guards::load(&files, Metrics::default()).unwrap().api;
+        let tls = NodeCredentials::load(&files, Metrics::default())
+            .unwrap()
+            .api;
         let roots = std::fs::read(authority.file(directory.path(), "ca")).unwrap();
         let config = ClientConfig::builder_with_provider(trust::provider());
         let config = config.with_safe_default_protocol_versions().unwrap();
-        let config = config.with_root_certificates(trust::authorities(&roots).unwrap());
+        let config = config.with_root_certificates(trust::root_store(&roots).unwrap());
         let connector = Arc::new(config.with_no_client_auth()).into();
         (api_over(1_000, tls), connector)
     }
@@ -493,44 +518,46 @@ mod tests {
     async fn is_served(api: &Api, connector: &TlsConnector) -> bool {
         let name = "localhost".try_into().unwrap();
         let stream = connector.connect(name, api.connect().await);
-        let mut stream = timeout(AT_MOST, stream).await.unwrap().unwrap();
+        let mut stream = timeout(WAIT_LIMIT, stream).await.unwrap().unwrap();
         stream.write_all(REQUEST).await.unwrap();
-        let mut answer = vec![0; 4096];
-        let read = timeout(AT_MOST, stream.read(&mut answer)).await.unwrap();
-        answer.truncate(read.unwrap());
-        answer.ends_with(b"ok")
+        let mut response = vec![0; 4096];
+        let read = timeout(WAIT_LIMIT, stream.read(&mut response))
+            .await
+            .unwrap();
+        response.truncate(read.unwrap());
+        response.ends_with(b"ok")
     }
 
     #[tokio::test]
-    async fn with_a_certificate_requests_are_served_over_tls_and_others_are_told_so() {
+    async fn tls_listener_serves_tls_and_rejects_plaintext() {
         let (api, connector) = secure_api();
 
         assert!(is_served(&api, &connector).await);
-        let told = ask(&mut api.connect().await, REQUEST).await;
-        assert!(told.contains("\"code\":\"tls_required\""), "{told}");
+        let response = send(&mut api.connect().await, REQUEST).await;
+        assert!(response.contains("\"code\":\"tls_required\""), "{response}");
         assert!(
-            told.contains("write https:// in the node's address"),
-            "{told}"
+            response.contains("write https:// in the node's address"),
+            "{response}"
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_does_not_finish_its_handshake_is_closed_after_ten_seconds() {
+    async fn unfinished_tls_handshake_times_out() {
         let (api, _connector) = secure_api();
-        for begun_with in [&b""[..], b"\x16", b"\x16\x03\x01\x02\x00\x01"] {
-            let begun = Instant::now();
+        for first_bytes in [&b""[..], b"\x16", b"\x16\x03\x01\x02\x00\x01"] {
+            let started = Instant::now();
             let mut stream = api.connect().await;
-            stream.write_all(begun_with).await.unwrap();
+            stream.write_all(first_bytes).await.unwrap();
 
-            assert_eq!(end(&mut stream).await, 0);
+            assert_eq!(wait_for_close(&mut stream).await, 0);
 
-            assert!(HANDSHAKE_TIMEOUT <= begun.elapsed());
-            assert!(begun.elapsed() < HEAD_TIMEOUT);
+            assert!(HANDSHAKE_TIMEOUT <= started.elapsed());
+            assert!(started.elapsed() < HEAD_TIMEOUT);
         }
     }
 
     #[tokio::test]
-    async fn of_too_many_handshakes_the_oldest_ends_and_workers_are_served() {
+    async fn handshake_beyond_the_limit_evicts_the_oldest() {
         let (api, connector) = secure_api();
         let mut oldest = api.connect().await;
         oldest.write_all(b"\x16").await.unwrap();
@@ -539,7 +566,12 @@ mod tests {
             others.push(api.connect().await);
         }
 
-        assert_eq!(timeout(AT_MOST, end(&mut oldest)).await.unwrap(), 0);
+        assert_eq!(
+            timeout(WAIT_LIMIT, wait_for_close(&mut oldest))
+                .await
+                .unwrap(),
+            0
+        );
         assert!(is_served(&api, &connector).await);
     }
 }

@@ -5,23 +5,23 @@ use axum::extract::{FromRequestParts, Path, State};
 use axum::http::request::Parts;
 
 use super::Api;
-use super::cluster::{StatusOptions, survey};
+use super::cluster::{StatusOptions, collect_status};
 use super::error::ApiError;
-use super::extract::{Consistency, NoBody, Options, Write};
+use super::extract::{Consistency, NoBody, Options, WriteRequest};
 use super::json::Object;
-use super::leases::mismatched;
-use crate::sequence::{Command, FeatureLevel, NodeCard, Outcome};
+use super::leases::unexpected_outcome;
+use crate::sequence::{Command, FeatureLevel, NodeInfo, Outcome};
 use crate::server::batcher::SubmitError;
-use crate::server::consensus::{MemberChange, MemberDone};
+use crate::server::consensus::{MemberChange, MemberChangeOutcome};
 use crate::server::types::{Address, Incarnation, NodeId};
 use crate::wire::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, MemberChangedBody, MembersBody, ReplaceBody,
 };
 
 /// The member in the path.
-pub(super) struct Id(NodeId);
+pub(super) struct MemberId(NodeId);
 
-impl<S: Send + Sync> FromRequestParts<S> for Id {
+impl<S: Send + Sync> FromRequestParts<S> for MemberId {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
@@ -39,26 +39,28 @@ pub(super) async fn list(
     Options(options): Options<StatusOptions>,
 ) -> Result<Json<MembersBody>, ApiError> {
     let service = api.running()?;
-    let members = survey(&service, options.timeout.deadline()).await?.members;
+    let members = collect_status(&service, options.timeout.deadline())
+        .await?
+        .members;
     Ok(Json(MembersBody { members }))
 }
 
 /// Gives a node its id. It becomes a learner as soon as the leader sees it.
 pub(super) async fn admit(
-    write: Write<StatusOptions, Object<AdmitBody>>,
+    write: WriteRequest<StatusOptions, Object<AdmitBody>>,
 ) -> Result<Json<AdmittedBody>, ApiError> {
-    write.refuse_key()?;
-    let node = card(&write.body.0)?;
+    write.reject_idempotency_key()?;
+    let node = node_info(&write.body.0)?;
     let service = &write.service;
     // Its copy would have to be given to it, and it could not read that.
     let table = service.read(Consistency::Linearizable, write.deadline);
     level_max(&write.body.0)?.check(table.await?.header().level)?;
     let command = Command::Admit { node };
-    let committed = service.submit(command, write.by()).await?;
+    let committed = service.submit(command, write.context()).await?;
     let id = match committed.outcome {
         Outcome::Admitted { id } => id,
         Outcome::Refused(refusal) => return Err(ApiError::Refused(refusal)),
-        _ => return Err(mismatched()),
+        _ => return Err(unexpected_outcome()),
     };
     let table = service.read(Consistency::Linearizable, write.deadline);
     // It has its id already, whatever hinders the read (I5).
@@ -70,38 +72,38 @@ pub(super) async fn admit(
         members: members
             .map(|(id, node)| AdmittedMemberBody {
                 id: *id,
-                incarnation: Incarnation::from_bits(node.card.incarnation).to_string(),
-                api: node.card.api.clone(),
-                peer: node.card.peer.clone(),
+                incarnation: Incarnation::from_bits(node.info.incarnation).to_string(),
+                api: node.info.api.clone(),
+                peer: node.info.peer.clone(),
             })
             .collect(),
     }))
 }
 
 pub(super) async fn promote(
-    Id(node): Id,
-    write: Write<StatusOptions, NoBody>,
+    MemberId(node): MemberId,
+    write: WriteRequest<StatusOptions, NoBody>,
 ) -> Result<Json<MemberChangedBody>, ApiError> {
     change(&write, MemberChange::Promote { node }).await
 }
 
 pub(super) async fn demote(
-    Id(node): Id,
-    write: Write<StatusOptions, NoBody>,
+    MemberId(node): MemberId,
+    write: WriteRequest<StatusOptions, NoBody>,
 ) -> Result<Json<MemberChangedBody>, ApiError> {
     change(&write, MemberChange::Demote { node }).await
 }
 
 pub(super) async fn remove(
-    Id(node): Id,
-    write: Write<StatusOptions, NoBody>,
+    MemberId(node): MemberId,
+    write: WriteRequest<StatusOptions, NoBody>,
 ) -> Result<Json<MemberChangedBody>, ApiError> {
     change(&write, MemberChange::Remove { node }).await
 }
 
 pub(super) async fn replace(
-    Id(old): Id,
-    write: Write<StatusOptions, Option<Object<ReplaceBody>>>,
+    MemberId(old): MemberId,
+    write: WriteRequest<StatusOptions, Option<Object<ReplaceBody>>>,
 ) -> Result<Json<MemberChangedBody>, ApiError> {
     // Who comes has no default.
     let Some(Object(body)) = &write.body else {
@@ -119,13 +121,13 @@ pub(super) async fn replace(
 }
 
 async fn change<B>(
-    write: &Write<StatusOptions, B>,
+    write: &WriteRequest<StatusOptions, B>,
     change: MemberChange,
 ) -> Result<Json<MemberChangedBody>, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     let consensus = &write.service.consensus;
     let done = consensus.change_member(change, write.deadline).await?;
-    let changed = done == MemberDone::Changed;
+    let changed = done == MemberChangeOutcome::Changed;
     Ok(Json(MemberChangedBody { changed }))
 }
 
@@ -136,7 +138,7 @@ fn level_max(body: &AdmitBody) -> Result<FeatureLevel, ApiError> {
     })
 }
 
-fn card(body: &AdmitBody) -> Result<NodeCard, ApiError> {
+fn node_info(body: &AdmitBody) -> Result<NodeInfo, ApiError> {
     let address = |text: &str| match text.parse::<Address>() {
         Ok(address) if address.port() != 0 => Ok(address.to_string()),
         Ok(_) => Err(ApiError::InvalidBody {
@@ -152,7 +154,7 @@ fn card(body: &AdmitBody) -> Result<NodeCard, ApiError> {
             .map_err(|error| ApiError::InvalidBody {
                 reason: format!("{error}"),
             })?;
-    Ok(NodeCard {
+    Ok(NodeInfo {
         incarnation: incarnation.bits(),
         api: address(&body.api)?,
         peer: address(&body.peer)?,

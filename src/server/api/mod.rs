@@ -46,10 +46,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::access::Access;
+pub(crate) use self::access::Authenticator;
 pub(crate) use self::backup::Backups;
-pub(crate) use self::front::Front;
-pub(crate) use self::headroom::Lookout;
+pub(crate) use self::front::Middleware;
+pub(crate) use self::headroom::HeadroomMonitor;
 pub(crate) use self::key_shares::KeyShares;
 pub(crate) use self::listener::{CONNECTIONS_MAX, serve};
 pub(crate) use self::names::NameGate;
@@ -58,9 +58,9 @@ pub(crate) use self::openapi::OPENAPI;
 pub(crate) use self::quota::Quotas;
 pub(crate) use self::routes::Audience;
 
-use self::bodies::Bodies;
+use self::bodies::BodyBudget;
 use self::error::ApiError;
-use self::events::Streams;
+use self::events::EventStreams;
 use self::extract::Consistency;
 use super::audit::GrantLog;
 use super::batcher::{self, SubmitError};
@@ -85,7 +85,7 @@ pub(crate) struct Service {
     /// The same as each answer to a lease says it.
     pub(crate) cluster_text: String,
     /// How much is left of sequences.
-    pub(crate) lookout: Lookout,
+    pub(crate) headroom_monitor: HeadroomMonitor,
     /// What backups need beside these.
     pub(crate) backups: Backups,
     /// What may be leased at this node by everybody together.
@@ -126,7 +126,7 @@ impl Service {
     ) -> Result<(Table, Option<NodeId>), ApiError> {
         let read = self.consensus.linearize(deadline).await;
         read.map_err(|error| match error {
-            ReadError::Crowded => SubmitError::Crowded,
+            ReadError::Overloaded => SubmitError::Crowded,
             ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,
         })?;
         let (table, last) = self.consensus.tables().table_at();
@@ -149,9 +149,9 @@ struct Shared {
     /// Absent until the node has formed and opened its store.
     service: watch::Receiver<Option<Arc<Service>>>,
     metrics: Metrics,
-    bodies: Bodies,
-    access: Access,
-    streams: Streams,
+    body_budget: BodyBudget,
+    authenticator: Authenticator,
+    streams: EventStreams,
 }
 
 impl Api {
@@ -160,7 +160,7 @@ impl Api {
         node: Arc<OnceLock<NodeId>>,
         service: watch::Receiver<Option<Arc<Service>>>,
         metrics: Metrics,
-        access: Access,
+        access: Authenticator,
         events: Events,
     ) -> Self {
         let shared = Shared {
@@ -168,9 +168,9 @@ impl Api {
             node_text: OnceLock::new(),
             service,
             metrics,
-            bodies: Bodies::default(),
-            access,
-            streams: Streams::new(events),
+            body_budget: BodyBudget::default(),
+            authenticator: access,
+            streams: EventStreams::new(events),
         };
         Self {
             shared: Arc::new(shared),
@@ -178,9 +178,9 @@ impl Api {
     }
 
     /// All of it, as connections are served with it.
-    pub(crate) fn front(self, audience: Audience) -> Front {
+    pub(crate) fn middleware(self, audience: Audience) -> Middleware {
         let routes = self.clone().routes(audience);
-        Front::new(self, routes)
+        Middleware::new(self, routes)
     }
 
     /// The service, for what asks how the node is.

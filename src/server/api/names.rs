@@ -13,9 +13,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::cluster::StatusOptions;
 use super::error::ApiError;
-use super::extract::{Consistency, Options, Write};
+use super::extract::{Consistency, Options, WriteRequest};
 use super::json::Object;
-use super::leases::mismatched;
+use super::leases::unexpected_outcome;
 use super::tokens::Name;
 use super::{Api, Service};
 use crate::sequence::{Command, FeatureLevel, NameShare, Outcome, Refusal, Table, TokenName};
@@ -88,7 +88,7 @@ impl Service {
     ) -> Result<Committed, ApiError> {
         let tables = self.consensus.tables();
         let (names, size) =
-            tables.while_read(|table| (uncounted_names(table, &command), table.len()));
+            tables.with_table(|table| (uncounted_names(table, &command), table.len()));
         if names == 0 {
             return Ok(self.batcher.submit(command, deadline).await?);
         }
@@ -96,9 +96,9 @@ impl Service {
             self.start_counting(deadline).await;
         }
         let _in_flight = self.names.admit(names, deadline).await?;
-        let room = tables.while_read(|table| table.check_unreserved(names));
+        let room = tables.with_table(|table| table.check_unreserved(names));
         // This node's table may lag, so the log decides whether the names exist.
-        if let (Err(_), Command::GrantAllEntitled { create, .. }) = (&room, &mut command) {
+        if let (Err(_), Command::GrantAllWithToken { create, .. }) = (&room, &mut command) {
             *create = None;
         }
         let mut committed = self.batcher.submit(command, deadline).await?;
@@ -123,7 +123,7 @@ impl Service {
 /// Counts the names that a non-admin token would create with this command, unless the state machine limits them itself.
 pub(super) fn uncounted_names(table: &Table, command: &Command) -> usize {
     match command {
-        Command::GrantAllEntitled {
+        Command::GrantAllWithToken {
             token,
             parts,
             create: Some(_),
@@ -153,9 +153,9 @@ pub(super) async fn show_limit(
 
 pub(super) async fn set_limit(
     Name(name): Name,
-    write: Write<StatusOptions, Option<Object<SetSequenceLimitBody>>>,
+    write: WriteRequest<StatusOptions, Option<Object<SetSequenceLimitBody>>>,
 ) -> Result<Json<SequenceLimitBody>, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     let Some(Object(body)) = &write.body else {
         return Err(ApiError::InvalidBody {
             reason: "missing field `limit`".to_owned(),
@@ -171,10 +171,10 @@ pub(super) async fn set_limit(
         token: name.clone(),
         limit: body.limit,
     };
-    match service.submit(command, write.by()).await?.outcome {
+    match service.submit(command, write.context()).await?.outcome {
         Outcome::NamesLimited(share) => Ok(describe(share, name)),
         Outcome::Refused(refusal) => Err(ApiError::Refused(refusal)),
-        _ => Err(mismatched()),
+        _ => Err(unexpected_outcome()),
     }
 }
 

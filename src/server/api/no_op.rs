@@ -5,25 +5,33 @@
 
 use super::Service;
 use super::error::ApiError;
-use super::extract::By;
-use crate::sequence::{Command, Imported, Outcome, SequenceName};
+use super::extract::RequestContext;
+use crate::sequence::{Command, ImportOutcome, Outcome, SequenceName};
 
 impl Service {
     /// Applies a change, unless a read shows that it would change nothing.
     ///
     /// # Errors
     /// [`ApiError`], which says whether the command may have been applied.
-    pub(super) async fn change(&self, command: Command, by: By) -> Result<Outcome, ApiError> {
+    pub(super) async fn change(
+        &self,
+        command: Command,
+        context: RequestContext,
+    ) -> Result<Outcome, ApiError> {
         let mut names_cached = false;
-        command.each_closed(|name| names_cached |= self.consensus.is_cached(name));
-        if names_cached && let Some(outcome) = self.no_op_outcome(&command, by).await? {
+        command.for_each_closed_window(|name| names_cached |= self.consensus.is_cached(name));
+        if names_cached && let Some(outcome) = self.no_op_outcome(&command, context).await? {
             return Ok(outcome);
         }
-        Ok(self.submit(command, by).await?.outcome)
+        Ok(self.submit(command, context).await?.outcome)
     }
 
-    async fn no_op_outcome(&self, command: &Command, by: By) -> Result<Option<Outcome>, ApiError> {
-        let (table, leader) = self.table_for_write(by.deadline).await?;
+    async fn no_op_outcome(
+        &self,
+        command: &Command,
+        context: RequestContext,
+    ) -> Result<Option<Outcome>, ApiError> {
+        let (table, leader) = self.table_for_write(context.deadline).await?;
         // An advance below the mark still has to end a window that holds a lower value. Only the leader of the last entry can
         // have such a window: earlier leaders can no longer confirm their leadership, and later ones reserve above the mark.
         let windows_are_above = |name: &SequenceName, to| {
@@ -42,7 +50,7 @@ impl Service {
                 .iter()
                 .zip(outcomes)
                 .all(|(part, outcome)| match outcome {
-                    Imported::Done {
+                    ImportOutcome::Done {
                         fresh,
                         previous,
                         high,
@@ -52,7 +60,7 @@ impl Service {
                             && previous == high
                             && windows_are_above(&part.sequence, part.at_least)
                     }
-                    Imported::Refused(_) => true,
+                    ImportOutcome::Refused(_) => true,
                 }),
             _ => false,
         };

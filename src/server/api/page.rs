@@ -41,7 +41,7 @@ const FILES: [(&str, &str, &str); 10] = [
 ];
 
 pub(super) async fn show() -> impl IntoResponse {
-    served(HTML, include_str!("page/status.html"))
+    static_response(HTML, include_str!("page/status.html"))
 }
 
 /// A file of the page.
@@ -49,9 +49,9 @@ pub(super) async fn file(uri: Uri) -> Result<impl IntoResponse, ApiError> {
     let name = uri.path().strip_prefix("/page/");
     let found = FILES.iter().find(|(file, _, _)| Some(*file) == name);
     let (_, kind, text) = found.ok_or(ApiError::UnknownPath)?;
-    Ok(served(kind, text))
+    Ok(static_response(kind, text))
 }
 
-fn served(kind: &'static str, text: &'static str) -> impl IntoResponse {
+fn static_response(kind: &'static str, text: &'static str) -> impl IntoResponse {
     (HEADERS, [(CONTENT_TYPE, kind)], text)
 }

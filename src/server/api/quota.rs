@@ -15,17 +15,17 @@ use crate::sequence::{GrantPart, RangeCount, Scope, SequenceName, TokenLimits};
 use crate::server::config::QuotaRule;
 
 /// So much of a rate can be used at once after a pause. Of requests a second's worth, so that a crowd need not keep step.
-const REQUESTS_AHEAD: Duration = Duration::from_secs(1);
+const REQUESTS_BURST: Duration = Duration::from_secs(1);
 /// Of values a minute's worth: workers lease what they need for ten seconds, and the next range ahead.
-const IDS_AHEAD: Duration = Duration::from_secs(60);
+const IDS_BURST: Duration = Duration::from_secs(60);
 
 /// What was asked under some limits, and what still may be.
 #[derive(Debug)]
 pub(super) struct Quota {
     limits: TokenLimits,
-    begun: Instant,
-    requests: Taken,
-    ids: Taken,
+    created: Instant,
+    requests: RateLimiter,
+    ids: RateLimiter,
     connections: AtomicU32,
     keys: KeyUsage,
 }
@@ -50,10 +50,10 @@ pub(super) enum QuotaError {
         wait: Duration,
     },
     /// A lease that is never served.
-    #[error("a lease of {asked} values is too large here: lease at most {limit} at once")]
+    #[error("a lease of {requested} values is too large here: lease at most {limit} at once")]
     Lease {
         /// How many were asked for.
-        asked: u64,
+        requested: u64,
         /// How many may be.
         limit: u64,
     },
@@ -85,9 +85,9 @@ impl Quota {
     pub(super) fn new(limits: TokenLimits) -> Self {
         Self {
             limits,
-            begun: Instant::now(),
-            requests: Taken::default(),
-            ids: Taken::default(),
+            created: Instant::now(),
+            requests: RateLimiter::default(),
+            ids: RateLimiter::default(),
             connections: AtomicU32::new(0),
             keys: KeyUsage::default(),
         }
@@ -107,21 +107,21 @@ impl Quota {
     ///
     /// # Errors
     /// [`QuotaError`] where it is one too many, which counts for nothing.
-    pub(super) fn take_request(&self) -> Result<(), QuotaError> {
+    pub(super) fn charge_request(&self) -> Result<(), QuotaError> {
         let Some(limit) = self.limits.requests_per_second else {
             return Ok(());
         };
-        let taken = self
-            .requests
-            .take(1, limit.into(), REQUESTS_AHEAD, self.begun.elapsed());
-        taken.map_err(|wait| QuotaError::Requests { limit, wait })
+        let result =
+            self.requests
+                .try_acquire(1, limit.into(), REQUESTS_BURST, self.created.elapsed());
+        result.map_err(|wait| QuotaError::Requests { limit, wait })
     }
 
     /// Counts the values of a request's leases, whatever becomes of them.
     ///
     /// # Errors
     /// [`QuotaError`] where they are too many, which count for nothing.
-    pub(super) fn take_ids(
+    pub(super) fn charge_ids(
         &self,
         counts: impl Iterator<Item = RangeCount>,
     ) -> Result<(), QuotaError> {
@@ -131,27 +131,35 @@ impl Quota {
             .map_or(u64::MAX, |max| max.get().into());
         let mut all = 0_u64;
         for count in counts {
-            let asked = count.get().into();
-            if lease_max < asked {
+            let requested = count.get().into();
+            if lease_max < requested {
                 let limit = lease_max;
-                return Err(QuotaError::Lease { asked, limit });
+                return Err(QuotaError::Lease { requested, limit });
             }
-            all = all.saturating_add(asked);
+            all = all.saturating_add(requested);
         }
         let Some(rate) = self.limits.ids_per_second else {
             return Ok(());
         };
-        let limit = rate.get().saturating_mul(IDS_AHEAD.as_secs());
+        let limit = rate.get().saturating_mul(IDS_BURST.as_secs());
         if limit < all {
-            return Err(QuotaError::Lease { asked: all, limit });
+            return Err(QuotaError::Lease {
+                requested: all,
+                limit,
+            });
         }
-        let taken = self.ids.take(all, rate, IDS_AHEAD, self.begun.elapsed());
-        taken.map_err(|wait| QuotaError::Ids { limit: rate, wait })
+        let result = self
+            .ids
+            .try_acquire(all, rate, IDS_BURST, self.created.elapsed());
+        result.map_err(|wait| QuotaError::Ids { limit: rate, wait })
     }
 
     /// Charges values that a request discards, if the rate has room for them.
-    pub(super) fn take_discarded(&self, values: u64) -> bool {
-        let take = |rate| self.ids.take(values, rate, IDS_AHEAD, self.begun.elapsed());
+    pub(super) fn charge_discarded(&self, values: u64) -> bool {
+        let take = |rate| {
+            self.ids
+                .try_acquire(values, rate, IDS_BURST, self.created.elapsed())
+        };
         self.limits
             .ids_per_second
             .is_none_or(|rate| take(rate).is_ok())
@@ -161,16 +169,16 @@ impl Quota {
     ///
     /// # Errors
     /// [`QuotaError::Connections`] where there is none.
-    pub(super) fn connect(self: &Arc<Self>) -> Result<Place, QuotaError> {
-        let most = self.limits.connections;
-        let place = |open: u32| {
+    pub(super) fn connect(self: &Arc<Self>) -> Result<TokenConnectionPermit, QuotaError> {
+        let max = self.limits.connections;
+        let increment = |open: u32| {
             let open = open.checked_add(1)?;
-            most.is_none_or(|most| open <= most.get()).then_some(open)
+            max.is_none_or(|max| open <= max.get()).then_some(open)
         };
         let (set, get) = (Ordering::Relaxed, Ordering::Relaxed);
-        match (self.connections.fetch_update(set, get, place), most) {
+        match (self.connections.fetch_update(set, get, increment), max) {
             (Err(_full), Some(limit)) => Err(QuotaError::Connections { limit }),
-            (Ok(_) | Err(_), _) => Ok(Place {
+            (Ok(_) | Err(_), _) => Ok(TokenConnectionPermit {
                 quota: Arc::clone(self),
             }),
         }
@@ -179,18 +187,18 @@ impl Quota {
 
 /// One of the connections that there may be. Dropped, it is free.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct TokenConnectionPermit {
     quota: Arc<Quota>,
 }
 
-impl Place {
+impl TokenConnectionPermit {
     /// Whether it counts there.
-    pub(super) fn is_of(&self, quota: &Arc<Quota>) -> bool {
+    pub(super) fn belongs_to(&self, quota: &Arc<Quota>) -> bool {
         Arc::ptr_eq(&self.quota, quota)
     }
 }
 
-impl Drop for Place {
+impl Drop for TokenConnectionPermit {
     fn drop(&mut self) {
         self.quota.connections.fetch_sub(1, Ordering::Relaxed);
     }
@@ -208,16 +216,16 @@ impl Quotas {
     }
 
     /// Charges values of a sequence that a request discards, if all its quotas have room for them.
-    pub(super) fn take_discarded(&self, sequence: &SequenceName, values: u64) -> bool {
+    pub(super) fn charge_discarded(&self, sequence: &SequenceName, values: u64) -> bool {
         let mut quotas = self.0.iter().filter(|(names, _)| names.leases(sequence));
-        quotas.all(|(_, quota)| quota.take_discarded(values))
+        quotas.all(|(_, quota)| quota.charge_discarded(values))
     }
 
     /// Counts a request's leases where their sequences have quotas.
     ///
     /// # Errors
     /// [`QuotaError`] of the first that is exceeded.
-    pub(super) fn take<'a>(
+    pub(super) fn charge<'a>(
         &self,
         parts: impl Iterator<Item = &'a GrantPart> + Clone,
     ) -> Result<(), QuotaError> {
@@ -228,8 +236,8 @@ impl Quotas {
                 .map(|part| part.count)
                 .peekable();
             if counts.peek().is_some() {
-                quota.take_request()?;
-                quota.take_ids(counts)?;
+                quota.charge_request()?;
+                quota.charge_ids(counts)?;
             }
         }
         Ok(())
@@ -238,31 +246,31 @@ impl Quotas {
 
 /// A bucket that leaks at a steady rate, kept as one moment (the virtual scheduling algorithm of ITU-T I.371, GCRA).
 #[derive(Debug, Default)]
-struct Taken {
+struct RateLimiter {
     /// When all that was taken so far will have been made up for.
     until_ns: AtomicU64,
 }
 
-impl Taken {
+impl RateLimiter {
     /// Takes so much at `now`, where no more than `ahead` lies in the future afterwards; else says how long to wait.
-    fn take(
+    fn try_acquire(
         &self,
         amount: u64,
         per_second: NonZeroU64,
-        ahead: Duration,
+        burst: Duration,
         now: Duration,
     ) -> Result<(), Duration> {
-        let (now, ahead) = (nanos(now), nanos(ahead));
+        let (now, burst) = (nanos(now), nanos(burst));
         let cost = u128::from(amount) * 1_000_000_000 / u128::from(per_second.get());
         let cost = u64::try_from(cost).unwrap_or(u64::MAX);
-        let latest = now.saturating_add(ahead);
+        let latest = now.saturating_add(burst);
         let after = |until: u64| until.max(now).saturating_add(cost);
-        let taken = self
+        let result = self
             .until_ns
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |until| {
                 Some(after(until)).filter(|after| *after <= latest)
             });
-        taken
+        result
             .map(drop)
             .map_err(|until| Duration::from_nanos(after(until) - latest))
     }
@@ -290,31 +298,35 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_second_has_so_many_requests_in_whatever_order_they_come() {
+    async fn request_rate_is_limited_with_a_one_second_burst() {
         let quota = quota(Some(4), None, None);
 
         let mut served = 0;
         for _ in 0..100 {
-            served += (0..3).filter(|_| quota.take_request().is_ok()).count();
+            served += (0..3).filter(|_| quota.charge_request().is_ok()).count();
             tokio::time::advance(Duration::from_millis(100)).await;
         }
 
         // Ten seconds' worth, and the second's that was saved up.
         assert_eq!(served, 10 * 4 + 3);
         let refused = quota
-            .take_request()
-            .and_then(|()| quota.take_request())
+            .charge_request()
+            .and_then(|()| quota.charge_request())
             .unwrap_err();
         assert_eq!(refused.to_string(), "more than 4 requests a second");
         tokio::time::advance(refused.wait().unwrap()).await;
-        assert_eq!(quota.take_request(), Ok(()), "it was told how long to wait");
+        assert_eq!(
+            quota.charge_request(),
+            Ok(()),
+            "it was told how long to wait"
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn values_are_limited_by_the_second_and_a_lease_by_a_minutes_worth() {
+    async fn id_rate_is_limited_with_a_one_minute_burst() {
         let quota = quota(None, Some(100), None);
         let lease =
-            |counts: &[u32]| quota.take_ids(counts.iter().copied().map(RangeCount::constant));
+            |counts: &[u32]| quota.charge_ids(counts.iter().copied().map(RangeCount::constant));
 
         assert_eq!(lease(&[5_000, 1_000]), Ok(()));
         let refused = lease(&[200]).unwrap_err();
@@ -334,20 +346,20 @@ mod tests {
     async fn discarded_values_count_against_the_rate_but_not_against_lease_max() {
         let quota = quota(None, Some(100), Some(10));
 
-        assert!(!quota.take_discarded(6_001));
-        assert!(quota.take_discarded(6_000));
+        assert!(!quota.charge_discarded(6_001));
+        assert!(quota.charge_discarded(6_000));
 
-        assert!(quota.take_ids([RangeCount::ONE].into_iter()).is_err());
+        assert!(quota.charge_ids([RangeCount::ONE].into_iter()).is_err());
     }
 
     #[test]
-    fn what_is_not_limited_is_not_counted() {
+    fn unset_limits_are_not_enforced() {
         let unlimited = quota(None, None, None);
         let only_leases = quota(None, None, Some(10));
         let lease =
-            |quota: &Quota, count| quota.take_ids([RangeCount::constant(count)].into_iter());
+            |quota: &Quota, count| quota.charge_ids([RangeCount::constant(count)].into_iter());
         for _ in 0..10_000 {
-            assert_eq!(unlimited.take_request(), Ok(()));
+            assert_eq!(unlimited.charge_request(), Ok(()));
             assert_eq!(lease(&unlimited, u32::MAX), Ok(()));
             assert_eq!(lease(&only_leases, 10), Ok(()));
         }
@@ -355,22 +367,22 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_ends_leaves_its_place_to_another() {
+    fn closed_connection_frees_its_token_permit() {
         let quota = Arc::new(Quota::new(TokenLimits {
             connections: NonZeroU32::new(2),
             ..TokenLimits::default()
         }));
-        let places = [(); 2].map(|()| quota.connect().unwrap());
+        let permits = [(); 2].map(|()| quota.connect().unwrap());
 
         let refused = quota.connect().unwrap_err();
 
         assert_eq!(refused.to_string(), "more than 2 connections at once");
-        drop(places);
+        drop(permits);
         assert!(quota.connect().is_ok());
     }
 
     #[test]
-    fn a_prefixs_quota_counts_its_leases_and_no_others() {
+    fn prefix_quota_applies_only_to_matching_sequences() {
         let rule: QuotaRule = "photos* requests_per_second=1 lease_max=5".parse().unwrap();
         let quotas = Quotas::new(&[rule]);
         let take = |leases: &[(&str, u32)]| {
@@ -379,7 +391,7 @@ mod tests {
                 count: RangeCount::constant(*count),
             };
             let parts: Vec<GrantPart> = leases.iter().map(part).collect();
-            quotas.take(parts.iter())
+            quotas.charge(parts.iter())
         };
 
         assert_eq!(take(&[("albums", 9)]), Ok(()));

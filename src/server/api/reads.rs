@@ -10,7 +10,7 @@ use super::extract::{Consistency, Name, Options, Timeout};
 use super::headroom::Headroom;
 use crate::sequence::{IdForm, NameError, Refusal, Sequence, SequenceName, Table};
 use crate::server::host;
-use crate::server::store::Speeds;
+use crate::server::store::Rates;
 use crate::wire::{Number, SequenceBody, SequencesBody};
 
 /// The most sequences of one page: half a megabyte.
@@ -35,17 +35,17 @@ pub(super) async fn show(
     let table = service.read(options.consistency, deadline).await?;
     let found = table.get(&sequence);
     let found = found.ok_or(ApiError::Refused(Refusal::UnknownSequence))?;
-    let speeds = service.lookout.speeds();
-    Ok(Json(describe(&sequence, &found, speeds.as_ref())))
+    let rates = service.headroom_monitor.rates();
+    Ok(Json(describe(&sequence, &found, rates.as_ref())))
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ListOptions {
     #[serde(default)]
-    prefix: NameOrNothing,
+    prefix: OptionalName,
     #[serde(default)]
-    after: NameOrNothing,
+    after: OptionalName,
     #[serde(default)]
     limit: Limit,
     /// Only those that should be looked after.
@@ -60,9 +60,9 @@ pub(super) struct ListOptions {
 /// What names begin with, or come after: no name has to be this one, but each could be.
 #[derive(Debug, Default, Deserialize)]
 #[serde(try_from = "String")]
-struct NameOrNothing(Option<SequenceName>);
+struct OptionalName(Option<SequenceName>);
 
-impl TryFrom<String> for NameOrNothing {
+impl TryFrom<String> for OptionalName {
     type Error = NameError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -102,27 +102,28 @@ pub(super) async fn list(
     let deadline = options.timeout.deadline();
     let service = api.service()?;
     let table = service.read(options.consistency, deadline).await?;
-    let speeds = service.lookout.speeds();
+    let rates = service.headroom_monitor.rates();
     if !options.near_end {
-        return Ok(Json(page(&table, &options, speeds.as_ref())));
+        return Ok(Json(page(&table, &options, rates.as_ref())));
     }
     // Of a million sequences none may be near its end.
-    let page = host::blocking(move || page(&table, &options, speeds.as_ref())).await;
-    page.map(Json).map_err(|_ended| ApiError::Starting)
+    let page = host::blocking(move || page(&table, &options, rates.as_ref())).await;
+    page.map(Json).map_err(|_shutdown| ApiError::Starting)
 }
 
-fn page(table: &Table, options: &ListOptions, speeds: Option<&Speeds>) -> SequencesBody {
-    let (NameOrNothing(prefix), NameOrNothing(after)) = (&options.prefix, &options.after);
+fn page(table: &Table, options: &ListOptions, rates: Option<&Rates>) -> SequencesBody {
+    let (OptionalName(prefix), OptionalName(after)) = (&options.prefix, &options.after);
     let rest = table.page(prefix.as_ref(), after.as_ref());
-    let mut in_order = speeds.map(Speeds::in_order);
-    let is_asked_for = |(name, found): &(&SequenceName, Sequence)| {
-        let mut rise = || in_order.as_mut().map(|speed| speed(name, found));
-        !options.near_end || !found.retired && Headroom::rising(found, rise()).is_near_end()
+    let mut in_order = rates.map(Rates::in_order);
+    let matches_filter = |(name, found): &(&SequenceName, Sequence)| {
+        let mut rise = || in_order.as_mut().map(|rate| rate(name, found));
+        !options.near_end
+            || !found.retired && Headroom::with_rate(found, rise()).is_near_exhaustion()
     };
-    let mut rest = rest.filter(is_asked_for).peekable();
+    let mut rest = rest.filter(matches_filter).peekable();
     let Limit(limit) = options.limit;
     let page = rest.by_ref().take(limit);
-    let page = page.map(|(name, found)| describe(name, &found, speeds));
+    let page = page.map(|(name, found)| describe(name, &found, rates));
     let sequences: Vec<SequenceBody> = page.collect();
     let last = sequences.last().map(|last| last.sequence.clone());
     let next = last.filter(|_| rest.peek().is_some());
@@ -133,12 +134,12 @@ fn page(table: &Table, options: &ListOptions, speeds: Option<&Speeds>) -> Sequen
 pub(super) fn describe(
     name: &SequenceName,
     sequence: &Sequence,
-    speeds: Option<&Speeds>,
+    rates: Option<&Rates>,
 ) -> SequenceBody {
     let settings = &sequence.settings;
     let form = settings.id_form();
     let number = |value: u64| Number::new(value, form);
-    let headroom = Headroom::of(name, sequence, speeds);
+    let headroom = Headroom::of(name, sequence, rates);
     SequenceBody {
         sequence: name.clone(),
         start: number(settings.start()),
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_has_one_to_a_thousand_sequences() {
+    fn page_limit_must_be_1_to_1000() {
         for (text, limit) in [("1", 1), ("0100", 100), ("1000", 1_000)] {
             assert_eq!(Limit::try_from(text.to_owned()).unwrap().0, limit);
         }

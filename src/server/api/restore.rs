@@ -4,8 +4,8 @@ use axum::Json;
 
 use super::cluster::StatusOptions;
 use super::error::ApiError;
-use super::extract::{Consistency, NoBody, Write};
-use super::leases::mismatched;
+use super::extract::{Consistency, NoBody, WriteRequest};
+use super::leases::unexpected_outcome;
 use crate::sequence::{Command, Outcome, RestoreSteps, Skip};
 use crate::wire::{FinishedRestoreBody, RestoreBody};
 
@@ -32,21 +32,21 @@ pub(super) fn describe(steps: &RestoreSteps) -> Option<RestoreBody> {
 
 /// Records that every sequence of the old cluster is accounted for.
 pub(super) async fn finish(
-    write: Write<StatusOptions, NoBody>,
+    write: WriteRequest<StatusOptions, NoBody>,
 ) -> Result<Json<FinishedRestoreBody>, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     let service = &write.service;
     let table = service.read(Consistency::Linearizable, write.deadline);
     let steps = table.await?.restore_steps().clone();
     // Without a pending restore the command would only raise the feature level.
     let changed = !steps.pending().is_empty()
         && match service
-            .submit(Command::FinishRestore, write.by())
+            .submit(Command::FinishRestore, write.context())
             .await?
             .outcome
         {
             Outcome::RestoreFinished { changed } => changed,
-            _ => return Err(mismatched()),
+            _ => return Err(unexpected_outcome()),
         };
     Ok(Json(FinishedRestoreBody {
         changed,

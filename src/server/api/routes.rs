@@ -8,9 +8,9 @@ use axum::http::Method;
 use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
-use super::access::{Guarded, Need};
+use super::access::{Guarded, Permission};
 use super::error::ApiError;
-use super::extract::leased_from;
+use super::extract::lease_path_sequence;
 use super::{
     Api, backup, cluster, events, import, leases, members, metrics, names, openapi, page, reads,
     restore, sequences, tokens,
@@ -34,24 +34,29 @@ pub(crate) enum Audience {
 /// A method of a path. It can only be made with what it needs.
 #[derive(Debug)]
 pub(super) struct Route {
-    pub(super) need: Need,
+    pub(super) permission: Permission,
     #[cfg(test)]
     method: MethodFilter,
     path: &'static str,
-    served: MethodRouter<Api>,
+    method_router: MethodRouter<Api>,
 }
 
-fn route<H, T>(need: Need, method: MethodFilter, path: &'static str, handler: H) -> Route
+fn route<H, T>(
+    permission: Permission,
+    method: MethodFilter,
+    path: &'static str,
+    handler: H,
+) -> Route
 where
     H: Handler<T, Api>,
     T: 'static,
 {
     Route {
-        need,
+        permission,
         #[cfg(test)]
         method,
         path,
-        served: on(method, Guarded::new(need, handler)),
+        method_router: on(method, Guarded::new(permission, handler)),
     }
 }
 
@@ -67,66 +72,75 @@ impl Route {
 #[rustfmt::skip]
 pub(super) fn all() -> [Route; 32] {
     [
-        route(Need::ReadSequence, GET, "/v1/sequences/{name}", reads::show),
-        route(Need::Admin, PUT, "/v1/sequences/{name}", sequences::create),
-        route(Need::Admin, PATCH, "/v1/sequences/{name}", sequences::alter),
-        route(Need::Admin, DELETE, "/v1/sequences/{name}", sequences::retire),
-        route(Need::Read, GET, "/v1/sequences", reads::list),
-        route(Need::Admin, POST, "/v1/sequences", import::import),
-        route(Need::Leases, POST, "/v1/leases", leases::lease_all),
-        route(Need::Lease, POST, "/v1/sequences/{name}/leases", leases::lease),
-        route(Need::Admin, POST, "/v1/sequences/{name}/advance", sequences::advance),
-        route(Need::Admin, GET, "/v1/backup", backup::download),
-        route(Need::Token, GET, "/v1/cluster", cluster::show),
-        route(Need::Admin, POST, "/v1/cluster/transfer-leader", cluster::transfer_leader),
-        route(Need::Admin, POST, "/v1/cluster/finish-restore", restore::finish),
-        route(Need::Token, GET, "/v1/cluster/members", members::list),
-        route(Need::Admin, POST, "/v1/cluster/members", members::admit),
-        route(Need::Admin, DELETE, "/v1/cluster/members/{id}", members::remove),
-        route(Need::Admin, POST, "/v1/cluster/members/{id}/promote", members::promote),
-        route(Need::Admin, POST, "/v1/cluster/members/{id}/demote", members::demote),
-        route(Need::Admin, POST, "/v1/cluster/members/{id}/replace", members::replace),
-        route(Need::Admin, GET, "/v1/tokens", tokens::list),
-        route(Need::Admin, GET, "/v1/tokens/{name}", tokens::show),
-        route(Need::Admin, PUT, "/v1/tokens/{name}", tokens::put),
-        route(Need::Admin, DELETE, "/v1/tokens/{name}", tokens::revoke),
-        route(Need::Admin, GET, "/v1/tokens/{name}/sequence-limit", names::show_limit),
-        route(Need::Admin, PUT, "/v1/tokens/{name}/sequence-limit", names::set_limit),
-        route(Need::Nothing, GET, "/livez", cluster::live),
-        route(Need::Nothing, GET, "/readyz", cluster::ready),
-        route(Need::Read, GET, "/metrics", metrics::show),
-        route(Need::Read, GET, "/v1/events", events::stream),
-        route(Need::Page, GET, "/", page::show),
-        route(Need::Page, GET, "/page/{file}", page::file),
-        route(Need::Token, GET, "/openapi.json", openapi::show),
+        route(Permission::ReadSequence, GET, "/v1/sequences/{name}", reads::show),
+        route(Permission::Admin, PUT, "/v1/sequences/{name}", sequences::create),
+        route(Permission::Admin, PATCH, "/v1/sequences/{name}", sequences::alter),
+        route(Permission::Admin, DELETE, "/v1/sequences/{name}", sequences::retire),
+        route(Permission::Read, GET, "/v1/sequences", reads::list),
+        route(Permission::Admin, POST, "/v1/sequences", import::import),
+        route(Permission::Leases, POST, "/v1/leases", leases::lease_all),
+        route(Permission::Lease, POST, "/v1/sequences/{name}/leases", leases::lease),
+        route(Permission::Admin, POST, "/v1/sequences/{name}/advance", sequences::advance),
+        route(Permission::Admin, GET, "/v1/backup", backup::download),
+        route(Permission::Token, GET, "/v1/cluster", cluster::show),
+        route(Permission::Admin, POST, "/v1/cluster/transfer-leader", cluster::transfer_leader),
+        route(Permission::Admin, POST, "/v1/cluster/finish-restore", restore::finish),
+        route(Permission::Token, GET, "/v1/cluster/members", members::list),
+        route(Permission::Admin, POST, "/v1/cluster/members", members::admit),
+        route(Permission::Admin, DELETE, "/v1/cluster/members/{id}", members::remove),
+        route(Permission::Admin, POST, "/v1/cluster/members/{id}/promote", members::promote),
+        route(Permission::Admin, POST, "/v1/cluster/members/{id}/demote", members::demote),
+        route(Permission::Admin, POST, "/v1/cluster/members/{id}/replace", members::replace),
+        route(Permission::Admin, GET, "/v1/tokens", tokens::list),
+        route(Permission::Admin, GET, "/v1/tokens/{name}", tokens::show),
+        route(Permission::Admin, PUT, "/v1/tokens/{name}", tokens::put),
+        route(Permission::Admin, DELETE, "/v1/tokens/{name}", tokens::revoke),
+        route(Permission::Admin, GET, "/v1/tokens/{name}/sequence-limit", names::show_limit),
+        route(Permission::Admin, PUT, "/v1/tokens/{name}/sequence-limit", names::set_limit),
+        route(Permission::Nothing, GET, "/livez", cluster::live),
+        route(Permission::Nothing, GET, "/readyz", cluster::ready),
+        route(Permission::Read, GET, "/metrics", metrics::show),
+        route(Permission::Read, GET, "/v1/events", events::stream),
+        route(Permission::Page, GET, "/", page::show),
+        route(Permission::Page, GET, "/page/{file}", page::file),
+        route(Permission::Token, GET, "/openapi.json", openapi::show),
     ]
 }
 
 /// Whether the router would take this to `leases::lease`, and that can be told at a glance.
 pub(super) fn is_lease(request: &Request) -> bool {
-    request.method() == Method::POST && leased_from(request.uri().path()).is_some()
+    request.method() == Method::POST && lease_path_sequence(request.uri().path()).is_some()
 }
 
 impl Api {
     /// Serves such a request, guarded as its route is, without what the router clones and boxes.
     pub(super) fn lease(self, request: Request) -> impl Future<Output = Response> {
-        Guarded::new(Need::Lease, leases::lease).call(request, self)
+        Guarded::new(Permission::Lease, leases::lease).call(request, self)
     }
 
     pub(super) fn routes(self, audience: Audience) -> Router {
-        let nowhere = async || ApiError::UnknownPath;
-        let otherwise = async || ApiError::MethodNotAllowed;
+        let unknown_path = async || ApiError::UnknownPath;
+        let method_not_allowed = async || ApiError::MethodNotAllowed;
         all()
             .into_iter()
             .filter(|route| {
-                let elsewhere = matches!(route.need, Need::Read | Need::Admin | Need::Page);
-                audience == Audience::All || !elsewhere
+                let is_operator_route = matches!(
+                    route.permission,
+                    Permission::Read | Permission::Admin | Permission::Page
+                );
+                audience == Audience::All || !is_operator_route
             })
-            .fold(Router::new(), |router, Route { path, served, .. }| {
-                router.route(path, served)
-            })
-            .fallback(Guarded::new(Need::Token, nowhere))
-            .method_not_allowed_fallback(Guarded::new(Need::Token, otherwise))
+            .fold(
+                Router::new(),
+                |router,
+                 Route {
+                     path,
+                     method_router,
+                     ..
+                 }| { router.route(path, method_router) },
+            )
+            .fallback(Guarded::new(Permission::Token, unknown_path))
+            .method_not_allowed_fallback(Guarded::new(Permission::Token, method_not_allowed))
             .with_state(self)
     }
 }
@@ -138,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lease_with_a_plain_name_passes_the_router_by() {
+    fn only_leases_with_plain_names_bypass_the_router() {
         let passes = |method: &str, path: &str| {
             let request = Request::builder().method(method).uri(path);
             is_lease(&request.body(Body::empty()).unwrap())

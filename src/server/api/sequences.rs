@@ -6,12 +6,12 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
-use super::extract::{Consistency, Name, NoBody, Timeout, Write, WriteOptions};
+use super::extract::{Consistency, Name, NoBody, Timeout, WriteOptions, WriteRequest};
 use super::json::Object;
-use super::keys::{CarriedOut, marked};
-use super::leases::mismatched;
+use super::keys::{Execution, mark_replayed};
+use super::leases::unexpected_outcome;
 use super::reads::describe;
-use crate::sequence::{Changes, Command, KeyedAnswer, Outcome, RangeCount, SequenceName, Settings};
+use crate::sequence::{Changes, Command, KeyedReply, Outcome, RangeCount, SequenceName, Settings};
 use crate::wire::{
     AdvanceBody, AdvancedBody, AlterBody, ColumnType, CreateBody, Number, WithColumn,
 };
@@ -55,11 +55,11 @@ impl TryFrom<String> for DryRun {
     }
 }
 
-impl<B> Write<ChangeOptions, B> {
+impl<B> WriteRequest<ChangeOptions, B> {
     /// What the table answers to the command, or would. It is the same function either way.
     pub(super) async fn outcome(&self, command: Command) -> Result<Outcome, ApiError> {
         let outcome = match self.options.dry_run {
-            DryRun::No => self.service.change(command, self.by()).await?,
+            DryRun::No => self.service.change(command, self.context()).await?,
             DryRun::Yes => {
                 let read = self.service.read(Consistency::Linearizable, self.deadline);
                 read.await?.dry_run(&command)
@@ -71,13 +71,13 @@ impl<B> Write<ChangeOptions, B> {
         }
     }
 
-    pub(super) fn answer(&self, status: StatusCode, body: impl Serialize) -> Response {
+    pub(super) fn respond(&self, status: StatusCode, body: impl Serialize) -> Response {
         match self.options.dry_run {
             DryRun::No => (status, Json(body)).into_response(),
             DryRun::Yes => {
                 let mut response = Json(body).into_response();
-                let said = HeaderValue::from_static("true");
-                response.headers_mut().insert(DRY_RUN_HEADER, said);
+                let value = HeaderValue::from_static("true");
+                response.headers_mut().insert(DRY_RUN_HEADER, value);
                 response
             }
         }
@@ -86,9 +86,9 @@ impl<B> Write<ChangeOptions, B> {
 
 pub(super) async fn create(
     Name(sequence): Name,
-    write: Write<ChangeOptions, Object<WithColumn<CreateBody>>>,
+    write: WriteRequest<ChangeOptions, Object<WithColumn<CreateBody>>>,
 ) -> Result<Response, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     let command = Command::Create {
         sequence: sequence.clone(),
         settings: settings(&write.body.0.body, write.body.0.column)?,
@@ -98,52 +98,52 @@ pub(super) async fn create(
         sequence: created,
     } = write.outcome(command).await?
     else {
-        return Err(mismatched());
+        return Err(unexpected_outcome());
     };
     let status = if fresh {
         StatusCode::CREATED
     } else {
         StatusCode::OK
     };
-    Ok(write.answer(status, describe(&sequence, &created, None)))
+    Ok(write.respond(status, describe(&sequence, &created, None)))
 }
 
 pub(super) async fn alter(
     Name(sequence): Name,
-    write: Write<ChangeOptions, Object<WithColumn<AlterBody>>>,
+    write: WriteRequest<ChangeOptions, Object<WithColumn<AlterBody>>>,
 ) -> Result<Response, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     let command = Command::Alter {
         sequence: sequence.clone(),
         changes: changes(&write.body.0.body, write.body.0.column)?,
     };
     match write.outcome(command).await? {
         Outcome::Altered { sequence: altered } => {
-            Ok(write.answer(StatusCode::OK, describe(&sequence, &altered, None)))
+            Ok(write.respond(StatusCode::OK, describe(&sequence, &altered, None)))
         }
-        _ => Err(mismatched()),
+        _ => Err(unexpected_outcome()),
     }
 }
 
 pub(super) async fn retire(
     Name(sequence): Name,
-    write: Write<ChangeOptions, NoBody>,
+    write: WriteRequest<ChangeOptions, NoBody>,
 ) -> Result<Response, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     let command = Command::Retire {
         sequence: sequence.clone(),
     };
     match write.outcome(command).await? {
         Outcome::Retired { sequence: retired } => {
-            Ok(write.answer(StatusCode::OK, describe(&sequence, &retired, None)))
+            Ok(write.respond(StatusCode::OK, describe(&sequence, &retired, None)))
         }
-        _ => Err(mismatched()),
+        _ => Err(unexpected_outcome()),
     }
 }
 
 pub(super) async fn advance(
     Name(sequence): Name,
-    write: Write<ChangeOptions, Option<Object<AdvanceBody>>>,
+    write: WriteRequest<ChangeOptions, Option<Object<AdvanceBody>>>,
 ) -> Result<Response, ApiError> {
     // An advance has no default.
     let missing = || ApiError::InvalidBody {
@@ -154,9 +154,9 @@ pub(super) async fn advance(
     let outcome = write
         .outcome(advance_command(&write, &sequence, to))
         .await?;
-    let when = match outcome {
-        Outcome::Replayed { .. } => CarriedOut::Before,
-        _ => CarriedOut::Now,
+    let execution = match outcome {
+        Outcome::Replayed { .. } => Execution::Replayed,
+        _ => Execution::Fresh,
     };
     let (Outcome::Advanced {
         previous,
@@ -164,8 +164,8 @@ pub(super) async fn advance(
         id_form,
     }
     | Outcome::Replayed {
-        answer:
-            KeyedAnswer::Advanced {
+        reply:
+            KeyedReply::Advanced {
                 previous,
                 high,
                 id_form,
@@ -173,7 +173,7 @@ pub(super) async fn advance(
         ..
     }) = outcome
     else {
-        return Err(mismatched());
+        return Err(unexpected_outcome());
     };
     let number = |value: u64| Number::new(value, id_form);
     let advanced = AdvancedBody {
@@ -182,12 +182,15 @@ pub(super) async fn advance(
         high: high.map(number),
         changed: previous != high,
     };
-    Ok(marked(write.answer(StatusCode::OK, advanced), when))
+    Ok(mark_replayed(
+        write.respond(StatusCode::OK, advanced),
+        execution,
+    ))
 }
 
 /// A dry run is nothing that could be repeated by mistake, so a key means nothing there.
 fn advance_command<B>(
-    write: &Write<ChangeOptions, B>,
+    write: &WriteRequest<ChangeOptions, B>,
     sequence: &SequenceName,
     to: u64,
 ) -> Command {
@@ -291,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_that_names_nothing_is_refused() {
+    fn empty_alter_is_rejected() {
         let error = changes(&AlterBody::default(), None).unwrap_err();
 
         assert_eq!(error, ApiError::NothingToAlter);
@@ -302,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_is_bounded() {
+    fn out_of_range_settings_are_rejected() {
         let too_large = Some(Number::new(1_u128 << 64, crate::IdForm::Text));
         let bodies = [
             (

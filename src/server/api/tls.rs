@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 
 use super::error::ApiError;
-use super::listener::{Counted, HEAD_BYTES_MAX};
-use crate::server::protection::{ApiTls, Handshakes};
+use super::listener::{HEAD_BYTES_MAX, TrackedStream};
+use crate::server::protection::{ApiTls, HandshakeLimiter};
 
 /// How long a client may take to its handshake's end.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,22 +27,22 @@ const TLS_HANDSHAKE: u8 = 22;
 /// A worker's connection.
 #[derive(Debug)]
 pub(super) enum Stream {
-    Plain(Counted),
-    Tls(Box<TlsStream<Counted>>),
+    Plain(TrackedStream),
+    Tls(Box<TlsStream<TrackedStream>>),
 }
 
 /// What each connection passes first, where there is TLS.
 #[derive(Debug, Clone)]
-pub(super) struct TlsDoor {
+pub(super) struct TlsAcceptor {
     tls: ApiTls,
-    handshakes: Arc<Mutex<Handshakes>>,
+    handshakes: Arc<Mutex<HandshakeLimiter>>,
 }
 
-impl TlsDoor {
+impl TlsAcceptor {
     pub(super) fn new(tls: ApiTls) -> Self {
         Self {
             tls,
-            handshakes: Arc::new(Mutex::new(Handshakes::at_most(HANDSHAKES_MAX))),
+            handshakes: Arc::new(Mutex::new(HandshakeLimiter::new(HANDSHAKES_MAX))),
         }
     }
 
@@ -50,25 +50,25 @@ impl TlsDoor {
     ///
     /// # Errors
     /// The connection's, and where the client has not finished in time, or makes room for another.
-    pub(super) async fn open(&self, stream: Counted) -> io::Result<Stream> {
+    pub(super) async fn accept(&self, stream: TrackedStream) -> io::Result<Stream> {
         // Nothing panics while it is held.
-        let place = self
+        let cancellation = self
             .handshakes
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .begin();
-        let _over = place.clone().drop_guard();
-        let opened = timeout(HANDSHAKE_TIMEOUT, self.shake_hands(stream));
-        match place.run_until_cancelled(opened).await {
+        let _guard = cancellation.clone().drop_guard();
+        let opened = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream));
+        match cancellation.run_until_cancelled(opened).await {
             Some(Ok(opened)) => opened,
             Some(Err(_elapsed)) => Err(io::ErrorKind::TimedOut.into()),
             None => Err(io::Error::other("too many others came after it")),
         }
     }
 
-    async fn shake_hands(&self, mut stream: Counted) -> io::Result<Stream> {
+    async fn handshake(&self, mut stream: TrackedStream) -> io::Result<Stream> {
         if stream.first_byte().await? != TLS_HANDSHAKE {
-            refuse(&mut stream).await?;
+            reject_plaintext(&mut stream).await?;
             return Err(io::Error::other("it does not speak TLS"));
         }
         let accepted = self.tls.acceptor().accept(stream).await?;
@@ -77,26 +77,26 @@ impl TlsDoor {
 }
 
 /// Says to who writes `http://` what to write instead, in the only language that it understands.
-async fn refuse(stream: &mut Counted) -> io::Result<()> {
+async fn reject_plaintext(stream: &mut TrackedStream) -> io::Result<()> {
     let (head, body) = ApiError::TlsRequired.into_response().into_parts();
     let body = to_bytes(body, HEAD_BYTES_MAX)
         .await
         .map_err(io::Error::other)?;
-    let mut answer = format!("HTTP/1.1 {}\r\nconnection: close\r\n", head.status).into_bytes();
+    let mut response = format!("HTTP/1.1 {}\r\nconnection: close\r\n", head.status).into_bytes();
     for (name, value) in &head.headers {
-        answer.extend_from_slice(name.as_str().as_bytes());
-        answer.extend_from_slice(b": ");
-        answer.extend_from_slice(value.as_bytes());
-        answer.extend_from_slice(b"\r\n");
+        response.extend_from_slice(name.as_str().as_bytes());
+        response.extend_from_slice(b": ");
+        response.extend_from_slice(value.as_bytes());
+        response.extend_from_slice(b"\r\n");
     }
     let length = format!("content-length: {}\r\n\r\n", body.len());
-    answer.extend_from_slice(length.as_bytes());
-    answer.extend_from_slice(&body);
-    stream.write_all(&answer).await?;
+    response.extend_from_slice(length.as_bytes());
+    response.extend_from_slice(&body);
+    stream.write_all(&response).await?;
     stream.shutdown().await?;
     // What is closed with something unread loses what was written.
-    let asked = u64::try_from(HEAD_BYTES_MAX).unwrap_or(u64::MAX);
-    copy(&mut stream.take(asked), &mut sink()).await?;
+    let drain_limit = u64::try_from(HEAD_BYTES_MAX).unwrap_or(u64::MAX);
+    copy(&mut stream.take(drain_limit), &mut sink()).await?;
     Ok(())
 }
 

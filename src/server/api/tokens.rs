@@ -13,14 +13,14 @@ use tokio::time::{Instant, sleep};
 use super::access::now_ms;
 use super::cluster::StatusOptions;
 use super::error::ApiError;
-use super::extract::{Consistency, NoBody, Options, Write};
+use super::extract::{Consistency, NoBody, Options, WriteRequest};
 use super::json::Object;
-use super::leases::mismatched;
+use super::leases::unexpected_outcome;
 use super::{Api, Service};
 use crate::sequence::{
     Command, Outcome, Refusal, Token, TokenChange, TokenHash, TokenId, TokenName,
 };
-use crate::server::consensus::SPREAD_TIMEOUT;
+use crate::server::consensus::APPLY_BARRIER_TIMEOUT;
 use crate::server::types::NodeId;
 use crate::wire::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 
@@ -71,9 +71,9 @@ pub(super) async fn show(
 pub(super) async fn put(
     State(api): State<Api>,
     Name(name): Name,
-    write: Write<StatusOptions, Option<Object<PutTokenBody>>>,
+    write: WriteRequest<StatusOptions, Option<Object<PutTokenBody>>>,
 ) -> Result<Json<TokenBody>, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     if write.caller.is_none() {
         return Err(ApiError::NoAdmin);
     }
@@ -97,9 +97,9 @@ pub(super) async fn put(
 
 pub(super) async fn revoke(
     Name(name): Name,
-    write: Write<StatusOptions, NoBody>,
+    write: WriteRequest<StatusOptions, NoBody>,
 ) -> Result<Json<RevokedTokenBody>, ApiError> {
-    write.refuse_key()?;
+    write.reject_idempotency_key()?;
     let change = TokenChange::Revoke { name: name.clone() };
     let service = &write.service;
     let unconfirmed = service.change_tokens(change, write.deadline).await?;
@@ -118,31 +118,34 @@ impl Service {
         match committed.outcome {
             Outcome::TokensChanged => {}
             Outcome::Refused(refusal) => return Err(ApiError::Refused(refusal)),
-            _ => return Err(mismatched()),
+            _ => return Err(unexpected_outcome()),
         }
-        let until = deadline.min(Instant::now() + SPREAD_TIMEOUT);
+        let until = deadline.min(Instant::now() + APPLY_BARRIER_TIMEOUT);
         let index = committed.entry.index;
-        let silent = self.consensus.not_applied_by(index, until).await;
-        Ok(silent.into_iter().map(NodeId::get).collect())
+        let unconfirmed = self.consensus.wait_for_apply_barrier(index, until).await;
+        Ok(unconfirmed.into_iter().map(NodeId::get).collect())
     }
 }
 
 impl Api {
     /// When each secret was used last at this node.
     fn token_uses(&self, service: &Service) -> Vec<(TokenId, u64)> {
-        let known = self.shared.access.known(service.consensus.tables());
-        known.uses().collect()
+        let cache = self
+            .shared
+            .authenticator
+            .token_cache(service.consensus.tables());
+        cache.uses().collect()
     }
 }
 
 /// How often a node looks which tokens were used.
 const USES_INTERVAL: Duration = Duration::from_secs(5);
 /// How much later a use has to be than the last that the cluster knows of. So most uses write nothing.
-const USES_APART_MS: u64 = 5 * 60 * 1_000;
+const USE_RESOLUTION_MS: u64 = 5 * 60 * 1_000;
 
 impl Api {
     /// Tells the cluster of uses that it knows nothing like of, as long as the node runs.
-    pub(crate) async fn note_uses(self) {
+    pub(crate) async fn replicate_token_uses(self) {
         loop {
             sleep(USES_INTERVAL).await;
             let Ok(service) = self.service() else {
@@ -152,15 +155,15 @@ impl Api {
             let tokens = service.consensus.tables().tokens();
             let used = tokens
                 .iter()
-                .filter_map(|(_, token)| Some((token.used_ms, used_here(token, &uses)?)));
-            let later = used.filter(|(known_ms, (_, used_ms))| {
-                known_ms.is_none_or(|known_ms| known_ms + USES_APART_MS <= *used_ms)
+                .filter_map(|(_, token)| Some((token.used_ms, last_local_use(token, &uses)?)));
+            let later = used.filter(|(recorded_ms, (_, used_ms))| {
+                recorded_ms.is_none_or(|recorded_ms| recorded_ms + USE_RESOLUTION_MS <= *used_ms)
             });
             let uses: Vec<(TokenId, u64)> = later.map(|(_, used)| used).collect();
             if uses.is_empty() {
                 continue;
             }
-            let note = Command::Token(TokenChange::Note { uses });
+            let note = Command::Token(TokenChange::RecordUses { uses });
             let until = Instant::now() + USES_INTERVAL;
             if let Err(error) = service.submit(note, until.into()).await {
                 tracing::debug!(%error, "uses of tokens were not noted");
@@ -170,7 +173,7 @@ impl Api {
 }
 
 /// When any of its secrets was used last, and which.
-fn used_here(token: &Token, uses: &[(TokenId, u64)]) -> Option<(TokenId, u64)> {
+fn last_local_use(token: &Token, uses: &[(TokenId, u64)]) -> Option<(TokenId, u64)> {
     let own = token.credentials().map(|credential| credential.id);
     let used = own.filter_map(|id| uses.iter().find(|(used, _)| *used == id));
     used.copied().max_by_key(|(_, used_ms)| *used_ms)
@@ -233,7 +236,7 @@ fn hash(text: &str) -> Result<TokenHash, ApiError> {
 
 fn describe(name: &TokenName, token: &Token, uses: &[(TokenId, u64)]) -> TokenBody {
     let seconds = |ms: u64| ms / 1_000;
-    let used_ms = used_here(token, uses).map(|(_, used_ms)| used_ms);
+    let used_ms = last_local_use(token, uses).map(|(_, used_ms)| used_ms);
     TokenBody {
         name: name.clone(),
         scopes: token.scopes.clone(),

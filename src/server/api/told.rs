@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::Service;
 use super::access::Caller;
-use super::keys::CarriedOut;
-use super::leases::Granted;
+use super::keys::Execution;
+use super::leases::GrantedLease;
 use crate::sequence::EntryId;
-use crate::server::audit::{Answer, AskedFor, Given, GrantLog};
+use crate::server::audit::{GrantLog, GrantRecord, GrantedRange, Requester};
 
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-request-id");
 /// The longest name of a request. A longer one is no name.
@@ -23,15 +23,15 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 pub(super) struct RequestId(HeaderValue);
 
 impl RequestId {
-    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let id = headers.get(REQUEST_ID_HEADER)?;
         let is_short = (1..=REQUEST_ID_BYTES_MAX).contains(&id.len());
         (is_short && id.to_str().is_ok()).then(|| Self(id.clone()))
     }
 
     /// The answer says it again.
-    pub(super) fn mark(self, answer: &mut Response) {
-        answer.headers_mut().insert(REQUEST_ID_HEADER, self.0);
+    pub(super) fn echo(self, response: &mut Response) {
+        response.headers_mut().insert(REQUEST_ID_HEADER, self.0);
     }
 
     pub(super) fn text(&self) -> String {
@@ -40,51 +40,51 @@ impl RequestId {
 }
 
 /// A request for leases.
-pub(super) struct Lease<'a> {
+pub(super) struct LeaseAccounting<'a> {
     pub(super) service: &'a Service,
     /// Who asks, where tokens are asked for.
     pub(super) caller: Option<&'a Caller>,
     /// When it was read.
-    pub(super) begun: Instant,
+    pub(super) started: Instant,
 }
 
-impl Lease<'_> {
+impl LeaseAccounting<'_> {
     /// Counts what it was granted, and has the answer carry it to the log, where there is one.
-    pub(super) fn tell(
+    pub(super) fn record_grants(
         &self,
-        mut answer: Response,
-        (granted, entry, when): (&[Granted], EntryId, CarriedOut),
+        mut response: Response,
+        (granted, entry, execution): (&[GrantedLease], EntryId, Execution),
     ) -> Response {
         let leases = &self.service.consensus.metrics().leases;
-        if when == CarriedOut::Before {
+        if execution == Execution::Replayed {
             leases.replayed();
         } else {
             let grants = u64::try_from(granted.len()).unwrap_or(u64::MAX);
             let counts = granted.iter().map(|granted| granted.part.count.get());
-            leases.granted(grants, counts.map(u64::from).sum(), self.begun.elapsed());
+            leases.granted(grants, counts.map(u64::from).sum(), self.started.elapsed());
         }
         let log = &self.service.grant_log;
-        if log.is_kept() {
-            let grants = granted.iter().map(|granted| given(granted, entry));
-            let asked = AskedFor {
+        if log.is_enabled() {
+            let grants = granted.iter().map(|granted| granted_range(granted, entry));
+            let requester = Requester {
                 token: self.caller.map(|caller| caller.name().to_owned()),
-                replayed: when == CarriedOut::Before,
-                ..AskedFor::default()
+                replayed: execution == Execution::Replayed,
+                ..Requester::default()
             };
-            answer.extensions_mut().insert(ToLog {
+            response.extensions_mut().insert(PendingGrantRecord {
                 log: log.clone(),
-                answer: Answer {
+                record: GrantRecord {
                     grants: grants.collect(),
-                    asked,
+                    requester,
                 },
             });
         }
-        answer
+        response
     }
 }
 
-fn given(Granted { part, grant, .. }: &Granted, entry: EntryId) -> Given {
-    Given {
+fn granted_range(GrantedLease { part, grant, .. }: &GrantedLease, entry: EntryId) -> GrantedRange {
+    GrantedRange {
         sequence: part.sequence.clone(),
         first: grant.range.first(),
         last: grant.range.last(),
@@ -95,15 +95,15 @@ fn given(Granted { part, grant, .. }: &Granted, entry: EntryId) -> Given {
 
 /// What a lease got, on its way to the log with its answer: who asked is known where that leaves the node.
 #[derive(Debug, Clone)]
-pub(super) struct ToLog {
+pub(super) struct PendingGrantRecord {
     log: GrantLog,
-    answer: Answer,
+    record: GrantRecord,
 }
 
-impl ToLog {
+impl PendingGrantRecord {
     pub(super) fn write(mut self, from: Option<SocketAddr>, id: Option<&RequestId>) {
-        self.answer.asked.from = from;
-        self.answer.asked.request_id = id.map(RequestId::text);
-        self.log.note(self.answer);
+        self.record.requester.from = from;
+        self.record.requester.request_id = id.map(RequestId::text);
+        self.log.record(self.record);
     }
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::sequence::SequenceName;
-use crate::server::events::Dated;
+use crate::server::events::Timestamped;
 
 /// Something that an operator may be asked about later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -45,9 +45,9 @@ pub(crate) enum Event {
         why: String,
     },
     /// Somebody changed a sequence, the members or who leads, or took a backup.
-    Administered(Asked),
+    Administered(RequestRecord),
     /// Somebody asked for what he is not allowed to.
-    Refused(Asked),
+    Refused(RequestRecord),
     /// A backup became the first node of a new cluster.
     Restored {
         /// Who did it, as the system knows him.
@@ -78,7 +78,7 @@ pub(crate) enum Event {
 
 /// A request and what became of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Asked {
+pub(crate) struct RequestRecord {
     /// From where.
     pub(crate) from: Option<SocketAddr>,
     /// The name of the token that was shown, where it was one.
@@ -101,8 +101,8 @@ impl Event {
 }
 
 /// What is told as one line of JSON, behind its time and with its end.
-pub(super) fn written_at(at: SystemTime, event: &impl Serialize) -> io::Result<String> {
-    let mut text = serde_json::to_string(&Dated { at, event })?;
+pub(super) fn json_line(at: SystemTime, event: &impl Serialize) -> io::Result<String> {
+    let mut text = serde_json::to_string(&Timestamped { at, event })?;
     text.push('\n');
     Ok(text)
 }

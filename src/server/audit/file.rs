@@ -14,23 +14,23 @@ const FILE_MODE: u32 = 0o600;
 
 /// The file that is written now.
 #[derive(Debug)]
-pub(super) struct Rotated {
+pub(super) struct RotatingFile {
     path: PathBuf,
     file: File,
     bytes: u64,
     bytes_max: u64,
     /// Whether a part of a line may be its end.
-    is_cut: bool,
+    may_have_partial_line: bool,
 }
 
-impl Rotated {
+impl RotatingFile {
     /// The file with what it holds, or a new one.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        Self::open_up_to(path, FILE_BYTES_MAX)
+        Self::open_with_limit(path, FILE_BYTES_MAX)
     }
 
     /// The same with files of at most so many bytes.
-    pub(super) fn open_up_to(path: &Path, bytes_max: u64) -> io::Result<Self> {
+    pub(super) fn open_with_limit(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         options.read(true).append(true).create(true).mode(FILE_MODE);
         Ok(Self {
@@ -38,45 +38,45 @@ impl Rotated {
             file: options.open(path)?,
             bytes: 0,
             bytes_max,
-            is_cut: true,
+            may_have_partial_line: true,
         })
     }
 
     /// Appends whole lines, on disk when this returns.
     pub(super) fn append(&mut self, text: &str) -> io::Result<()> {
-        if self.is_cut {
-            self.bytes = end_last_line(&mut self.file)?;
-            self.is_cut = false;
+        if self.may_have_partial_line {
+            self.bytes = terminate_last_line(&mut self.file)?;
+            self.may_have_partial_line = false;
         }
         let length = text.len() as u64;
         if 0 < self.bytes && self.bytes_max < self.bytes + length {
             self.rotate()?;
         }
-        self.is_cut = true;
+        self.may_have_partial_line = true;
         self.file.write_all(text.as_bytes())?;
-        self.is_cut = false;
+        self.may_have_partial_line = false;
         self.bytes += length;
         self.file.sync_data()
     }
 
     fn rotate(&mut self) -> io::Result<()> {
         for number in (1..OLD_FILES_MAX).rev() {
-            match fs::rename(self.numbered(number), self.numbered(number + 1)) {
+            match fs::rename(self.rotated_path(number), self.rotated_path(number + 1)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
-        fs::rename(&self.path, self.numbered(1))?;
+        fs::rename(&self.path, self.rotated_path(1))?;
         // A new one is empty.
-        let new = Self::open_up_to(&self.path, self.bytes_max)?;
+        let new = Self::open_with_limit(&self.path, self.bytes_max)?;
         *self = Self {
-            is_cut: false,
+            may_have_partial_line: false,
             ..new
         };
         Ok(())
     }
 
-    fn numbered(&self, number: u32) -> PathBuf {
+    fn rotated_path(&self, number: u32) -> PathBuf {
         let mut path = self.path.clone().into_os_string();
         path.push(format!(".{number}"));
         path.into()
@@ -84,7 +84,7 @@ impl Rotated {
 }
 
 /// A process that was killed, or a disk that was full, may have left a part of a line. The bytes that the file has then.
-fn end_last_line(file: &mut File) -> io::Result<u64> {
+fn terminate_last_line(file: &mut File) -> io::Result<u64> {
     if file.metadata()?.len() == 0 {
         return Ok(0);
     }
@@ -104,10 +104,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_file_gets_a_number_and_only_so_many_are_kept() {
+    fn full_file_is_rotated_and_old_files_are_limited() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit");
-        let mut file = Rotated::open_up_to(&path, 8).unwrap();
+        let mut file = RotatingFile::open_with_limit(&path, 8).unwrap();
 
         for number in 10..10 + 2 * (OLD_FILES_MAX + 4) {
             file.append(&format!("{number}\n")).unwrap();
@@ -118,19 +118,19 @@ mod tests {
         let read = |path: PathBuf| fs::read_to_string(path).unwrap();
         assert_eq!(names.count(), 1 + OLD_FILES_MAX as usize);
         assert_eq!(read(path), "32\n33\n");
-        assert_eq!(read(file.numbered(1)), "30\n31\n");
-        assert_eq!(read(file.numbered(OLD_FILES_MAX)), "16\n17\n");
+        assert_eq!(read(file.rotated_path(1)), "30\n31\n");
+        assert_eq!(read(file.rotated_path(OLD_FILES_MAX)), "16\n17\n");
     }
 
     #[test]
-    fn the_file_is_its_owners_and_a_cut_line_ends_before_the_next() {
+    fn file_is_owner_only_and_partial_line_is_terminated() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit");
-        let mut file = Rotated::open(&path).unwrap();
+        let mut file = RotatingFile::open(&path).unwrap();
         file.append("whole\n").unwrap();
         file.file.write_all(b"cut o").unwrap();
 
-        let mut file = Rotated::open(&path).unwrap();
+        let mut file = RotatingFile::open(&path).unwrap();
         file.append("next\n").unwrap();
 
         assert_eq!(fs::read_to_string(&path).unwrap(), "whole\ncut o\nnext\n");

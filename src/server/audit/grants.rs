@@ -9,32 +9,32 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
-use super::event::written_at;
-use super::file::Rotated;
-use super::queue::{Queue, Told};
+use super::event::json_line;
+use super::file::RotatingFile;
+use super::queue::{LogRecord, Queue};
 use crate::sequence::SequenceName;
 
 /// The most answers that wait for the disk: some seconds of a busy node.
-const ANSWERS_MAX: usize = 65_536;
+const RECORDS_MAX: usize = 65_536;
 /// The most bytes of one file: some two million grants, and eight files are kept beside it.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Where grants go in. Clones are of the same log; the default is none, and keeps nothing.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct GrantLog(Option<Arc<Queue<Answer>>>);
+pub(crate) struct GrantLog(Option<Arc<Queue<GrantRecord>>>);
 
 /// A request that was granted something.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct GrantRecord {
     /// The ranges, in their order.
-    pub(crate) grants: Vec<Given>,
+    pub(crate) grants: Vec<GrantedRange>,
     /// Whose it was.
-    pub(crate) asked: AskedFor,
+    pub(crate) requester: Requester,
 }
 
 /// A range that was given, as a line tells it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Given {
+pub(crate) struct GrantedRange {
     /// Of which sequence.
     pub(crate) sequence: SequenceName,
     /// The lowest value.
@@ -49,7 +49,7 @@ pub(crate) struct Given {
 
 /// Who asked, as a line tells it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct AskedFor {
+pub(crate) struct Requester {
     /// From where.
     pub(crate) from: Option<SocketAddr>,
     /// The name of the token that was shown, where tokens are asked for.
@@ -68,28 +68,28 @@ impl GrantLog {
     /// # Errors
     /// Where it cannot be written.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        let file = Rotated::open_up_to(path, FILE_BYTES_MAX)?;
-        let (queue, writer) = Queue::new(ANSWERS_MAX, file);
+        let file = RotatingFile::open_with_limit(path, FILE_BYTES_MAX)?;
+        let (queue, writer) = Queue::new(RECORDS_MAX, file);
         writer.start()?;
         Ok(Self(Some(Arc::new(queue))))
     }
 
     /// Whether there is a log.
-    pub(crate) const fn is_kept(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
     /// Tells the log of an answer, without waiting for anything.
-    pub(crate) fn note(&self, answer: Answer) {
+    pub(crate) fn record(&self, record: GrantRecord) {
         if let Some(queue) = &self.0 {
-            queue.tell(answer);
+            queue.push(record);
         }
     }
 
     /// Waits until everything told so far is written, but not for a disk that hangs.
-    pub(crate) async fn finish(&self) {
+    pub(crate) async fn flush(&self) {
         if let Some(queue) = &self.0 {
-            queue.finish().await;
+            queue.flush().await;
         }
     }
 }
@@ -101,7 +101,7 @@ struct Missing {
     missing: u64,
 }
 
-impl Told for Answer {
+impl LogRecord for GrantRecord {
     const NAME: &'static str = "grant-log";
 
     /// One for each range.
@@ -109,20 +109,20 @@ impl Told for Answer {
         #[derive(Serialize)]
         struct Line<'a> {
             #[serde(flatten)]
-            given: &'a Given,
+            given: &'a GrantedRange,
             #[serde(flatten)]
-            asked: &'a AskedFor,
+            asked: &'a Requester,
         }
 
-        let asked = &self.asked;
+        let asked = &self.requester;
         let lines = self.grants.iter();
         lines
-            .map(|given| written_at(at, &Line { given, asked }))
+            .map(|given| json_line(at, &Line { given, asked }))
             .collect()
     }
 
-    fn gap(at: SystemTime, missing: u64, _refusals: u64) -> io::Result<String> {
-        written_at(at, &Missing { missing })
+    fn gap_line(at: SystemTime, missing: u64, _refusals: u64) -> io::Result<String> {
+        json_line(at, &Missing { missing })
     }
 }
 
@@ -132,32 +132,32 @@ mod tests {
 
     use super::*;
 
-    fn answer(first: u64) -> Answer {
-        let given = |sequence: &str, first| Given {
+    fn record(first: u64) -> GrantRecord {
+        let given = |sequence: &str, first| GrantedRange {
             sequence: sequence.parse().unwrap(),
             first,
             last: first + 9,
             increment: 1,
             index: 7,
         };
-        Answer {
+        GrantRecord {
             grants: vec![given("a", first), given("b", 1)],
-            asked: AskedFor {
+            requester: Requester {
                 request_id: Some("r".to_owned()),
-                ..AskedFor::default()
+                ..Requester::default()
             },
         }
     }
 
     #[tokio::test]
-    async fn each_range_is_a_line_with_whose_it_is() {
+    async fn each_range_is_logged_with_its_requester() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("grants");
         let log = GrantLog::open(&path).unwrap();
 
-        log.note(answer(1));
-        log.note(answer(11));
-        log.finish().await;
+        log.record(record(1));
+        log.record(record(11));
+        log.flush().await;
 
         let text = std::fs::read_to_string(&path).unwrap();
         let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
@@ -175,14 +175,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_full_queue_does_not_take_is_counted_and_nobody_waits() {
+    fn full_queue_drops_and_counts_records_without_blocking() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("grants");
-        let file = Rotated::open_up_to(&path, u64::MAX).unwrap();
-        let (queue, writer) = Queue::new(ANSWERS_MAX, file);
+        let file = RotatingFile::open_with_limit(&path, u64::MAX).unwrap();
+        let (queue, writer) = Queue::new(RECORDS_MAX, file);
         let log = GrantLog(Some(Arc::new(queue)));
-        for first in 0..ANSWERS_MAX as u64 + 3 {
-            log.note(answer(first));
+        for first in 0..RECORDS_MAX as u64 + 3 {
+            log.record(record(first));
         }
 
         drop(log);
@@ -190,6 +190,6 @@ mod tests {
 
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(text.lines().next().unwrap().ends_with("\"missing\":3}"));
-        assert_eq!(text.lines().count(), 1 + 2 * ANSWERS_MAX);
+        assert_eq!(text.lines().count(), 1 + 2 * RECORDS_MAX);
     }
 }

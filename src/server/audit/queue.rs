@@ -11,15 +11,15 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
-use super::file::Rotated;
+use super::file::RotatingFile;
 
 /// How long the end of a node waits for its last lines.
-const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// About how many bytes are written and synced at once.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// What a log is told.
-pub(super) trait Told: Send + 'static {
+pub(super) trait LogRecord: Send + 'static {
     /// The log's, in the node's own.
     const NAME: &'static str;
 
@@ -27,7 +27,7 @@ pub(super) trait Told: Send + 'static {
     fn lines(&self, at: SystemTime) -> io::Result<String>;
 
     /// The line in the place of so many that are missing, beside so many refusals.
-    fn gap(at: SystemTime, lines: u64, refusals: u64) -> io::Result<String>;
+    fn gap_line(at: SystemTime, lines: u64, refusals: u64) -> io::Result<String>;
 }
 
 /// Where it goes in.
@@ -40,9 +40,9 @@ pub(super) struct Queue<T> {
 #[derive(Debug)]
 enum Entry<T> {
     /// Something happened at that time.
-    Told(SystemTime, T),
+    Record(SystemTime, T),
     /// Somebody waits until all before it is written.
-    Mark(oneshot::Sender<()>),
+    Flush(oneshot::Sender<()>),
 }
 
 /// What is not in the file, and not told there yet.
@@ -52,24 +52,24 @@ struct Missing {
     refusals: AtomicU64,
 }
 
-impl<T: Told> Queue<T> {
+impl<T: LogRecord> Queue<T> {
     /// A queue with so many places, and what writes it into the file.
-    pub(super) fn new(places: usize, file: Rotated) -> (Self, Writer<T>) {
-        let (sender, entries) = sync_channel(places);
+    pub(super) fn new(capacity: usize, file: RotatingFile) -> (Self, Writer<T>) {
+        let (sender, entries) = sync_channel(capacity);
         let missing = Arc::new(Missing::default());
         let writer = Writer {
             entries,
             file,
             missing: Arc::clone(&missing),
-            is_told: false,
+            has_logged_error: false,
         };
         let entries = sender;
         (Self { entries, missing }, writer)
     }
 
     /// Tells the log, without waiting for anything.
-    pub(super) fn tell(&self, told: T) {
-        let entry = Entry::Told(SystemTime::now(), told);
+    pub(super) fn push(&self, record: T) {
+        let entry = Entry::Record(SystemTime::now(), record);
         if self.entries.try_send(entry).is_err() {
             self.missing.lines.fetch_add(1, Ordering::Relaxed);
         }
@@ -81,11 +81,11 @@ impl<T: Told> Queue<T> {
     }
 
     /// Waits until everything told so far is written, but not for a disk that hangs.
-    pub(super) async fn finish(&self) {
-        let (mark, written) = oneshot::channel();
-        if self.entries.try_send(Entry::Mark(mark)).is_ok() {
+    pub(super) async fn flush(&self) {
+        let (waiter, written) = oneshot::channel();
+        if self.entries.try_send(Entry::Flush(waiter)).is_ok() {
             // Elapsed: the lines are lost, as those of a node that is killed.
-            drop(tokio::time::timeout(LAST_LINES_TIMEOUT, written).await);
+            drop(tokio::time::timeout(FLUSH_TIMEOUT, written).await);
         }
     }
 }
@@ -93,13 +93,13 @@ impl<T: Told> Queue<T> {
 /// Writes what is in a queue.
 pub(super) struct Writer<T> {
     entries: Receiver<Entry<T>>,
-    file: Rotated,
+    file: RotatingFile,
     missing: Arc<Missing>,
     /// Whether the node's own log says that this one cannot be written.
-    is_told: bool,
+    has_logged_error: bool,
 }
 
-impl<T: Told> Writer<T> {
+impl<T: LogRecord> Writer<T> {
     /// Writes on a thread of its own.
     pub(super) fn start(self) -> io::Result<()> {
         let thread = thread::Builder::new().name(T::NAME.to_owned());
@@ -109,25 +109,25 @@ impl<T: Told> Writer<T> {
     /// Ends when nobody can tell it anything any more.
     pub(super) fn run(mut self) {
         while let Ok(first) = self.entries.recv() {
-            let (mut text, mut count, mut marks) = (Ok(String::new()), 0, Vec::new());
+            let (mut text, mut count, mut waiters) = (Ok(String::new()), 0, Vec::new());
             let mut next = Some(first);
             while let Some(entry) = next {
                 match entry {
-                    Entry::Told(at, told) => {
+                    Entry::Record(at, record) => {
                         count += 1;
-                        text = text.and_then(|text: String| Ok(text + &told.lines(at)?));
+                        text = text.and_then(|text: String| Ok(text + &record.lines(at)?));
                     }
-                    Entry::Mark(mark) => marks.push(mark),
+                    Entry::Flush(waiter) => waiters.push(waiter),
                 }
-                let has_room = text.as_ref().is_ok_and(|text| text.len() < PIECE_BYTES);
+                let has_room = text.as_ref().is_ok_and(|text| text.len() < CHUNK_BYTES);
                 next = has_room.then(|| self.entries.try_recv().ok()).flatten();
             }
             if 0 < count {
                 self.write(text, count);
             }
-            for mark in marks {
+            for waiter in waiters {
                 // Who waited may be gone.
-                mark.send(()).ok();
+                waiter.send(()).ok();
             }
         }
     }
@@ -137,18 +137,18 @@ impl<T: Told> Writer<T> {
             .map(|count| count.swap(0, Ordering::Relaxed));
         let text = match lines + refusals {
             0 => text,
-            _ => text.and_then(|text| Ok(T::gap(SystemTime::now(), lines, refusals)? + &text)),
+            _ => text.and_then(|text| Ok(T::gap_line(SystemTime::now(), lines, refusals)? + &text)),
         };
         match text.and_then(|text| self.file.append(&text)) {
-            Ok(()) => self.is_told = false,
+            Ok(()) => self.has_logged_error = false,
             Err(error) => {
                 self.missing
                     .lines
                     .fetch_add(lines + count, Ordering::Relaxed);
                 self.missing.refusals.fetch_add(refusals, Ordering::Relaxed);
-                if !self.is_told {
+                if !self.has_logged_error {
                     tracing::error!(%error, log = T::NAME, "log not written");
-                    self.is_told = true;
+                    self.has_logged_error = true;
                 }
             }
         }

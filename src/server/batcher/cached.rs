@@ -13,9 +13,9 @@ use tokio::time::{Instant, timeout_at};
 use super::{Committed, SubmitError};
 use crate::sequence::{EntryId, Grant, GrantPart, Outcome, TokenId};
 use crate::server::consensus::{
-    CachedLease, CachedReply, Call, CallError, Consensus, Leader, Reply, TakenFor, left_ms,
+    CachedLease, CachedReply, Call, CallError, Consensus, Leader, Reply, ValueUse, left_ms,
 };
-use crate::server::tasks::gather;
+use crate::server::tasks::yield_for_batch;
 
 /// Leases that wait at a node that does not lead.
 const QUEUE_MAX: usize = 4_096;
@@ -28,12 +28,12 @@ const CALLS_IN_FLIGHT_MAX: usize = 2;
 #[derive(Debug, Clone)]
 pub(crate) struct CachedHandle {
     consensus: Consensus,
-    relay: mpsc::Sender<Asked>,
+    relay: mpsc::Sender<RelayRequest>,
 }
 
 /// Leases of one request, on their way to the leader.
 #[derive(Debug)]
-struct Asked {
+struct RelayRequest {
     leases: Vec<CachedLease>,
     deadline: Instant,
     reply: oneshot::Sender<Vec<CachedReply>>,
@@ -52,15 +52,15 @@ impl CachedHandle {
     ) -> Result<Option<Committed>, SubmitError> {
         let lease = CachedLease {
             part,
-            taken_for: TakenFor::Answer,
+            value_use: ValueUse::Response,
             token,
         };
         let leases = [lease];
         let mut changes = None;
         let mut failure = SubmitError::NoLeader;
         while Instant::now() < deadline {
-            match self.ask(&leases, deadline).await.pop() {
-                Some(CachedReply::Given(grant, entry)) => return Ok(Some(granted(grant, entry))),
+            match self.try_lease(&leases, deadline).await.pop() {
+                Some(CachedReply::Granted(grant, entry)) => return Ok(Some(granted(grant, entry))),
                 Some(CachedReply::NotCached) => return Ok(None),
                 Some(CachedReply::Refused(refusal)) => {
                     let entry = EntryId { term: 0, index: 0 };
@@ -70,11 +70,11 @@ impl CachedHandle {
                 Some(CachedReply::DiskFull) if failure == SubmitError::NoLeader => {
                     return Err(SubmitError::DiskFull);
                 }
-                Some(CachedReply::Unproved) => failure = SubmitError::TimedOut,
+                Some(CachedReply::Unconfirmed) => failure = SubmitError::TimedOut,
                 Some(CachedReply::NotTaken | CachedReply::DiskFull) | None => {}
             }
             let changes = changes.get_or_insert_with(|| self.consensus.changes());
-            self.consensus.settle(changes).await;
+            self.consensus.wait_for_change(changes).await;
         }
         Err(failure)
     }
@@ -82,7 +82,7 @@ impl CachedHandle {
     /// Has the leader take values for a command, and retries until the deadline. Returns one reply for each part.
     pub(crate) async fn take(&self, parts: Vec<GrantPart>, deadline: Instant) -> Vec<CachedReply> {
         let is_open =
-            |reply: &CachedReply| matches!(reply, CachedReply::NotTaken | CachedReply::Unproved);
+            |reply: &CachedReply| matches!(reply, CachedReply::NotTaken | CachedReply::Unconfirmed);
         let mut replies = vec![CachedReply::NotTaken; parts.len()];
         let mut changes = self.consensus.changes();
         while Instant::now() < deadline {
@@ -92,44 +92,44 @@ impl CachedHandle {
                 .filter(|(_, reply)| is_open(reply));
             let leases = open.map(|(part, _)| CachedLease {
                 part: part.clone(),
-                taken_for: TakenFor::Command,
+                value_use: ValueUse::Command,
                 // The log checks the command's token.
                 token: None,
             });
             let leases: Vec<CachedLease> = leases.collect();
-            let answers = self.ask(&leases, deadline).await;
+            let new_replies = self.try_lease(&leases, deadline).await;
             for (reply, answer) in replies
                 .iter_mut()
                 .filter(|reply| is_open(reply))
-                .zip(answers)
+                .zip(new_replies)
             {
                 *reply = answer;
             }
             if !replies.iter().any(is_open) {
                 break;
             }
-            self.consensus.settle(&mut changes).await;
+            self.consensus.wait_for_change(&mut changes).await;
         }
         replies
     }
 
     /// One reply for each lease, by the deadline.
-    async fn ask(&self, leases: &[CachedLease], deadline: Instant) -> Vec<CachedReply> {
+    async fn try_lease(&self, leases: &[CachedLease], deadline: Instant) -> Vec<CachedReply> {
         if self.consensus.leadership().is_some() {
             return self.consensus.lease_cached(leases, deadline).await;
         }
         let (reply, replies) = oneshot::channel();
-        let asked = Asked {
+        let request = RelayRequest {
             leases: leases.to_vec(),
             deadline,
             reply,
         };
-        if self.relay.try_send(asked).is_err() {
+        if self.relay.try_send(request).is_err() {
             return vec![CachedReply::NotTaken; leases.len()];
         }
         match timeout_at(deadline, replies).await {
             Ok(Ok(replies)) => replies,
-            Ok(Err(_)) | Err(_) => vec![CachedReply::Unproved; leases.len()],
+            Ok(Err(_)) | Err(_) => vec![CachedReply::Unconfirmed; leases.len()],
         }
     }
 }
@@ -145,7 +145,7 @@ fn granted(grant: Grant, entry: EntryId) -> Committed {
 #[derive(Debug)]
 pub(crate) struct Relay {
     consensus: Consensus,
-    queue: mpsc::Receiver<Asked>,
+    queue: mpsc::Receiver<RelayRequest>,
 }
 
 impl Relay {
@@ -165,17 +165,17 @@ impl Relay {
         self.serve(|batch| relay(&consensus, batch)).await;
     }
 
-    async fn serve<C: Future<Output = ()>>(mut self, call: impl Fn(Vec<Asked>) -> C) {
+    async fn serve<C: Future<Output = ()>>(mut self, call: impl Fn(Vec<RelayRequest>) -> C) {
         let mut in_flight = FuturesUnordered::new();
-        let mut crowd = 0;
+        let mut last_batch_size = 0;
         loop {
             tokio::select! {
                 Some(()) = in_flight.next() => {}
                 first = self.queue.recv(), if in_flight.len() < CALLS_IN_FLIGHT_MAX => {
                     let Some(first) = first else { return };
-                    gather(crowd).await;
+                    yield_for_batch(last_batch_size).await;
                     let batch = self.fill(first);
-                    crowd = batch.len();
+                    last_batch_size = batch.len();
                     in_flight.push(call(batch));
                 }
             }
@@ -183,27 +183,27 @@ impl Relay {
     }
 
     /// What has arrived by now, up to a call's size.
-    fn fill(&mut self, first: Asked) -> Vec<Asked> {
+    fn fill(&mut self, first: RelayRequest) -> Vec<RelayRequest> {
         let mut leases = first.leases.len();
         let mut batch = vec![first];
         while leases < CALL_LEASES_MAX
-            && let Ok(asked) = self.queue.try_recv()
+            && let Ok(request) = self.queue.try_recv()
         {
-            leases += asked.leases.len();
-            batch.push(asked);
+            leases += request.leases.len();
+            batch.push(request);
         }
         batch
     }
 }
 
 /// One call to whoever leads, and the replies to all who asked.
-async fn relay(consensus: &Consensus, batch: Vec<Asked>) {
-    let Some(deadline) = batch.iter().map(|asked| asked.deadline).max() else {
+async fn relay(consensus: &Consensus, batch: Vec<RelayRequest>) {
+    let Some(deadline) = batch.iter().map(|request| request.deadline).max() else {
         return;
     };
     let mut all = Vec::new();
     let mut waiting = Vec::new();
-    for Asked { leases, reply, .. } in batch {
+    for RelayRequest { leases, reply, .. } in batch {
         waiting.push((leases.len(), reply));
         all.extend(leases);
     }
@@ -222,11 +222,11 @@ async fn call(
 ) -> Vec<CachedReply> {
     let count = leases.len();
     let leader = consensus.leader();
-    let Leader::There(id, member) = &leader else {
+    let Leader::Remote(id, member) = &leader else {
         return vec![CachedReply::NotTaken; count];
     };
     // Who is out of touch may be asking a dead leader, and could not tell that nothing was taken.
-    if !consensus.in_touch() {
+    if !consensus.has_leader_contact() {
         return vec![CachedReply::NotTaken; count];
     }
     let call = Call::LeaseCached {
@@ -235,12 +235,12 @@ async fn call(
     };
     let reply = pin!(consensus.call(*id, member, call, deadline));
     // A leader that was replaced may never answer.
-    match select(reply, pin!(consensus.superseded(&leader))).await {
-        Either::Left((Ok(Reply::LeaseCached(replies)), _)) if replies.each.len() == count => {
-            consensus.settle_cached(replies).await
+    match select(reply, pin!(consensus.wait_for_other_leader(&leader))).await {
+        Either::Left((Ok(Reply::LeaseCached(replies)), _)) if replies.per_lease.len() == count => {
+            consensus.confirm_cached_replies(replies).await
         }
         Either::Left((Err(CallError::NotSent { .. }), _)) => vec![CachedReply::NotTaken; count],
-        Either::Left(_) | Either::Right(_) => vec![CachedReply::Unproved; count],
+        Either::Left(_) | Either::Right(_) => vec![CachedReply::Unconfirmed; count],
     }
 }
 
@@ -259,7 +259,7 @@ mod tests {
     use crate::sequence::{Command, IdForm, Range, RangeCount, Settings};
     use crate::server::consensus::{CachedReplies, Proposer};
     use crate::server::metrics::Loss;
-    use crate::server::tasks::{Tasks, run_until_it_waits};
+    use crate::server::tasks::{Tasks, poll_until_blocked};
     use crate::server::types::{Leadership, Member};
 
     fn lease() -> CachedLease {
@@ -269,13 +269,13 @@ mod tests {
         };
         CachedLease {
             part,
-            taken_for: TakenFor::Answer,
+            value_use: ValueUse::Response,
             token: None,
         }
     }
 
-    fn asked(leases: usize) -> Asked {
-        Asked {
+    fn request(leases: usize) -> RelayRequest {
+        RelayRequest {
             leases: vec![lease(); leases],
             deadline: Instant::now(),
             reply: oneshot::channel().0,
@@ -283,43 +283,46 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn so_many_calls_are_in_flight_each_with_so_many_leases_and_others_wait() {
+    async fn relay_limits_calls_in_flight_and_leases_per_call() {
         let (consensus, _directory) = consensus().await;
         let (relay, handle) = Relay::new(consensus);
         let calls = RefCell::new(Vec::new());
         let mut serving = pin!(relay.serve(|batch| {
-            let leases = batch.iter().map(|asked| asked.leases.len()).sum::<usize>();
+            let leases = batch
+                .iter()
+                .map(|request| request.leases.len())
+                .sum::<usize>();
             calls.borrow_mut().push(leases);
             pending()
         }));
         for _ in 0..CALLS_IN_FLIGHT_MAX - 1 {
-            handle.relay.try_send(asked(1)).unwrap();
-            run_until_it_waits(serving.as_mut()).await;
+            handle.relay.try_send(request(1)).unwrap();
+            poll_until_blocked(serving.as_mut()).await;
         }
         for _ in 0..CALL_LEASES_MAX + 10 {
-            handle.relay.try_send(asked(1)).unwrap();
+            handle.relay.try_send(request(1)).unwrap();
         }
 
-        run_until_it_waits(serving.as_mut()).await;
+        poll_until_blocked(serving.as_mut()).await;
 
         assert_eq!(*calls.borrow(), [1, CALL_LEASES_MAX]);
         assert_eq!(handle.relay.capacity(), QUEUE_MAX - 10);
     }
 
     #[tokio::test]
-    async fn beyond_the_queues_length_nothing_is_sent_to_the_leader() {
+    async fn full_relay_queue_returns_not_taken() {
         let (consensus, _directory) = consensus().await;
         let (_relay, handle) = Relay::new(consensus);
         let deadline = Instant::now() + Duration::from_secs(60);
         let leases = [lease()];
         let mut waiting = Vec::new();
         for _ in 0..QUEUE_MAX {
-            let mut asked = Box::pin(handle.ask(&leases, deadline));
-            assert!(poll!(&mut asked).is_pending());
-            waiting.push(asked);
+            let mut request = Box::pin(handle.try_lease(&leases, deadline));
+            assert!(poll!(&mut request).is_pending());
+            waiting.push(request);
         }
 
-        let surplus = handle.ask(&leases, deadline).await;
+        let surplus = handle.try_lease(&leases, deadline).await;
 
         assert_eq!(surplus, [CachedReply::NotTaken]);
     }
@@ -330,14 +333,14 @@ mod tests {
         loop {
             let deadline = Instant::now() + Duration::from_millis(100);
             match &consensus.lease_cached(&[lease()], deadline).await[..] {
-                [CachedReply::Unproved] => return,
+                [CachedReply::Unconfirmed] => return,
                 other => assert!(Instant::now() < end, "{other:?}"),
             }
         }
     }
 
     #[tokio::test]
-    async fn values_that_were_taken_without_a_proof_are_never_given_again() {
+    async fn values_taken_without_leader_check_are_never_reissued() {
         let (consensus, _directory) = consensus().await;
         let tasks = Tasks::default();
         let (proposals, queue) = Proposer::queue();
@@ -359,7 +362,7 @@ mod tests {
         tasks.spawn(consensus.clone().run_leader_checks());
 
         let replies = consensus.lease_cached(&[lease()], deadline).await;
-        let [CachedReply::Given(grant, _)] = replies[..] else {
+        let [CachedReply::Granted(grant, _)] = replies[..] else {
             panic!("{replies:?}");
         };
         assert!(1 < grant.range.first(), "I2: {grant:?}");
@@ -369,45 +372,45 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_leader_gave_is_lost_where_a_later_leadership_was_heard_of() {
+    async fn grant_from_deposed_leader_is_discarded() {
         let (consensus, _directory) = consensus().await;
         consensus.run();
         let members = BTreeMap::from([(consensus.node(), Member::default())]);
         consensus.raft().initialize(members).await.unwrap();
         let mut changes = consensus.changes();
-        let heard = loop {
+        let current = loop {
             match consensus.leadership() {
-                Some(heard) => break heard,
-                None => consensus.settle(&mut changes).await,
+                Some(current) => break current,
+                None => consensus.wait_for_change(&mut changes).await,
             }
         };
         let range = Range::from_bounds(4, 6, 1.try_into().unwrap()).unwrap();
         let id_form = IdForm::Number;
-        let given = CachedReply::Given(Grant { range, id_form }, EntryId { term: 1, index: 2 });
+        let given = CachedReply::Granted(Grant { range, id_form }, EntryId { term: 1, index: 2 });
         let settled = |leadership: Leadership| {
             let replies = CachedReplies {
-                each: vec![given.clone(), CachedReply::NotCached],
-                unless_after: Some(leadership.into()),
+                per_lease: vec![given.clone(), CachedReply::NotCached],
+                leadership_to_confirm: Some(leadership.into()),
             };
-            consensus.settle_cached(replies)
+            consensus.confirm_cached_replies(replies)
         };
 
-        let by_the_present = settled(heard).await;
-        let by_one_before = settled(Leadership {
-            term: heard.term - 1,
-            ..heard
+        let from_current_leader = settled(current).await;
+        let from_earlier_leader = settled(Leadership {
+            term: current.term - 1,
+            ..current
         })
         .await;
 
-        assert_eq!(by_the_present, [given.clone(), CachedReply::NotCached]);
-        let lost = [CachedReply::Unproved, CachedReply::NotCached];
-        assert_eq!(by_one_before, lost);
+        assert_eq!(from_current_leader, [given.clone(), CachedReply::NotCached]);
+        let lost = [CachedReply::Unconfirmed, CachedReply::NotCached];
+        assert_eq!(from_earlier_leader, lost);
         let lost = consensus.metrics().windows.count_lost(&[Loss::Unproved]);
         assert_eq!(lost, 3);
     }
 
     #[tokio::test]
-    async fn where_nobody_leads_a_lease_is_told_that_it_was_not_applied() {
+    async fn lease_without_leader_fails_as_not_applied() {
         let (consensus, _directory) = consensus().await;
         let (relay, handle) = Relay::new(consensus);
         let tasks = Tasks::default();

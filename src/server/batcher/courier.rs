@@ -8,15 +8,15 @@ use futures::future::{Either, select};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::request::Pending;
+use super::request::PendingRequest;
 use super::{Committed, SubmitError};
 #[cfg(test)]
 use crate::planted::Bug;
-use crate::sequence::{Answered, Batch, BatchHash, Command, Origin, Outcome, SessionId};
+use crate::sequence::{Batch, BatchHash, BatchResult, Command, Origin, Outcome, SessionId};
 use crate::server::codec;
 use crate::server::config::Timing;
 use crate::server::consensus::{
-    Call, CallError, Consensus, ForwardReply, Forwarded, Leader, Reply, left_ms,
+    Call, CallError, Consensus, ForwardReply, ForwardedBatch, Leader, Reply, left_ms,
 };
 use crate::server::store::DiskState;
 use crate::server::trace::{Span, TRACED_MAX};
@@ -27,7 +27,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A batch's session and number, and up to which number everything is settled.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct BatchHeader {
     pub(super) session: SessionId,
     pub(super) number: u64,
     pub(super) ack: u64,
@@ -35,26 +35,26 @@ pub(super) struct Place {
 
 /// Takes batches to whoever leads.
 #[derive(Debug, Clone)]
-pub(super) struct Courier {
+pub(super) struct Forwarder {
     pub(super) consensus: Consensus,
-    pub(super) proposals: mpsc::Sender<Forwarded>,
+    pub(super) proposals: mpsc::Sender<ForwardedBatch>,
 }
 
 /// What became of a batch.
 #[derive(Debug)]
-pub(super) enum Delivered {
+pub(super) enum Delivery {
     /// Everybody has an answer, or waits no more.
-    Settled,
+    Done,
     /// Its session is over.
     SessionOver {
         /// Those who have no answer: what they ask was not applied.
-        not_applied: Vec<Pending>,
+        not_applied: Vec<PendingRequest>,
     },
 }
 
 /// What became of the wish for a session.
 #[derive(Debug)]
-pub(super) enum Opening {
+pub(super) enum OpenSessionResult {
     /// Here it is.
     Opened(SessionId),
     /// Not now, nor soon: a disk stands in the way.
@@ -63,113 +63,124 @@ pub(super) enum Opening {
     NotYet,
 }
 
-impl Courier {
+impl Forwarder {
     /// Sends the batch until it has outcomes, nobody waits any more, or its session is over.
-    pub(super) async fn deliver(&self, waiting: Vec<Pending>, place: Place) -> Delivered {
+    pub(super) async fn deliver(
+        &self,
+        waiting: Vec<PendingRequest>,
+        place: BatchHeader,
+    ) -> Delivery {
         let mut changes = self.consensus.changes();
-        let mut parcel = Parcel::new(waiting, place);
-        while parcel.is_wanted() {
+        let mut in_flight = InFlightBatch::new(waiting, place);
+        while in_flight.has_waiters() {
             let leader = match self.find_leader() {
                 Ok(leader) => leader,
-                Err(Leaderless::DiskStuck) if parcel.is_unsent() => {
-                    return parcel.refuse(SubmitError::DiskStuck);
+                Err(NoLeaderReason::DiskStuck) if in_flight.was_never_appended() => {
+                    return in_flight.reject(SubmitError::DiskStuck);
                 }
                 Err(_) => {
-                    self.consensus.settle(&mut changes).await;
+                    self.consensus.wait_for_change(&mut changes).await;
                     continue;
                 }
             };
-            let Some(sealed) = parcel.seal(self.consensus.timing()) else {
+            let Some(encoded) = in_flight.prepare_send(self.consensus.timing()) else {
                 continue;
             };
-            let batch = sealed.batch.clone();
-            let reply = self.send(&leader, sealed).await;
+            let batch = encoded.batch.clone();
+            let reply = self.send(&leader, encoded).await;
             match reply {
-                ForwardReply::Applied(answered) => return parcel.settle(answered),
-                ForwardReply::Stale => return parcel.come_back(),
-                ForwardReply::DiskFull if parcel.is_unsent() => {
-                    return parcel.refuse(SubmitError::DiskFull);
+                ForwardReply::Applied(result) => return in_flight.complete(result),
+                ForwardReply::Stale => return in_flight.end_session(),
+                ForwardReply::DiskFull if in_flight.was_never_appended() => {
+                    return in_flight.reject(SubmitError::DiskFull);
                 }
                 #[cfg(test)]
-                ForwardReply::Unknown if Bug::BatchRenumbered.is_planted() => {
-                    return parcel.come_back();
+                ForwardReply::Unknown if Bug::BatchRenumbered.is_injected() => {
+                    return in_flight.end_session();
                 }
                 ForwardReply::Unknown => {
                     tracing::debug!(?place, ?leader, "a batch has no answer");
-                    parcel.freeze(batch);
+                    in_flight.freeze(batch);
                 }
                 ForwardReply::NotLeader { .. }
                 | ForwardReply::Overloaded
                 | ForwardReply::Expired
                 | ForwardReply::DiskFull => {
                     tracing::debug!(?place, ?leader, ?reply, "a batch was not taken");
-                    parcel.reopen();
+                    in_flight.release_requests();
                 }
             }
             // To the next leader at once; to the same one after a moment.
             if self.consensus.leader() == leader {
-                self.consensus.settle(&mut changes).await;
+                self.consensus.wait_for_change(&mut changes).await;
             }
         }
-        Delivered::Settled
+        Delivery::Done
     }
 
     /// Asks for the origin's session. It gets the same one however often it asks.
-    pub(super) async fn open_session(&self, origin: Origin) -> Opening {
+    pub(super) async fn open_session(&self, origin: Origin) -> OpenSessionResult {
         let leader = match self.find_leader() {
             Ok(leader) => leader,
-            Err(Leaderless::DiskStuck) => return Opening::Disk(SubmitError::DiskStuck),
-            Err(Leaderless::Unknown) => return Opening::NotYet,
+            Err(NoLeaderReason::DiskStuck) => {
+                return OpenSessionResult::Disk(SubmitError::DiskStuck);
+            }
+            Err(NoLeaderReason::Unknown) => return OpenSessionResult::NotYet,
         };
-        let outside = Place {
+        let no_session = BatchHeader {
             session: SessionId::NONE,
             number: 0,
             ack: 0,
         };
-        let batch = encode(vec![Command::OpenSession { origin }], outside);
+        let batch = encode(vec![Command::OpenSession { origin }], no_session);
         let until = Instant::now() + OPEN_TIMEOUT;
-        let sealed = Sealed {
+        let encoded = EncodedBatch {
             batch,
             traced: Vec::new(),
             propose_by: until,
-            answer_by: until,
+            reply_by: until,
         };
-        match self.send(&leader, sealed).await {
-            ForwardReply::Applied(Answered { outcomes, .. }) => match *outcomes {
+        match self.send(&leader, encoded).await {
+            ForwardReply::Applied(BatchResult { outcomes, .. }) => match *outcomes {
                 [
                     Outcome::Opened {
                         session: Some(opened),
                     },
-                ] => Opening::Opened(opened),
-                _ => Opening::NotYet,
+                ] => OpenSessionResult::Opened(opened),
+                _ => OpenSessionResult::NotYet,
             },
-            ForwardReply::DiskFull => Opening::Disk(SubmitError::DiskFull),
-            _ => Opening::NotYet,
+            ForwardReply::DiskFull => OpenSessionResult::Disk(SubmitError::DiskFull),
+            _ => OpenSessionResult::NotYet,
         }
     }
 
     /// Who leads, where it makes sense to send something there: a leader that no quorum answers would refuse, and so may
     /// one that was not heard of lately.
-    fn find_leader(&self) -> Result<Leader, Leaderless> {
+    fn find_leader(&self) -> Result<Leader, NoLeaderReason> {
         let leader = self.consensus.leader();
-        if leader != Leader::Unknown && self.consensus.in_touch() {
+        if leader != Leader::Unknown && self.consensus.has_leader_contact() {
             return Ok(leader);
         }
         // A disk keeps this node from hearing of its leader, and will for a while: another node can serve.
         if self.consensus.disk().state() == DiskState::Stuck {
-            return Err(Leaderless::DiskStuck);
+            return Err(NoLeaderReason::DiskStuck);
         }
-        Err(Leaderless::Unknown)
+        Err(NoLeaderReason::Unknown)
     }
 
     /// One send. Unknown: it may have been appended, and may still commit.
-    async fn send(&self, leader: &Leader, sealed: Sealed) -> ForwardReply {
+    async fn send(&self, leader: &Leader, encoded: EncodedBatch) -> ForwardReply {
         match leader {
-            Leader::Here(_) => self.propose(sealed).await,
-            Leader::There(id, member) => {
-                let forwarded = pin!(self.forward(*id, member, sealed));
+            Leader::Local(_) => self.propose(encoded).await,
+            Leader::Remote(id, member) => {
+                let forwarded = pin!(self.forward(*id, member, encoded));
                 // A leader that was replaced may never answer, and nobody can tell whether it had the batch committed.
-                match select(forwarded, pin!(self.consensus.superseded(leader))).await {
+                match select(
+                    forwarded,
+                    pin!(self.consensus.wait_for_other_leader(leader)),
+                )
+                .await
+                {
                     Either::Left((reply, _)) => reply,
                     Either::Right(((), _)) => ForwardReply::Unknown,
                 }
@@ -178,33 +189,33 @@ impl Courier {
         }
     }
 
-    async fn propose(&self, sealed: Sealed) -> ForwardReply {
-        let (reply, answer) = oneshot::channel();
+    async fn propose(&self, encoded: EncodedBatch) -> ForwardReply {
+        let (reply, response) = oneshot::channel();
         if self
             .proposals
-            .try_send(Forwarded {
-                batch: sealed.batch,
-                deadline: sealed.propose_by,
+            .try_send(ForwardedBatch {
+                batch: encoded.batch,
+                deadline: encoded.propose_by,
                 required: None,
-                traced: sealed.traced,
+                traced: encoded.traced,
                 reply,
             })
             .is_err()
         {
             return ForwardReply::Overloaded;
         }
-        answer.await.unwrap_or(ForwardReply::Unknown)
+        response.await.unwrap_or(ForwardReply::Unknown)
     }
 
-    async fn forward(&self, id: NodeId, member: &Member, sealed: Sealed) -> ForwardReply {
+    async fn forward(&self, id: NodeId, member: &Member, encoded: EncodedBatch) -> ForwardReply {
         self.consensus.metrics().raft.forwarded();
         let call = Call::Forward {
-            batch: sealed.batch,
-            left_ms: left_ms(sealed.propose_by),
-            traced: sealed.traced,
+            batch: encoded.batch,
+            left_ms: left_ms(encoded.propose_by),
+            traced: encoded.traced,
         };
-        let answered = self.consensus.call(id, member, call, sealed.answer_by);
-        match answered.await {
+        let result = self.consensus.call(id, member, call, encoded.reply_by);
+        match result.await {
             Ok(Reply::Forward(reply)) => reply,
             Ok(_) | Err(CallError::Lost { .. }) => ForwardReply::Unknown,
             Err(CallError::NotSent { .. }) => ForwardReply::NotLeader { leader: None },
@@ -214,7 +225,7 @@ impl Courier {
 
 /// Why nobody is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Leaderless {
+enum NoLeaderReason {
     /// Nobody is known to lead with a quorum.
     Unknown,
     /// The same, and this node's own disk may be why.
@@ -222,47 +233,47 @@ enum Leaderless {
 }
 
 /// What is sent of a batch.
-struct Sealed {
+struct EncodedBatch {
     batch: Bytes,
     traced: Vec<Span>,
     propose_by: Instant,
     /// When the last waiter gives up.
-    answer_by: Instant,
+    reply_by: Instant,
 }
 
 /// A batch on its way, with those who wait for it.
-struct Parcel {
-    waiting: Vec<Pending>,
-    place: Place,
+struct InFlightBatch {
+    waiting: Vec<PendingRequest>,
+    header: BatchHeader,
     /// Its bytes, once a send of it may have been appended: from then on its number is theirs.
     frozen: Option<Bytes>,
 }
 
-impl Parcel {
-    fn new(waiting: Vec<Pending>, place: Place) -> Self {
+impl InFlightBatch {
+    fn new(waiting: Vec<PendingRequest>, header: BatchHeader) -> Self {
         Self {
             waiting,
-            place,
+            header,
             frozen: None,
         }
     }
 
-    fn is_wanted(&self) -> bool {
+    fn has_waiters(&self) -> bool {
         self.waiting
             .iter()
-            .any(|pending| !pending.ticket.is_abandoned())
+            .any(|pending| !pending.send_state.is_abandoned())
     }
 
     /// Whether certainly nothing of it was appended.
-    fn is_unsent(&self) -> bool {
+    fn was_never_appended(&self) -> bool {
         self.frozen.is_none()
     }
 
     /// The bytes to send, which no node on the way writes anew. Where nothing was appended so far, those who have given up
     /// are left out; `None` where all have.
-    fn seal(&mut self, timing: Timing) -> Option<Sealed> {
-        if self.is_unsent() {
-            self.waiting.retain(|pending| pending.ticket.claim());
+    fn prepare_send(&mut self, timing: Timing) -> Option<EncodedBatch> {
+        if self.was_never_appended() {
+            self.waiting.retain(|pending| pending.send_state.claim());
         }
         let deadlines = || self.waiting.iter().map(|pending| pending.deadline);
         let (first, last) = (deadlines().min()?, deadlines().max()?);
@@ -273,17 +284,17 @@ impl Parcel {
                 let commands = self.waiting.iter();
                 let commands = commands.map(|pending| pending.command.clone());
                 (
-                    encode(commands.collect(), self.place),
+                    encode(commands.collect(), self.header),
                     propose_by(first, timing),
                 )
             }
         };
         let traced = self.waiting.iter().filter_map(|pending| pending.traced);
-        Some(Sealed {
+        Some(EncodedBatch {
             batch,
             traced: traced.take(TRACED_MAX).collect(),
             propose_by,
-            answer_by: last,
+            reply_by: last,
         })
     }
 
@@ -293,50 +304,52 @@ impl Parcel {
     }
 
     /// The last send was refused. If every one was, its requests may still be given up.
-    fn reopen(&mut self) {
-        if self.is_unsent() {
-            self.waiting.retain(|pending| pending.ticket.release());
+    fn release_requests(&mut self) {
+        if self.was_never_appended() {
+            self.waiting.retain(|pending| pending.send_state.release());
         }
     }
 
-    fn settle(self, Answered { entry, outcomes }: Answered) -> Delivered {
+    fn complete(self, BatchResult { entry, outcomes }: BatchResult) -> Delivery {
         if self.waiting.len() == outcomes.len() {
             for (pending, outcome) in self.waiting.into_iter().zip(outcomes) {
-                pending.answer(Ok(Committed { outcome, entry }));
+                pending.respond(Ok(Committed { outcome, entry }));
             }
         } else {
             let index = entry.index;
             tracing::error!(index, "a batch came back with another number of outcomes");
-            self.waiting.into_iter().for_each(Pending::lose);
+            self.waiting
+                .into_iter()
+                .for_each(PendingRequest::fail_as_unknown);
         }
-        Delivered::Settled
+        Delivery::Done
     }
 
-    fn refuse(self, why: SubmitError) -> Delivered {
+    fn reject(self, error: SubmitError) -> Delivery {
         for pending in self.waiting {
-            pending.answer(Err(why));
+            pending.respond(Err(error));
         }
-        Delivered::Settled
+        Delivery::Done
     }
 
     /// The session is over. What was never appended can go with another.
-    fn come_back(mut self) -> Delivered {
-        self.reopen();
-        let unsent = self.is_unsent();
-        let (not_applied, lost) = self.waiting.into_iter().partition(|_| unsent);
-        let lost: Vec<Pending> = lost;
-        lost.into_iter().for_each(Pending::lose);
-        Delivered::SessionOver { not_applied }
+    fn end_session(mut self) -> Delivery {
+        self.release_requests();
+        let never_appended = self.was_never_appended();
+        let (not_applied, lost) = self.waiting.into_iter().partition(|_| never_appended);
+        let lost: Vec<PendingRequest> = lost;
+        lost.into_iter().for_each(PendingRequest::fail_as_unknown);
+        Delivery::SessionOver { not_applied }
     }
 }
 
 /// The bytes of a batch.
-pub(super) fn encode(commands: Vec<Command>, place: Place) -> Bytes {
-    let Place {
+pub(super) fn encode(commands: Vec<Command>, header: BatchHeader) -> Bytes {
+    let BatchHeader {
         session,
         number,
         ack,
-    } = place;
+    } = header;
     let batch = Batch {
         session,
         number,
@@ -373,36 +386,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leader_is_told_of_16_recorded_requests_of_a_batch() {
+    fn batch_carries_a_limited_number_of_trace_spans() {
         let span = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".parse();
-        let sealed = |recorded| {
-            let room = Arc::new(Semaphore::new(1_000));
-            let pending = |number| Pending {
+        let encoded = |recorded| {
+            let budget = Arc::new(Semaphore::new(1_000));
+            let pending = |number| PendingRequest {
                 command: Command::Advance {
                     sequence: "p".parse().unwrap(),
                     to: 1,
                 },
-                _room: Arc::clone(&room).try_acquire_owned().unwrap(),
+                _permit: Arc::clone(&budget).try_acquire_owned().unwrap(),
                 deadline: Instant::now(),
-                ticket: Arc::default(),
+                send_state: Arc::default(),
                 traced: (number < recorded).then(|| span.unwrap()),
                 reply: oneshot::channel().0,
             };
-            let place = Place {
+            let header = BatchHeader {
                 session: SessionId::NONE,
                 number: 1,
                 ack: 0,
             };
-            let mut parcel = Parcel::new((0..100).map(pending).collect(), place);
-            parcel.seal(Timing::default()).unwrap()
+            let mut in_flight = InFlightBatch::new((0..100).map(pending).collect(), header);
+            in_flight.prepare_send(Timing::default()).unwrap()
         };
 
-        assert_eq!(sealed(3).traced, [span.unwrap(); 3]);
-        assert_eq!(sealed(100).traced.len(), TRACED_MAX);
+        assert_eq!(encoded(3).traced, [span.unwrap(); 3]);
+        assert_eq!(encoded(100).traced.len(), TRACED_MAX);
     }
 
     #[test]
-    fn other_commands_have_another_hash() {
+    fn batch_hash_depends_on_commands_and_their_order() {
         let one = Command::Advance {
             sequence: "p".parse().unwrap(),
             to: 1,

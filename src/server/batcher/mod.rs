@@ -21,14 +21,14 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::cached::{CachedHandle, Relay};
 
-use self::courier::{Courier, Delivered, Opening, Place};
+use self::courier::{BatchHeader, Delivery, Forwarder, OpenSessionResult};
 use self::queue::{Queue, size};
-use self::request::{AbandonOnDrop, Pending, Ticket};
-use super::consensus::{Consensus, Forwarded};
+use self::request::{AbandonOnDrop, PendingRequest, SendState};
+use super::consensus::{Consensus, ForwardedBatch};
 #[cfg(test)]
 use crate::planted::Bug;
 use crate::sequence::{Command, EntryId, Origin, Outcome, SessionId};
-use crate::server::tasks::gather;
+use crate::server::tasks::yield_for_batch;
 use crate::server::trace::Span;
 
 /// Requests that wait at a node for a batch. At 1,024 a batch this is some tens of milliseconds of work. Below the
@@ -81,8 +81,8 @@ pub(crate) enum SubmitError {
 #[derive(Debug, Clone)]
 pub(crate) struct Handle {
     consensus: Consensus,
-    queue: mpsc::Sender<Pending>,
-    room: Arc<Semaphore>,
+    queue: mpsc::Sender<PendingRequest>,
+    byte_budget: Arc<Semaphore>,
     has_session: watch::Receiver<bool>,
 }
 
@@ -107,32 +107,30 @@ impl Handle {
         command: Command,
         deadline: Instant,
     ) -> Result<Committed, SubmitError> {
-        let ticket = Arc::new(Ticket::default());
-        let (reply, answer) = oneshot::channel();
+        let send_state = Arc::new(SendState::default());
+        let (reply, response) = oneshot::channel();
         let bytes = u32::try_from(size(&command)).unwrap_or(u32::MAX);
-        let room = Arc::clone(&self.room).try_acquire_many_owned(bytes);
-        let pending = Pending {
+        let permit = Arc::clone(&self.byte_budget).try_acquire_many_owned(bytes);
+        let pending = PendingRequest {
             command,
-            _room: room.map_err(|_full| SubmitError::Overloaded)?,
+            _permit: permit.map_err(|_full| SubmitError::Overloaded)?,
             deadline,
-            ticket: Arc::clone(&ticket),
-            traced: Span::served(),
+            send_state: Arc::clone(&send_state),
+            traced: Span::current(),
             reply,
         };
-        self.queue
-            .try_send(pending)
-            .map_err(|refused| match refused {
-                mpsc::error::TrySendError::Full(_) => SubmitError::Overloaded,
-                mpsc::error::TrySendError::Closed(_) => SubmitError::Stopping,
-            })?;
+        self.queue.try_send(pending).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => SubmitError::Overloaded,
+            mpsc::error::TrySendError::Closed(_) => SubmitError::Stopping,
+        })?;
         // Whoever asked may stop waiting at any moment: its connection ends, and this with it.
-        let _gives_up = AbandonOnDrop(&ticket);
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(answered)) => answered,
-            Ok(Err(_gone)) if ticket.abandon() => Err(SubmitError::Stopping),
+        let _abandon_guard = AbandonOnDrop(&send_state);
+        match timeout_at(deadline, response).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_gone)) if send_state.abandon() => Err(SubmitError::Stopping),
             Ok(Err(_gone)) => Err(SubmitError::LeaderLost),
-            Err(_elapsed) if !ticket.abandon() => Err(SubmitError::TimedOut),
-            Err(_elapsed) if !self.consensus.in_touch() => Err(SubmitError::NoLeader),
+            Err(_elapsed) if !send_state.abandon() => Err(SubmitError::TimedOut),
+            Err(_elapsed) if !self.consensus.has_leader_contact() => Err(SubmitError::NoLeader),
             Err(_elapsed) => Err(SubmitError::Crowded),
         }
     }
@@ -142,28 +140,31 @@ impl Handle {
 #[derive(Debug)]
 pub(crate) struct Batcher {
     queue: Queue,
-    courier: Courier,
+    forwarder: Forwarder,
     origin: Origin,
     has_session: watch::Sender<bool>,
 }
 
 impl Batcher {
     /// A batcher and the way into it. Batches for this node as leader go into `proposals`.
-    pub(crate) fn new(consensus: Consensus, proposals: mpsc::Sender<Forwarded>) -> (Self, Handle) {
-        let places = QUEUE_MAX;
+    pub(crate) fn new(
+        consensus: Consensus,
+        proposals: mpsc::Sender<ForwardedBatch>,
+    ) -> (Self, Handle) {
+        let capacity = QUEUE_MAX;
         #[cfg(test)]
-        let places = places
-            * if Bug::QueueUnbounded.is_planted() {
+        let capacity = capacity
+            * if Bug::QueueUnbounded.is_injected() {
                 2
             } else {
                 1
             };
-        let (sender, queue) = mpsc::channel(places);
+        let (sender, queue) = mpsc::channel(capacity);
         let has_session = watch::Sender::new(false);
         let handle = Handle {
             consensus: consensus.clone(),
             queue: sender,
-            room: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
+            byte_budget: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
             has_session: has_session.subscribe(),
         };
         let batcher = Self {
@@ -172,7 +173,7 @@ impl Batcher {
                 node: consensus.node().get(),
                 nonce: rand::random(),
             },
-            courier: Courier {
+            forwarder: Forwarder {
                 consensus,
                 proposals,
             },
@@ -186,7 +187,7 @@ impl Batcher {
         loop {
             let session = self.open_session().await;
             self.has_session.send_replace(true);
-            if self.serve(session).await == Served::All {
+            if self.serve(session).await == ServeExit::QueueClosed {
                 return;
             }
             self.has_session.send_replace(false);
@@ -198,93 +199,93 @@ impl Batcher {
 
     /// Has a session opened, however long that takes. Who waits meanwhile is told where a disk stands in the way.
     async fn open_session(&mut self) -> SessionId {
-        let mut changes = self.courier.consensus.changes();
+        let mut changes = self.forwarder.consensus.changes();
         loop {
-            match self.courier.open_session(self.origin).await {
-                Opening::Opened(session) => return session,
-                Opening::Disk(why) => {
+            match self.forwarder.open_session(self.origin).await {
+                OpenSessionResult::Opened(session) => return session,
+                OpenSessionResult::Disk(error) => {
                     while let Some(pending) = self.queue.try_next() {
-                        pending.answer(Err(why));
+                        pending.respond(Err(error));
                     }
                 }
-                Opening::NotYet => {}
+                OpenSessionResult::NotYet => {}
             }
-            self.courier.consensus.settle(&mut changes).await;
+            self.forwarder.consensus.wait_for_change(&mut changes).await;
         }
     }
 
-    async fn serve(&mut self, session: SessionId) -> Served {
-        let mut counting = Counting::of(session);
+    async fn serve(&mut self, session: SessionId) -> ServeExit {
+        let mut numbers = BatchNumbers::new(session);
         let mut in_flight = FuturesUnordered::new();
-        let mut is_over = false;
-        while !is_over || !in_flight.is_empty() {
+        let mut is_session_over = false;
+        while !is_session_over || !in_flight.is_empty() {
             tokio::select! {
-                Some((number, delivered)) = in_flight.next() => {
-                    counting.settle(number);
-                    if let Delivered::SessionOver { not_applied } = delivered {
+                Some((number, delivery)) = in_flight.next() => {
+                    numbers.complete(number);
+                    if let Delivery::SessionOver { not_applied } = delivery {
                         self.queue.put_back(not_applied);
-                        is_over = true;
+                        is_session_over = true;
                     }
                 }
-                first = self.queue.next(), if !is_over && in_flight.len() < BATCHES_IN_FLIGHT_MAX => {
-                    let Some(first) = first else { return Served::All };
+                first = self.queue.next(), if !is_session_over && in_flight.len() < BATCHES_IN_FLIGHT_MAX => {
+                    let Some(first) = first else { return ServeExit::QueueClosed };
                     // Whoever came with it submits first: otherwise it would travel alone, and they wait for its return.
                     // More turns than one brought nothing: a batch waits at the leader for others anyway.
-                    gather(1).await;
-                    let (waiting, place) = (self.queue.fill(first), counting.next());
-                    let courier = &self.courier;
+                    yield_for_batch(1).await;
+                    let (waiting, header) = (self.queue.fill(first), numbers.next());
+                    let forwarder = &self.forwarder;
                     in_flight.push(async move {
-                        (place.number, courier.deliver(waiting, place).await)
+                        (header.number, forwarder.deliver(waiting, header).await)
                     });
                 }
             }
         }
-        Served::UntilSessionOver
+        ServeExit::SessionOver
     }
 }
 
 /// Why batches are not delivered any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Served {
+enum ServeExit {
     /// No more will come.
-    All,
+    QueueClosed,
     /// They need another session.
-    UntilSessionOver,
+    SessionOver,
 }
 
 /// The numbers of a session's batches.
 #[derive(Debug)]
-struct Counting {
+struct BatchNumbers {
     session: SessionId,
     /// The last batch formed.
     last: u64,
     /// The batches that somebody may still wait for.
-    unsettled: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
 }
 
-impl Counting {
-    fn of(session: SessionId) -> Self {
+impl BatchNumbers {
+    fn new(session: SessionId) -> Self {
         Self {
             session,
             last: 0,
-            unsettled: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
         }
     }
 
     /// The next batch's place.
-    fn next(&mut self) -> Place {
+    fn next(&mut self) -> BatchHeader {
         self.last += 1;
-        self.unsettled.insert(self.last);
-        let oldest = self.unsettled.first().copied().unwrap_or(self.last);
-        Place {
+        self.in_flight.insert(self.last);
+        let oldest = self.in_flight.first().copied().unwrap_or(self.last);
+        BatchHeader {
             session: self.session,
             number: self.last,
             ack: oldest - 1,
         }
     }
 
-    fn settle(&mut self, number: u64) {
-        self.unsettled.remove(&number);
+    fn complete(&mut self, number: u64) {
+        self.in_flight.remove(&number);
     }
 }
 
@@ -300,9 +301,9 @@ mod tests {
     use super::*;
     use crate::sequence::{FeatureLevel, RangeCount};
     use crate::server::config::{Exposure, Timing};
-    use crate::server::consensus::{Beginning, LocalNode, Peers, Proposer, Retention};
+    use crate::server::consensus::{BootInfo, LocalNode, Peers, Proposer, Retention};
     use crate::server::metrics::Metrics;
-    use crate::server::protection::Gate;
+    use crate::server::protection::PeerAuth;
     use crate::server::store::{DataDir, Disk, FormationRecord, Store};
     use crate::server::tasks::Tasks;
     use crate::server::types::{ClusterId, Member, NodeId};
@@ -316,8 +317,8 @@ mod tests {
             cluster: ClusterId::generate(),
             node,
             incarnation: dir.identity().incarnation,
-            beginning: Beginning::default(),
-            exposure: Exposure::Protected,
+            boot_info: BootInfo::default(),
+            exposure: Exposure::Secure,
         };
         let member = Member {
             incarnation: local.incarnation,
@@ -332,7 +333,12 @@ mod tests {
         let store = Store::open(&dir, FeatureLevel::LATEST).unwrap();
         let disk = Disk::default();
         let parts = (store.log, store.machine, store.tables, store.log_size, disk);
-        let peers = Peers::new(local, Timing::default(), Tasks::default(), Gate::default());
+        let peers = Peers::new(
+            local,
+            Timing::default(),
+            Tasks::default(),
+            PeerAuth::default(),
+        );
         let timing = Timing::default();
         let (retention, metrics) = (Retention::default(), Metrics::default());
         let built = Consensus::build(parts, peers, timing, retention, metrics);
@@ -340,14 +346,14 @@ mod tests {
     }
 
     /// A batcher that forms no batch, over a Raft that does not run.
-    async fn stuck() -> (Batcher, Handle, tempfile::TempDir) {
+    async fn idle_batcher() -> (Batcher, Handle, tempfile::TempDir) {
         let (consensus, directory) = consensus().await;
         let (proposals, _) = Proposer::queue();
         let (batcher, handle) = Batcher::new(consensus, proposals);
         (batcher, handle, directory)
     }
 
-    fn a_grant() -> Command {
+    fn grant_command() -> Command {
         Command::Grant {
             sequence: "s".parse().unwrap(),
             count: RangeCount::ONE,
@@ -355,20 +361,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_for_a_change_after_rafts_end_does_not_spin() {
+    async fn wait_for_change_does_not_spin_after_raft_stops() {
         let (consensus, _directory) = consensus().await;
         let mut changes = consensus.changes();
         consensus.shutdown().await;
 
-        let begun = Instant::now();
-        consensus.settle(&mut changes).await;
+        let started = Instant::now();
+        consensus.wait_for_change(&mut changes).await;
 
-        assert!(consensus.timing().heartbeat() <= begun.elapsed());
+        assert!(consensus.timing().heartbeat() <= started.elapsed());
     }
 
     #[tokio::test]
-    async fn so_many_batches_are_in_flight_and_further_requests_wait_in_the_queue() {
-        let (mut batcher, handle, _directory) = stuck().await;
+    async fn requests_stay_queued_at_the_in_flight_limit() {
+        let (mut batcher, handle, _directory) = idle_batcher().await;
         let tasks = Tasks::default();
         tasks.spawn(async move {
             batcher.serve(SessionId::NONE).await;
@@ -376,7 +382,7 @@ mod tests {
         let deadline = Instant::now() + Duration::from_secs(60);
         let mut waiting = Vec::new();
         for _ in 0..BATCHES_IN_FLIGHT_MAX {
-            let mut request = Box::pin(handle.submit(a_grant(), deadline));
+            let mut request = Box::pin(handle.submit(grant_command(), deadline));
             assert!(futures::poll!(&mut request).is_pending());
             waiting.push(request);
             // It becomes a batch of its own, which no leader takes, once all that is ready has run.
@@ -389,7 +395,7 @@ mod tests {
         }
 
         for number in 1..=10 {
-            let mut request = Box::pin(handle.submit(a_grant(), deadline));
+            let mut request = Box::pin(handle.submit(grant_command(), deadline));
             assert!(futures::poll!(&mut request).is_pending());
             waiting.push(request);
             yield_now().await;
@@ -397,8 +403,8 @@ mod tests {
         }
 
         tasks.stop().await;
-        for answer in join_all(waiting).await {
-            assert!(answer.is_err());
+        for response in join_all(waiting).await {
+            assert!(response.is_err());
         }
     }
 
@@ -412,8 +418,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_gone_before_the_deadline_holds_no_place() {
-        let (mut batcher, handle, _directory) = stuck().await;
+    async fn abandoned_request_frees_its_batch_slot() {
+        let (mut batcher, handle, _directory) = idle_batcher().await;
         let tasks = Tasks::default();
         tasks.spawn(async move {
             batcher.serve(SessionId::NONE).await;
@@ -421,7 +427,7 @@ mod tests {
         let deadline = Instant::now() + Duration::from_secs(60);
         // More than there are places for, one after the other.
         for _ in 0..3 * BATCHES_IN_FLIGHT_MAX {
-            let mut request = Box::pin(handle.submit(a_grant(), deadline));
+            let mut request = Box::pin(handle.submit(grant_command(), deadline));
             assert!(futures::poll!(&mut request).is_pending());
             wait_until_taken(&handle).await;
             drop(request);
@@ -430,15 +436,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn beyond_the_queues_length_a_request_is_overloaded_at_once_and_the_others_wait() {
-        let (_batcher, handle, _directory) = stuck().await;
+    async fn full_queue_rejects_a_request_immediately() {
+        let (_batcher, handle, _directory) = idle_batcher().await;
         let (soon, late) = (Duration::from_millis(300), Duration::from_secs(60));
         let deadline = Instant::now() + soon;
-        let waiting = join_all((0..QUEUE_MAX).map(|_| handle.submit(a_grant(), deadline)));
+        let waiting = join_all((0..QUEUE_MAX).map(|_| handle.submit(grant_command(), deadline)));
         let mut waiting = std::pin::pin!(waiting);
         assert!(futures::poll!(&mut waiting).is_pending());
 
-        let surplus = handle.submit(a_grant(), Instant::now() + late);
+        let surplus = handle.submit(grant_command(), Instant::now() + late);
 
         let surplus = surplus.now_or_never().expect("it waits beyond the bound");
         let error = surplus.unwrap_err();
@@ -448,61 +454,61 @@ mod tests {
             "4096 requests, or 8388608 bytes of them, wait at this node already"
         );
         // None of those was sent, and that is what they are told.
-        for answer in waiting.await {
-            assert_eq!(answer, Err(SubmitError::NoLeader));
+        for response in waiting.await {
+            assert_eq!(response, Err(SubmitError::NoLeader));
         }
     }
 
     #[tokio::test]
-    async fn beyond_the_queues_bytes_a_request_is_overloaded_and_the_room_comes_back() {
-        let (batcher, handle, _directory) = stuck().await;
+    async fn byte_budget_rejects_excess_and_is_released() {
+        let (batcher, handle, _directory) = idle_batcher().await;
         // Room for one more, and not for two.
-        let left = size(&a_grant()) * 3 / 2;
+        let left = size(&grant_command()) * 3 / 2;
         let others = u32::try_from(QUEUE_BYTES_MAX - left).unwrap();
-        let others = handle.room.try_acquire_many(others).unwrap();
+        let others = handle.byte_budget.try_acquire_many(others).unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);
-        let mut first = Box::pin(handle.submit(a_grant(), deadline));
+        let mut first = Box::pin(handle.submit(grant_command(), deadline));
         assert!(futures::poll!(&mut first).is_pending());
 
-        let surplus = handle.submit(a_grant(), deadline).now_or_never();
+        let surplus = handle.submit(grant_command(), deadline).now_or_never();
         assert_eq!(surplus, Some(Err(SubmitError::Overloaded)));
 
         drop(others);
-        let mut second = Box::pin(handle.submit(a_grant(), deadline));
+        let mut second = Box::pin(handle.submit(grant_command(), deadline));
         assert!(futures::poll!(&mut second).is_pending());
         // The batcher ends with what it holds.
         drop(batcher);
         assert_eq!(first.await, Err(SubmitError::Stopping));
         assert_eq!(second.await, Err(SubmitError::Stopping));
-        assert_eq!(handle.room.available_permits(), QUEUE_BYTES_MAX);
+        assert_eq!(handle.byte_budget.available_permits(), QUEUE_BYTES_MAX);
     }
 
     #[tokio::test]
-    async fn a_session_in_which_everything_is_stale_is_followed_by_another() {
+    async fn stale_session_is_replaced() {
         let (consensus, _directory) = consensus().await;
         let tasks = Tasks::default();
         let (proposals, queue) = Proposer::queue();
         tasks.spawn(Proposer::new(consensus.clone(), queue).run());
         let (batcher, handle) = Batcher::new(consensus.clone(), proposals.clone());
-        let (courier, origin) = (batcher.courier.clone(), batcher.origin);
+        let (forwarder, origin) = (batcher.forwarder.clone(), batcher.origin);
         consensus.run();
         let members = BTreeMap::from([(consensus.node(), Member::default())]);
         consensus.raft().initialize(members).await.unwrap();
         tasks.spawn(batcher.run());
         let deadline = Instant::now() + Duration::from_secs(20);
-        handle.submit(a_grant(), deadline).await.unwrap();
+        handle.submit(grant_command(), deadline).await.unwrap();
 
-        let Opening::Opened(session) = courier.open_session(origin).await else {
+        let OpenSessionResult::Opened(session) = forwarder.open_session(origin).await else {
             panic!("it leads");
         };
-        let place = Place {
+        let header = BatchHeader {
             session,
             number: u64::MAX,
             ack: u64::MAX - 1,
         };
-        let (reply, answer) = oneshot::channel();
-        let batch = courier::encode(Vec::new(), place);
-        let forwarded = Forwarded {
+        let (reply, response) = oneshot::channel();
+        let batch = courier::encode(Vec::new(), header);
+        let forwarded = ForwardedBatch {
             batch,
             deadline,
             required: None,
@@ -510,9 +516,9 @@ mod tests {
             reply,
         };
         proposals.send(forwarded).await.unwrap();
-        answer.await.unwrap();
+        response.await.unwrap();
 
-        handle.submit(a_grant(), deadline).await.unwrap();
+        handle.submit(grant_command(), deadline).await.unwrap();
         tasks.stop().await;
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use tokio::sync::mpsc;
 
-use super::request::Pending;
+use super::request::PendingRequest;
 use crate::sequence::{Command, TokenChange};
 use crate::server::types::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
 
@@ -33,29 +33,29 @@ const IMPORT_PART_BYTES: usize = 8 + 36 + 5 + 8;
 /// Requests in the order of their coming.
 #[derive(Debug)]
 pub(super) struct Queue {
-    arriving: mpsc::Receiver<Pending>,
+    receiver: mpsc::Receiver<PendingRequest>,
     /// Requests that come before those: one that did not fit into the last batch, or those of a batch that came back.
-    held: VecDeque<Pending>,
+    held: VecDeque<PendingRequest>,
 }
 
 impl Queue {
-    pub(super) fn new(arriving: mpsc::Receiver<Pending>) -> Self {
+    pub(super) fn new(receiver: mpsc::Receiver<PendingRequest>) -> Self {
         Self {
-            arriving,
+            receiver,
             held: VecDeque::new(),
         }
     }
 
     /// Who has waited longest; `None` where nobody will come any more. Nobody is lost when it is dropped unfinished.
-    pub(super) async fn next(&mut self) -> Option<Pending> {
+    pub(super) async fn next(&mut self) -> Option<PendingRequest> {
         match self.held.pop_front() {
             Some(held) => Some(held),
-            None => self.arriving.recv().await,
+            None => self.receiver.recv().await,
         }
     }
 
     /// A batch that begins with `first`: what has arrived by now and fits.
-    pub(super) fn fill(&mut self, first: Pending) -> Vec<Pending> {
+    pub(super) fn fill(&mut self, first: PendingRequest) -> Vec<PendingRequest> {
         let mut room = BATCH_BYTES_MAX - ENVELOPE_BYTES;
         let mut waiting = Vec::new();
         let mut next = Some(first);
@@ -76,13 +76,13 @@ impl Queue {
     }
 
     /// Who has waited longest, of those that wait now.
-    pub(super) fn try_next(&mut self) -> Option<Pending> {
+    pub(super) fn try_next(&mut self) -> Option<PendingRequest> {
         let held = self.held.pop_front();
-        held.or_else(|| self.arriving.try_recv().ok())
+        held.or_else(|| self.receiver.try_recv().ok())
     }
 
     /// Takes back the requests of a batch that was never applied.
-    pub(super) fn put_back(&mut self, waiting: Vec<Pending>) {
+    pub(super) fn put_back(&mut self, waiting: Vec<PendingRequest>) {
         self.held.extend(waiting);
     }
 }
@@ -106,11 +106,11 @@ pub(super) fn size(command: &Command) -> usize {
             let sizes = parts.iter().map(|part| part.sequence.as_str().len());
             KEYED_BYTES + sizes.map(|length| PART_BYTES + length).sum::<usize>()
         }
-        Command::GrantEntitled { sequence, .. } => {
+        Command::GrantWithToken { sequence, .. } => {
             GRANT_BYTES + TOKEN_ID_BYTES + sequence.as_str().len()
         }
         Command::Token(change) => TOKEN_CHANGE_BYTES + token_size(change),
-        Command::GrantTaken { parts, .. } | Command::GrantAllEntitled { parts, .. } => {
+        Command::GrantFromWindows { parts, .. } | Command::GrantAllWithToken { parts, .. } => {
             let sizes = parts.iter().map(|part| part.part.sequence.as_str().len());
             KEYED_BYTES
                 + TOKEN_ID_BYTES
@@ -136,7 +136,7 @@ fn token_size(change: &TokenChange) -> usize {
                     .sum::<usize>()
         }
         TokenChange::Rotate { name, .. } | TokenChange::Revoke { name } => name.as_str().len(),
-        TokenChange::Note { uses } => uses.len() * TOKEN_PART_BYTES,
+        TokenChange::RecordUses { uses } => uses.len() * TOKEN_PART_BYTES,
     }
 }
 
@@ -148,13 +148,13 @@ mod tests {
     use futures::FutureExt as _;
     use tokio::sync::{Semaphore, oneshot};
 
-    use super::super::courier::{Place, encode};
+    use super::super::courier::{BatchHeader, encode};
     use super::*;
     use crate::sequence::{
         Batch, BatchHash, Changes, GRANT_PARTS_MAX, GrantPart, IMPORT_PARTS_MAX, ImportPart,
-        NAME_LENGTH_MAX, NamedSettings, NodeCard, Origin, Range, RangeCount, RequestKey, Scope,
-        SequenceName, SessionId, Settings, Taken, TokenHash, TokenId, TokenLimits, TokenName,
-        WindowPart,
+        NAME_LENGTH_MAX, NamedSettings, NodeInfo, Origin, Range, RangeCount, RequestKey, Scope,
+        SequenceName, SessionId, Settings, TokenHash, TokenId, TokenLimits, TokenName, WindowPart,
+        WindowRange,
     };
     use crate::server::codec;
     use crate::server::types::ADDRESS_BYTES_MAX;
@@ -179,12 +179,12 @@ mod tests {
                 sequence: "x".repeat(NAME_LENGTH_MAX).parse().unwrap(),
                 count: RangeCount::ONE,
             },
-            taken: Some(Taken {
+            taken: Some(WindowRange {
                 index: u64::MAX,
                 range: Range::starting_at(1, RangeCount::ONE, NonZeroU64::MIN).unwrap(),
             }),
         };
-        Command::GrantTaken {
+        Command::GrantFromWindows {
             key: Some(KEY),
             parts: vec![part; GRANT_PARTS_MAX].try_into().unwrap(),
             create: Some(Settings::default()),
@@ -237,7 +237,7 @@ mod tests {
                 former_until_ms: u64::MAX,
             },
             TokenChange::Revoke { name },
-            TokenChange::Note {
+            TokenChange::RecordUses {
                 uses: vec![(token(), u64::MAX); 2_048],
             },
         ];
@@ -257,7 +257,7 @@ mod tests {
     };
 
     #[test]
-    fn no_command_is_larger_than_its_bound() {
+    fn size_is_an_upper_bound_on_encoded_size() {
         let sequence: SequenceName = "x".repeat(NAME_LENGTH_MAX).parse().unwrap();
         let commands = [
             Command::Grant {
@@ -296,7 +296,7 @@ mod tests {
                 },
             },
             Command::Admit {
-                node: NodeCard {
+                node: NodeInfo {
                     incarnation: u128::MAX,
                     api: "x".repeat(ADDRESS_BYTES_MAX),
                     peer: "x".repeat(ADDRESS_BYTES_MAX),
@@ -311,8 +311,8 @@ mod tests {
             largest_lease(),
             largest_taken(),
             largest_import(),
-            largest_taken().entitled(Some(token())),
-            grant().entitled(Some(token())),
+            largest_taken().with_token(Some(token())),
+            grant().with_token(Some(token())),
         ]
         .into_iter()
         .chain(token_changes());
@@ -322,7 +322,7 @@ mod tests {
                 "{command:?}"
             );
         }
-        let entitled = largest_taken().entitled(Some(token()));
+        let entitled = largest_taken().with_token(Some(token()));
         for largest in [largest_lease(), entitled, largest_import()] {
             assert!(ENVELOPE_BYTES + size(&largest) <= BATCH_BYTES_MAX);
         }
@@ -335,26 +335,26 @@ mod tests {
         }
     }
 
-    fn pending(command: Command) -> Pending {
+    fn pending(command: Command) -> PendingRequest {
         let room = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        Pending {
+        PendingRequest {
             command,
-            _room: room,
+            _permit: room,
             deadline: tokio::time::Instant::now(),
-            ticket: Arc::default(),
+            send_state: Arc::default(),
             traced: None,
             reply: oneshot::channel().0,
         }
     }
 
     /// The batches that these requests become, when all of them are there before the first batch is made.
-    async fn batches(commands: &[Command]) -> Vec<Vec<Pending>> {
-        let (arrive, arriving) = mpsc::channel(commands.len());
+    async fn batches(commands: &[Command]) -> Vec<Vec<PendingRequest>> {
+        let (sender, receiver) = mpsc::channel(commands.len());
         for command in commands {
-            arrive.try_send(pending(command.clone())).unwrap();
+            sender.try_send(pending(command.clone())).unwrap();
         }
-        drop(arrive);
-        let mut queue = Queue::new(arriving);
+        drop(sender);
+        let mut queue = Queue::new(receiver);
         let mut batches = Vec::new();
         while let Some(first) = queue.next().await {
             batches.push(queue.fill(first));
@@ -363,20 +363,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_does_not_fit_into_a_batch_is_the_first_of_the_next() {
-        let crowd = [grant(), largest_lease(), grant(), largest_lease(), grant()];
-        let commands: Vec<Command> = crowd.iter().cycle().take(500).cloned().collect();
+    async fn oversized_batch_is_split_in_order() {
+        let pattern = [grant(), largest_lease(), grant(), largest_lease(), grant()];
+        let commands: Vec<Command> = pattern.iter().cycle().take(500).cloned().collect();
 
         let batches = batches(&commands).await;
 
         for batch in &batches {
             let commands = batch.iter().map(|pending| pending.command.clone());
-            let place = Place {
+            let header = BatchHeader {
                 session: SessionId::NONE,
                 number: 1,
                 ack: 0,
             };
-            assert!(encode(commands.collect(), place).len() <= BATCH_BYTES_MAX);
+            assert!(encode(commands.collect(), header).len() <= BATCH_BYTES_MAX);
             let large = batch
                 .iter()
                 .filter(|pending| matches!(pending.command, Command::GrantAllKeyed { .. }));
@@ -392,12 +392,12 @@ mod tests {
 
     // The batcher waits for its queue and for other things at once, and drops the wait where another is ready first.
     #[tokio::test]
-    async fn who_did_not_fit_is_not_lost_with_a_wait_that_is_dropped() {
-        let (arrive, arriving) = mpsc::channel(2);
+    async fn next_is_cancel_safe_for_a_held_request() {
+        let (sender, receiver) = mpsc::channel(2);
         for _ in 0..2 {
-            arrive.try_send(pending(largest_lease())).unwrap();
+            sender.try_send(pending(largest_lease())).unwrap();
         }
-        let mut queue = Queue::new(arriving);
+        let mut queue = Queue::new(receiver);
         let first = queue.next().await.unwrap();
         assert_eq!(queue.fill(first).len(), 1, "the second does not fit");
 
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_has_so_many_commands_and_no_more() {
+    async fn batch_is_limited_in_commands() {
         let batches = batches(&vec![grant(); 2 * BATCH_COMMANDS_MAX + 1]).await;
 
         let sizes: Vec<usize> = batches.iter().map(Vec::len).collect();
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn the_envelope_is_as_large_as_it_is_counted() {
+    fn envelope_size_matches_the_encoding() {
         let batch = Batch {
             session: SessionId::NONE,
             number: u64::MAX,

@@ -14,54 +14,54 @@ use crate::server::trace::Span;
 
 /// A request that waits.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingRequest {
     pub(super) command: Command,
     /// Its bytes in the budget of all that wait.
-    pub(super) _room: OwnedSemaphorePermit,
+    pub(super) _permit: OwnedSemaphorePermit,
     pub(super) deadline: Instant,
-    pub(super) ticket: Arc<Ticket>,
+    pub(super) send_state: Arc<SendState>,
     /// Where its caller records it.
     pub(super) traced: Option<Span>,
     pub(super) reply: oneshot::Sender<Result<Committed, SubmitError>>,
 }
 
-impl Pending {
-    pub(super) fn answer(self, answer: Result<Committed, SubmitError>) {
+impl PendingRequest {
+    pub(super) fn respond(self, result: Result<Committed, SubmitError>) {
         // Who has stopped waiting was told at the deadline that the outcome is unknown.
-        drop(self.reply.send(answer));
+        drop(self.reply.send(result));
     }
 
-    pub(super) fn lose(self) {
-        self.answer(Err(SubmitError::LeaderLost));
+    pub(super) fn fail_as_unknown(self) {
+        self.respond(Err(SubmitError::LeaderLost));
     }
 }
 
 /// Where a request stands between the one who waits for it and the batcher: exactly one of the two decides
 /// whether it is sent or given up.
 #[derive(Debug, Default)]
-pub(super) struct Ticket(AtomicU8);
+pub(super) struct SendState(AtomicU8);
 
-impl Ticket {
+impl SendState {
     const QUEUED: u8 = 0;
     const SENT: u8 = 1;
     const ABANDONED: u8 = 2;
 
     /// The batcher is about to send it. False where it was given up before.
     pub(super) fn claim(&self) -> bool {
-        self.turn(Self::QUEUED, Self::SENT)
+        self.transition(Self::QUEUED, Self::SENT)
     }
 
     /// Every send so far was refused before it was appended. False where its waiter has gone, told that the outcome
     /// is unknown.
     pub(super) fn release(&self) -> bool {
-        self.turn(Self::SENT, Self::QUEUED)
+        self.transition(Self::SENT, Self::QUEUED)
     }
 
     /// Its waiter gives up. True where it was not sent, and now never will be; otherwise nobody knows.
     pub(super) fn abandon(&self) -> bool {
         let before = self.0.swap(Self::ABANDONED, Ordering::AcqRel);
         #[cfg(test)]
-        if Bug::UnknownToldAsRefused.is_planted() {
+        if Bug::UnknownToldAsRefused.is_injected() {
             return true;
         }
         before == Self::QUEUED
@@ -71,7 +71,7 @@ impl Ticket {
         self.0.load(Ordering::Acquire) == Self::ABANDONED
     }
 
-    fn turn(&self, from: u8, to: u8) -> bool {
+    fn transition(&self, from: u8, to: u8) -> bool {
         self.0
             .compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire)
             .is_ok()
@@ -80,7 +80,7 @@ impl Ticket {
 
 /// Gives up for whoever waits no more, however that came. Once there is an answer it means nothing.
 #[derive(Debug)]
-pub(super) struct AbandonOnDrop<'a>(pub(super) &'a Ticket);
+pub(super) struct AbandonOnDrop<'a>(pub(super) &'a SendState);
 
 impl Drop for AbandonOnDrop<'_> {
     fn drop(&mut self) {
@@ -93,19 +93,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_sent_or_given_up_and_never_both() {
-        let ticket = Ticket::default();
-        assert!(ticket.claim());
-        assert!(!ticket.abandon(), "it was sent: nobody knows");
-        assert!(!ticket.release(), "its waiter has gone");
+    fn request_abandoned_while_queued_is_never_sent() {
+        let send_state = SendState::default();
+        assert!(send_state.claim());
+        assert!(!send_state.abandon(), "it was sent: nobody knows");
+        assert!(!send_state.release(), "its waiter has gone");
 
-        let ticket = Ticket::default();
-        assert!(ticket.abandon(), "it was never sent");
-        assert!(!ticket.claim());
-        assert!(ticket.is_abandoned());
+        let send_state = SendState::default();
+        assert!(send_state.abandon(), "it was never sent");
+        assert!(!send_state.claim());
+        assert!(send_state.is_abandoned());
 
-        let ticket = Ticket::default();
-        assert!(ticket.claim() && ticket.release());
-        assert!(ticket.abandon(), "its only send was refused");
+        let send_state = SendState::default();
+        assert!(send_state.claim() && send_state.release());
+        assert!(send_state.abandon(), "its only send was refused");
     }
 }

@@ -57,7 +57,7 @@ impl ClusterFile {
             peer: Address,
         }
 
-        let file: File = toml::from_str(text).map_err(|error| ConfigError::NotUnderstood {
+        let file: File = toml::from_str(text).map_err(|error| ConfigError::Syntax {
             reason: toml_reason(text, &error),
         })?;
         if file.node.is_empty() || NODES_MAX < file.node.len() {
@@ -74,8 +74,8 @@ impl ClusterFile {
                         address: address.clone(),
                     });
                 }
-                let place = (address.host().to_lowercase(), address.port());
-                if !addresses.insert(place) {
+                let normalized = (address.host().to_lowercase(), address.port());
+                if !addresses.insert(normalized) {
                     return Err(ConfigError::DuplicateAddress {
                         address: address.clone(),
                     });
@@ -97,10 +97,10 @@ impl ClusterFile {
 
 /// What the parser of a TOML file says, on one line, and where.
 pub(crate) fn toml_reason(text: &str, error: &toml::de::Error) -> String {
-    let said = error.message().replace('\n', " ");
+    let message = error.message().replace('\n', " ");
     let before = error.span().and_then(|span| text.get(..span.start));
     match before {
-        Some(before) => format!("line {}: {said}", before.matches('\n').count() + 1),
-        None => said,
+        Some(before) => format!("line {}: {message}", before.matches('\n').count() + 1),
+        None => message,
     }
 }

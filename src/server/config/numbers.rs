@@ -15,18 +15,18 @@ pub(super) const THREADS: std::ops::RangeInclusive<usize> = 1..=64;
 
 /// Free space on the data directory's disk below which nothing is proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DiskFloor {
+pub(crate) struct FreeSpaceThreshold {
     bytes: u64,
 }
 
-impl DiskFloor {
+impl FreeSpaceThreshold {
     /// The floor of this many MiB; 0 is none.
     ///
     /// # Errors
     /// [`ConfigError`] where no disk is that large.
     pub(crate) fn from_mib(mib: u64) -> Result<Self, ConfigError> {
         if DISK_FREE_MIB_MAX < mib {
-            return Err(ConfigError::DiskFloor { mib });
+            return Err(ConfigError::FreeSpaceThreshold { mib });
         }
         Ok(Self { bytes: mib << 20 })
     }
@@ -38,7 +38,7 @@ impl DiskFloor {
     }
 }
 
-impl Default for DiskFloor {
+impl Default for FreeSpaceThreshold {
     fn default() -> Self {
         Self {
             bytes: DISK_FREE_MIB_DEFAULT << 20,
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_threads_are_bounded() {
+    fn thread_count_is_limited() {
         assert!((1..=4).contains(&Threads::default().count()));
         let fits = [1, 64].map(|count| Threads::from_count(count).is_ok());
         assert_eq!(fits, [true, true]);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_of_snapshots_is_bounded() {
+    fn snapshot_interval_is_limited() {
         assert_eq!(SnapshotInterval::default().entries(), 10_000);
         let fits = [100, 100_000].map(|entries| SnapshotInterval::from_entries(entries).is_ok());
         assert_eq!(fits, [true, true]);

@@ -9,7 +9,7 @@ use crate::server::types::Address;
 
 /// What a listener is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Listening {
+pub(crate) enum ListenerKind {
     /// Workers.
     Api,
     /// Those who look after the cluster, where they have an address of their own.
@@ -18,7 +18,7 @@ pub(crate) enum Listening {
     Peers,
 }
 
-impl Listening {
+impl ListenerKind {
     /// The flag that gives its address.
     pub(crate) const fn flag(self) -> &'static str {
         match self {
@@ -29,7 +29,7 @@ impl Listening {
     }
 }
 
-impl fmt::Display for Listening {
+impl fmt::Display for ListenerKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Api => "API",
@@ -43,18 +43,18 @@ impl fmt::Display for Listening {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exposure {
     /// It is refused.
-    Protected,
+    Secure,
     /// At the operator's word.
     Insecure,
 }
 
 /// The files that protect a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Protection {
+pub(crate) struct SecurityConfig {
     /// What this node shows to workers, over TLS.
     pub(crate) api: Option<CertificateFiles>,
     /// How nodes know one another.
-    pub(crate) peers: PeerProtection,
+    pub(crate) peers: PeerAuthConfig,
 }
 
 /// A certificate, with those between it and its authority, and its key.
@@ -66,7 +66,7 @@ pub(crate) struct CertificateFiles {
 
 /// How nodes know one another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum PeerProtection {
+pub(crate) enum PeerAuthConfig {
     /// By what they say.
     #[default]
     None,
@@ -77,17 +77,17 @@ pub(crate) enum PeerProtection {
         /// What this node shows.
         own: CertificateFiles,
         /// The authorities whose certificates the others have.
-        authorities: PathBuf,
+        ca_file: PathBuf,
     },
 }
 
 impl Config {
     /// Where a listener is to be.
-    pub(crate) fn listen(&self, listening: Listening) -> &Address {
-        match listening {
-            Listening::Api => &self.api_listen,
-            Listening::Admin => self.admin_listen.as_ref().unwrap_or(&self.api_listen),
-            Listening::Peers => &self.peer_listen,
+    pub(crate) fn listen_address(&self, kind: ListenerKind) -> &Address {
+        match kind {
+            ListenerKind::Api => &self.api_listen,
+            ListenerKind::Admin => self.admin_listen.as_ref().unwrap_or(&self.api_listen),
+            ListenerKind::Peers => &self.peer_listen,
         }
     }
 
@@ -95,7 +95,7 @@ impl Config {
     ///
     /// # Errors
     /// [`ConfigError::DuplicateAddress`].
-    pub(crate) fn refuse_same_address(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check_distinct_addresses(&self) -> Result<(), ConfigError> {
         let (api, peers, admin) = (&self.api_listen, &self.peer_listen, &self.admin_listen);
         let is_taken = |address: &&Address| {
             let others = [api, peers].into_iter().chain(admin);
@@ -110,29 +110,29 @@ impl Config {
     }
 
     /// Whether strangers reach a listener at this address, and nothing there asks who they are.
-    pub(crate) fn is_open(&self, listening: Listening, at: SocketAddr) -> bool {
-        let is_protected = match listening {
-            Listening::Api | Listening::Admin => {
-                self.protection.api.is_some() && self.admin_token_file.is_some()
+    pub(crate) fn is_exposed(&self, kind: ListenerKind, at: SocketAddr) -> bool {
+        let is_secured = match kind {
+            ListenerKind::Api | ListenerKind::Admin => {
+                self.security.api.is_some() && self.admin_token_file.is_some()
             }
-            Listening::Peers => self.protection.peers != PeerProtection::None,
+            ListenerKind::Peers => self.security.peers != PeerAuthConfig::None,
         };
-        !is_protected && !at.ip().is_loopback()
+        !is_secured && !at.ip().is_loopback()
     }
 
     /// Refuses an address that is open without leave.
     pub(super) fn check_exposure(
         &self,
-        listening: Listening,
+        kind: ListenerKind,
         at: SocketAddr,
     ) -> Result<(), ConfigError> {
-        if self.exposure == Exposure::Insecure || !self.is_open(listening, at) {
+        if self.exposure == Exposure::Insecure || !self.is_exposed(kind, at) {
             return Ok(());
         }
-        let address = self.listen(listening).clone();
-        Err(match listening {
-            Listening::Api | Listening::Admin => ConfigError::ApiExposed { address },
-            Listening::Peers => ConfigError::PeersExposed { address },
+        let address = self.listen_address(kind).clone();
+        Err(match kind {
+            ListenerKind::Api | ListenerKind::Admin => ConfigError::ApiExposed { address },
+            ListenerKind::Peers => ConfigError::PeersExposed { address },
         })
     }
 }
@@ -149,49 +149,52 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_strangers_reach_needs_protection_or_leave() {
+    fn non_loopback_address_requires_security_or_insecure_flag() {
         let open: Address = "0.0.0.0:0".parse().unwrap();
         let mut config = Config::new("d".into(), open.clone(), open);
-        let refused = |config: &Config, listening| {
-            let bound = config.bind_address(listening);
+        let bind_error = |config: &Config, kind| {
+            let bound = config.bind_address(kind);
             bound.err().map(|error| error.to_string())
         };
 
-        let nothing = "address 0.0.0.0:0 is not loopback, and nothing protects it: ";
+        let prefix = "address 0.0.0.0:0 is not loopback, and nothing protects it: ";
         let api = "give the node both a certificate, with --tls-cert and --tls-key, and an --admin-token-file, or accept the risk with --insecure";
         assert_eq!(
-            refused(&config, Listening::Api),
-            Some(format!("{nothing}{api}"))
+            bind_error(&config, ListenerKind::Api),
+            Some(format!("{prefix}{api}"))
         );
         let peers = "give all nodes one --cluster-secret-file, or certificates with --peer-tls-cert, or accept the risk with --insecure";
         assert_eq!(
-            refused(&config, Listening::Peers),
-            Some(format!("{nothing}{peers}"))
+            bind_error(&config, ListenerKind::Peers),
+            Some(format!("{prefix}{peers}"))
         );
 
-        config.protection.api = Some(files());
-        assert!(refused(&config, Listening::Api).is_some(), "no tokens");
+        config.security.api = Some(files());
+        assert!(
+            bind_error(&config, ListenerKind::Api).is_some(),
+            "no tokens"
+        );
         config.admin_token_file = Some("admin.token".into());
-        assert_eq!(refused(&config, Listening::Api), None);
-        assert!(refused(&config, Listening::Peers).is_some());
+        assert_eq!(bind_error(&config, ListenerKind::Api), None);
+        assert!(bind_error(&config, ListenerKind::Peers).is_some());
         for peers in [
-            PeerProtection::Secret("secret".into()),
-            PeerProtection::Certificates {
+            PeerAuthConfig::Secret("secret".into()),
+            PeerAuthConfig::Certificates {
                 own: files(),
-                authorities: "ca.crt".into(),
+                ca_file: "ca.crt".into(),
             },
         ] {
-            config.protection.peers = peers;
-            assert_eq!(refused(&config, Listening::Peers), None);
+            config.security.peers = peers;
+            assert_eq!(bind_error(&config, ListenerKind::Peers), None);
         }
 
-        config.protection = Protection::default();
-        assert!(refused(&config, Listening::Api).is_some(), "no TLS");
+        config.security = SecurityConfig::default();
+        assert!(bind_error(&config, ListenerKind::Api).is_some(), "no TLS");
         config.exposure = Exposure::Insecure;
-        for listening in [Listening::Api, Listening::Peers] {
-            let at = config.bind_address(listening).unwrap();
-            assert!(config.is_open(listening, at));
-            assert!(!config.is_open(listening, "127.0.0.1:1".parse().unwrap()));
+        for kind in [ListenerKind::Api, ListenerKind::Peers] {
+            let at = config.bind_address(kind).unwrap();
+            assert!(config.is_exposed(kind, at));
+            assert!(!config.is_exposed(kind, "127.0.0.1:1".parse().unwrap()));
         }
     }
 }

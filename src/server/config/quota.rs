@@ -83,7 +83,7 @@ mod tests {
     use crate::server::config::Config;
 
     #[test]
-    fn a_node_has_so_many_quotas_and_no_more() {
+    fn quota_rule_count_is_limited() {
         let rule: QuotaRule = "photos lease_max=1".parse().unwrap();
         let address = || "127.0.0.1:0".parse().unwrap();
         let mut config = Config::new("d".into(), address(), address());
@@ -103,14 +103,14 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_a_name_or_prefix_with_limits_each_once() {
+    fn quota_rule_parses_and_rejects_invalid_text() {
         let rule: QuotaRule = "photos.* ids_per_second=100  lease_max=7".parse().unwrap();
 
         assert!(rule.names.leases(&"photos.1".parse().unwrap()));
         assert!(!rule.names.leases(&"albums".parse().unwrap()));
         let (ids, lease) = (rule.limits.ids_per_second, rule.limits.lease_max);
         assert_eq!((ids, lease), (NonZeroU64::new(100), NonZeroU32::new(7)));
-        for wrong in [
+        for invalid in [
             "",
             "photos",
             "photos 5",
@@ -120,9 +120,9 @@ mod tests {
             "photos connections=5",
             "a/b lease_max=1",
         ] {
-            let error = wrong.parse::<QuotaRule>().unwrap_err().to_string();
+            let error = invalid.parse::<QuotaRule>().unwrap_err().to_string();
             assert!(
-                error.starts_with(&format!("{wrong:?} is no quota")),
+                error.starts_with(&format!("{invalid:?} is no quota")),
                 "{error}"
             );
         }

@@ -20,10 +20,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A state that is not the majority's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "node {node} differs from the others (I8): after entry {index} the hash of its state is {own}, and {theirs} on a majority of \
+    "node {node} differs from the others (I8): after entry {index} the hash of its state is {own}, and {peer_hash} on a majority of \
      the nodes. Its memory is faulty, or its program: start it again, and replace the machine if it ends so again"
 )]
-pub(crate) struct Diverged {
+pub(crate) struct DivergenceError {
     /// This node.
     pub(crate) node: NodeId,
     /// The entry that both states hold, and nothing later.
@@ -31,32 +31,32 @@ pub(crate) struct Diverged {
     /// The hash of this node's.
     pub(crate) own: StateHash,
     /// The majority's.
-    pub(crate) theirs: StateHash,
+    pub(crate) peer_hash: StateHash,
 }
 
 impl Consensus {
     /// Compares for as long as the node runs. Resolves where it differs.
-    pub(crate) async fn diverged(&self) -> Diverged {
+    pub(crate) async fn wait_for_divergence(&self) -> DivergenceError {
         loop {
             sleep(INTERVAL).await;
-            if let Some(diverged) = self.compare().await {
+            if let Some(diverged) = self.check_divergence().await {
                 return diverged;
             }
         }
     }
 
     /// Compares once.
-    pub(super) async fn compare(&self) -> Option<Diverged> {
-        let mut view = self.unled_view();
+    pub(super) async fn check_divergence(&self) -> Option<DivergenceError> {
+        let mut view = self.local_view();
         let deadline = Instant::now() + INTERVAL;
-        let asked = view
+        let queries = view
             .members
             .iter_mut()
-            .map(|(id, member)| self.ask(*id, member, deadline));
-        join_all(asked).await;
+            .map(|(id, member)| self.query_status(*id, member, deadline));
+        join_all(queries).await;
         let differing = differing(self.node(), &view);
         self.metrics().raft.differing(differing);
-        judge(self.node(), &view)
+        find_divergence(self.node(), &view)
     }
 }
 
@@ -65,20 +65,20 @@ impl Consensus {
 fn differing(node: NodeId, view: &ClusterView) -> u64 {
     let status = |id| view.members.get(id)?.status.as_ref();
     let Some(own) = status(&node) else { return 0 };
-    let points_here = points(own);
+    let own_hashes = state_hashes(own);
     let others = view.members.keys().filter_map(status);
     let others = others.filter(|other| other.version == own.version);
     let differing = others.filter(|other| {
-        let there = points(other);
-        let mut both = there
+        let peer_hashes = state_hashes(other);
+        let mut both = peer_hashes
             .iter()
-            .filter_map(|(index, hash)| Some((hash, points_here.get(index)?)));
-        both.any(|(theirs, own)| theirs != own)
+            .filter_map(|(index, hash)| Some((hash, own_hashes.get(index)?)));
+        both.any(|(peer_hash, own)| peer_hash != own)
     });
     differing.map(|_| 1).sum()
 }
 
-fn judge(node: NodeId, view: &ClusterView) -> Option<Diverged> {
+fn find_divergence(node: NodeId, view: &ClusterView) -> Option<DivergenceError> {
     let own = view.members.get(&node)?.status.as_ref()?;
     let voters = || view.members.iter().filter(|(_, member)| member.votes);
     let quorum = voters().count() / 2 + 1;
@@ -86,23 +86,29 @@ fn judge(node: NodeId, view: &ClusterView) -> Option<Diverged> {
     let others: Vec<BTreeMap<u64, StateHash>> = others
         .filter_map(|(_, member)| member.status.as_ref())
         .filter(|status| status.version == own.version)
-        .map(points)
+        .map(state_hashes)
         .collect();
-    points(own).into_iter().find_map(|(index, own)| {
-        let there = || others.iter().filter_map(|points| points.get(&index));
-        let shared_by = |hash: &StateHash| there().filter(|theirs| *theirs == hash).count();
-        let theirs = there().find(|theirs| **theirs != own && quorum <= shared_by(theirs))?;
-        Some(Diverged {
+    state_hashes(own).into_iter().find_map(|(index, own)| {
+        let peer_hashes = || {
+            others
+                .iter()
+                .filter_map(|state_hashes| state_hashes.get(&index))
+        };
+        let shared_by =
+            |hash: &StateHash| peer_hashes().filter(|peer_hash| *peer_hash == hash).count();
+        let peer_hash =
+            peer_hashes().find(|peer_hash| **peer_hash != own && quorum <= shared_by(peer_hash))?;
+        Some(DivergenceError {
             node,
             index,
             own,
-            theirs: *theirs,
+            peer_hash: *peer_hash,
         })
     })
 }
 
 /// The hashes that a node remembers, by the last entry in each state.
-fn points(status: &NodeStatus) -> BTreeMap<u64, StateHash> {
+fn state_hashes(status: &NodeStatus) -> BTreeMap<u64, StateHash> {
     let now = status.applied.map(LogId::from);
     let now = now.map(|last| (last.index(), status.state_hash));
     status.checkpoints.iter().copied().chain(now).collect()
@@ -140,7 +146,10 @@ mod tests {
     }
 
     /// What node 1 finds among so many nodes.
-    fn judged(own: &NodeStatus, others: impl IntoIterator<Item = NodeStatus>) -> Option<u64> {
+    fn diverged_index(
+        own: &NodeStatus,
+        others: impl IntoIterator<Item = NodeStatus>,
+    ) -> Option<u64> {
         let mut view = ClusterView::default();
         let statuses = std::iter::once(own.clone()).chain(others);
         for (node, status) in (1..).zip(statuses) {
@@ -154,46 +163,46 @@ mod tests {
             };
             view.members.insert(id(node), member);
         }
-        let diverged = judge(id(1), &view)?;
+        let diverged = find_divergence(id(1), &view)?;
         assert_eq!(differing(id(1), &view), 2, "the majority");
         assert_eq!(diverged.node, id(1));
         Some(diverged.index)
     }
 
     #[test]
-    fn who_differs_from_a_majority_at_one_entry_is_told_from_where_on() {
+    fn divergence_from_majority_reports_first_differing_index() {
         assert_eq!(
-            judged(&status(200, 1), [status(200, 0), status(200, 0)]),
+            diverged_index(&status(200, 1), [status(200, 0), status(200, 0)]),
             Some(64)
         );
         // Nobody is at one entry: what they remember is compared.
         assert_eq!(
-            judged(&status(200, 1), [status(130, 0), status(150, 0)]),
+            diverged_index(&status(200, 1), [status(130, 0), status(150, 0)]),
             Some(64)
         );
     }
 
     #[test]
-    fn who_is_with_the_majority_or_knows_of_none_goes_on() {
+    fn no_divergence_unless_a_majority_disagrees() {
         assert_eq!(
-            judged(&status(200, 0), [status(200, 0), status(200, 1)]),
+            diverged_index(&status(200, 0), [status(200, 0), status(200, 1)]),
             None
         );
         // Each is alone with its state, or one against one: nobody can tell who is right.
         assert_eq!(
-            judged(&status(200, 0), [status(200, 1), status(200, 2)]),
+            diverged_index(&status(200, 0), [status(200, 1), status(200, 2)]),
             None
         );
-        assert_eq!(judged(&status(200, 0), [status(200, 1)]), None);
+        assert_eq!(diverged_index(&status(200, 0), [status(200, 1)]), None);
     }
 
     #[test]
-    fn two_versions_are_not_compared() {
+    fn different_versions_are_not_compared() {
         let other = || NodeStatus {
             version: "2".to_owned(),
             ..status(200, 0)
         };
 
-        assert_eq!(judged(&status(200, 1), [other(), other()]), None);
+        assert_eq!(diverged_index(&status(200, 1), [other(), other()]), None);
     }
 }

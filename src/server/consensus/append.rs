@@ -26,7 +26,7 @@ use super::channel::write;
 use super::frame::{
     Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, ping, tagged, untag,
 };
-use super::handshake::Party;
+use super::handshake::PeerIdentity;
 use super::service::PeerService;
 use crate::server::codec;
 use crate::server::formats::{EntryFormat, LogIdFormat, MembershipFormatError, VoteFormat};
@@ -52,7 +52,7 @@ pub(super) struct Append {
 
 /// The answer to an [`Append`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Appended {
+pub(super) enum AppendReply {
     /// The follower's log equals the leader's up to here, and is on disk.
     Matching(Option<LogIdFormat>),
     /// The follower has not this entry, on which the request builds. The stream ends here.
@@ -131,7 +131,7 @@ pub(super) enum AppendFormatError {
     Membership(#[from] MembershipFormatError),
 }
 
-impl From<StreamAppendResult<TypeConfig>> for Appended {
+impl From<StreamAppendResult<TypeConfig>> for AppendReply {
     fn from(result: StreamAppendResult<TypeConfig>) -> Self {
         match result {
             Ok(matching) => Self::Matching(matching.map(Into::into)),
@@ -148,7 +148,7 @@ impl From<StreamAppendResult<TypeConfig>> for Appended {
 pub(super) async fn serve<S: PeerService>(
     connection: Connection,
     service: S,
-    from: Party,
+    from: PeerIdentity,
     limits: Limits,
 ) -> io::Result<()> {
     let Connection { reader, writer, .. } = connection;
@@ -159,7 +159,7 @@ pub(super) async fn serve<S: PeerService>(
         service,
         from,
         limits,
-        session: None,
+        raft_stream: None,
         current: 0,
         stopped: 0,
     };
@@ -174,10 +174,10 @@ struct Receiver<S> {
     reader: FrameReader,
     replies: mpsc::Sender<Bytes>,
     service: S,
-    from: Party,
+    from: PeerIdentity,
     limits: Limits,
     /// The stream into Raft; none until there is a request for it.
-    session: Option<Session>,
+    raft_stream: Option<RaftStream>,
     /// The leader's stream that was read last. Their numbers rise.
     current: u64,
     /// Requests of streams up to this one are not handed to Raft any more.
@@ -185,17 +185,17 @@ struct Receiver<S> {
 }
 
 /// A stream into Raft.
-struct Session {
+struct RaftStream {
     requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
     results: BoxStream<'static, Option<StreamAppendResult<TypeConfig>>>,
     /// The requests that Raft has not answered, in their order.
-    unanswered: VecDeque<Unanswered>,
+    in_flight: VecDeque<InFlightAppend>,
     /// The bytes of these.
-    unanswered_bytes: usize,
+    in_flight_bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Unanswered {
+struct InFlightAppend {
     id: u64,
     stream: u64,
     bytes: usize,
@@ -210,17 +210,20 @@ impl<S: PeerService> Receiver<S> {
     async fn run(mut self) -> io::Result<()> {
         loop {
             match self.next().await? {
-                Event::Frame(frame) => self.take(frame).await?,
-                Event::Result(result) => self.reply(result).await?,
+                Event::Frame(frame) => self.handle_frame(frame).await?,
+                Event::Result(result) => self.handle_result(result).await?,
             }
         }
     }
 
     async fn next(&mut self) -> io::Result<Event> {
-        let has_room = self.session.as_ref().is_none_or(Session::has_room);
+        let has_capacity = self
+            .raft_stream
+            .as_ref()
+            .is_none_or(RaftStream::has_capacity);
         let result = async {
-            match &mut self.session {
-                Some(session) => session.results.next().await.flatten(),
+            match &mut self.raft_stream {
+                Some(raft_stream) => raft_stream.results.next().await.flatten(),
                 None => pending().await,
             }
         };
@@ -228,7 +231,7 @@ impl<S: PeerService> Receiver<S> {
             result = result => {
                 result.map(Event::Result).ok_or_else(|| io::Error::other("raft has stopped"))
             }
-            frame = timeout(self.limits.silence, self.reader.next()), if has_room => {
+            frame = timeout(self.limits.silence, self.reader.next()), if has_capacity => {
                 match frame {
                     Ok(Some(frame)) => Ok(Event::Frame(frame?.freeze())),
                     Ok(None) => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -239,7 +242,7 @@ impl<S: PeerService> Receiver<S> {
     }
 
     /// Hands a request to Raft.
-    async fn take(&mut self, frame: Bytes) -> io::Result<()> {
+    async fn handle_frame(&mut self, frame: Bytes) -> io::Result<()> {
         let (id, body) = untag(frame)?;
         if id == PING {
             return self.send(ping()).await;
@@ -247,45 +250,45 @@ impl<S: PeerService> Receiver<S> {
         let append = codec::decode::<Append, FRAME_BYTES_MAX>(&body).map_err(invalid)?;
         let stream = append.stream;
         if stream <= self.stopped {
-            return self.answer(id, &Appended::Stopped).await;
+            return self.send_reply(id, &AppendReply::Stopped).await;
         }
         if stream != self.current {
             self.current = stream;
             self.check_incarnation()?;
         }
         let request = append.into_request().map_err(invalid)?;
-        let session = self
-            .session
-            .get_or_insert_with(|| Session::start(&self.service));
-        session.unanswered_bytes += body.len();
-        session.unanswered.push_back(Unanswered {
+        let raft_stream = self
+            .raft_stream
+            .get_or_insert_with(|| RaftStream::start(&self.service));
+        raft_stream.in_flight_bytes += body.len();
+        raft_stream.in_flight.push_back(InFlightAppend {
             id,
             stream,
             bytes: body.len(),
         });
         // There is room: the queue holds as many as may be unanswered.
-        let handed = session.requests.try_send(request);
-        handed.map_err(|_closed| io::Error::other("raft has stopped"))
+        let enqueued = raft_stream.requests.try_send(request);
+        enqueued.map_err(|_closed| io::Error::other("raft has stopped"))
     }
 
     /// Answers the oldest request. Refused, it is the last of its stream, and of those read since.
-    async fn reply(&mut self, result: StreamAppendResult<TypeConfig>) -> io::Result<()> {
-        let Some(session) = &mut self.session else {
+    async fn handle_result(&mut self, result: StreamAppendResult<TypeConfig>) -> io::Result<()> {
+        let Some(raft_stream) = &mut self.raft_stream else {
             return Ok(());
         };
-        let Some(oldest) = session.unanswered.pop_front() else {
+        let Some(oldest) = raft_stream.in_flight.pop_front() else {
             return Err(io::Error::other("raft answered what was not asked"));
         };
-        session.unanswered_bytes -= oldest.bytes;
+        raft_stream.in_flight_bytes -= oldest.bytes;
         let mut stopped = VecDeque::new();
         if result.is_err() {
-            stopped = std::mem::take(&mut session.unanswered);
+            stopped = std::mem::take(&mut raft_stream.in_flight);
             self.stopped = stopped.back().unwrap_or(&oldest).stream;
-            self.session = None;
+            self.raft_stream = None;
         }
-        self.answer(oldest.id, &result.into()).await?;
-        for unanswered in stopped {
-            self.answer(unanswered.id, &Appended::Stopped).await?;
+        self.send_reply(oldest.id, &result.into()).await?;
+        for in_flight in stopped {
+            self.send_reply(in_flight.id, &AppendReply::Stopped).await?;
         }
         Ok(())
     }
@@ -300,7 +303,7 @@ impl<S: PeerService> Receiver<S> {
         }
     }
 
-    async fn answer(&mut self, id: u64, answer: &Appended) -> io::Result<()> {
+    async fn send_reply(&mut self, id: u64, answer: &AppendReply) -> io::Result<()> {
         self.send(tagged(id, answer).map_err(invalid)?).await
     }
 
@@ -312,7 +315,7 @@ impl<S: PeerService> Receiver<S> {
     }
 }
 
-impl Session {
+impl RaftStream {
     fn start<S: PeerService>(service: &S) -> Self {
         let (requests, queued) = mpsc::channel(SERVED_MAX);
         let queued = unfold(queued, |mut queued| async move {
@@ -323,13 +326,13 @@ impl Session {
         Self {
             requests,
             results,
-            unanswered: VecDeque::new(),
-            unanswered_bytes: 0,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
         }
     }
 
-    fn has_room(&self) -> bool {
-        self.unanswered.len() < SERVED_MAX && self.unanswered_bytes < SERVED_BYTES_MAX
+    fn has_capacity(&self) -> bool {
+        self.in_flight.len() < SERVED_MAX && self.in_flight_bytes < SERVED_BYTES_MAX
     }
 }
 

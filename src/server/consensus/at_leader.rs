@@ -23,7 +23,7 @@ pub(crate) enum LeaderReply<D, R> {
         reason: String,
     },
     /// The asked one began and does not lead any more: the next leader goes on.
-    Begun,
+    Started,
 }
 
 /// Why something was not done by the leader.
@@ -48,21 +48,21 @@ impl Consensus {
     ///
     /// # Errors
     /// [`LeaderError`], which says whether it may have happened.
-    pub(super) async fn at_leader<D, R: std::error::Error>(
+    pub(super) async fn call_leader<D, R: std::error::Error>(
         &self,
         deadline: Instant,
         call: impl Fn(u32) -> Call,
         reply_of: impl Fn(Reply) -> Option<LeaderReply<D, R>>,
     ) -> Result<D, LeaderError<R>> {
         let mut changes = self.changes();
-        let mut begun = false;
+        let mut started = false;
         while Instant::now() < deadline {
             let call = call(left_ms(deadline));
             let reply = match self.leader() {
-                Leader::Here(_) => Ok(self.serve_as_leader(self.node(), call).await),
-                Leader::There(id, member) => self.call(id, &member, call, deadline).await,
+                Leader::Local(_) => Ok(self.serve_as_leader(self.node(), call).await),
+                Leader::Remote(id, member) => self.call(id, &member, call, deadline).await,
                 Leader::Unknown => {
-                    self.settle(&mut changes).await;
+                    self.wait_for_change(&mut changes).await;
                     continue;
                 }
             };
@@ -78,19 +78,19 @@ impl Consensus {
             match reply {
                 LeaderReply::Done(done) => return Ok(done),
                 // Refused means unchanged (I5), also by an earlier leader.
-                LeaderReply::Refused(refusal) if begun => {
+                LeaderReply::Refused(refusal) if started => {
                     return Err(unfinished(refusal));
                 }
                 LeaderReply::Refused(refusal) => return Err(LeaderError::Refused(refusal)),
                 LeaderReply::Unknown { reason } => return Err(LeaderError::Unknown { reason }),
-                LeaderReply::NotLeader => self.settle(&mut changes).await,
-                LeaderReply::Begun => {
-                    begun = true;
-                    self.settle(&mut changes).await;
+                LeaderReply::NotLeader => self.wait_for_change(&mut changes).await,
+                LeaderReply::Started => {
+                    started = true;
+                    self.wait_for_change(&mut changes).await;
                 }
             }
         }
-        Err(if begun {
+        Err(if started {
             unfinished(LeaderError::<R>::NoLeader)
         } else {
             LeaderError::NoLeader
@@ -100,16 +100,18 @@ impl Consensus {
     /// Serves a call that is for the leader at this node, from that one.
     pub(super) async fn serve_as_leader(&self, from: NodeId, call: Call) -> Reply {
         match call {
-            Call::HandOver { to } => Reply::HandOver(self.hand_over_own(to).await),
-            Call::ChangeMember { change, left_ms } => {
-                Reply::ChangeMember(self.change_member_own(change, left_ms).await)
+            Call::RequestLeaderTransfer { to } => {
+                Reply::RequestLeaderTransfer(self.serve_leader_transfer(to).await)
             }
-            Call::AllKnow { level, left_ms } => {
-                Reply::AllKnow(self.all_know_own(level, left_ms).await)
+            Call::ChangeMember { change, left_ms } => {
+                Reply::ChangeMember(self.change_member_as_leader(change, left_ms).await)
+            }
+            Call::CheckLevel { level, left_ms } => {
+                Reply::CheckLevel(self.check_level_as_leader(level, left_ms).await)
             }
             Call::LeaseCached { leases, left_ms } => {
                 let deadline = Instant::now() + Duration::from_millis(left_ms.into());
-                Reply::LeaseCached(self.lease_cached_at(from, &leases, deadline).await)
+                Reply::LeaseCached(self.lease_cached_for_peer(from, &leases, deadline).await)
             }
             _ => Reply::Failed {
                 reason: "this is no call for the leader".to_owned(),

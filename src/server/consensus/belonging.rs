@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use super::Consensus;
-use super::formation::{FormationError, Replies, ask_all};
-use super::plan::Plan;
+use super::formation::{FormationError, Replies, probe_all};
+use super::plan::InitialMembers;
 use crate::server::store::FormationRecord;
 use crate::server::types::Incarnation;
 
@@ -22,35 +22,46 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the others' answers say.
 #[derive(Debug)]
-pub(super) enum Belonging {
+pub(super) enum ClusterIdCheck {
     /// Somebody is in the same cluster.
-    Own,
+    Match,
     /// Nobody is, and too few have answered.
     Unknown,
     /// This node must not run.
-    Other(FormationError),
+    Mismatch(FormationError),
 }
 
 /// Asks once, before this node takes part.
-pub(super) async fn ask(plan: &Plan, own: Incarnation, record: &FormationRecord) -> Belonging {
-    if plan.members.len() < 2 {
-        return Belonging::Own;
+pub(super) async fn check_at_startup(
+    initial: &InitialMembers,
+    own: Incarnation,
+    record: &FormationRecord,
+) -> ClusterIdCheck {
+    if initial.members.len() < 2 {
+        return ClusterIdCheck::Match;
     }
-    judge(plan, record, &ask_all(plan, own, START_TIMEOUT).await)
+    evaluate(
+        initial,
+        record,
+        &probe_all(initial, own, START_TIMEOUT).await,
+    )
 }
 
 /// Asks until somebody answers from the same cluster, and then waits for ever. Resolves where this node must not run.
-pub(crate) async fn refused(plan: &Plan, record: Option<&FormationRecord>) -> FormationError {
+pub(crate) async fn cluster_mismatch(
+    initial: &InitialMembers,
+    record: Option<&FormationRecord>,
+) -> FormationError {
     let own = record.and_then(|record| Some((record, record.members.get(&record.node)?)));
     if let Some((record, member)) = own
-        && 1 < plan.members.len()
+        && 1 < initial.members.len()
     {
         loop {
-            let replies = ask_all(plan, member.incarnation, TIMEOUT).await;
-            match judge(plan, record, &replies) {
-                Belonging::Own => break,
-                Belonging::Unknown => tokio::time::sleep(ROUND_PAUSE).await,
-                Belonging::Other(refused) => return refused,
+            let replies = probe_all(initial, member.incarnation, TIMEOUT).await;
+            match evaluate(initial, record, &replies) {
+                ClusterIdCheck::Match => break,
+                ClusterIdCheck::Unknown => tokio::time::sleep(ROUND_PAUSE).await,
+                ClusterIdCheck::Mismatch(cluster_mismatch) => return cluster_mismatch,
             }
         }
     }
@@ -66,22 +77,22 @@ impl Consensus {
             if count != 0 {
                 return count;
             }
-            self.settle(&mut changes).await;
+            self.wait_for_change(&mut changes).await;
         }
     }
 
     /// Says so where the cluster file names nodes that are no members, once this node knows who is: naming them makes none of
     /// them one, and a node that was restored serves alone whatever its file says.
-    pub(crate) fn compare_members(&self, plan: &Plan) {
+    pub(crate) fn warn_about_non_members(&self, initial: &InitialMembers) {
         let membership = self.membership();
-        let others = plan.members.keys().filter(|id| **id != plan.node);
-        let strangers = others.filter(|id| membership.get_node(id).is_none());
-        let strangers: Vec<String> = strangers.map(ToString::to_string).collect();
-        if !strangers.is_empty() {
+        let others = initial.members.keys().filter(|id| **id != initial.node);
+        let outsiders = others.filter(|id| membership.get_node(id).is_none());
+        let outsiders: Vec<String> = outsiders.map(ToString::to_string).collect();
+        if !outsiders.is_empty() {
             let what = format!(
                 "no member of this cluster, which serves without: {}; have each join, by serve --join on an empty directory and \
                  member add, or take it out of the file",
-                strangers.join(", ")
+                outsiders.join(", ")
             );
             tracing::warn!(
                 error = what,
@@ -91,53 +102,57 @@ impl Consensus {
     }
 }
 
-fn judge(plan: &Plan, record: &FormationRecord, replies: &Replies) -> Belonging {
-    let mut strangers = 0;
+fn evaluate(
+    initial: &InitialMembers,
+    record: &FormationRecord,
+    replies: &Replies,
+) -> ClusterIdCheck {
+    let mut outsiders = 0;
     let mut other = None;
-    for shown in replies.values().filter_map(|reply| reply.record.as_ref()) {
-        if shown.cluster == record.cluster {
-            return Belonging::Own;
+    for reported in replies.values().filter_map(|reply| reply.record.as_ref()) {
+        if reported.cluster == record.cluster {
+            return ClusterIdCheck::Match;
         }
-        strangers += 1;
-        other = Some(shown.cluster);
+        outsiders += 1;
+        other = Some(reported.cluster);
     }
-    let nodes = plan.members.len();
+    let nodes = initial.members.len();
     match other {
         // What is left of the nodes is no majority.
-        Some(other) if nodes.div_ceil(2) <= strangers => {
-            Belonging::Other(FormationError::OtherCluster {
-                node: plan.node,
+        Some(other) if nodes.div_ceil(2) <= outsiders => {
+            ClusterIdCheck::Mismatch(FormationError::OtherCluster {
+                node: initial.node,
                 own: record.cluster,
                 other,
             })
         }
-        _ => Belonging::Unknown,
+        _ => ClusterIdCheck::Unknown,
     }
 }
 
 /// What the tests of formation share.
 #[cfg(test)]
 pub(super) mod testing {
-    use crate::server::consensus::plan::{Plan, PlannedMember};
-    use crate::server::protection::Gate;
+    use crate::server::consensus::plan::{InitialMembers, MemberAddresses};
+    use crate::server::protection::PeerAuth;
     use crate::server::types::NodeId;
 
     /// Three nodes, seen from one of them.
-    pub(in crate::server::consensus) fn plan(node: u64) -> Plan {
+    pub(in crate::server::consensus) fn initial(node: u64) -> InitialMembers {
         let member = |id: u64| {
             let address = |port: u64| format!("127.0.0.1:{port}").parse().unwrap();
             (
                 NodeId::from(id),
-                PlannedMember {
+                MemberAddresses {
                     api: address(7100 + id),
                     peer: address(7200 + id),
                 },
             )
         };
-        Plan {
+        InitialMembers {
             node: node.into(),
             members: (1..=3).map(member).collect(),
-            gate: Gate::default(),
+            peer_auth: PeerAuth::default(),
         }
     }
 }
@@ -146,7 +161,7 @@ pub(super) mod testing {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::testing::plan;
+    use super::testing::initial;
     use super::*;
     use crate::server::consensus::probe::ProbeReply;
     use crate::server::types::{ClusterId, NodeId};
@@ -160,29 +175,30 @@ mod tests {
     }
 
     /// What node 1 is to make of the records that nodes 2 and 3 show.
-    fn judged(own: ClusterId, shown: [Option<ClusterId>; 2]) -> Belonging {
-        let replies = (2..).zip(shown).map(|(id, cluster): (u64, _)| {
+    fn evaluate_reports(own: ClusterId, reported: [Option<ClusterId>; 2]) -> ClusterIdCheck {
+        let replies = (2..).zip(reported).map(|(id, cluster): (u64, _)| {
             let reply = ProbeReply {
                 node: id.into(),
                 incarnation: Incarnation::generate(),
-                file: [0; 32],
+                file_hash: [0; 32],
                 record: cluster.map(record),
             };
             (id.into(), reply)
         });
-        judge(&plan(1), &record(own), &replies.collect())
+        evaluate(&initial(1), &record(own), &replies.collect())
     }
 
     #[test]
-    fn a_directory_is_refused_where_its_cluster_can_have_no_majority_at_the_files_addresses() {
+    fn directory_is_rejected_if_most_listed_nodes_are_in_another_cluster() {
         let (own, other) = (ClusterId::generate(), ClusterId::generate());
 
-        let Belonging::Other(refused) = judged(own, [Some(other); 2]) else {
+        let ClusterIdCheck::Mismatch(cluster_mismatch) = evaluate_reports(own, [Some(other); 2])
+        else {
             panic!("two of three are strangers")
         };
 
         assert_eq!(
-            refused.to_string(),
+            cluster_mismatch.to_string(),
             format!(
                 "this directory belongs to cluster {own}, but the nodes in the cluster file to cluster {other}: give node 1 its own data directory, or its own cluster's file"
             )
@@ -191,33 +207,39 @@ mod tests {
 
     // They take the connection, as a stopped process does, and say nothing.
     #[tokio::test(start_paused = true)]
-    async fn a_start_waits_its_own_time_for_nodes_that_do_not_answer_and_goes_on() {
+    async fn startup_check_times_out_on_unresponsive_nodes() {
         let bind = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let silent = [bind().await, bind().await];
-        let mut plan = plan(1);
+        let mut initial = initial(1);
         for (socket, id) in silent.iter().zip([2, 3]) {
-            let member = plan.members.get_mut(&NodeId::from(id)).unwrap();
+            let member = initial.members.get_mut(&NodeId::from(id)).unwrap();
             member.peer = socket.local_addr().unwrap().into();
         }
         let record = record(ClusterId::generate());
-        let begun = tokio::time::Instant::now();
+        let start = tokio::time::Instant::now();
 
-        let asked = ask(&plan, Incarnation::generate(), &record);
-        let found = tokio::time::timeout(Duration::from_secs(60), asked).await;
+        let check = check_at_startup(&initial, Incarnation::generate(), &record);
+        let found = tokio::time::timeout(Duration::from_secs(60), check).await;
 
-        assert!(matches!(found, Ok(Belonging::Unknown)), "{found:?}");
-        assert_eq!(begun.elapsed(), START_TIMEOUT);
+        assert!(matches!(found, Ok(ClusterIdCheck::Unknown)), "{found:?}");
+        assert_eq!(start.elapsed(), START_TIMEOUT);
     }
 
     #[test]
-    fn one_stranger_refuses_nobody() {
+    fn one_foreign_node_does_not_fail_the_check() {
         let (own, other) = (ClusterId::generate(), ClusterId::generate());
 
-        for shown in [[Some(other), None], [None, None]] {
-            assert!(matches!(judged(own, shown), Belonging::Unknown));
+        for reported in [[Some(other), None], [None, None]] {
+            assert!(matches!(
+                evaluate_reports(own, reported),
+                ClusterIdCheck::Unknown
+            ));
         }
-        for shown in [[Some(other), Some(own)], [Some(own), None]] {
-            assert!(matches!(judged(own, shown), Belonging::Own));
+        for reported in [[Some(other), Some(own)], [Some(own), None]] {
+            assert!(matches!(
+                evaluate_reports(own, reported),
+                ClusterIdCheck::Match
+            ));
         }
     }
 }

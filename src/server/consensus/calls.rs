@@ -15,9 +15,9 @@ use super::channel::write;
 use super::frame::{
     Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, ping, tagged, untag,
 };
-use super::handshake::Party;
+use super::handshake::PeerIdentity;
 use super::protocol::{Call, ForwardReply, ReadIndexReply, Reply};
-use super::service::{Forwarded, PeerService};
+use super::service::{ForwardedBatch, PeerService};
 use crate::server::codec;
 use crate::server::trace::Span;
 use crate::server::types::NodeId;
@@ -35,21 +35,21 @@ const QUEUE_MAX: usize = 64;
 pub(super) async fn serve<S: PeerService>(
     connection: Connection,
     service: S,
-    from: Party,
+    from: PeerIdentity,
     limits: Limits,
 ) -> io::Result<()> {
     let Connection { reader, writer, .. } = connection;
     let (replies, queued) = mpsc::channel(QUEUE_MAX);
-    let answered = frames(reader, limits.silence).try_for_each_concurrent(SERVED_MAX, |frame| {
+    let served = frames(reader, limits.silence).try_for_each_concurrent(SERVED_MAX, |frame| {
         let (service, replies) = (&service, &replies);
         async move {
-            let reply = answer(service, from, frame).await?;
+            let reply = handle_frame(service, from, frame).await?;
             let sent = replies.send(reply).await;
             sent.map_err(|_closed| io::ErrorKind::BrokenPipe.into())
         }
     });
     tokio::select! {
-        ended = answered => ended,
+        ended = served => ended,
         ended = write(writer, queued, limits) => Err(io::Error::other(ended)),
     }
 }
@@ -67,7 +67,11 @@ fn frames(reader: FrameReader, silence: Duration) -> impl Stream<Item = io::Resu
     })
 }
 
-async fn answer<S: PeerService>(service: &S, from: Party, frame: Bytes) -> io::Result<Bytes> {
+async fn handle_frame<S: PeerService>(
+    service: &S,
+    from: PeerIdentity,
+    frame: Bytes,
+) -> io::Result<Bytes> {
     let (id, body) = untag(frame)?;
     if id == PING {
         return Ok(ping());
@@ -84,14 +88,14 @@ async fn answer<S: PeerService>(service: &S, from: Party, frame: Bytes) -> io::R
         None if service.has_removed(from.node) => {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        _ => carry_out(service, from.node, call).await,
+        _ => dispatch(service, from.node, call).await,
     };
     tagged(id, &reply)
         .or_else(|too_long| tagged(id, &failed(too_long)))
         .map_err(io::Error::other)
 }
 
-async fn carry_out<S: PeerService>(service: &S, from: NodeId, call: Call) -> Reply {
+async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Reply {
     match call {
         Call::Vote(call) => match service.vote(call.into()).await {
             Ok(response) => Reply::Vote(response.into()),
@@ -115,17 +119,17 @@ async fn carry_out<S: PeerService>(service: &S, from: NodeId, call: Call) -> Rep
         }
         Call::ReadIndex { left_ms } => {
             let within = Duration::from_millis(left_ms.into());
-            let proof = timeout(within, service.read_index(within)).await;
-            Reply::ReadIndex(proof.unwrap_or(ReadIndexReply::Unproved))
+            let confirmation = timeout(within, service.read_index(within)).await;
+            Reply::ReadIndex(confirmation.unwrap_or(ReadIndexReply::Unconfirmed))
         }
-        Call::Heard => match service.latest_leadership().await {
-            Some(heard) => Reply::Heard(heard.into()),
+        Call::LatestLeadership => match service.latest_leadership().await {
+            Some(latest) => Reply::LatestLeadership(latest.into()),
             None => failed("raft has stopped"),
         },
         Call::Status => Reply::Status(service.status()),
-        call @ (Call::HandOver { .. }
+        call @ (Call::RequestLeaderTransfer { .. }
         | Call::ChangeMember { .. }
-        | Call::AllKnow { .. }
+        | Call::CheckLevel { .. }
         | Call::LeaseCached { .. }) => service.serve_as_leader(from, call).await,
         Call::Announce {
             node,
@@ -153,7 +157,7 @@ async fn forward<S: PeerService>(
     traced: Vec<Span>,
 ) -> ForwardReply {
     let (reply, outcome) = oneshot::channel();
-    let forwarded = Forwarded {
+    let forwarded = ForwardedBatch {
         batch,
         deadline,
         required: None,

@@ -30,7 +30,7 @@ pub(super) const QUEUE_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct Channel {
     queue: mpsc::Sender<Bytes>,
-    waiting: Arc<Waiting>,
+    waiters: Arc<Waiters>,
     last_id: AtomicU64,
 }
 
@@ -50,7 +50,7 @@ pub(super) enum SendError {
 
 /// Why a message that was sent has no answer.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum AnswerError {
+pub(super) enum ReplyError {
     /// The connection is gone.
     #[error("the connection was lost before the answer")]
     Closed,
@@ -61,7 +61,7 @@ pub(super) enum AnswerError {
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Ended {
+pub(super) enum CloseReason {
     /// The peer closed it.
     #[error("the peer closed the connection")]
     Closed,
@@ -78,22 +78,25 @@ impl Channel {
     pub(super) fn open(
         connection: Connection,
         limits: Limits,
-    ) -> (Arc<Self>, impl Future<Output = Ended> + Send + 'static) {
+    ) -> (
+        Arc<Self>,
+        impl Future<Output = CloseReason> + Send + 'static,
+    ) {
         let (queue, frames) = mpsc::channel(QUEUE_MAX);
-        let waiting = Arc::new(Waiting {
-            answers: Mutex::new(Some(BTreeMap::new())),
+        let waiters = Arc::new(Waiters {
+            senders: Mutex::new(Some(BTreeMap::new())),
         });
         let channel = Arc::new(Self {
             queue: queue.clone(),
-            waiting: Arc::clone(&waiting),
+            waiters: Arc::clone(&waiters),
             last_id: AtomicU64::new(PING),
         });
         let run = async move {
-            let _closes = CloseOnDrop(Arc::clone(&waiting));
+            let _closes = CloseOnDrop(Arc::clone(&waiters));
             let Connection { reader, writer, .. } = connection;
             tokio::select! {
-                ended = read(reader, &waiting, &queue, limits) => ended,
-                ended = write(writer, frames, limits) => ended,
+                reason = read(reader, &waiters, &queue, limits) => reason,
+                reason = write(writer, frames, limits) => reason,
             }
         };
         (channel, run)
@@ -103,20 +106,20 @@ impl Channel {
     ///
     /// # Errors
     /// [`SendError`]: it was not and will not be sent.
-    pub(super) async fn send<T: Serialize>(&self, message: &T) -> Result<PendingAnswer, SendError> {
+    pub(super) async fn send<T: Serialize>(&self, message: &T) -> Result<PendingReply, SendError> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let frame = tagged(id, message)?;
-        let place = self
+        let permit = self
             .queue
             .reserve()
             .await
             .map_err(|_closed| SendError::Closed)?;
-        let answer = self.waiting.register(id)?;
-        place.send(frame);
-        Ok(PendingAnswer {
+        let reply = self.waiters.register(id)?;
+        permit.send(frame);
+        Ok(PendingReply {
             id,
-            waiting: Arc::clone(&self.waiting),
-            answer,
+            waiters: Arc::clone(&self.waiters),
+            reply,
         })
     }
 }
@@ -124,21 +127,21 @@ impl Channel {
 /// Reads answers, and asks for a sign of life where none come.
 async fn read(
     mut reader: FrameReader,
-    waiting: &Waiting,
+    waiters: &Waiters,
     queue: &mpsc::Sender<Bytes>,
     limits: Limits,
-) -> Ended {
+) -> CloseReason {
     // Counted in waits, not by the clock: after a pause of this process the peer has its full time again.
     let mut silence = Duration::ZERO;
     loop {
         let frame = match timeout(limits.ping, reader.next()).await {
             Ok(Some(Ok(frame))) => frame.freeze(),
             Ok(Some(Err(error))) => return error.into(),
-            Ok(None) => return Ended::Closed,
+            Ok(None) => return CloseReason::Closed,
             Err(_elapsed) => {
                 silence += limits.ping;
                 if limits.silence <= silence {
-                    return Ended::Silent;
+                    return CloseReason::Silent;
                 }
                 // A full queue has frames in it that the peer will answer as well.
                 queue.try_send(ping()).ok();
@@ -148,7 +151,7 @@ async fn read(
         silence = Duration::ZERO;
         match untag(frame) {
             Ok((PING, _)) => {}
-            Ok((id, answer)) => waiting.answer(id, answer),
+            Ok((id, reply)) => waiters.reply(id, reply),
             Err(error) => return error.into(),
         }
     }
@@ -159,13 +162,13 @@ pub(super) async fn write(
     mut writer: FrameWriter,
     mut frames: mpsc::Receiver<Bytes>,
     limits: Limits,
-) -> Ended {
+) -> CloseReason {
     loop {
         let Some(frame) = frames.recv().await else {
-            return Ended::Closed;
+            return CloseReason::Closed;
         };
-        if let Err(ended) = write_queued(&mut writer, frame, &mut frames, limits.silence).await {
-            return ended;
+        if let Err(reason) = write_queued(&mut writer, frame, &mut frames, limits.silence).await {
+            return reason;
         }
     }
 }
@@ -175,8 +178,8 @@ async fn write_queued(
     first: Bytes,
     frames: &mut mpsc::Receiver<Bytes>,
     within: Duration,
-) -> Result<(), Ended> {
-    let silent = |_elapsed| Ended::Silent;
+) -> Result<(), CloseReason> {
+    let silent = |_elapsed| CloseReason::Silent;
     let mut next = Some(first);
     while let Some(frame) = next {
         timeout(within, writer.feed(frame))
@@ -192,67 +195,67 @@ async fn write_queued(
 
 /// An answer that will come, or not. Dropped, it is forgotten.
 #[derive(Debug)]
-pub(super) struct PendingAnswer {
+pub(super) struct PendingReply {
     id: u64,
-    waiting: Arc<Waiting>,
-    answer: oneshot::Receiver<Bytes>,
+    waiters: Arc<Waiters>,
+    reply: oneshot::Receiver<Bytes>,
 }
 
-impl PendingAnswer {
+impl PendingReply {
     /// Waits for it.
     ///
     /// # Errors
     /// [`AnswerError`]: the message may have arrived or not.
-    pub(super) async fn receive<T: DeserializeOwned>(mut self) -> Result<T, AnswerError> {
-        let answer = (&mut self.answer)
+    pub(super) async fn receive<T: DeserializeOwned>(mut self) -> Result<T, ReplyError> {
+        let reply = (&mut self.reply)
             .await
-            .map_err(|_closed| AnswerError::Closed)?;
-        Ok(codec::decode::<T, FRAME_BYTES_MAX>(&answer)?)
+            .map_err(|_closed| ReplyError::Closed)?;
+        Ok(codec::decode::<T, FRAME_BYTES_MAX>(&reply)?)
     }
 }
 
-impl Drop for PendingAnswer {
+impl Drop for PendingReply {
     fn drop(&mut self) {
-        if let Some(answers) = self.waiting.lock().as_mut() {
-            answers.remove(&self.id);
+        if let Some(senders) = self.waiters.lock().as_mut() {
+            senders.remove(&self.id);
         }
     }
 }
 
 /// Who waits for which answer; nothing once the connection has ended.
 #[derive(Debug)]
-struct Waiting {
-    answers: Mutex<Option<BTreeMap<u64, oneshot::Sender<Bytes>>>>,
+struct Waiters {
+    senders: Mutex<Option<BTreeMap<u64, oneshot::Sender<Bytes>>>>,
 }
 
-impl Waiting {
+impl Waiters {
     fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<u64, oneshot::Sender<Bytes>>>> {
         // Nothing that is done under it can leave the map half changed.
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn register(&self, id: u64) -> Result<oneshot::Receiver<Bytes>, SendError> {
-        let mut answers = self.lock();
-        let answers = answers.as_mut().ok_or(SendError::Closed)?;
-        if IN_FLIGHT_MAX <= answers.len() {
+        let mut senders = self.lock();
+        let senders = senders.as_mut().ok_or(SendError::Closed)?;
+        if IN_FLIGHT_MAX <= senders.len() {
             return Err(SendError::Busy);
         }
         let (sender, receiver) = oneshot::channel();
-        answers.insert(id, sender);
+        senders.insert(id, sender);
         Ok(receiver)
     }
 
-    fn answer(&self, id: u64, answer: Bytes) {
-        let waiting = self.lock().as_mut().and_then(|answers| answers.remove(&id));
-        if let Some(waiting) = waiting {
+    fn reply(&self, id: u64, reply: Bytes) {
+        let waiters = self.lock().as_mut().and_then(|senders| senders.remove(&id));
+        if let Some(waiters) = waiters {
             // Whoever stopped waiting in this moment does not miss it.
-            waiting.send(answer).ok();
+            waiters.send(reply).ok();
         }
     }
 }
 
 /// Ends all waiting with the connection's task, however that ends.
-struct CloseOnDrop(Arc<Waiting>);
+struct CloseOnDrop(Arc<Waiters>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {

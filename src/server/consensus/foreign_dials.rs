@@ -53,7 +53,7 @@ impl ForeignDials {
 ///
 /// Peers are assumed to use this node's heartbeat or the default one.
 pub(crate) fn redial_time(timing: Timing, address: IpAddr) -> Duration {
-    let of = |limits: Limits| {
+    let time_for = |limits: Limits| {
         if address.is_loopback() {
             // A connection to a closed loopback port fails immediately, so only the pause between attempts matters.
             limits.retry_max * 3 / 2
@@ -62,7 +62,7 @@ pub(crate) fn redial_time(timing: Timing, address: IpAddr) -> Duration {
             limits.silence.max(limits.connect + limits.retry_max) + limits.connect
         }
     };
-    of(timing.into()).max(of(Timing::default().into()))
+    time_for(timing.into()).max(time_for(Timing::default().into()))
 }
 
 #[cfg(test)]

@@ -18,8 +18,8 @@ use openraft::errors::{InitializeError, RaftError};
 use tokio::sync::watch;
 
 use super::Consensus;
-use super::belonging::{self, Belonging};
-use super::plan::Plan;
+use super::belonging::{self, ClusterIdCheck};
+use super::plan::InitialMembers;
 use super::probe::{Probe, ProbeReply, probe};
 use crate::server::store::{DataDir, FormationRecord, Identity, StoreError};
 use crate::server::types::{ClusterId, Incarnation, Member, NodeId};
@@ -30,36 +30,36 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
 // What is said of a member that is waited for.
-const SILENT: &str = "does not answer";
+const UNREACHABLE: &str = "does not answer";
 const OTHER_FILE: &str = "has another cluster file: give all nodes the same";
 /// A member that lost its directory after all had met cannot come back, and without it the cluster never starts.
-const SILENT_BEFORE_FIRST: &str = "does not answer: start it; if it lost its directory and the cluster never served, \
+const UNREACHABLE_BEFORE_INIT: &str = "does not answer: start it; if it lost its directory and the cluster never served, \
     empty the directories of all members and start them again";
 const NOT_ADOPTED: &str = "has not adopted the formation record";
-const OF_OTHER_CLUSTER: &str = "belongs to another cluster: give it its own data directory";
+const OTHER_CLUSTER: &str = "belongs to another cluster: give it its own data directory";
 
 /// Why this node cannot be part of the cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormationError {
     /// The directory was formed as another node than it is started as.
     #[error(
-        "this directory belongs to node {found}, not to node {asked}: start it as before, with --node {found} or --join, or give node {asked} its own directory"
+        "this directory belongs to node {found}, not to node {requested}: start it as before, with --node {found} or --join, or give node {requested} its own directory"
     )]
     OtherNode {
         /// The id it is started with.
-        asked: NodeId,
+        requested: NodeId,
         /// The id it was formed with.
         found: NodeId,
     },
     /// The cluster knows this id with other disks.
     #[error(
-        "node {node} has lost its data: cluster {cluster}, as node {shown_by} shows it, knows it as incarnation {known}, this directory is incarnation {own}; bring back its directory, or replace the node by a new one"
+        "node {node} has lost its data: cluster {cluster}, as node {reported_by} shows it, knows it as incarnation {known}, this directory is incarnation {own}; bring back its directory, or replace the node by a new one"
     )]
     Wiped {
         /// This node.
         node: NodeId,
         /// The node that was asked.
-        shown_by: NodeId,
+        reported_by: NodeId,
         /// The cluster that was asked.
         cluster: ClusterId,
         /// The incarnation in its formation record.
@@ -69,7 +69,7 @@ pub(crate) enum FormationError {
     },
     /// The cluster was formed without this id.
     #[error("cluster {cluster} was formed without node {node}: join it as a new node")]
-    NotNamed {
+    NotInRecord {
         /// This node.
         node: NodeId,
         /// The cluster that was asked.
@@ -114,33 +114,34 @@ pub(crate) enum FormationError {
 /// [`FormationError`] where this node must not start.
 pub(crate) async fn form(
     dir: &mut DataDir,
-    plan: &Plan,
+    initial: &InitialMembers,
     identity: &watch::Sender<Identity>,
 ) -> Result<FormationRecord, FormationError> {
     if let Some(record) = &dir.identity().formation {
-        let record = own(record, plan.node)?;
-        return match belonging::ask(plan, dir.identity().incarnation, &record).await {
-            Belonging::Other(refused) => Err(refused),
-            Belonging::Own | Belonging::Unknown => Ok(record),
+        let record = own(record, initial.node)?;
+        return match belonging::check_at_startup(initial, dir.identity().incarnation, &record).await
+        {
+            ClusterIdCheck::Mismatch(refused) => Err(refused),
+            ClusterIdCheck::Match | ClusterIdCheck::Unknown => Ok(record),
         };
     }
-    let mut told = Told::default();
+    let mut wait_log = WaitLog::default();
     loop {
-        let replies = ask_all(plan, dir.identity().incarnation, PROBE_TIMEOUT).await;
+        let replies = probe_all(initial, dir.identity().incarnation, PROBE_TIMEOUT).await;
         let own_incarnation = dir.identity().incarnation;
-        let shown = shown_record(plan, own_incarnation, &replies)?;
-        let record = match shown {
+        let reported = reported_record(initial, own_incarnation, &replies)?;
+        let record = match reported {
             Some(record) => record,
-            None if may_form(plan, &replies) => first_record(plan, own_incarnation, &replies),
+            None if may_form(initial, &replies) => first_record(initial, own_incarnation, &replies),
             None => {
-                told.about(&missing(plan, &replies));
+                wait_log.log_changes(&missing(initial, &replies));
                 tokio::time::sleep(ROUND_PAUSE).await;
                 continue;
             }
         };
         dir.adopt(record.clone())?;
         identity.send_replace(dir.identity().clone());
-        tracing::info!(cluster = %record.cluster, node = %plan.node, "cluster formed");
+        tracing::info!(cluster = %record.cluster, node = %initial.node, "cluster formed");
         warn_if_even(record.members.len());
         return Ok(record);
     }
@@ -153,7 +154,7 @@ pub(crate) async fn form(
 /// [`FormationError`] where another cluster's member answers, or Raft refuses.
 pub(crate) async fn initialize(
     consensus: &Consensus,
-    plan: &Plan,
+    initial: &InitialMembers,
     record: Option<&FormationRecord>,
 ) -> Result<(), FormationError> {
     let Some(record) = record else {
@@ -164,11 +165,11 @@ pub(crate) async fn initialize(
     if !lowest || initialized {
         return Ok(());
     }
-    let mut told = Told::default();
+    let mut wait_log = WaitLog::default();
     let Some(own) = record.members.get(&record.node) else {
         return Ok(());
     };
-    while !everyone_holds(record, plan, own.incarnation, &mut told).await {
+    while !all_have_adopted(record, initial, own.incarnation, &mut wait_log).await {
         tokio::time::sleep(ROUND_PAUSE).await;
     }
     match consensus.raft().initialize(record.members.clone()).await {
@@ -180,10 +181,10 @@ pub(crate) async fn initialize(
     }
 }
 
-fn own(record: &FormationRecord, asked: NodeId) -> Result<FormationRecord, FormationError> {
-    if record.node != asked {
+fn own(record: &FormationRecord, requested: NodeId) -> Result<FormationRecord, FormationError> {
+    if record.node != requested {
         return Err(FormationError::OtherNode {
-            asked,
+            requested,
             found: record.node,
         });
     }
@@ -193,53 +194,60 @@ fn own(record: &FormationRecord, asked: NodeId) -> Result<FormationRecord, Forma
 pub(super) type Replies = BTreeMap<NodeId, ProbeReply>;
 
 /// Every other member's answer; who did not answer within the time is missing.
-pub(super) async fn ask_all(plan: &Plan, incarnation: Incarnation, within: Duration) -> Replies {
-    let file = plan.file_hash();
-    let others = plan.members.iter().filter(|(id, _)| **id != plan.node);
-    let asked = others.map(|(id, member)| async move {
-        let question = Probe {
-            from: plan.node,
+pub(super) async fn probe_all(
+    initial: &InitialMembers,
+    incarnation: Incarnation,
+    within: Duration,
+) -> Replies {
+    let file_hash = initial.file_hash();
+    let others = initial
+        .members
+        .iter()
+        .filter(|(id, _)| **id != initial.node);
+    let requested = others.map(|(id, member)| async move {
+        let request = Probe {
+            from: initial.node,
             to: *id,
             incarnation,
-            file,
+            file_hash,
         };
         Some((
             *id,
-            probe(&plan.gate, &member.peer, question, within)
+            probe(&initial.peer_auth, &member.peer, request, within)
                 .await
                 .ok()?,
         ))
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(requested).await.into_iter().flatten().collect()
 }
 
 /// The record that a member shows, as this node adopts it.
-fn shown_record(
-    plan: &Plan,
+fn reported_record(
+    initial: &InitialMembers,
     own: Incarnation,
     replies: &Replies,
 ) -> Result<Option<FormationRecord>, FormationError> {
-    let mut shown: Option<(NodeId, &FormationRecord)> = None;
+    let mut reported: Option<(NodeId, &FormationRecord)> = None;
     let records = replies
         .iter()
         .filter_map(|(id, reply)| Some((*id, reply.record.as_ref()?)));
     for (id, record) in records {
-        match shown {
+        match reported {
             Some((_, first)) if first.cluster != record.cluster => {
                 return Err(FormationError::TwoClusters {
                     one: first.cluster,
                     other: record.cluster,
                 });
             }
-            _ => shown = Some((id, record)),
+            _ => reported = Some((id, record)),
         }
     }
-    let Some((shown_by, record)) = shown else {
+    let Some((reported_by, record)) = reported else {
         return Ok(None);
     };
-    let node = plan.node;
+    let node = initial.node;
     let Some(known) = record.members.get(&node) else {
-        return Err(FormationError::NotNamed {
+        return Err(FormationError::NotInRecord {
             node,
             cluster: record.cluster,
         });
@@ -248,7 +256,7 @@ fn shown_record(
         let known = known.incarnation;
         return Err(FormationError::Wiped {
             node,
-            shown_by,
+            reported_by,
             cluster: record.cluster,
             known,
             own,
@@ -261,12 +269,12 @@ fn shown_record(
 }
 
 /// Whether this node makes the record: it has the lowest id, and everyone answered from the same file.
-fn may_form(plan: &Plan, replies: &Replies) -> bool {
-    plan.members.keys().next() == Some(&plan.node) && missing(plan, replies).is_empty()
+fn may_form(initial: &InitialMembers, replies: &Replies) -> bool {
+    initial.members.keys().next() == Some(&initial.node) && missing(initial, replies).is_empty()
 }
 
-fn first_record(plan: &Plan, own: Incarnation, replies: &Replies) -> FormationRecord {
-    let members = plan.members.iter().map(|(id, member)| {
+fn first_record(initial: &InitialMembers, own: Incarnation, replies: &Replies) -> FormationRecord {
+    let members = initial.members.iter().map(|(id, member)| {
         let incarnation = replies.get(id).map_or(own, |reply| reply.incarnation);
         let (api, peer) = (member.api.clone(), member.peer.clone());
         (
@@ -280,41 +288,41 @@ fn first_record(plan: &Plan, own: Incarnation, replies: &Replies) -> FormationRe
     });
     FormationRecord {
         cluster: ClusterId::generate(),
-        node: plan.node,
+        node: initial.node,
         members: members.collect(),
     }
 }
 
 /// The members that this node still waits for, and why.
-fn missing(plan: &Plan, replies: &Replies) -> BTreeMap<NodeId, &'static str> {
-    let file = plan.file_hash();
-    let others = plan.members.keys().filter(|id| **id != plan.node);
+fn missing(initial: &InitialMembers, replies: &Replies) -> BTreeMap<NodeId, &'static str> {
+    let file_hash = initial.file_hash();
+    let others = initial.members.keys().filter(|id| **id != initial.node);
     let why = |id: &NodeId| match replies.get(id) {
-        None => Some((*id, SILENT)),
-        Some(reply) if reply.file != file => Some((*id, OTHER_FILE)),
+        None => Some((*id, UNREACHABLE)),
+        Some(reply) if reply.file_hash != file_hash => Some((*id, OTHER_FILE)),
         Some(_) => None,
     };
     others.filter_map(why).collect()
 }
 
-async fn everyone_holds(
+async fn all_have_adopted(
     record: &FormationRecord,
-    plan: &Plan,
+    initial: &InitialMembers,
     own: Incarnation,
-    told: &mut Told,
+    wait_log: &mut WaitLog,
 ) -> bool {
-    let replies = ask_all(plan, own, PROBE_TIMEOUT).await;
+    let replies = probe_all(initial, own, PROBE_TIMEOUT).await;
     let others = record.members.keys().filter(|id| **id != record.node);
     let lacking = others.filter_map(|id| match replies.get(id) {
-        None => Some((*id, SILENT_BEFORE_FIRST)),
+        None => Some((*id, UNREACHABLE_BEFORE_INIT)),
         Some(reply) => match &reply.record {
             Some(held) if held.cluster == record.cluster => None,
-            Some(_) => Some((*id, OF_OTHER_CLUSTER)),
+            Some(_) => Some((*id, OTHER_CLUSTER)),
             None => Some((*id, NOT_ADOPTED)),
         },
     });
     let lacking: BTreeMap<NodeId, &'static str> = lacking.collect();
-    told.about(&lacking);
+    wait_log.log_changes(&lacking);
     lacking.is_empty()
 }
 
@@ -336,12 +344,12 @@ fn warn_if_even(nodes: usize) {
 
 /// What was last said of whom is waited for, so that it is said once and not every round.
 #[derive(Debug, Default)]
-struct Told {
+struct WaitLog {
     last: BTreeMap<NodeId, &'static str>,
 }
 
-impl Told {
-    fn about(&mut self, waiting: &BTreeMap<NodeId, &'static str>) {
+impl WaitLog {
+    fn log_changes(&mut self, waiting: &BTreeMap<NodeId, &'static str>) {
         if self.last == *waiting {
             return;
         }
@@ -355,13 +363,13 @@ impl Told {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::consensus::belonging::testing::plan;
+    use crate::server::consensus::belonging::testing::initial;
 
     fn reply(node: u64, incarnation: Incarnation, record: Option<FormationRecord>) -> ProbeReply {
         ProbeReply {
             node: node.into(),
             incarnation,
-            file: plan(node).file_hash(),
+            file_hash: initial(node).file_hash(),
             record,
         }
     }
@@ -370,7 +378,7 @@ mod tests {
         let replies = [(2, 1), (3, 2)]
             .map(|(id, at)| (NodeId::from(id), reply(id, incarnations[at], None)))
             .into();
-        first_record(&plan(1), incarnations[0], &replies)
+        first_record(&initial(1), incarnations[0], &replies)
     }
 
     fn three() -> [Incarnation; 3] {
@@ -378,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_lowest_id_makes_the_record_and_only_when_everyone_answers() {
+    fn only_the_lowest_id_creates_the_record_after_all_members_reply() {
         let [_, two, three] = three();
         let all: Replies = [
             (2.into(), reply(2, two, None)),
@@ -387,39 +395,42 @@ mod tests {
         .into();
         let some: Replies = [(2.into(), reply(2, two, None))].into();
 
-        assert!(may_form(&plan(1), &all));
-        assert!(!may_form(&plan(1), &some));
+        assert!(may_form(&initial(1), &all));
+        assert!(!may_form(&initial(1), &some));
         let from_two: Replies = [
             (1.into(), reply(1, two, None)),
             (3.into(), reply(3, three, None)),
         ]
         .into();
-        assert!(!may_form(&plan(2), &from_two));
+        assert!(!may_form(&initial(2), &from_two));
     }
 
     #[test]
-    fn a_member_with_another_cluster_file_is_waited_for() {
+    fn bootstrap_waits_for_a_member_with_a_different_cluster_file() {
         let [_, two, three] = three();
         let mut other = reply(2, two, None);
-        other.file = [0; 32];
+        other.file_hash = [0; 32];
         let replies: Replies = [(2.into(), other), (3.into(), reply(3, three, None))].into();
 
-        assert!(!may_form(&plan(1), &replies));
-        assert_eq!(missing(&plan(1), &replies), [(2.into(), OTHER_FILE)].into());
+        assert!(!may_form(&initial(1), &replies));
+        assert_eq!(
+            missing(&initial(1), &replies),
+            [(2.into(), OTHER_FILE)].into()
+        );
     }
 
     #[test]
-    fn a_member_adopts_the_record_that_names_its_incarnation() {
+    fn member_adopts_a_record_with_its_incarnation() {
         let incarnations = three();
         let record = record_with(incarnations);
         let replies: Replies = [(1.into(), reply(1, incarnations[0], Some(record.clone())))].into();
 
-        let shown = shown_record(&plan(2), incarnations[1], &replies)
+        let reported = reported_record(&initial(2), incarnations[1], &replies)
             .unwrap()
             .unwrap();
 
         assert_eq!(
-            shown,
+            reported,
             FormationRecord {
                 node: 2.into(),
                 ..record
@@ -429,18 +440,18 @@ mod tests {
 
     // lni/dragonboat#256, databendlabs/openraft#2002: judged by incarnation, also where the lowest id is the one that lost its disk.
     #[test]
-    fn a_wiped_member_is_refused_by_whoever_holds_the_record() {
+    fn wiped_member_fails_on_a_record_with_its_old_incarnation() {
         let incarnations = three();
         let record = record_with(incarnations);
         let own = Incarnation::generate();
         for (node, known) in [(1, incarnations[0]), (3, incarnations[2])] {
-            let shown = FormationRecord {
+            let reported = FormationRecord {
                 node: 2.into(),
                 ..record.clone()
             };
-            let replies: Replies = [(2.into(), reply(2, incarnations[1], Some(shown)))].into();
+            let replies: Replies = [(2.into(), reply(2, incarnations[1], Some(reported)))].into();
 
-            let error = shown_record(&plan(node), own, &replies).unwrap_err();
+            let error = reported_record(&initial(node), own, &replies).unwrap_err();
 
             let cluster = record.cluster;
             assert_eq!(
@@ -453,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn two_clusters_and_a_cluster_without_this_node_are_refused() {
+    fn conflicting_records_and_records_without_this_node_are_rejected() {
         let incarnations = three();
         let (one, other) = (record_with(incarnations), record_with(incarnations));
         let replies: Replies = [
@@ -462,7 +473,7 @@ mod tests {
         ]
         .into();
 
-        let error = shown_record(&plan(1), incarnations[0], &replies).unwrap_err();
+        let error = reported_record(&initial(1), incarnations[0], &replies).unwrap_err();
         assert_eq!(
             error.to_string(),
             format!(
@@ -475,7 +486,7 @@ mod tests {
         without.members.remove(&NodeId::from(3));
         let replies: Replies =
             [(2.into(), reply(2, incarnations[1], Some(without.clone())))].into();
-        let error = shown_record(&plan(3), incarnations[2], &replies).unwrap_err();
+        let error = reported_record(&initial(3), incarnations[2], &replies).unwrap_err();
         assert_eq!(
             error.to_string(),
             format!(
@@ -486,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_another_node_is_refused() {
+    fn directory_of_another_node_is_rejected() {
         let record = record_with(three());
 
         let error = own(&record, 2.into()).unwrap_err();

@@ -13,7 +13,7 @@ use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use crate::server::codec;
 use crate::server::config::Timing;
-use crate::server::host::{Reads, Socket, Writes};
+use crate::server::host::{ReadStream, Socket, WriteStream};
 
 /// The most bytes of one frame: twice what the log hands out for one append.
 pub(crate) const FRAME_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -24,9 +24,9 @@ pub(super) const IN_FLIGHT_MAX: usize = 256;
 pub(super) const PING: u64 = 0;
 
 /// The reading half of a connection.
-pub(super) type FrameReader = FramedRead<Box<dyn Reads>, LengthDelimitedCodec>;
+pub(super) type FrameReader = FramedRead<Box<dyn ReadStream>, LengthDelimitedCodec>;
 /// The writing half of a connection.
-pub(super) type FrameWriter = FramedWrite<Box<dyn Writes>, LengthDelimitedCodec>;
+pub(super) type FrameWriter = FramedWrite<Box<dyn WriteStream>, LengthDelimitedCodec>;
 
 /// How long a peer connection waits for what.
 #[derive(Debug, Clone, Copy)]
@@ -80,8 +80,8 @@ impl Connection {
             peer,
         } = socket;
         Self {
-            reader: FramedRead::new(reads, frames_of(frame_max)),
-            writer: FramedWrite::new(writes, frames_of(FRAME_BYTES_MAX)),
+            reader: FramedRead::new(reads, frame_codec(frame_max)),
+            writer: FramedWrite::new(writes, frame_codec(FRAME_BYTES_MAX)),
             peer,
         }
     }
@@ -117,7 +117,7 @@ impl Connection {
     }
 }
 
-fn frames_of(bytes_max: usize) -> LengthDelimitedCodec {
+fn frame_codec(bytes_max: usize) -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder()
         .length_field_type::<u32>()
         .big_endian()
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_keeps_its_bytes() {
+    fn frame_encoding_is_stable() {
         let frame = tagged(0x0102, &"ab").unwrap();
 
         const EXPECTED: [u8; 18] = [
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_an_error() {
+    fn truncated_and_oversized_frames_are_errors() {
         let error = untag(Bytes::from_static(&[1, 2, 3])).unwrap_err();
         assert!(error.to_string().starts_with("a frame without an id"));
 
@@ -201,28 +201,29 @@ mod tests {
     async fn pair() -> (Connection, Connection) {
         let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
-        let (ours, theirs) = tokio::join!(TcpStream::connect(address), socket.accept());
+        let (client, server) = tokio::join!(TcpStream::connect(address), socket.accept());
         let connection = |stream: TcpStream| Connection::new(stream.try_into().unwrap(), 100);
-        (connection(ours.unwrap()), connection(theirs.unwrap().0))
+        (connection(client.unwrap()), connection(server.unwrap().0))
     }
 
     #[tokio::test]
-    async fn a_frame_above_the_limit_of_its_receiver_is_an_error_before_it_is_read() {
-        let (mut ours, mut theirs) = pair().await;
-        ours.send(Bytes::from(vec![1; 100])).await.unwrap();
-        ours.send(Bytes::from(vec![2; 101])).await.unwrap();
+    async fn frame_above_the_receiver_limit_is_an_error() {
+        let (mut client, mut server) = pair().await;
+        client.send(Bytes::from(vec![1; 100])).await.unwrap();
+        client.send(Bytes::from(vec![2; 101])).await.unwrap();
 
-        assert_eq!(theirs.receive().await.unwrap(), vec![1; 100]);
-        let error = theirs.receive().await.unwrap_err();
+        assert_eq!(server.receive().await.unwrap(), vec![1; 100]);
+        let error = server.receive().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
 
-        let (mut ours, theirs) = pair().await;
-        let mut theirs = theirs.admit();
-        ours.send(Bytes::from(vec![2; FRAME_BYTES_MAX / 100]))
+        let (mut client, server) = pair().await;
+        let mut server = server.admit();
+        client
+            .send(Bytes::from(vec![2; FRAME_BYTES_MAX / 100]))
             .await
             .unwrap();
-        assert_eq!(theirs.receive().await.unwrap().len(), FRAME_BYTES_MAX / 100);
-        let error = ours.send(Bytes::from(vec![3; FRAME_BYTES_MAX + 1])).await;
+        assert_eq!(server.receive().await.unwrap().len(), FRAME_BYTES_MAX / 100);
+        let error = client.send(Bytes::from(vec![3; FRAME_BYTES_MAX + 1])).await;
         assert_eq!(error.unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }
 }

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::append::{Append, Appended};
+use super::append::{Append, AppendReply};
 use super::frame::{FRAME_BYTES_MAX, untag};
-use super::handshake::{ANSWER_BYTES_MAX, Answer, HELLO_BYTES_MAX, Hello};
+use super::handshake::{HELLO_BYTES_MAX, HELLO_REPLY_BYTES_MAX, Hello, HelloReply};
 use super::protocol::{Call, Reply};
 use crate::sequence::Batch;
 use crate::server::codec;
@@ -23,21 +23,21 @@ pub fn frames(bytes: &[u8]) {
     let Ok((_, message)) = untag(Bytes::copy_from_slice(bytes)) else {
         return;
     };
-    stays::<Call, FRAME_BYTES_MAX>(&message);
-    stays::<Reply, FRAME_BYTES_MAX>(&message);
-    stays::<Append, FRAME_BYTES_MAX>(&message);
-    stays::<Appended, FRAME_BYTES_MAX>(&message);
-    stays::<Batch, BATCH_BYTES_MAX>(&message);
+    check_round_trip::<Call, FRAME_BYTES_MAX>(&message);
+    check_round_trip::<Reply, FRAME_BYTES_MAX>(&message);
+    check_round_trip::<Append, FRAME_BYTES_MAX>(&message);
+    check_round_trip::<AppendReply, FRAME_BYTES_MAX>(&message);
+    check_round_trip::<Batch, BATCH_BYTES_MAX>(&message);
 }
 
 /// The first frames between two nodes, behind mark and version.
 pub fn handshakes(bytes: &[u8]) {
-    stays::<Hello, HELLO_BYTES_MAX>(bytes);
-    stays::<Answer, ANSWER_BYTES_MAX>(bytes);
+    check_round_trip::<Hello, HELLO_BYTES_MAX>(bytes);
+    check_round_trip::<HelloReply, HELLO_REPLY_BYTES_MAX>(bytes);
 }
 
 /// What is understood is written so that the same is understood.
-fn stays<T, const LIMIT: usize>(bytes: &[u8])
+fn check_round_trip<T, const LIMIT: usize>(bytes: &[u8])
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
 {

@@ -12,24 +12,24 @@ use serde::{Deserialize, Serialize};
 use super::frame::Connection;
 use super::listener::CONNECTIONS_MAX;
 use super::probe::{Probe, ProbeReply};
-use super::promises::{Beginning, Promise};
+use super::promises::{BootInfo, DurablePosition};
 use super::protocol::PROTOCOL_VERSION;
 use crate::server::codec::{self, DecodeError};
 use crate::server::host::Socket;
-use crate::server::protection::{Gate, GateError};
+use crate::server::protection::{PeerAuth, PeerAuthError};
 use crate::server::store::Identity;
 use crate::server::types::{Address, ClusterId, Incarnation, NodeId};
 
 /// The most bytes of the first frame to a listener: nobody is known yet, so nobody gets more memory.
 pub(super) const HELLO_BYTES_MAX: usize = 4 * 1024;
 /// The most bytes of its answer, which may hold a formation record.
-pub(super) const ANSWER_BYTES_MAX: usize = 64 * 1024;
+pub(super) const HELLO_REPLY_BYTES_MAX: usize = 64 * 1024;
 
-const MARK: [u8; 8] = *b"highwatr";
+const MAGIC: [u8; 8] = *b"highwatr";
 
 /// A node and its disks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Party {
+pub(crate) struct PeerIdentity {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
 }
@@ -50,10 +50,10 @@ pub(super) enum Purpose {
 pub(super) struct PeerHello {
     pub(super) purpose: Purpose,
     pub(super) cluster: ClusterId,
-    pub(super) from: Party,
-    pub(super) to: Party,
+    pub(super) from: PeerIdentity,
+    pub(super) to: PeerIdentity,
     /// With what the caller's process began.
-    pub(super) beginning: Beginning,
+    pub(super) boot_info: BootInfo,
 }
 
 /// The first frame to a listener.
@@ -67,27 +67,27 @@ pub(super) enum Hello {
 
 /// The listener's answer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(super) enum HelloReply {
     /// Go on. With what the listener's process began.
-    Welcome(Beginning),
+    Accepted(BootInfo),
     /// The connection ends here.
-    Refused(Refusal),
+    Refused(PeerRefusal),
     /// To a probe; the connection ends here.
     Probed(ProbeReply),
 }
 
 /// Why a node does not talk to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum PeerRefusal {
     /// The programs are of different versions.
     #[error(
-        "it speaks peer protocol {theirs}, this node {yours}: run the same version of highwater on both"
+        "it speaks peer protocol {remote}, this node {local}: run the same version of highwater on both"
     )]
     OtherVersion {
         /// The refusing node's.
-        theirs: u16,
+        remote: u16,
         /// The refused node's.
-        yours: u16,
+        local: u16,
     },
     /// It has not adopted a formation record yet.
     #[error("it is not part of a cluster yet")]
@@ -96,20 +96,20 @@ pub(crate) enum Refusal {
     #[error("it is starting")]
     Starting,
     /// The two belong to different clusters.
-    #[error("it belongs to cluster {theirs}, this node to {yours}: check the peer addresses")]
+    #[error("it belongs to cluster {remote}, this node to {local}: check the peer addresses")]
     OtherCluster {
         /// The refusing node's.
-        theirs: ClusterId,
+        remote: ClusterId,
         /// The refused node's.
-        yours: ClusterId,
+        local: ClusterId,
     },
     /// Another node listens there.
-    #[error("node {theirs} answers where node {asked} was asked for: check the peer addresses")]
+    #[error("node {remote} answers where node {requested} was asked for: check the peer addresses")]
     OtherNode {
         /// The refusing node.
-        theirs: NodeId,
+        remote: NodeId,
         /// The node asked for.
-        asked: NodeId,
+        requested: NodeId,
     },
     /// The caller has the listener's own id.
     #[error(
@@ -143,7 +143,7 @@ pub(crate) enum Refusal {
         /// Whose.
         node: NodeId,
         /// What the refusing node was told.
-        promised: Promise,
+        promised: DurablePosition,
     },
     /// It was a member once.
     #[error("node {node} was removed from the cluster, and its id is never used again")]
@@ -155,7 +155,7 @@ pub(crate) enum Refusal {
     #[error(
         "node {node} runs already, at {running}: the process at {given} has the same data directory or a copy of it"
     )]
-    Twice {
+    DuplicateProcess {
         /// Whose.
         node: NodeId,
         /// Where the process is that the refusing node is connected to.
@@ -165,17 +165,17 @@ pub(crate) enum Refusal {
     },
 }
 
-impl Refusal {
+impl PeerRefusal {
     /// The same as the node says it that is on the other side.
     pub(super) fn reversed(self) -> Self {
         match self {
-            Self::OtherVersion { theirs, yours } => Self::OtherVersion {
-                theirs: yours,
-                yours: theirs,
+            Self::OtherVersion { remote, local } => Self::OtherVersion {
+                remote: local,
+                local: remote,
             },
-            Self::OtherCluster { theirs, yours } => Self::OtherCluster {
-                theirs: yours,
-                yours: theirs,
+            Self::OtherCluster { remote, local } => Self::OtherCluster {
+                remote: local,
+                local: remote,
             },
             same => same,
         }
@@ -190,7 +190,7 @@ pub(super) enum HandshakeError {
     TimedOut,
     /// One of the two does not belong to the other's cluster, for all that it shows.
     #[error(transparent)]
-    Gate(#[from] GateError),
+    Auth(#[from] PeerAuthError),
     /// The connection broke.
     #[error(transparent)]
     Connection(#[from] io::Error),
@@ -202,7 +202,7 @@ pub(super) enum HandshakeError {
     Layout(#[from] DecodeError),
     /// The node does not want to.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] PeerRefusal),
     /// The node answered something else.
     #[error("the answer is to another question")]
     Unexpected,
@@ -210,37 +210,39 @@ pub(super) enum HandshakeError {
 
 /// Connects to a node as its peer.
 pub(super) async fn dial(
-    gate: &Gate,
+    peer_auth: &PeerAuth,
     address: &Address,
     hello: PeerHello,
 ) -> Result<Connection, HandshakeError> {
-    Ok(meet(gate, address, hello).await?.0)
+    Ok(dial_with_boot_info(peer_auth, address, hello).await?.0)
 }
 
 /// Connects to a node as its peer, which tells with what its process began.
-pub(super) async fn meet(
-    gate: &Gate,
+pub(super) async fn dial_with_boot_info(
+    peer_auth: &PeerAuth,
     address: &Address,
     hello: PeerHello,
-) -> Result<(Connection, Beginning), HandshakeError> {
-    let (connection, answer) = ask(gate, address, &Hello::Peer(hello)).await?;
-    match answer {
-        Answer::Welcome(beginning) => Ok((connection.admit(), beginning)),
-        Answer::Refused(refusal) => Err(refusal.into()),
-        Answer::Probed(_) => Err(HandshakeError::Unexpected),
+) -> Result<(Connection, BootInfo), HandshakeError> {
+    let (connection, reply) = exchange_hello(peer_auth, address, &Hello::Peer(hello)).await?;
+    match reply {
+        HelloReply::Accepted(boot_info) => Ok((connection.admit(), boot_info)),
+        HelloReply::Refused(refusal) => Err(refusal.into()),
+        HelloReply::Probed(_) => Err(HandshakeError::Unexpected),
     }
 }
 
 /// Connects, passes the gate, says the first frame, and reads its answer.
-pub(super) async fn ask(
-    gate: &Gate,
+pub(super) async fn exchange_hello(
+    peer_auth: &PeerAuth,
     address: &Address,
     hello: &Hello,
-) -> Result<(Connection, Answer), HandshakeError> {
-    let socket = gate.pass(Socket::connect(address).await?, address).await?;
-    let mut connection = Connection::new(socket, ANSWER_BYTES_MAX);
+) -> Result<(Connection, HelloReply), HandshakeError> {
+    let socket = peer_auth
+        .connect(Socket::connect(address).await?, address)
+        .await?;
+    let mut connection = Connection::new(socket, HELLO_REPLY_BYTES_MAX);
     connection.send(with_preamble(hello)).await?;
-    let answer = connection.receive().await.map_err(|error| {
+    let reply = connection.receive().await.map_err(|error| {
         // What a frame's length should be is none of ours.
         if error.kind() == io::ErrorKind::InvalidData {
             HandshakeError::Foreign
@@ -248,9 +250,9 @@ pub(super) async fn ask(
             error.into()
         }
     })?;
-    let body = without_preamble(answer)?;
-    let answer = codec::decode::<Answer, ANSWER_BYTES_MAX>(&body)?;
-    Ok((connection, answer))
+    let body = without_preamble(reply)?;
+    let reply = codec::decode::<HelloReply, HELLO_REPLY_BYTES_MAX>(&body)?;
+    Ok((connection, reply))
 }
 
 /// Reads the first frame of whoever connected. Of another version there is nothing but the version.
@@ -260,8 +262,8 @@ pub(super) async fn receive(connection: &mut Connection) -> Result<Hello, Handsh
 }
 
 /// Answers the first frame.
-pub(super) async fn answer(connection: &mut Connection, answer: &Answer) -> io::Result<()> {
-    connection.send(with_preamble(answer)).await
+pub(super) async fn reply(connection: &mut Connection, reply: &HelloReply) -> io::Result<()> {
+    connection.send(with_preamble(reply)).await
 }
 
 /// Whether a node with this identity lets the caller in. `known` tells the incarnation that the membership has
@@ -270,35 +272,35 @@ pub(super) fn check(
     hello: &PeerHello,
     mine: &Identity,
     known: impl Fn(NodeId) -> Option<Incarnation>,
-) -> Result<(), Refusal> {
+) -> Result<(), PeerRefusal> {
     let Some(formation) = &mine.formation else {
-        return Err(Refusal::NotFormed);
+        return Err(PeerRefusal::NotFormed);
     };
     if hello.cluster != formation.cluster {
-        return Err(Refusal::OtherCluster {
-            theirs: formation.cluster,
-            yours: hello.cluster,
+        return Err(PeerRefusal::OtherCluster {
+            remote: formation.cluster,
+            local: hello.cluster,
         });
     }
     if hello.to.node != formation.node {
-        return Err(Refusal::OtherNode {
-            theirs: formation.node,
-            asked: hello.to.node,
+        return Err(PeerRefusal::OtherNode {
+            remote: formation.node,
+            requested: hello.to.node,
         });
     }
     if hello.from.node == formation.node {
-        return Err(Refusal::SameNode {
+        return Err(PeerRefusal::SameNode {
             node: formation.node,
         });
     }
-    let same = |party: Party, known: Incarnation| {
-        if party.incarnation == known {
+    let same = |peer: PeerIdentity, known: Incarnation| {
+        if peer.incarnation == known {
             return Ok(());
         }
-        Err(Refusal::OtherIncarnation {
-            node: party.node,
+        Err(PeerRefusal::OtherIncarnation {
+            node: peer.node,
             known,
-            given: party.incarnation,
+            given: peer.incarnation,
         })
     };
     same(hello.to, mine.incarnation)?;
@@ -307,25 +309,25 @@ pub(super) fn check(
 
 fn with_preamble<T: Serialize>(message: &T) -> Bytes {
     let body = codec::encode(message);
-    let mut frame = BytesMut::with_capacity(MARK.len() + 2 + body.len());
-    frame.put_slice(&MARK);
+    let mut frame = BytesMut::with_capacity(MAGIC.len() + 2 + body.len());
+    frame.put_slice(&MAGIC);
     frame.put_u16_le(PROTOCOL_VERSION);
     frame.put_slice(&body);
     frame.freeze()
 }
 
 fn without_preamble(mut frame: Bytes) -> Result<Bytes, HandshakeError> {
-    if !frame.starts_with(&MARK) {
+    if !frame.starts_with(&MAGIC) {
         return Err(HandshakeError::Foreign);
     }
-    frame.advance(MARK.len());
+    frame.advance(MAGIC.len());
     let version = frame
         .try_get_u16_le()
         .map_err(|_short| HandshakeError::Foreign)?;
     if version != PROTOCOL_VERSION {
-        return Err(HandshakeError::Refused(Refusal::OtherVersion {
-            theirs: version,
-            yours: PROTOCOL_VERSION,
+        return Err(HandshakeError::Refused(PeerRefusal::OtherVersion {
+            remote: version,
+            local: PROTOCOL_VERSION,
         }));
     }
     Ok(frame)

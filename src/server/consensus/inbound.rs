@@ -14,10 +14,10 @@ use openraft::raft::{
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::handshake::{Party, Refusal};
-use super::promises::{Beginning, Meeting};
+use super::handshake::{PeerIdentity, PeerRefusal};
+use super::promises::{BootInfo, PeerProcessGuard};
 use super::protocol::{Call, NodeStatus, ReadIndexReply, Reply};
-use super::service::{Forwarded, PeerService, Snapshot};
+use super::service::{ForwardedBatch, PeerService, Snapshot};
 use super::{ClusterView, Consensus};
 use crate::server::store::{FormationRecord, SnapshotInbox};
 use crate::server::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};
@@ -46,7 +46,7 @@ impl LastAppend {
 pub(crate) struct Inbound {
     consensus: Consensus,
     snapshots: SnapshotInbox,
-    forwards: mpsc::Sender<Forwarded>,
+    forwards: mpsc::Sender<ForwardedBatch>,
     record: Arc<FormationRecord>,
 }
 
@@ -55,7 +55,7 @@ impl Inbound {
     pub(crate) fn new(
         consensus: Consensus,
         snapshots: SnapshotInbox,
-        forwards: mpsc::Sender<Forwarded>,
+        forwards: mpsc::Sender<ForwardedBatch>,
         record: FormationRecord,
     ) -> Self {
         Self {
@@ -86,12 +86,20 @@ impl PeerService for Inbound {
         self.consensus.has_left(node)
     }
 
-    fn beginning(&self) -> Beginning {
-        self.consensus.peers.beginning()
+    fn boot_info(&self) -> BootInfo {
+        self.consensus.peers.boot_info()
     }
 
-    fn meet(&self, peer: Party, beginning: Beginning, at: SocketAddr) -> Result<Meeting, Refusal> {
-        self.consensus.peers.promises().meet(peer, beginning, at)
+    fn register_process(
+        &self,
+        peer: PeerIdentity,
+        boot_info: BootInfo,
+        at: SocketAddr,
+    ) -> Result<PeerProcessGuard, PeerRefusal> {
+        self.consensus
+            .peers
+            .rollback_guard()
+            .register_process(peer, boot_info, at)
     }
 
     async fn vote(
@@ -164,7 +172,7 @@ impl PeerService for Inbound {
         Ok(response)
     }
 
-    fn forwards(&self) -> &mpsc::Sender<Forwarded> {
+    fn forwards(&self) -> &mpsc::Sender<ForwardedBatch> {
         &self.forwards
     }
 
@@ -185,13 +193,13 @@ impl PeerService for Inbound {
     }
 
     async fn announce(&self, node: NodeId, member: Member, within: Duration) -> bool {
-        self.consensus.peers.found(node, &member);
+        self.consensus.peers.record_address(node, &member);
         let deadline = Instant::now() + within;
         let moved = self.consensus.move_member(node, member, deadline);
         moved.await.is_ok()
     }
 
     async fn cluster(&self, within: Duration) -> ClusterView {
-        self.consensus.survey(Instant::now() + within).await
+        self.consensus.collect_status(Instant::now() + within).await
     }
 }

@@ -23,7 +23,7 @@ use self::quorum::{QuorumPoll, is_quorum};
 use super::{Call, Consensus, Reply};
 #[cfg(test)]
 use crate::planted::Bug;
-use crate::server::tasks::gather;
+use crate::server::tasks::yield_for_batch;
 use crate::server::types::{Leadership, LogId, Member, NodeId, StoredMembership};
 
 /// The result of a successful round.
@@ -68,7 +68,7 @@ impl LeaderCheck {
         let mut last_batch_size = 0;
         loop {
             self.0.requested.notified().await;
-            gather(last_batch_size).await;
+            yield_for_batch(last_batch_size).await;
             // A round confirms leadership only as of its start, so collect its waiters first. For
             // a request that arrives later, a new leader may already have granted higher ids (I2).
             let waiters = mem::take(&mut *self.waiters());
@@ -83,7 +83,7 @@ impl LeaderCheck {
             #[cfg(test)]
             let waiters = waiters
                 .into_iter()
-                .chain(match Bug::ProofTooEarly.is_planted() {
+                .chain(match Bug::ProofTooEarly.is_injected() {
                     true => mem::take(&mut *self.waiters()),
                     false => Vec::new(),
                 });
@@ -116,7 +116,7 @@ impl Consensus {
     }
 
     /// Returns whether this node holds `leadership` and forms a quorum together with `other`.
-    pub(super) async fn leads_with(&self, other: NodeId, leadership: Leadership) -> bool {
+    pub(super) async fn leads_in_quorum_with(&self, other: NodeId, leadership: Leadership) -> bool {
         let both = BTreeSet::from([self.node(), other]);
         self.local_leadership().await.is_some_and(|(own, members)| {
             own.leadership == leadership
@@ -128,27 +128,27 @@ impl Consensus {
     pub(super) async fn has_seen_no_later_leadership(&self, leadership: Leadership) -> bool {
         self.latest_leadership()
             .await
-            .is_some_and(|heard| heard <= leadership)
+            .is_some_and(|latest| latest <= leadership)
     }
 
     /// Returns the latest leadership that this node has seen or voted for, or `None` if Raft has
     /// stopped.
     pub(super) async fn latest_leadership(&self) -> Option<Leadership> {
-        let heard = self
+        let latest = self
             .raft
             .with_raft_state(|state| *state.vote_ref().leader_id());
-        heard.await.ok()
+        latest.await.ok()
     }
 
     async fn run_round(&self, poll: &mut QuorumPoll) -> Option<Confirmation> {
         let deadline = Instant::now() + self.timing().election_max();
         let (own, members) = self.local_leadership().await?;
         let members = members.membership();
-        let ask = |node| async move {
+        let query = |node| async move {
             self.query_latest_leadership(node, members.get_node(&node)?, deadline)
                 .await
         };
-        let confirmed = poll.confirms(own.leadership, members.get_joint_config(), ask);
+        let confirmed = poll.confirms(own.leadership, members.get_joint_config(), query);
         confirmed.await.then_some(own)
     }
 
@@ -182,8 +182,11 @@ impl Consensus {
         deadline: Instant,
     ) -> Option<Leadership> {
         while Instant::now() < deadline {
-            if let Ok(Reply::Heard(heard)) = self.call(node, member, Call::Heard, deadline).await {
-                return Some(heard.into());
+            if let Ok(Reply::LatestLeadership(latest)) = self
+                .call(node, member, Call::LatestLeadership, deadline)
+                .await
+            {
+                return Some(latest.into());
             }
             sleep_until(deadline.min(Instant::now() + self.timing().heartbeat())).await;
         }
@@ -200,7 +203,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::server::tasks::run_until_it_waits;
+    use crate::server::tasks::poll_until_blocked;
 
     #[tokio::test(start_paused = true)]
     async fn requests_that_arrive_during_a_round_share_the_next_one() {
@@ -215,7 +218,7 @@ mod tests {
         let mut requests = [(); 3].map(|()| Box::pin(check.confirm(deadline)));
         let [first, second, third] = &mut requests;
         assert!(poll!(&mut *first).is_pending());
-        run_until_it_waits(serving.as_mut()).await;
+        poll_until_blocked(serving.as_mut()).await;
         let round = started.try_recv().unwrap();
         for late in [&mut *second, &mut *third] {
             assert!(poll!(late).is_pending());
@@ -227,14 +230,14 @@ mod tests {
             read_index: LogId::new(leadership, 7),
         };
         round.send(Some(confirmed)).unwrap();
-        run_until_it_waits(serving.as_mut()).await;
+        poll_until_blocked(serving.as_mut()).await;
 
         assert_eq!(first.await, Some(confirmed));
         for late in [&mut *second, &mut *third] {
             assert!(poll!(late).is_pending(), "the round began before it");
         }
         started.try_recv().unwrap().send(None).unwrap();
-        run_until_it_waits(serving.as_mut()).await;
+        poll_until_blocked(serving.as_mut()).await;
         assert_eq!((second.await, third.await), (None, None));
         assert!(started.try_recv().is_err(), "both shared one round");
     }

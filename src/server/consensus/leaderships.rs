@@ -15,7 +15,7 @@ type Members = BTreeMap<NodeId, bool>;
 impl Consensus {
     /// Tells of each leadership that this node is a part of, after the one that made the last entry it began with, and of each
     /// change of the members.
-    pub(crate) async fn note_leaderships(
+    pub(crate) async fn emit_leader_events(
         self,
         (audit, events): (Audit, Events),
         started_with: Option<LogId>,
@@ -39,13 +39,13 @@ impl Consensus {
                 let after = leaderless.take().map(|since| since.elapsed());
                 self.metrics().raft.elected(after);
                 let (leader, term) = (new.node_id.get(), new.term);
-                audit.note(|| audit::Event::Leader { leader, term });
-                events.tell(Event::Leader { leader, term });
+                audit.record(|| audit::Event::Leader { leader, term });
+                events.publish(Event::Leader { leader, term });
             }
             // The first are those it starts with.
             if !members.is_empty() {
-                for event in changed(&members, &members_now) {
-                    events.tell(event);
+                for event in membership_events(&members, &members_now) {
+                    events.publish(event);
                 }
             }
             members = members_now;
@@ -64,7 +64,7 @@ fn members_of(membership: &Membership) -> Members {
 }
 
 /// What became of the members.
-fn changed(before: &Members, now: &Members) -> Vec<Event> {
+fn membership_events(before: &Members, now: &Members) -> Vec<Event> {
     let left = before.keys().filter(|id| !now.contains_key(id));
     let left = left.map(|id| Event::MemberLeft { node: id.get() });
     let new = now
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_joined_left_or_votes_now_is_told_and_nobody_else() {
+    fn only_joins_removals_and_role_changes_emit_events() {
         let members = |list: &[(u64, bool)]| -> Members {
             let members = list.iter().map(|(id, votes)| (NodeId::from(*id), *votes));
             members.collect()
@@ -90,9 +90,9 @@ mod tests {
         let before = members(&[(1, true), (2, true), (3, false)]);
         let now = members(&[(1, true), (3, true), (4, false)]);
 
-        assert_eq!(changed(&before, &before), []);
+        assert_eq!(membership_events(&before, &before), []);
         assert_eq!(
-            changed(&before, &now),
+            membership_events(&before, &now),
             [
                 Event::MemberLeft { node: 2 },
                 Event::Member {

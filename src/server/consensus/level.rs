@@ -17,11 +17,11 @@ use crate::sequence::FeatureLevel;
 use crate::server::types::{Member, NodeId};
 
 /// How long the nodes are asked what they know.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the level stays where it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("feature level {level} is needed, and {}", told(lacking))]
+#[error("feature level {level} is needed, and {}", describe_lacking(lacking))]
 pub(crate) struct LevelRefusal {
     /// The level that is needed.
     pub(crate) level: FeatureLevel,
@@ -29,7 +29,7 @@ pub(crate) struct LevelRefusal {
     pub(crate) lacking: BTreeMap<NodeId, Option<FeatureLevel>>,
 }
 
-fn told(lacking: &BTreeMap<NodeId, Option<FeatureLevel>>) -> String {
+fn describe_lacking(lacking: &BTreeMap<NodeId, Option<FeatureLevel>>) -> String {
     let lacking = lacking.iter().map(|(node, known)| match known {
         Some(known) => format!("node {node} knows levels up to {known}"),
         None => format!("node {node} does not answer"),
@@ -52,32 +52,36 @@ impl Consensus {
     ///
     /// # Errors
     /// [`LevelError`]. Nothing is changed, whichever it is.
-    pub(crate) async fn all_know(
+    pub(crate) async fn check_level_supported(
         &self,
         level: FeatureLevel,
         deadline: Instant,
     ) -> Result<(), LevelError> {
-        let call = |left_ms| Call::AllKnow { level, left_ms };
+        let call = |left_ms| Call::CheckLevel { level, left_ms };
         let reply_of = |reply| match reply {
-            Reply::AllKnow(reply) => Some(reply),
+            Reply::CheckLevel(reply) => Some(reply),
             _ => None,
         };
         let mut changes = self.changes();
         loop {
-            match self.at_leader(deadline, call, reply_of).await {
+            match self.call_leader(deadline, call, reply_of).await {
                 // A leader that was lost with the question changed nothing, so the next one is asked.
-                Err(LevelError::Unknown { .. }) => self.settle(&mut changes).await,
-                answered => return answered,
+                Err(LevelError::Unknown { .. }) => self.wait_for_change(&mut changes).await,
+                result => return result,
             }
         }
     }
 
     /// The same, if this node leads.
-    pub(super) async fn all_know_own(&self, level: FeatureLevel, left_ms: u32) -> LevelReply {
+    pub(super) async fn check_level_as_leader(
+        &self,
+        level: FeatureLevel,
+        left_ms: u32,
+    ) -> LevelReply {
         let left = Duration::from_millis(left_ms.into());
         // Who is silent takes all of it, and what is to be done with the answer needs time as well.
-        let until = Instant::now() + (left / 2).min(SURVEY_TIMEOUT);
-        let ReadIndexReply::Leads { .. } = self.read_index(until).await else {
+        let until = Instant::now() + (left / 2).min(STATUS_TIMEOUT);
+        let ReadIndexReply::Confirmed { .. } = self.read_index(until).await else {
             return LeaderReply::NotLeader;
         };
         // One that is being changed is waited for.
@@ -85,13 +89,13 @@ impl Consensus {
             return LeaderReply::NotLeader;
         };
         // Where a node is in both, the membership says where it is reached.
-        let mut nodes = self.admitted();
+        let mut nodes = self.admitted_nodes();
         nodes.extend(membership.nodes().map(|(id, member)| (*id, member.clone())));
-        let asked = nodes.iter().map(async |(id, member)| {
-            let known = self.level_max_of(*id, member, until).await;
+        let queries = nodes.iter().map(async |(id, member)| {
+            let known = self.query_level_max(*id, member, until).await;
             (*id, known)
         });
-        let known = join_all(asked).await.into_iter();
+        let known = join_all(queries).await.into_iter();
         let lacking: BTreeMap<_, _> = known.filter(|(_, known)| *known < Some(level)).collect();
         if lacking.is_empty() {
             return LeaderReply::Done(());
@@ -99,7 +103,7 @@ impl Consensus {
         LeaderReply::Refused(LevelRefusal { level, lacking })
     }
 
-    async fn level_max_of(
+    async fn query_level_max(
         &self,
         id: NodeId,
         member: &Member,

@@ -18,7 +18,7 @@ pub(crate) enum ReadError {
     NoLeader,
     /// It waited behind others until its deadline.
     #[error("the read waited behind others until its deadline")]
-    Crowded,
+    Overloaded,
     /// Raft ended; the process is about to.
     #[error("raft has stopped")]
     Stopped,
@@ -32,61 +32,61 @@ impl Consensus {
     /// [`ReadError`] where no leader proved itself before the deadline.
     pub(crate) async fn linearize(&self, deadline: Instant) -> Result<(), ReadError> {
         #[cfg(test)]
-        if Bug::ReadUnproved.is_planted() {
+        if Bug::ReadUnproved.is_injected() {
             return Ok(());
         }
-        let _place = self.reads.read(deadline).await?;
+        let _permit = self.read_limiter.acquire_read(deadline).await?;
         let mut changes = self.changes();
         while Instant::now() < deadline {
             let leader = self.leader();
-            let proof = pin!(self.proof_of(&leader, deadline));
-            let superseded = pin!(self.superseded(&leader));
+            let read_index = pin!(self.read_index_from(&leader, deadline));
+            let superseded = pin!(self.wait_for_other_leader(&leader));
             // Elapsed: the deadline is what is looked at next. Superseded: the other one is asked.
-            if let Ok(Either::Left((ReadIndexReply::Leads { read }, _))) =
-                timeout_at(deadline, select(proof, superseded)).await
+            if let Ok(Either::Left((ReadIndexReply::Confirmed { read }, _))) =
+                timeout_at(deadline, select(read_index, superseded)).await
             {
                 return self
                     .await_applied(LogId::from(read).index(), deadline)
                     .await;
             }
-            self.settle(&mut changes).await;
+            self.wait_for_change(&mut changes).await;
         }
         Err(ReadError::NoLeader)
     }
 
-    async fn proof_of(&self, leader: &Leader, deadline: Instant) -> ReadIndexReply {
+    async fn read_index_from(&self, leader: &Leader, deadline: Instant) -> ReadIndexReply {
         match leader {
-            Leader::Here(_) => self.read_index(deadline).await,
-            Leader::There(id, member) => self.ask_read_index(*id, member, deadline).await,
-            Leader::Unknown => ReadIndexReply::Unproved,
+            Leader::Local(_) => self.read_index(deadline).await,
+            Leader::Remote(id, member) => self.request_read_index(*id, member, deadline).await,
+            Leader::Unknown => ReadIndexReply::Unconfirmed,
         }
     }
 
     /// Confirms that this node is the leader, and returns the entry that a read must wait for.
     pub(crate) async fn read_index(&self, deadline: Instant) -> ReadIndexReply {
         #[cfg(test)]
-        if Bug::StaleAcknowledgement.is_planted() {
+        if Bug::StaleAcknowledgement.is_injected() {
             let read = self
                 .raft
                 .get_read_linearizer(openraft::ReadPolicy::ReadIndex);
-            return read
-                .await
-                .map_or(ReadIndexReply::Unproved, |read| ReadIndexReply::Leads {
+            return read.await.map_or(ReadIndexReply::Unconfirmed, |read| {
+                ReadIndexReply::Confirmed {
                     read: (*read.read_log_id().log_id()).into(),
-                });
+                }
+            });
         }
         if let Some(confirmed) = self.leader_check.confirm(deadline).await {
             let read = confirmed.read_index.into();
-            return ReadIndexReply::Leads { read };
+            return ReadIndexReply::Confirmed { read };
         }
         match self.leader() {
-            Leader::Here(_) => ReadIndexReply::Unproved,
-            Leader::There(id, _) => ReadIndexReply::NotLeader { leader: Some(id) },
+            Leader::Local(_) => ReadIndexReply::Unconfirmed,
+            Leader::Remote(id, _) => ReadIndexReply::NotLeader { leader: Some(id) },
             Leader::Unknown => ReadIndexReply::NotLeader { leader: None },
         }
     }
 
-    async fn ask_read_index(
+    async fn request_read_index(
         &self,
         id: NodeId,
         member: &Member,
@@ -97,7 +97,7 @@ impl Consensus {
         };
         match self.call(id, member, call, deadline).await {
             Ok(Reply::ReadIndex(reply)) => reply,
-            Ok(_) | Err(_) => ReadIndexReply::Unproved,
+            Ok(_) | Err(_) => ReadIndexReply::Unconfirmed,
         }
     }
 
@@ -119,7 +119,10 @@ impl Consensus {
     /// Waits until a quorum has committed, and this node applied, all that its log held when it started, or what a
     /// later leadership has put in its place (openraft#1511): before that its table may be older than what it once
     /// answered (I6).
-    pub(crate) async fn recovered(&self, started_with: Option<LogId>) -> Result<(), ReadError> {
+    pub(crate) async fn wait_for_recovery(
+        &self,
+        started_with: Option<LogId>,
+    ) -> Result<(), ReadError> {
         let raft = self.raft.wait(None);
         let waited = raft.metrics(
             |metrics| {

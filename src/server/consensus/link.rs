@@ -12,11 +12,11 @@ use tracing::{debug, info, warn};
 
 use super::channel::Channel;
 use super::frame::{Connection, Limits};
-use super::handshake::{self, HandshakeError, PeerHello, Purpose, Refusal};
-use super::promises::{Meeting, Promises};
+use super::handshake::{self, HandshakeError, PeerHello, PeerRefusal, Purpose};
+use super::promises::{PeerProcessGuard, RollbackGuard};
 #[cfg(test)]
 use crate::planted::Bug;
-use crate::server::protection::Gate;
+use crate::server::protection::PeerAuth;
 use crate::server::tasks::Tasks;
 use crate::server::types::Address;
 
@@ -47,27 +47,27 @@ pub(super) struct NotConnected {
 impl Link {
     /// Starts to connect.
     pub(super) fn start(
-        (gate, address): (Gate, Address),
+        (peer_auth, address): (PeerAuth, Address),
         hello: PeerHello,
         limits: Limits,
         tasks: &Tasks,
-        promises: &Promises,
+        rollback_guard: &RollbackGuard,
     ) -> Self {
         let (sender, state) = watch::channel(State::Connecting);
         let end = CancellationToken::new();
         let ended = end.clone();
-        let keeper = Keeper {
+        let reconnector = Reconnector {
             address,
             hello,
             limits,
-            promises: promises.clone(),
-            gate,
+            rollback_guard: rollback_guard.clone(),
+            peer_auth,
             state: sender,
             retry: Retry::new(limits),
             reported: None,
         };
         tasks.spawn(async move {
-            ended.run_until_cancelled_owned(keeper.run()).await;
+            ended.run_until_cancelled_owned(reconnector.run()).await;
         });
         Self {
             state,
@@ -133,27 +133,27 @@ impl State {
 }
 
 /// The background task of a link.
-struct Keeper {
+struct Reconnector {
     address: Address,
     hello: PeerHello,
     limits: Limits,
-    promises: Promises,
-    gate: Gate,
+    rollback_guard: RollbackGuard,
+    peer_auth: PeerAuth,
     state: watch::Sender<State>,
     retry: Retry,
     /// The last reason that was logged: a reason is logged when it changes, not at each attempt.
     reported: Option<String>,
 }
 
-impl Keeper {
+impl Reconnector {
     async fn run(mut self) {
         loop {
             let dialed = timeout(self.limits.connect, self.dial()).await;
             let down = match dialed.unwrap_or(Err(HandshakeError::TimedOut)) {
-                Ok((connection, _meeting)) => {
-                    let down = self.hold(connection).await;
+                Ok((connection, _process_guard)) => {
+                    let down = self.run_connection(connection).await;
                     #[cfg(test)]
-                    if Bug::LinkNotReopened.is_planted() {
+                    if Bug::LinkNotReopened.is_injected() {
                         pending::<()>().await;
                     }
                     down
@@ -172,21 +172,23 @@ impl Keeper {
         }
     }
 
-    async fn dial(&self) -> Result<(Connection, Option<Meeting>), HandshakeError> {
-        let (connection, beginning) =
-            handshake::meet(&self.gate, &self.address, self.hello).await?;
+    async fn dial(&self) -> Result<(Connection, Option<PeerProcessGuard>), HandshakeError> {
+        let (connection, boot_info) =
+            handshake::dial_with_boot_info(&self.peer_auth, &self.address, self.hello).await?;
         let to = self.hello.to;
-        self.promises.taken(to.node);
-        let meeting = self.promises.meet(to, beginning, connection.peer)?;
+        self.rollback_guard.record_acceptance(to.node);
+        let process_guard = self
+            .rollback_guard
+            .register_process(to, boot_info, connection.peer)?;
         let is_kept = self.hello.purpose == Purpose::Calls;
-        Ok((connection, is_kept.then_some(meeting)))
+        Ok((connection, is_kept.then_some(process_guard)))
     }
 
     /// Holds a connection until it is lost. After one that held for a while the next is tried at once; else this says
     /// why there is a pause.
-    async fn hold(&mut self, connection: Connection) -> Option<String> {
+    async fn run_connection(&mut self, connection: Connection) -> Option<String> {
         let peer = self.hello.to.node;
-        if self.speaks() {
+        if self.should_log() {
             info!(%peer, "peer connected");
         }
         self.reported = None;
@@ -194,7 +196,7 @@ impl Keeper {
         let (channel, run) = Channel::open(connection, self.limits);
         self.state.send_replace(State::Up(channel));
         let ended = run.await;
-        if self.speaks() {
+        if self.should_log() {
             warn!(%peer, error = %ended, "peer connection lost");
         }
         if opened.elapsed() < self.limits.silence {
@@ -208,15 +210,16 @@ impl Keeper {
     fn report(&mut self, error: &HandshakeError) -> String {
         let reason = error.to_string();
         if let HandshakeError::Refused(refusal) = error {
-            self.promises.refused(&self.hello, *refusal, self.limits);
+            self.rollback_guard
+                .record_refusal(&self.hello, *refusal, self.limits);
         }
-        if self.reported.as_ref() == Some(&reason) || !self.speaks() {
+        if self.reported.as_ref() == Some(&reason) || !self.should_log() {
             return reason;
         }
         let peer = self.hello.to.node;
         match error {
             // Each start of a cluster passes through these.
-            HandshakeError::Refused(Refusal::NotFormed | Refusal::Starting) => {
+            HandshakeError::Refused(PeerRefusal::NotFormed | PeerRefusal::Starting) => {
                 debug!(%peer, error = reason, "peer not ready");
             }
             _ => warn!(%peer, error = reason, "peer unreachable"),
@@ -226,7 +229,7 @@ impl Keeper {
     }
 
     /// All connections to a peer come and go together: only the one that is always kept is logged.
-    fn speaks(&self) -> bool {
+    fn should_log(&self) -> bool {
         self.hello.purpose == Purpose::Calls
     }
 }

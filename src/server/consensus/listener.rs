@@ -19,17 +19,17 @@ use tracing::{debug, error, warn};
 use super::foreign_dials::ForeignDials;
 use super::frame::{Connection, Limits};
 use super::handshake::{
-    self, Answer, HELLO_BYTES_MAX, HandshakeError, Hello, PeerHello, Purpose, Refusal,
+    self, HELLO_BYTES_MAX, HandshakeError, Hello, HelloReply, PeerHello, PeerRefusal, Purpose,
 };
 use super::probe::{Probe, ProbeReply};
-use super::promises::Meeting;
+use super::promises::PeerProcessGuard;
 use super::service::PeerService;
-use super::told::Told;
+use super::told::LogThrottle;
 use super::{append, calls, snapshot};
 use crate::server::audit::{Audit, Event};
 use crate::server::config::Timing;
-use crate::server::host::{Accepts, Socket};
-use crate::server::protection::{Gate, GateError, Handshakes};
+use crate::server::host::{Socket, SocketListener};
+use crate::server::protection::{HandshakeLimiter, PeerAuth, PeerAuthError};
 use crate::server::store::Identity;
 use crate::server::tasks::Tasks;
 use crate::server::types::NodeId;
@@ -48,13 +48,13 @@ pub(crate) struct Listener<S> {
     /// The node's id, from its configuration.
     pub(crate) node: NodeId,
     /// Hash of the member list in its cluster file, for those who ask before there is a cluster.
-    pub(crate) file: [u8; 32],
+    pub(crate) file_hash: [u8; 32],
     /// Who it is, and the formation record it has adopted by now.
     pub(crate) identity: watch::Receiver<Identity>,
     /// The running node; none before Raft runs.
     pub(crate) service: watch::Receiver<Option<S>>,
     /// What whoever connects passes first.
-    pub(crate) gate: Gate,
+    pub(crate) peer_auth: PeerAuth,
     /// Scales the time limits.
     pub(crate) timing: Timing,
     /// Where the connections run.
@@ -67,20 +67,20 @@ pub(crate) struct Listener<S> {
 
 impl<S: PeerService> Listener<S> {
     /// Accepts connections until it is dropped.
-    pub(crate) async fn serve(self, mut port: impl Accepts) {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        let told = Arc::default();
-        let mut handshakes = Handshakes::at_most(HANDSHAKES_MAX);
+    pub(crate) async fn serve(self, mut port: impl SocketListener) {
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let log_throttle = Arc::default();
+        let mut handshakes = HandshakeLimiter::new(HANDSHAKES_MAX);
         loop {
             match port.next().await {
                 Ok(socket) => {
-                    let door = Door {
+                    let acceptor = PeerAcceptor {
                         listener: self.clone(),
                         limits: self.timing.into(),
-                        places: Arc::clone(&places),
-                        told: Arc::clone(&told),
+                        permits: Arc::clone(&permits),
+                        log_throttle: Arc::clone(&log_throttle),
                     };
-                    self.tasks.spawn(door.admit(socket, handshakes.begin()));
+                    self.tasks.spawn(acceptor.admit(socket, handshakes.begin()));
                 }
                 Err(error) => {
                     error!(%error, "peer connection not accepted");
@@ -92,32 +92,32 @@ impl<S: PeerService> Listener<S> {
 }
 
 /// One connection's way in.
-struct Door<S> {
+struct PeerAcceptor<S> {
     listener: Listener<S>,
     limits: Limits,
     /// For those who are let in.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// Whom all of them have refused.
-    told: Arc<Mutex<Told>>,
+    log_throttle: Arc<Mutex<LogThrottle>>,
 }
 
 /// Who was let in.
-struct Admitted<S> {
+struct AcceptedPeer<S> {
     connection: Connection,
     hello: PeerHello,
     service: S,
-    meeting: Meeting,
-    _place: OwnedSemaphorePermit,
+    process_guard: PeerProcessGuard,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl<S: PeerService> Door<S> {
+impl<S: PeerService> PeerAcceptor<S> {
     async fn admit(self, socket: Socket, handshake: CancellationToken) {
-        let greeted = {
-            let _over = handshake.clone().drop_guard();
-            let greeted = timeout(self.limits.connect, self.greet(socket));
-            handshake.run_until_cancelled(greeted).await
+        let result = {
+            let _done = handshake.clone().drop_guard();
+            let result = timeout(self.limits.connect, self.run_handshake(socket));
+            handshake.run_until_cancelled(result).await
         };
-        let admitted = match greeted {
+        let admitted = match result {
             Some(Ok(Ok(Some(admitted)))) => admitted,
             Some(Ok(Ok(None))) => return,
             Some(Ok(Err(error))) => return debug!(%error, "connection not let in"),
@@ -137,42 +137,47 @@ impl<S: PeerService> Door<S> {
     }
 
     /// Reads who it is and answers. What comes back is let in.
-    async fn greet(&self, socket: Socket) -> Result<Option<Admitted<S>>, HandshakeError> {
+    async fn run_handshake(
+        &self,
+        socket: Socket,
+    ) -> Result<Option<AcceptedPeer<S>>, HandshakeError> {
         let from = socket.peer.ip();
-        let socket = self.listener.gate.admit(socket).await;
+        let socket = self.listener.peer_auth.accept(socket).await;
         let socket = socket.inspect_err(|error| match error {
             // Somebody looked whether the port is open, or the network failed.
-            GateError::Unheard | GateError::Ended | GateError::Connection(_) => {}
-            GateError::Tls { .. } | GateError::OtherSecret => self.tell(&from, error),
+            PeerAuthError::Rejected | PeerAuthError::Closed | PeerAuthError::Connection(_) => {}
+            PeerAuthError::Tls { .. } | PeerAuthError::WrongSecret => {
+                self.log_refusal(&from, error)
+            }
         })?;
         let mut connection = Connection::new(socket, HELLO_BYTES_MAX);
         let hello = match handshake::receive(&mut connection).await {
             Ok(hello) => hello,
-            Err(HandshakeError::Refused(seen_here)) => {
+            Err(HandshakeError::Refused(reason)) => {
                 // It reads no more than this frame's version.
-                let refusal = seen_here.reversed();
-                self.tell(&from, &seen_here);
-                handshake::answer(&mut connection, &Answer::Refused(refusal)).await?;
+                let refusal = reason.reversed();
+                self.log_refusal(&from, &reason);
+                handshake::reply(&mut connection, &HelloReply::Refused(refusal)).await?;
                 return Ok(None);
             }
             Err(error) => return Err(error),
         };
         match hello {
             Hello::Probe(probe) => {
-                let answer = self.answer_probe(&probe);
-                handshake::answer(&mut connection, &answer).await?;
+                let reply = self.reply_to_probe(&probe);
+                handshake::reply(&mut connection, &reply).await?;
                 Ok(None)
             }
             Hello::Peer(hello) => match self.check(&hello, connection.peer) {
-                Ok((service, meeting, place)) => {
-                    let welcome = Answer::Welcome(service.beginning());
-                    handshake::answer(&mut connection, &welcome).await?;
-                    Ok(Some(Admitted {
+                Ok((service, process_guard, permit)) => {
+                    let welcome = HelloReply::Accepted(service.boot_info());
+                    handshake::reply(&mut connection, &welcome).await?;
+                    Ok(Some(AcceptedPeer {
                         connection: connection.admit(),
                         hello,
                         service,
-                        meeting,
-                        _place: place,
+                        process_guard,
+                        _permit: permit,
                     }))
                 }
                 Err(refusal) => {
@@ -181,53 +186,56 @@ impl<S: PeerService> Door<S> {
                     let peer = hello.from.node;
                     match refusal {
                         // Each start of a cluster passes through the first two. Who found the last has said more.
-                        Refusal::NotFormed | Refusal::Starting => {
+                        PeerRefusal::NotFormed | PeerRefusal::Starting => {
                             debug!(%peer, error = %refusal, "peer refused");
                         }
-                        Refusal::RolledBack { .. } => self.note(&peer, &refusal),
-                        _ => self.tell(&peer, &refusal.reversed()),
+                        PeerRefusal::RolledBack { .. } => self.audit_refusal(&peer, &refusal),
+                        _ => self.log_refusal(&peer, &refusal.reversed()),
                     }
-                    handshake::answer(&mut connection, &Answer::Refused(refusal)).await?;
+                    handshake::reply(&mut connection, &HelloReply::Refused(refusal)).await?;
                     Ok(None)
                 }
             },
         }
     }
 
-    fn tell<E: Display>(&self, peer: &impl Display, seen_here: &E) {
+    fn log_refusal<E: Display>(&self, peer: &impl Display, reason: &E) {
         // Where it calls from is another port each time, which a refusal may name.
-        let what = format!("{peer} {:?}", discriminant(seen_here));
+        let key = format!("{peer} {:?}", discriminant(reason));
         // Nothing panics while it is held.
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.is_due(&what, Instant::now()) {
-            warn!(%peer, error = %seen_here, "peer refused");
-            self.note(peer, seen_here);
+        let mut log_throttle = self
+            .log_throttle
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if log_throttle.is_due(&key, Instant::now()) {
+            warn!(%peer, error = %reason, "peer refused");
+            self.audit_refusal(peer, reason);
         }
     }
 
-    fn note(&self, peer: &impl Display, seen_here: &impl Display) {
-        self.listener.audit.note(|| Event::PeerRefused {
+    fn audit_refusal(&self, peer: &impl Display, reason: &impl Display) {
+        self.listener.audit.record(|| Event::PeerRefused {
             peer: peer.to_string(),
-            why: seen_here.to_string(),
+            why: reason.to_string(),
         });
     }
 
-    fn answer_probe(&self, probe: &Probe) -> Answer {
+    fn reply_to_probe(&self, probe: &Probe) -> HelloReply {
         let node = self.listener.node;
         if probe.to != node {
-            return Answer::Refused(Refusal::OtherNode {
-                theirs: node,
-                asked: probe.to,
+            return HelloReply::Refused(PeerRefusal::OtherNode {
+                remote: node,
+                requested: probe.to,
             });
         }
         if probe.from == node {
-            return Answer::Refused(Refusal::SameNode { node });
+            return HelloReply::Refused(PeerRefusal::SameNode { node });
         }
         let identity = self.listener.identity.borrow();
-        Answer::Probed(ProbeReply {
+        HelloReply::Probed(ProbeReply {
             node,
             incarnation: identity.incarnation,
-            file: self.listener.file,
+            file_hash: self.listener.file_hash,
             record: identity.formation.clone(),
         })
     }
@@ -236,35 +244,35 @@ impl<S: PeerService> Door<S> {
         &self,
         hello: &PeerHello,
         at: SocketAddr,
-    ) -> Result<(S, Meeting, OwnedSemaphorePermit), Refusal> {
+    ) -> Result<(S, PeerProcessGuard, OwnedSemaphorePermit), PeerRefusal> {
         let service = self.listener.service.borrow().clone();
         let known = |node| {
             let service = service.as_ref();
             service.and_then(|service| service.incarnation_of(node))
         };
         handshake::check(hello, &self.listener.identity.borrow(), known)?;
-        let service = service.ok_or(Refusal::Starting)?;
+        let service = service.ok_or(PeerRefusal::Starting)?;
         let node = hello.from.node;
         if service.incarnation_of(node).is_none() && service.has_removed(node) {
-            return Err(Refusal::Removed { node });
+            return Err(PeerRefusal::Removed { node });
         }
-        let meeting = service.meet(hello.from, hello.beginning, at)?;
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_full| Refusal::TooManyConnections)?;
-        Ok((service, meeting, place))
+        let process_guard = service.register_process(hello.from, hello.boot_info, at)?;
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let permit = permit.map_err(|_full| PeerRefusal::TooManyConnections)?;
+        Ok((service, process_guard, permit))
     }
 
-    async fn serve(self, admitted: Admitted<S>) -> io::Result<()> {
-        let Admitted {
+    async fn serve(self, admitted: AcceptedPeer<S>) -> io::Result<()> {
+        let AcceptedPeer {
             connection,
             hello,
             service,
-            meeting,
-            _place,
+            process_guard,
+            _permit,
         } = admitted;
         let (from, limits) = (hello.from, self.limits);
         // The others may not be read for as long as the disk hangs, and so outlive a peer that is gone.
-        let _meeting = (hello.purpose == Purpose::Calls).then_some(meeting);
+        let _process_guard = (hello.purpose == Purpose::Calls).then_some(process_guard);
         match hello.purpose {
             Purpose::Calls => calls::serve(connection, service, from, limits).await,
             Purpose::Append => append::serve(connection, service, from, limits).await,

@@ -40,7 +40,7 @@ pub(crate) enum MemberChange {
 
 /// Whether anything had to be done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MemberDone {
+pub(crate) enum MemberChangeOutcome {
     /// It was so already.
     Unchanged,
     /// It is so now.
@@ -52,7 +52,7 @@ pub(crate) enum MemberDone {
 pub(crate) enum MemberRefusal {
     /// Nobody has the id.
     #[error("node {node} is no member of this cluster")]
-    NoMember {
+    NotMember {
         /// Which.
         node: NodeId,
     },
@@ -69,7 +69,7 @@ pub(crate) enum MemberRefusal {
         node: NodeId,
     },
     /// It lacks too many entries.
-    #[error("node {node} is to vote, and {} yet", behind(*lag))]
+    #[error("node {node} is to vote, and {} yet", describe_lag(*lag))]
     NotCaughtUp {
         /// Which.
         node: NodeId,
@@ -77,7 +77,7 @@ pub(crate) enum MemberRefusal {
         lag: Option<u64>,
     },
     /// Too few would be left.
-    #[error("that would leave {}", left(voters, (*answering, *needed), silent))]
+    #[error("that would leave {}", describe_voters(voters, (*answering, *needed), silent))]
     LosesQuorum {
         /// Who would vote.
         voters: Vec<NodeId>,
@@ -90,7 +90,7 @@ pub(crate) enum MemberRefusal {
     },
     /// The leader is to go, and nobody takes over.
     #[error("node {node} leads, and does not hand over: {reason}")]
-    Leads {
+    LeaderTransferFailed {
         /// The leader.
         node: NodeId,
         /// In words.
@@ -101,23 +101,27 @@ pub(crate) enum MemberRefusal {
     Busy,
 }
 
-fn behind(lag: Option<u64>) -> String {
+fn describe_lag(lag: Option<u64>) -> String {
     match lag {
         Some(lag) => format!("lacks {lag} entries"),
         None => "does not answer".to_owned(),
     }
 }
 
-fn listed(nodes: &[NodeId]) -> String {
+fn join_ids(nodes: &[NodeId]) -> String {
     let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     ids.join(", ")
 }
 
-fn left(voters: &[NodeId], (answering, needed): (u64, u64), silent: &[NodeId]) -> String {
+fn describe_voters(
+    voters: &[NodeId],
+    (answering, needed): (u64, u64),
+    silent: &[NodeId],
+) -> String {
     if voters.is_empty() {
         return "no voter, and a cluster has at least one".to_owned();
     }
-    let (voters, silent) = (listed(voters), listed(silent));
+    let (voters, silent) = (join_ids(voters), join_ids(silent));
     format!(
         "voters {voters}, of which {answering} answer now, and {needed} must: start {silent}, or replace it"
     )

@@ -15,7 +15,7 @@ use openraft::raft::Precondition;
 use tokio::time::{Instant, timeout_at};
 
 use super::at_leader::{LeaderError, LeaderReply};
-use super::member_change::{MemberChange, MemberDone, MemberRefusal};
+use super::member_change::{MemberChange, MemberChangeOutcome, MemberRefusal};
 use super::status::{ClusterView, MemberView};
 use super::transfer::TransferError;
 use super::{Call, Consensus, ReadIndexReply, Reply};
@@ -24,10 +24,10 @@ use crate::server::types::{Member, NodeId, StoredMembership};
 /// A learner that lacks more entries than this does not vote yet: a majority that counts on it would wait for it.
 pub(super) const LAG_MAX: u64 = 16;
 /// How long the members are asked whether they are there.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a leader answers to a [`MemberChange`].
-pub(crate) type MemberReply = LeaderReply<MemberDone, MemberRefusal>;
+pub(crate) type MemberReply = LeaderReply<MemberChangeOutcome, MemberRefusal>;
 /// Why the members are not as they were to be.
 pub(crate) type MemberError = LeaderError<MemberRefusal>;
 
@@ -40,7 +40,7 @@ impl Consensus {
         &self,
         change: MemberChange,
         deadline: Instant,
-    ) -> Result<MemberDone, MemberError> {
+    ) -> Result<MemberChangeOutcome, MemberError> {
         let call = |left_ms| Call::ChangeMember {
             change: change.clone(),
             left_ms,
@@ -49,23 +49,23 @@ impl Consensus {
             Reply::ChangeMember(reply) => Some(reply),
             _ => None,
         };
-        self.at_leader(deadline, call, reply_of).await
+        self.call_leader(deadline, call, reply_of).await
     }
 
     /// Changes the members, if this node leads.
-    pub(super) async fn change_member_own(
+    pub(super) async fn change_member_as_leader(
         &self,
         change: MemberChange,
         left_ms: u32,
     ) -> MemberReply {
         // Its answer has to come before the one who waits for it gives up.
         let deadline = Instant::now() + Duration::from_millis(left_ms.into()).mul_f32(0.9);
-        let Ok(Ok(_turn)) = timeout_at(deadline, self.changing.acquire()).await else {
+        let Ok(Ok(_permit)) = timeout_at(deadline, self.membership_lock.acquire()).await else {
             return LeaderReply::Refused(MemberRefusal::Busy);
         };
         loop {
             // It may be this that is waited for, and while the turn is held nobody else does it.
-            self.tend_once().await;
+            self.reconcile_once().await;
             let reply = match self.step(&change, deadline).await {
                 Ok(done) => return LeaderReply::Done(done),
                 // Who else is needed comes with time.
@@ -86,102 +86,114 @@ impl Consensus {
         &self,
         change: &MemberChange,
         deadline: Instant,
-    ) -> Result<MemberDone, MemberReply> {
-        let membership = self.proved_membership(deadline).await?;
+    ) -> Result<MemberChangeOutcome, MemberReply> {
+        let membership = self.confirmed_membership(deadline).await?;
         // Who is silent takes all of it, and what is done then needs time as well.
         let now = Instant::now();
         let half = deadline.saturating_duration_since(now) / 2;
-        let view = self.survey(now + half.min(SURVEY_TIMEOUT)).await;
-        let seen = Seen { membership, view };
-        let plan = match change {
-            MemberChange::Promote { node } => self.promote(*node, &seen)?,
-            MemberChange::Demote { node } => self.demote(*node, &seen)?,
-            MemberChange::Remove { node } => self.remove(*node, &seen)?,
-            MemberChange::Replace { old, new } => self.replace((*old, *new), &seen)?,
-            MemberChange::Move { node, member } => relocate(*node, member, &seen)?,
+        let view = self.collect_status(now + half.min(STATUS_TIMEOUT)).await;
+        let state = ClusterState { membership, view };
+        let action = match change {
+            MemberChange::Promote { node } => self.promote(*node, &state)?,
+            MemberChange::Demote { node } => self.demote(*node, &state)?,
+            MemberChange::Remove { node } => self.remove(*node, &state)?,
+            MemberChange::Replace { old, new } => self.replace((*old, *new), &state)?,
+            MemberChange::Move { node, member } => relocate(*node, member, &state)?,
         };
-        match plan {
-            Plan::Nothing => Ok(MemberDone::Unchanged),
-            Plan::HandOver => Err(self.hand_over_first(LeaderReply::NotLeader).await),
-            Plan::Change { changes, leavers } => {
-                self.write_membership((changes, leavers), &seen.membership, deadline)
+        match action {
+            Action::Nothing => Ok(MemberChangeOutcome::Unchanged),
+            Action::TransferLeader => Err(self.transfer_leader_first(LeaderReply::NotLeader).await),
+            Action::Change {
+                changes,
+                former_voters,
+            } => {
+                self.write_membership((changes, former_voters), &state.membership, deadline)
                     .await?;
-                Ok(MemberDone::Changed)
+                Ok(MemberChangeOutcome::Changed)
             }
-            Plan::ChangeThenHandOver { changes } => {
-                let written =
-                    self.write_membership((changes, Leavers::Stay), &seen.membership, deadline);
+            Action::ChangeThenTransferLeader { changes } => {
+                let written = self.write_membership(
+                    (changes, FormerVoters::KeepAsLearners),
+                    &state.membership,
+                    deadline,
+                );
                 written.await?;
-                Err(match self.hand_over_first(LeaderReply::Begun).await {
-                    LeaderReply::Refused(refusal) => LeaderReply::Unknown {
-                        reason: format!("the new node votes, but {refusal}"),
+                Err(
+                    match self.transfer_leader_first(LeaderReply::Started).await {
+                        LeaderReply::Refused(refusal) => LeaderReply::Unknown {
+                            reason: format!("the new node votes, but {refusal}"),
+                        },
+                        reply => reply,
                     },
-                    reply => reply,
-                })
+                )
             }
         }
     }
 
-    fn promote(&self, node: NodeId, seen: &Seen) -> Result<Plan, MemberReply> {
-        if seen.votes(node) {
-            return Ok(Plan::Nothing);
+    fn promote(&self, node: NodeId, state: &ClusterState) -> Result<Action, MemberReply> {
+        if state.is_voter(node) {
+            return Ok(Action::Nothing);
         }
-        self.check_caught_up(node, seen)?;
-        let mut voters = seen.voters();
+        self.check_caught_up(node, state)?;
+        let mut voters = state.voters();
         voters.insert(node);
-        seen.check_quorum(&voters)?;
-        Ok(Plan::change(
+        state.check_quorum(&voters)?;
+        Ok(Action::change(
             ChangeMembers::AddVoterIds([node].into()),
-            Leavers::Stay,
+            FormerVoters::KeepAsLearners,
         ))
     }
 
-    fn demote(&self, node: NodeId, seen: &Seen) -> Result<Plan, MemberReply> {
-        self.check_member(node, seen)?;
-        if !seen.votes(node) {
-            return Ok(Plan::Nothing);
+    fn demote(&self, node: NodeId, state: &ClusterState) -> Result<Action, MemberReply> {
+        self.check_member(node, state)?;
+        if !state.is_voter(node) {
+            return Ok(Action::Nothing);
         }
-        self.without_voter(node, seen, Leavers::Stay)
+        self.without_voter(node, state, FormerVoters::KeepAsLearners)
     }
 
-    fn remove(&self, node: NodeId, seen: &Seen) -> Result<Plan, MemberReply> {
-        match self.check_member(node, seen) {
-            Err(LeaderReply::Refused(MemberRefusal::HasLeft { .. })) => return Ok(Plan::Nothing),
+    fn remove(&self, node: NodeId, state: &ClusterState) -> Result<Action, MemberReply> {
+        match self.check_member(node, state) {
+            Err(LeaderReply::Refused(MemberRefusal::HasLeft { .. })) => return Ok(Action::Nothing),
             checked => checked?,
         }
-        if !seen.votes(node) {
-            return Ok(Plan::change(
+        if !state.is_voter(node) {
+            return Ok(Action::change(
                 ChangeMembers::RemoveNodes([node].into()),
-                Leavers::Go,
+                FormerVoters::Remove,
             ));
         }
-        self.without_voter(node, seen, Leavers::Go)
+        self.without_voter(node, state, FormerVoters::Remove)
     }
 
-    fn replace(&self, (old, new): (NodeId, NodeId), seen: &Seen) -> Result<Plan, MemberReply> {
-        self.check_member(new, seen)?;
-        let comes = !seen.votes(new);
-        match self.check_member(old, seen) {
-            Err(LeaderReply::Refused(MemberRefusal::HasLeft { .. })) if !comes => {
-                return Ok(Plan::Nothing);
+    fn replace(
+        &self,
+        (old, new): (NodeId, NodeId),
+        state: &ClusterState,
+    ) -> Result<Action, MemberReply> {
+        self.check_member(new, state)?;
+        let needs_promotion = !state.is_voter(new);
+        match self.check_member(old, state) {
+            Err(LeaderReply::Refused(MemberRefusal::HasLeft { .. })) if !needs_promotion => {
+                return Ok(Action::Nothing);
             }
             checked => checked?,
         }
-        if !comes {
-            return self.remove(old, seen);
+        if !needs_promotion {
+            return self.remove(old, state);
         }
-        self.check_caught_up(new, seen)?;
-        let mut voters = seen.voters();
+        self.check_caught_up(new, state)?;
+        let mut voters = state.voters();
         voters.insert(new);
         if old == self.node() {
             // Who takes over may be nobody but the new one.
-            seen.check_quorum(&voters)?;
+            state.check_quorum(&voters)?;
             let changes = ChangeMembers::AddVoterIds([new].into());
-            return Ok(Plan::ChangeThenHandOver { changes });
+            return Ok(Action::ChangeThenTransferLeader { changes });
         }
         voters.remove(&old);
-        seen.check_quorum(&voters)?;
-        let changes = if seen.votes(old) {
+        state.check_quorum(&voters)?;
+        let changes = if state.is_voter(old) {
             ChangeMembers::ReplaceAllVoters(voters)
         } else {
             ChangeMembers::Batch(vec![
@@ -189,46 +201,46 @@ impl Consensus {
                 ChangeMembers::ReplaceAllVoters(voters),
             ])
         };
-        Ok(Plan::change(changes, Leavers::Go))
+        Ok(Action::change(changes, FormerVoters::Remove))
     }
 
     fn without_voter(
         &self,
         node: NodeId,
-        seen: &Seen,
-        leavers: Leavers,
-    ) -> Result<Plan, MemberReply> {
-        let mut voters = seen.voters();
+        state: &ClusterState,
+        former_voters: FormerVoters,
+    ) -> Result<Action, MemberReply> {
+        let mut voters = state.voters();
         voters.remove(&node);
-        seen.check_quorum(&voters)?;
+        state.check_quorum(&voters)?;
         if node == self.node() {
-            return Ok(Plan::HandOver);
+            return Ok(Action::TransferLeader);
         }
-        Ok(Plan::change(
+        Ok(Action::change(
             ChangeMembers::RemoveVoters([node].into()),
-            leavers,
+            former_voters,
         ))
     }
 
-    fn check_member(&self, node: NodeId, seen: &Seen) -> Result<(), MemberReply> {
-        if seen.membership.get_node(&node).is_some() {
+    fn check_member(&self, node: NodeId, state: &ClusterState) -> Result<(), MemberReply> {
+        if state.membership.get_node(&node).is_some() {
             return Ok(());
         }
         let table = self.tables().table();
         let nodes = table.nodes();
-        let waits = nodes.waiting().any(|(id, _)| *id == node.get());
+        let is_admitted = nodes.waiting().any(|(id, _)| *id == node.get());
         Err(LeaderReply::Refused(if nodes.has_left(node.get()) {
             MemberRefusal::HasLeft { node }
-        } else if waits {
+        } else if is_admitted {
             MemberRefusal::NotCaughtUp { node, lag: None }
         } else {
-            MemberRefusal::NoMember { node }
+            MemberRefusal::NotMember { node }
         }))
     }
 
-    fn check_caught_up(&self, node: NodeId, seen: &Seen) -> Result<(), MemberReply> {
-        self.check_member(node, seen)?;
-        let view = seen.view.members.get(&node);
+    fn check_caught_up(&self, node: NodeId, state: &ClusterState) -> Result<(), MemberReply> {
+        self.check_member(node, state)?;
+        let view = state.view.members.get(&node);
         // One that is gone may have been the quickest.
         let answering = view.filter(|view| view.reachable == Some(true));
         let lag = answering.and_then(MemberView::lag);
@@ -242,10 +254,10 @@ impl Consensus {
     }
 
     /// The node that is to go leads: another has to, and goes on.
-    async fn hand_over_first(&self, handed_over: MemberReply) -> MemberReply {
+    async fn transfer_leader_first(&self, on_transfer: MemberReply) -> MemberReply {
         match self.transfer_leader(None).await {
-            Ok(_) | Err(TransferError::NotLeader) => handed_over,
-            Err(error) => LeaderReply::Refused(MemberRefusal::Leads {
+            Ok(_) | Err(TransferError::NotLeader) => on_transfer,
+            Err(error) => LeaderReply::Refused(MemberRefusal::LeaderTransferFailed {
                 node: self.node(),
                 reason: error.to_string(),
             }),
@@ -254,22 +266,24 @@ impl Consensus {
 
     pub(super) async fn write_membership(
         &self,
-        (changes, leavers): (ChangeMembers<NodeId, Member>, Leavers),
-        seen: &StoredMembership,
+        (changes, former_voters): (ChangeMembers<NodeId, Member>, FormerVoters),
+        state: &StoredMembership,
         deadline: Instant,
     ) -> Result<(), MemberReply> {
-        let stays = leavers == Leavers::Stay;
-        let as_seen = Precondition::LastMembershipLogId {
-            last_membership_log_id: *seen.log_id(),
+        let keep_as_learners = former_voters == FormerVoters::KeepAsLearners;
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: *state.log_id(),
         };
-        let written = self.raft().change_membership_if(changes, stays, [as_seen]);
+        let written = self
+            .raft()
+            .change_membership_if(changes, keep_as_learners, [unchanged]);
         match timeout_at(deadline, written).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 // Of the second step, too: the joint membership is finished by whoever leads.
-                let begun = self.membership().log_id() != seen.log_id();
-                Err(if begun {
-                    LeaderReply::Begun
+                let started = self.membership().log_id() != state.log_id();
+                Err(if started {
+                    LeaderReply::Started
                 } else {
                     LeaderReply::NotLeader
                 })
@@ -289,8 +303,11 @@ impl Consensus {
     }
 
     /// The membership, where this node leads and has applied it: what is told of it now stays so.
-    async fn proved_membership(&self, deadline: Instant) -> Result<StoredMembership, MemberReply> {
-        let ReadIndexReply::Leads { .. } = self.read_index(deadline).await else {
+    async fn confirmed_membership(
+        &self,
+        deadline: Instant,
+    ) -> Result<StoredMembership, MemberReply> {
+        let ReadIndexReply::Confirmed { .. } = self.read_index(deadline).await else {
             return Err(LeaderReply::NotLeader);
         };
         let applied = self.applied_membership();
@@ -313,28 +330,28 @@ impl Consensus {
 }
 
 /// The members as they were when a step began.
-struct Seen {
+struct ClusterState {
     membership: StoredMembership,
     view: ClusterView,
 }
 
-impl Seen {
+impl ClusterState {
     fn voters(&self) -> BTreeSet<NodeId> {
         self.membership.voter_ids().collect()
     }
 
-    fn votes(&self, node: NodeId) -> bool {
+    fn is_voter(&self, node: NodeId) -> bool {
         self.membership.voter_ids().any(|voter| voter == node)
     }
 
     /// Refuses what leaves fewer answering voters than a majority.
     fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MemberReply> {
-        let answers = |id: &&NodeId| {
+        let is_reachable = |id: &&NodeId| {
             let member = self.view.members.get(id);
             member.is_some_and(|member| member.reachable == Some(true))
         };
         let (answering, silent): (Vec<NodeId>, Vec<NodeId>) =
-            voters.iter().partition(|id| answers(id));
+            voters.iter().partition(|id| is_reachable(id));
         let needed = voters.len() / 2 + 1;
         if needed <= answering.len() {
             return Ok(());
@@ -351,41 +368,44 @@ impl Seen {
 
 /// Whether those who vote no more stay as learners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Leavers {
-    Stay,
-    Go,
+pub(super) enum FormerVoters {
+    KeepAsLearners,
+    Remove,
 }
 
 /// What is next on the way to what is wanted.
-enum Plan {
+enum Action {
     Nothing,
-    HandOver,
+    TransferLeader,
     Change {
         changes: ChangeMembers<NodeId, Member>,
-        leavers: Leavers,
+        former_voters: FormerVoters,
     },
-    ChangeThenHandOver {
+    ChangeThenTransferLeader {
         changes: ChangeMembers<NodeId, Member>,
     },
 }
 
-impl Plan {
-    fn change(changes: ChangeMembers<NodeId, Member>, leavers: Leavers) -> Self {
-        Self::Change { changes, leavers }
+impl Action {
+    fn change(changes: ChangeMembers<NodeId, Member>, former_voters: FormerVoters) -> Self {
+        Self::Change {
+            changes,
+            former_voters,
+        }
     }
 }
 
-fn relocate(node: NodeId, member: &Member, seen: &Seen) -> Result<Plan, MemberReply> {
+fn relocate(node: NodeId, member: &Member, state: &ClusterState) -> Result<Action, MemberReply> {
     let refused = |refusal| Err(LeaderReply::Refused(refusal));
-    match seen.membership.get_node(&node) {
-        None => refused(MemberRefusal::NoMember { node }),
-        Some(known) if known == member => Ok(Plan::Nothing),
+    match state.membership.get_node(&node) {
+        None => refused(MemberRefusal::NotMember { node }),
+        Some(known) if known == member => Ok(Action::Nothing),
         Some(known) if known.incarnation != member.incarnation => {
             refused(MemberRefusal::OtherIncarnation { node })
         }
-        Some(_) => Ok(Plan::change(
+        Some(_) => Ok(Action::change(
             ChangeMembers::SetNodes([(node, member.clone())].into()),
-            Leavers::Stay,
+            FormerVoters::KeepAsLearners,
         )),
     }
 }

@@ -67,11 +67,11 @@ use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-pub(crate) use agreement::Diverged;
-pub(crate) use belonging::refused;
+pub(crate) use agreement::DivergenceError;
+pub(crate) use belonging::cluster_mismatch;
 #[cfg(test)]
 pub(crate) use cached::CachedReplies;
-pub(crate) use cached::{CachedLease, CachedReply, TakenFor};
+pub(crate) use cached::{CachedLease, CachedReply, ValueUse};
 pub(crate) use foreign_dials::{ForeignDials, redial_time};
 pub(crate) use formation::{FormationError, form, initialize};
 pub(crate) use inbound::Inbound;
@@ -80,32 +80,34 @@ pub(crate) use level::LevelError;
 pub(crate) use level::LevelRefusal;
 pub(crate) use linearize::ReadError;
 pub(crate) use listener::Listener;
-pub(crate) use member_change::{MemberChange, MemberDone, MemberRefusal};
+pub(crate) use member_change::{MemberChange, MemberChangeOutcome, MemberRefusal};
 pub(crate) use membership::MemberError;
 pub(crate) use peers::{CallError, LocalNode, Peers};
-pub(crate) use plan::{Plan, PlannedMember};
+pub(crate) use plan::{InitialMembers, MemberAddresses};
 pub(crate) use progress::Progress;
-pub(crate) use promises::{Beginning, Disowned, Promise};
+pub(crate) use promises::{BootInfo, DurablePosition, RejectedByPeer};
 pub(crate) use proposer::Proposer;
-pub(crate) use protocol::{Call, ForwardReply, HandOverRefusal, NodeStatus, ReadIndexReply, Reply};
+pub(crate) use protocol::{
+    Call, ForwardReply, LeaderTransferRefusal, NodeStatus, ReadIndexReply, Reply,
+};
 pub(crate) use retention::Retention;
-pub(crate) use service::Forwarded;
-pub(crate) use spread::SPREAD_TIMEOUT;
+pub(crate) use service::ForwardedBatch;
+pub(crate) use spread::APPLY_BARRIER_TIMEOUT;
 pub(crate) use status::{ClusterView, MemberView};
 pub(crate) use ticks::pause_ticks_while_blocked;
-pub(crate) use told::Told;
-pub(crate) use transfer::HandOverError;
+pub(crate) use told::LogThrottle;
+pub(crate) use transfer::LeaderTransferError;
 
-use self::cached::Cached;
+use self::cached::WindowCache;
 use self::inbound::LastAppend;
 use self::leader_check::LeaderCheck;
 use self::raft_config::raft_config;
-use self::reads::Reads;
-use self::relief::Relief;
+use self::reads::ReadLimiter;
+use self::relief::DiskFailover;
 use self::retention::LagLimit;
-use self::transfer::Turn;
+use self::transfer::ProposalLock;
 use super::config::Timing;
-use super::metrics::{Metrics, Recent};
+use super::metrics::{LoadSampler, Metrics};
 use super::store::{Disk, LogSize, LogStore, StateMachine, TableReader};
 use super::types::{Leadership, Member, NodeId, TypeConfig};
 use crate::sequence::FeatureLevel;
@@ -119,9 +121,9 @@ const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Leader {
     /// This node, by this leadership.
-    Here(Leadership),
+    Local(Leadership),
     /// Another node.
-    There(NodeId, Member),
+    Remote(NodeId, Member),
     /// Nobody known.
     Unknown,
 }
@@ -137,15 +139,15 @@ pub(crate) struct Consensus {
     timing: Timing,
     last_append: LastAppend,
     disk: Disk,
-    turn: Arc<Turn>,
-    relief: Relief,
-    reads: Reads,
-    cached: Cached,
+    proposal_lock: Arc<ProposalLock>,
+    disk_failover: DiskFailover,
+    read_limiter: ReadLimiter,
+    cached: WindowCache,
     leader_check: LeaderCheck,
     metrics: Metrics,
-    recent: Recent,
+    recent: LoadSampler,
     /// Held while the members change.
-    changing: Arc<Semaphore>,
+    membership_lock: Arc<Semaphore>,
     /// The latest feature level that this node knows.
     level_max: FeatureLevel,
 }
@@ -188,14 +190,14 @@ impl Consensus {
             timing,
             last_append: LastAppend::default(),
             disk,
-            turn: Arc::default(),
-            relief: Relief::default(),
-            reads: Reads::default(),
-            cached: Cached::new(metrics.windows.clone()),
+            proposal_lock: Arc::default(),
+            disk_failover: DiskFailover::default(),
+            read_limiter: ReadLimiter::default(),
+            cached: WindowCache::new(metrics.windows.clone()),
             leader_check: LeaderCheck::default(),
-            recent: Recent::new(metrics.clone()),
+            recent: LoadSampler::new(metrics.clone()),
             metrics,
-            changing: Arc::new(Semaphore::new(1)),
+            membership_lock: Arc::new(Semaphore::new(1)),
             level_max,
         })
     }
@@ -236,20 +238,20 @@ impl Consensus {
     }
 
     /// What it did in the last seconds.
-    pub(crate) fn recent(&self) -> &Recent {
+    pub(crate) fn recent(&self) -> &LoadSampler {
         &self.recent
     }
 
     /// Who leads, as far as this node knows.
     pub(crate) fn leader(&self) -> Leader {
         if let Ok(leader) = self.raft.as_leader() {
-            return Leader::Here(leader.to_committed_leader_id());
+            return Leader::Local(leader.to_committed_leader_id());
         }
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let known = metrics.current_leader.filter(|id| *id != self.node());
         match known.and_then(|id| Some((id, metrics.membership_config.get_node(&id)?.clone()))) {
-            Some((id, member)) => Leader::There(id, member),
+            Some((id, member)) => Leader::Remote(id, member),
             None => Leader::Unknown,
         }
     }
@@ -258,8 +260,9 @@ impl Consensus {
     pub(crate) fn leadership(&self) -> Option<Leadership> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        let leads = metrics.vote.is_committed() && metrics.vote.leader_id().node_id == self.node();
-        leads.then(|| *metrics.vote.leader_id())
+        let is_leader =
+            metrics.vote.is_committed() && metrics.vote.leader_id().node_id == self.node();
+        is_leader.then(|| *metrics.vote.leader_id())
     }
 
     /// What wakes a waiter when leadership or membership changes.
@@ -269,7 +272,7 @@ impl Consensus {
 
     /// Waits for a change of leadership or membership, one heartbeat at most: what refused a moment ago may
     /// serve now without any change that this node can see.
-    pub(crate) async fn settle(
+    pub(crate) async fn wait_for_change(
         &self,
         changes: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     ) {
@@ -284,19 +287,19 @@ impl Consensus {
     }
 
     /// Resolves when somebody else is known to lead than this one.
-    pub(crate) async fn superseded(&self, leader: &Leader) {
+    pub(crate) async fn wait_for_other_leader(&self, leader: &Leader) {
         let mut changes = self.changes();
         loop {
             let now = self.leader();
             if now != Leader::Unknown && now != *leader {
                 return;
             }
-            self.settle(&mut changes).await;
+            self.wait_for_change(&mut changes).await;
         }
     }
 
     /// Keeps a connection open to every other member, so that the first call after an election need not open one.
-    pub(crate) async fn keep_peers(self) {
+    pub(crate) async fn maintain_peer_connections(self) {
         let mut changes = self.changes();
         loop {
             let members = {
@@ -304,7 +307,7 @@ impl Consensus {
                 let nodes = metrics.membership_config.nodes();
                 nodes.map(|(id, member)| (*id, member.clone())).collect()
             };
-            self.peers.keep(&members);
+            self.peers.set_members(&members);
             if changes.changed().await.is_err() {
                 return;
             }
@@ -327,7 +330,7 @@ impl Consensus {
 
     /// Whether a request sent now would find a leader: this node leads and a quorum answered it just now, or it
     /// accepted an append within one election time-out.
-    pub(crate) fn in_touch(&self) -> bool {
+    pub(crate) fn has_leader_contact(&self) -> bool {
         let limit = self.timing.election_max();
         match self.raft.as_leader() {
             // Nobody has to answer the only voter.
@@ -340,7 +343,7 @@ impl Consensus {
     }
 
     /// Resolves when Raft has ended, with the reason: the process must end too (I10, openraft#2116).
-    pub(crate) async fn ended(&self) -> String {
+    pub(crate) async fn wait_for_stop(&self) -> String {
         // Its core drops these when it ends, and changes them much more seldom than all of its metrics.
         let mut changes = self.changes();
         while changes.changed().await.is_ok() {}

@@ -20,11 +20,11 @@ use openraft::raft::{
 use tokio::time::Instant;
 
 use super::append::{self, Append, AppendResult};
-use super::handshake::{Party, Purpose};
+use super::handshake::{PeerIdentity, Purpose};
 use super::link::{Link, Retry};
 use super::peers::{CallError, Peers};
 use super::protocol::{Call, Reply};
-use super::retention::{LagLimit, Progress};
+use super::retention::{LagLimit, StreamProgress};
 use super::service::Snapshot;
 use super::snapshot;
 use crate::server::store::SnapshotFile;
@@ -85,25 +85,25 @@ impl PeerClient {
         }
     }
 
-    fn party(&self) -> Party {
-        Party {
+    fn peer_identity(&self) -> PeerIdentity {
+        PeerIdentity {
             node: self.to,
             incarnation: self.member.incarnation,
         }
     }
 
     fn appends(&mut self) -> &Link {
-        let present = self.peers.present(self.to, &self.member);
+        let current = self.peers.current_member(self.to, &self.member);
         if self
             .appends
             .as_ref()
-            .is_some_and(|(at, _)| *at != present.peer)
+            .is_some_and(|(at, _)| *at != current.peer)
         {
             self.appends = None;
         }
         let (_, link) = self.appends.get_or_insert_with(|| {
-            let link = self.peers.connect(self.to, &present, Purpose::Append);
-            (present.peer, link)
+            let link = self.peers.connect(self.to, &current, Purpose::Append);
+            (current.peer, link)
         });
         link
     }
@@ -123,16 +123,16 @@ impl PeerClient {
             Ok(channel) => channel,
             Err(error) => return Err(Unreachable::new(&error).into()),
         };
-        let promised = (self.peers.promises().clone(), self.party());
+        let guarded_peer = (self.peers.rollback_guard().clone(), self.peer_identity());
         let Some(lag) = self.lag.clone() else {
-            return Ok(append::send(channel, stream, promised, requests).boxed());
+            return Ok(append::send(channel, stream, guarded_peer, requests).boxed());
         };
-        let progress = Progress::default();
-        let begun = progress.clone();
-        let requests = requests.inspect(move |request| begun.begin(request.prev_log_id));
-        let results = append::send(channel, stream, promised, requests);
-        let every = self.peers.limits().ping;
-        Ok(progress.watched(results, lag, every).boxed())
+        let progress = StreamProgress::default();
+        let request_progress = progress.clone();
+        let requests = requests.inspect(move |request| request_progress.begin(request.prev_log_id));
+        let results = append::send(channel, stream, guarded_peer, requests);
+        let interval = self.peers.limits().ping;
+        Ok(progress.enforce_lag_limit(results, lag, interval).boxed())
     }
 }
 
@@ -151,8 +151,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Err(error) => return Err(Unreachable::new(&error).into()),
         };
         let result = append::receive(channel.send(&append).await).await;
-        let promises = self.peers.promises();
-        Ok(promises.check(self.party(), request.vote, result)?.into())
+        let rollback_guard = self.peers.rollback_guard();
+        Ok(rollback_guard
+            .check_append_result(self.peer_identity(), request.vote, result)?
+            .into())
     }
 
     fn stream_append<'s, S>(
@@ -177,7 +179,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Reply::Vote(reply) => {
                 let response = VoteResponse::from(reply);
                 if response.vote_granted {
-                    self.peers.promises().voted(self.party(), vote);
+                    self.peers
+                        .rollback_guard()
+                        .record_vote(self.peer_identity(), vote);
                 }
                 Ok(response)
             }
@@ -216,9 +220,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let hello = self.peers.hello(self.to, &self.member, Purpose::Snapshot);
-        let present = self.peers.present(self.to, &self.member);
+        let current = self.peers.current_member(self.to, &self.member);
         let sent = Box::pin(snapshot::send(
-            (self.peers.gate(), &present.peer),
+            (self.peers.peer_auth(), &current.peer),
             hello,
             (vote, snapshot),
             self.peers.limits(),

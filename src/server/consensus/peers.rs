@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::{Instant, timeout_at};
 
 use super::frame::Limits;
-use super::handshake::{Party, PeerHello, Purpose};
+use super::handshake::{PeerHello, PeerIdentity, Purpose};
 use super::link::Link;
 use super::network::Network;
-use super::promises::{Beginning, Promises};
+use super::promises::{BootInfo, RollbackGuard};
 use super::protocol::{Call, Reply};
 use super::retention::LagLimit;
 use crate::server::config::{Exposure, Timing};
-use crate::server::protection::Gate;
+use crate::server::protection::PeerAuth;
 use crate::server::tasks::Tasks;
 use crate::server::types::{ClusterId, Incarnation, Member, NodeId};
 
@@ -27,7 +27,7 @@ pub(crate) struct LocalNode {
     /// Its data directory.
     pub(crate) incarnation: Incarnation,
     /// With what this process began.
-    pub(crate) beginning: Beginning,
+    pub(crate) boot_info: BootInfo,
     /// Whether strangers reach it and nothing protects it.
     pub(crate) exposure: Exposure,
 }
@@ -64,35 +64,37 @@ struct Shared {
     local: LocalNode,
     limits: Limits,
     tasks: Tasks,
-    gate: Gate,
+    peer_auth: PeerAuth,
     links: Mutex<BTreeMap<NodeId, (Member, Arc<Link>)>>,
-    book: Mutex<Book>,
-    promises: Promises,
+    address_book: Mutex<AddressBook>,
+    rollback_guard: RollbackGuard,
 }
 
 impl Peers {
     /// An empty pool; a peer's connection is opened when it is first named.
-    pub(crate) fn new(local: LocalNode, timing: Timing, tasks: Tasks, gate: Gate) -> Self {
+    pub(crate) fn new(local: LocalNode, timing: Timing, tasks: Tasks, peer_auth: PeerAuth) -> Self {
         Self {
             shared: Arc::new(Shared {
                 local,
                 limits: timing.into(),
                 tasks,
-                gate,
+                peer_auth,
                 links: Mutex::default(),
-                book: Mutex::default(),
-                promises: Promises::default(),
+                address_book: Mutex::default(),
+                rollback_guard: RollbackGuard::default(),
             }),
         }
     }
 
     /// Keeps connections to these members open from now on, and to no others.
-    pub(crate) fn keep(&self, members: &BTreeMap<NodeId, Member>) {
-        self.book().keep(members);
+    pub(crate) fn set_members(&self, members: &BTreeMap<NodeId, Member>) {
+        self.address_book().set_members(members);
         let mut links = self.links();
         links.retain(|id, _| members.contains_key(id));
         drop(links);
-        self.shared.promises.retain(|id| members.contains_key(id));
+        self.shared
+            .rollback_guard
+            .retain(|id| members.contains_key(id));
         for (id, member) in members {
             if *id != self.shared.local.node {
                 self.link(*id, member);
@@ -102,8 +104,8 @@ impl Peers {
 
     /// A member says that it is reached elsewhere: whoever cannot reach it may be the one whose entries all others lack, and
     /// until they have them the membership does not change.
-    pub(crate) fn found(&self, id: NodeId, member: &Member) {
-        self.book().find(id, member);
+    pub(crate) fn record_address(&self, id: NodeId, member: &Member) {
+        self.address_book().record_announcement(id, member);
     }
 
     /// Calls a peer, and waits for its reply until the deadline.
@@ -130,10 +132,10 @@ impl Peers {
                 .await
                 .map_err(|error| not_sent(error.to_string()))
         });
-        let answer = sent
+        let pending = sent
             .await
             .map_err(|_elapsed| not_sent("the deadline passed".to_owned()))??;
-        timeout_at(deadline, answer.receive::<Reply>())
+        timeout_at(deadline, pending.receive::<Reply>())
             .await
             .map_err(|_elapsed| lost("the deadline passed".to_owned()))?
             .map_err(|error| lost(error.to_string()))
@@ -146,7 +148,7 @@ impl Peers {
 
     /// The connection for calls to this peer, which is opened where there is none.
     pub(super) fn link(&self, to: NodeId, member: &Member) -> Arc<Link> {
-        let member = &self.present(to, member);
+        let member = &self.current_member(to, member);
         let mut links = self.links();
         match links.get(&to) {
             Some((known, link)) if known == member => Arc::clone(link),
@@ -159,7 +161,7 @@ impl Peers {
     }
 
     /// Whether each peer is reached; of one to which the first attempt runs nothing is known.
-    pub(super) fn presence(&self) -> Vec<(NodeId, bool)> {
+    pub(super) fn reachability(&self) -> Vec<(NodeId, bool)> {
         let links = self.links();
         let known = |(id, (_, link)): (&NodeId, &(Member, Arc<Link>))| Some((*id, link.is_up()?));
         links.iter().filter_map(known).collect()
@@ -169,19 +171,20 @@ impl Peers {
     pub(super) fn connect(&self, to: NodeId, member: &Member, purpose: Purpose) -> Link {
         let hello = self.hello(to, member, purpose);
         Link::start(
-            (self.gate().clone(), member.peer.clone()),
+            (self.peer_auth().clone(), member.peer.clone()),
             hello,
             self.limits(),
             &self.shared.tasks,
-            self.promises(),
+            self.rollback_guard(),
         )
     }
 
     /// The same node where it is reached now.
-    pub(super) fn present(&self, to: NodeId, member: &Member) -> Member {
-        let book = self.book();
-        let present = book.get(to);
-        let same = present.filter(|present| present.incarnation == member.incarnation);
+    pub(super) fn current_member(&self, to: NodeId, member: &Member) -> Member {
+        let address_book = self.address_book();
+        let current_member = address_book.get(to);
+        let same = current_member
+            .filter(|current_member| current_member.incarnation == member.incarnation);
         same.unwrap_or(member).clone()
     }
 
@@ -191,26 +194,26 @@ impl Peers {
         PeerHello {
             purpose,
             cluster: local.cluster,
-            from: Party {
+            from: PeerIdentity {
                 node: local.node,
                 incarnation: local.incarnation,
             },
-            to: Party {
+            to: PeerIdentity {
                 node: to,
                 incarnation: member.incarnation,
             },
-            beginning: local.beginning,
+            boot_info: local.boot_info,
         }
     }
 
     /// What connections to peers pass first.
-    pub(super) fn gate(&self) -> &Gate {
-        &self.shared.gate
+    pub(super) fn peer_auth(&self) -> &PeerAuth {
+        &self.shared.peer_auth
     }
 
     /// What the peers have promised.
-    pub(super) fn promises(&self) -> &Promises {
-        &self.shared.promises
+    pub(super) fn rollback_guard(&self) -> &RollbackGuard {
+        &self.shared.rollback_guard
     }
 
     /// This node.
@@ -219,8 +222,8 @@ impl Peers {
     }
 
     /// With what this node's process began.
-    pub(super) fn beginning(&self) -> Beginning {
-        self.shared.local.beginning
+    pub(super) fn boot_info(&self) -> BootInfo {
+        self.shared.local.boot_info
     }
 
     /// Whether strangers reach this node.
@@ -233,10 +236,10 @@ impl Peers {
         self.shared.limits
     }
 
-    fn book(&self) -> MutexGuard<'_, Book> {
+    fn address_book(&self) -> MutexGuard<'_, AddressBook> {
         // Nothing panics while it is held.
         self.shared
-            .book
+            .address_book
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
@@ -252,28 +255,28 @@ impl Peers {
 
 /// Where the members are reached now. openraft's clients know where they were when they were made.
 #[derive(Debug, Default)]
-struct Book {
+struct AddressBook {
     members: BTreeMap<NodeId, Member>,
     /// Those who say that they are elsewhere, until the membership says of them what is new.
-    found: BTreeMap<NodeId, Member>,
+    announced: BTreeMap<NodeId, Member>,
 }
 
-impl Book {
+impl AddressBook {
     fn get(&self, id: NodeId) -> Option<&Member> {
-        self.found.get(&id).or_else(|| self.members.get(&id))
+        self.announced.get(&id).or_else(|| self.members.get(&id))
     }
 
-    fn keep(&mut self, members: &BTreeMap<NodeId, Member>) {
+    fn set_members(&mut self, members: &BTreeMap<NodeId, Member>) {
         let known = &self.members;
-        self.found
+        self.announced
             .retain(|id, _| members.contains_key(id) && members.get(id) == known.get(id));
         members.clone_into(&mut self.members);
     }
 
-    fn find(&mut self, id: NodeId, member: &Member) {
+    fn record_announcement(&mut self, id: NodeId, member: &Member) {
         let known = self.members.get(&id);
         if known.is_some_and(|known| known.incarnation == member.incarnation) {
-            self.found.insert(id, member.clone());
+            self.announced.insert(id, member.clone());
         }
     }
 }
@@ -283,29 +286,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_members_own_word_counts_until_the_membership_says_what_is_new() {
+    fn announced_address_applies_until_the_membership_changes() {
         let at = |port: u16| Member {
             api: format!("127.0.0.1:{port}").parse().unwrap(),
             peer: format!("127.0.0.1:{}", port + 100).parse().unwrap(),
             incarnation: Incarnation::from_bits(7),
         };
         let two = NodeId::from(2);
-        let mut book = Book::default();
-        book.keep(&[(two, at(1))].into());
+        let mut address_book = AddressBook::default();
+        address_book.set_members(&[(two, at(1))].into());
 
-        book.find(two, &at(2));
-        book.keep(&[(two, at(1))].into());
-        assert_eq!(book.get(two), Some(&at(2)));
-        book.keep(&[(two, at(3))].into());
-        assert_eq!(book.get(two), Some(&at(3)));
+        address_book.record_announcement(two, &at(2));
+        address_book.set_members(&[(two, at(1))].into());
+        assert_eq!(address_book.get(two), Some(&at(2)));
+        address_book.set_members(&[(two, at(3))].into());
+        assert_eq!(address_book.get(two), Some(&at(3)));
 
         let other = Member {
             incarnation: Incarnation::from_bits(8),
             ..at(4)
         };
-        book.find(two, &other);
-        assert_eq!(book.get(two), Some(&at(3)), "another node");
-        book.keep(&BTreeMap::new());
-        assert_eq!(book.get(two), None);
+        address_book.record_announcement(two, &other);
+        assert_eq!(address_book.get(two), Some(&at(3)), "another node");
+        address_book.set_members(&BTreeMap::new());
+        assert_eq!(address_book.get(two), None);
     }
 }

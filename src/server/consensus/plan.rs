@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 
 use crate::server::config::MemberConfig;
-use crate::server::protection::Gate;
+use crate::server::protection::PeerAuth;
 use crate::server::types::{Address, Incarnation, Member, NodeId};
 
 /// What the cluster file says: who the members are to be, and which of them this node is.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct InitialMembers {
     /// This node.
     pub(crate) node: NodeId,
     /// Every member's addresses, this node's among them.
-    pub(crate) members: BTreeMap<NodeId, PlannedMember>,
+    pub(crate) members: BTreeMap<NodeId, MemberAddresses>,
     /// By what they know one another.
-    pub(crate) gate: Gate,
+    pub(crate) peer_auth: PeerAuth,
 }
 
-impl Plan {
+impl InitialMembers {
     /// This node, with its disks, as the membership is to know it.
-    pub(crate) fn own(&self, incarnation: Incarnation) -> Option<Member> {
-        let PlannedMember { api, peer } = self.members.get(&self.node)?.clone();
+    pub(crate) fn own_member(&self, incarnation: Incarnation) -> Option<Member> {
+        let MemberAddresses { api, peer } = self.members.get(&self.node)?.clone();
         Some(Member {
             api,
             peer,
@@ -40,14 +40,14 @@ impl Plan {
 
 /// A member as it is to be.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PlannedMember {
+pub(crate) struct MemberAddresses {
     /// Where workers reach it.
     pub(crate) api: Address,
     /// Where its peers reach it.
     pub(crate) peer: Address,
 }
 
-impl From<&MemberConfig> for PlannedMember {
+impl From<&MemberConfig> for MemberAddresses {
     fn from(MemberConfig { api, peer }: &MemberConfig) -> Self {
         Self {
             api: api.clone(),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::handshake::{self, Answer, HandshakeError, Hello};
-use crate::server::protection::Gate;
+use super::handshake::{self, HandshakeError, Hello, HelloReply};
+use crate::server::protection::PeerAuth;
 use crate::server::store::FormationRecord;
 use crate::server::types::{Address, Incarnation, NodeId};
 
@@ -22,7 +22,7 @@ pub(crate) struct Probe {
     /// The asking node's.
     pub(crate) incarnation: Incarnation,
     /// Hash of the member list in the asking node's cluster file.
-    pub(crate) file: [u8; 32],
+    pub(crate) file_hash: [u8; 32],
 }
 
 /// What the asked node is and knows.
@@ -33,7 +33,7 @@ pub(crate) struct ProbeReply {
     /// Its incarnation.
     pub(crate) incarnation: Incarnation,
     /// Hash of the member list in its cluster file.
-    pub(crate) file: [u8; 32],
+    pub(crate) file_hash: [u8; 32],
     /// The formation record it has adopted.
     pub(crate) record: Option<FormationRecord>,
 }
@@ -64,13 +64,14 @@ pub(crate) enum ProbeError {
 /// # Errors
 /// [`ProbeError`] where it does not answer within the time, or refuses.
 pub(crate) async fn probe(
-    gate: &Gate,
+    peer_auth: &PeerAuth,
     peer: &Address,
     probe: Probe,
     within: Duration,
 ) -> Result<ProbeReply, ProbeError> {
     let hello = Hello::Probe(probe);
-    let Ok(answered) = timeout(within, handshake::ask(gate, peer, &hello)).await else {
+    let Ok(result) = timeout(within, handshake::exchange_hello(peer_auth, peer, &hello)).await
+    else {
         return Err(ProbeError::TimedOut {
             peer: peer.clone(),
             within,
@@ -80,10 +81,10 @@ pub(crate) async fn probe(
         peer: peer.clone(),
         reason: error.to_string(),
     };
-    match answered {
-        Ok((_, Answer::Probed(reply))) => Ok(reply),
-        Ok((_, Answer::Refused(refusal))) => Err(refused(refusal.into())),
-        Ok((_, Answer::Welcome(_))) => Err(refused(HandshakeError::Unexpected)),
+    match result {
+        Ok((_, HelloReply::Probed(reply))) => Ok(reply),
+        Ok((_, HelloReply::Refused(refusal))) => Err(refused(refusal.into())),
+        Ok((_, HelloReply::Accepted(_))) => Err(refused(HandshakeError::Unexpected)),
         Err(error) => Err(refused(error)),
     }
 }

@@ -12,7 +12,7 @@ use crate::server::types::NodeId;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
     /// Whether it leads.
-    pub(crate) leads: bool,
+    pub(crate) is_leader: bool,
     /// The term that it is in.
     pub(crate) term: u64,
     /// The last entry of its log.
@@ -33,9 +33,9 @@ pub(crate) struct PeerProgress {
     /// How many entries it lacks.
     pub(crate) lag: u64,
     /// Whether it votes.
-    pub(crate) votes: bool,
+    pub(crate) is_voter: bool,
     /// Whether it answered within the longest election time-out.
-    pub(crate) answers: bool,
+    pub(crate) is_responsive: bool,
 }
 
 impl Consensus {
@@ -43,7 +43,7 @@ impl Consensus {
     pub(crate) fn snapshot(&self) -> (u64, Option<u64>) {
         (
             self.log_size.snapshot_bytes(),
-            self.log_size.snapshot_made(),
+            self.log_size.snapshot_written_at(),
         )
     }
 
@@ -53,27 +53,27 @@ impl Consensus {
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let last = metrics.last_log_index.unwrap_or(0);
-        let answers = |id: &NodeId| {
-            let heard = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
-            Some(heard.elapsed() < self.timing().election_max())
+        let is_responsive = |id: &NodeId| {
+            let last_ack = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
+            Some(last_ack.elapsed() < self.timing().election_max())
         };
         let matched = |id: &NodeId| {
             let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
             Some(matched.index())
         };
-        let leads = metrics.state.is_leader();
+        let is_leader = metrics.state.is_leader();
         let peers = members.nodes().map(|(id, _)| *id);
-        let peers = peers.filter(|id| leads && *id != self.node());
+        let peers = peers.filter(|id| is_leader && *id != self.node());
         let peers = peers.map(|id| {
             let peer = PeerProgress {
                 lag: last.saturating_sub(matched(&id).unwrap_or(0)),
-                votes: members.voter_ids().any(|voter| voter == id),
-                answers: answers(&id).unwrap_or(false),
+                is_voter: members.voter_ids().any(|voter| voter == id),
+                is_responsive: is_responsive(&id).unwrap_or(false),
             };
             (id, peer)
         });
         Progress {
-            leads,
+            is_leader,
             term: metrics.current_term,
             last,
             committed: metrics.cluster_committed.map_or(0, |id| id.index()),

@@ -18,23 +18,23 @@ use tokio::time::Instant;
 
 use super::append::AppendResult;
 use super::frame::Limits;
-use super::handshake::{Party, PeerHello, Refusal};
+use super::handshake::{PeerHello, PeerIdentity, PeerRefusal};
 #[cfg(test)]
 use crate::planted::Bug;
 use crate::server::formats::{LeadershipFormat, LogIdFormat};
-use crate::server::store::WAY_OUT;
+use crate::server::store::RECOVERY_ADVICE;
 use crate::server::types::{Incarnation, LogId, NodeId, TypeConfig, Vote};
 
 /// What a directory holds of its promises.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Promise {
+pub(crate) struct DurablePosition {
     /// For whom it voted last.
     vote: Option<LeadershipFormat>,
     /// The last entry.
     last: Option<LogIdFormat>,
 }
 
-impl Promise {
+impl DurablePosition {
     /// By a vote and a log's last entry.
     pub(crate) fn new(vote: Option<Vote>, last: Option<LogId>) -> Self {
         Self {
@@ -45,12 +45,12 @@ impl Promise {
 
     /// Whether a directory that has promised the other can hold this. Under a newer vote entries may have been truncated by a
     /// leader; under the same one nobody takes back what was acknowledged.
-    fn keeps(self, other: Self) -> bool {
+    fn covers(self, other: Self) -> bool {
         other.vote < self.vote || (other.vote == self.vote && other.last <= self.last)
     }
 }
 
-impl fmt::Display for Promise {
+impl fmt::Display for DurablePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.vote {
             Some(vote) => write!(f, "vote {vote}")?,
@@ -65,65 +65,65 @@ impl fmt::Display for Promise {
 
 /// For so many times of silence a process that is new has to be refused for another one of its node before it ends: by then
 /// nobody is connected any more to one that is gone.
-const TWICE_SILENCES: u32 = 4;
+const DUPLICATE_SILENCE_TIMEOUTS: u32 = 4;
 
 /// With what a process began.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Beginning {
+pub(crate) struct BootInfo {
     /// Another number for each process.
     pub(crate) process: u64,
     /// What its directory held.
-    pub(crate) holds: Promise,
+    pub(crate) position: DurablePosition,
 }
 
 /// What all others have promised, and what they say of this node's promises. Clones are the same.
 #[derive(Debug, Clone)]
-pub(super) struct Promises {
-    others: Arc<Mutex<BTreeMap<NodeId, Promised>>>,
+pub(super) struct RollbackGuard {
+    peers: Arc<Mutex<BTreeMap<NodeId, PeerState>>>,
     /// Since when a peer has refused this process for another one.
-    twice: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
-    own: watch::Sender<Option<Disowned>>,
+    duplicate_since: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
+    rejection: watch::Sender<Option<RejectedByPeer>>,
 }
 
 /// A peer's word that this process must not be this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Disowned {
+pub(crate) enum RejectedByPeer {
     /// Its directory is an older copy.
     #[error(
-        "node {node} was given an older copy of its data directory, or there are two: it has promised node {told_by} {promised}, \
-         and this copy holds {holds}; {WAY_OUT}"
+        "node {node} was given an older copy of its data directory, or there are two: it has promised node {reported_by} {promised}, \
+         and this copy holds {holds}; {RECOVERY_ADVICE}"
     )]
     RolledBack {
         /// This node.
         node: NodeId,
         /// Whose word.
-        told_by: NodeId,
+        reported_by: NodeId,
         /// What the directory has promised that peer.
-        promised: Promise,
+        promised: DurablePosition,
         /// What it held when this process began.
-        holds: Promise,
+        holds: DurablePosition,
     },
     /// It is no member any more.
     #[error(
-        "node {node} was removed from its cluster, as node {told_by} says: to have this machine serve again, start it with an empty \
+        "node {node} was removed from its cluster, as node {reported_by} says: to have this machine serve again, start it with an empty \
          data directory and --join, and it becomes another node"
     )]
     Removed {
         /// This node.
         node: NodeId,
         /// Whose word: its own where its log says so.
-        told_by: NodeId,
+        reported_by: NodeId,
     },
     /// Another process is this node.
     #[error(
-        "node {node} runs twice: node {told_by} is connected to it at {running}, and this process, at {given}, has the same data \
+        "node {node} runs twice: node {reported_by} is connected to it at {running}, and this process, at {given}, has the same data \
          directory or a copy of it; leave this one stopped, or stop the other one and move its directory here"
     )]
-    Twice {
+    DuplicateProcess {
         /// This node.
         node: NodeId,
         /// Whose word.
-        told_by: NodeId,
+        reported_by: NodeId,
         /// Where the other process is.
         running: SocketAddr,
         /// Where this process is, as that peer sees it.
@@ -132,12 +132,12 @@ pub(crate) enum Disowned {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Promised {
+struct PeerState {
     incarnation: Incarnation,
     /// Which was met last.
     process: Option<Process>,
-    promise: Promise,
-    told: Option<LostEntries>,
+    position: DurablePosition,
+    logged_loss: Option<LostEntries>,
 }
 
 /// A process of a node. What it holds by now is not compared with what it began with.
@@ -150,17 +150,17 @@ struct Process {
 
 /// A connection for calls with a process that was met. As long as there is one, no other process of that node is.
 #[derive(Debug)]
-pub(crate) struct Meeting {
-    promises: Promises,
-    party: Party,
+pub(crate) struct PeerProcessGuard {
+    rollback_guard: RollbackGuard,
+    peer: PeerIdentity,
     process: u64,
 }
 
-impl Drop for Meeting {
+impl Drop for PeerProcessGuard {
     fn drop(&mut self) {
-        let mut all = self.promises.lock();
-        if let Some(promised) = all.get_mut(&self.party.node)
-            && promised.incarnation == self.party.incarnation
+        let mut all = self.rollback_guard.lock();
+        if let Some(promised) = all.get_mut(&self.peer.node)
+            && promised.incarnation == self.peer.incarnation
             && let Some(process) = &mut promised.process
             && process.number == self.process
         {
@@ -181,68 +181,73 @@ struct LostEntries {
     lacks: u64,
 }
 
-impl Default for Promises {
+impl Default for RollbackGuard {
     fn default() -> Self {
         Self {
-            others: Arc::default(),
-            twice: Arc::default(),
-            own: watch::Sender::new(None),
+            peers: Arc::default(),
+            duplicate_since: Arc::default(),
+            rejection: watch::Sender::new(None),
         }
     }
 }
 
-impl Promises {
+impl RollbackGuard {
     /// Meets a node at this address, which says with what its process began.
     ///
     /// # Errors
     /// [`Refusal::RolledBack`] where its directory has promised more, and [`Refusal::Twice`] where there is a connection to
     /// another process of it.
-    pub(super) fn meet(
+    pub(super) fn register_process(
         &self,
-        party: Party,
-        beginning: Beginning,
+        peer: PeerIdentity,
+        boot_info: BootInfo,
         at: SocketAddr,
-    ) -> Result<Meeting, Refusal> {
+    ) -> Result<PeerProcessGuard, PeerRefusal> {
         let mut all = self.lock();
-        let promised = of(&mut all, party);
-        let met = promised.process;
-        let process = met.filter(|process| process.number == beginning.process);
+        let promised = peer_state(&mut all, peer);
+        let previous = promised.process;
+        let process = previous.filter(|process| process.number == boot_info.process);
         let known = process.is_some();
         #[cfg(test)]
-        let known = known || Bug::WipedNodeVotes.is_planted();
+        let known = known || Bug::WipedNodeVotes.is_injected();
         if !known {
-            promised.admit(party.node, beginning.holds, at)?;
+            promised.admit(peer.node, boot_info.position, at)?;
         }
         promised.process = Some(Process {
-            number: beginning.process,
+            number: boot_info.process,
             at,
             connections: process.map_or(0, |process| process.connections) + 1,
         });
-        Ok(Meeting {
-            promises: self.clone(),
-            party,
-            process: beginning.process,
+        Ok(PeerProcessGuard {
+            rollback_guard: self.clone(),
+            peer,
+            process: boot_info.process,
         })
     }
 
     /// It granted a vote.
-    pub(super) fn voted(&self, party: Party, vote: Vote) {
-        of(&mut self.lock(), party).raise(Some((*vote.leader_id()).into()));
+    pub(super) fn record_vote(&self, peer: PeerIdentity, vote: Vote) {
+        peer_state(&mut self.lock(), peer).raise_vote(Some((*vote.leader_id()).into()));
     }
 
     /// Looks at its answer to an append under this vote. One that shows a loss becomes an error: openraft takes for granted
     /// that there is none, and ends the leader over it.
-    pub(super) fn check(&self, party: Party, vote: Vote, result: AppendResult) -> AppendResult {
+    pub(super) fn check_append_result(
+        &self,
+        peer: PeerIdentity,
+        vote: Vote,
+        result: AppendResult,
+    ) -> AppendResult {
         let leadership = LeadershipFormat::from(*vote.leader_id());
         let mut all = self.lock();
-        let promised = of(&mut all, party);
+        let promised = peer_state(&mut all, peer);
         match &result {
             Ok(Ok(Some(matching))) => {
-                promised.raise(Some(leadership));
+                promised.raise_vote(Some(leadership));
                 promised.acknowledge(leadership, *matching);
             }
             Ok(Err(StreamAppendError::Conflict(prev))) => {
-                promised.refuse(party.node, leadership, prev.index())?;
+                promised.check_conflict(peer.node, leadership, prev.index())?;
             }
             Ok(Ok(None) | Err(StreamAppendError::HigherVote(_))) | Err(_) => {}
         }
@@ -250,46 +255,53 @@ impl Promises {
     }
 
     /// A peer refused this node's call.
-    pub(super) fn refused(&self, hello: &PeerHello, refusal: Refusal, limits: Limits) {
-        let (own, told_by) = (hello.from.node, hello.to.node);
+    pub(super) fn record_refusal(&self, hello: &PeerHello, refusal: PeerRefusal, limits: Limits) {
+        let (own, reported_by) = (hello.from.node, hello.to.node);
         let disowned = match refusal {
-            Refusal::RolledBack { node, promised } if node == own => Disowned::RolledBack {
-                node,
-                told_by,
-                promised,
-                holds: hello.beginning.holds,
-            },
-            Refusal::Twice {
+            PeerRefusal::RolledBack { node, promised } if node == own => {
+                RejectedByPeer::RolledBack {
+                    node,
+                    reported_by,
+                    promised,
+                    holds: hello.boot_info.position,
+                }
+            }
+            PeerRefusal::DuplicateProcess {
                 node,
                 running,
                 given,
             } if node == own => {
-                let since = *self.twice().entry(told_by).or_insert_with(Instant::now);
+                let since = *self
+                    .duplicate_since()
+                    .entry(reported_by)
+                    .or_insert_with(Instant::now);
                 // A peer takes a moment to see that the process before this one is gone.
-                if since.elapsed() < limits.silence * TWICE_SILENCES {
+                if since.elapsed() < limits.silence * DUPLICATE_SILENCE_TIMEOUTS {
                     return;
                 }
-                Disowned::Twice {
+                RejectedByPeer::DuplicateProcess {
                     node,
-                    told_by,
+                    reported_by,
                     running,
                     given,
                 }
             }
-            Refusal::Removed { node } if node == own => Disowned::Removed { node, told_by },
+            PeerRefusal::Removed { node } if node == own => {
+                RejectedByPeer::Removed { node, reported_by }
+            }
             _ => return,
         };
-        self.own.send_replace(Some(disowned));
+        self.rejection.send_replace(Some(disowned));
     }
 
     /// A peer took this node's call.
-    pub(super) fn taken(&self, by: NodeId) {
-        self.twice().remove(&by);
+    pub(super) fn record_acceptance(&self, by: NodeId) {
+        self.duplicate_since().remove(&by);
     }
 
     /// Resolves where a peer knows that this process must not be this node.
-    pub(super) async fn disowned(&self) -> Disowned {
-        let mut own = self.own.subscribe();
+    pub(super) async fn wait_for_rejection(&self) -> RejectedByPeer {
+        let mut own = self.rejection.subscribe();
         loop {
             if let Some(disowned) = *own.borrow_and_update() {
                 return disowned;
@@ -300,80 +312,87 @@ impl Promises {
     }
 
     /// Forgets all but these.
-    pub(super) fn retain(&self, stays: impl Fn(&NodeId) -> bool) {
-        self.lock().retain(|id, _| stays(id));
+    pub(super) fn retain(&self, keep: impl Fn(&NodeId) -> bool) {
+        self.lock().retain(|id, _| keep(id));
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Promised>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerState>> {
         // Nothing panics while it is held.
-        self.others.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn twice(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
+    fn duplicate_since(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
         // Nothing panics while it is held.
-        self.twice.lock().unwrap_or_else(PoisonError::into_inner)
+        self.duplicate_since
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// What this one has promised. Another incarnation has promised nothing.
-fn of(all: &mut BTreeMap<NodeId, Promised>, party: Party) -> &mut Promised {
-    let unknown = Promised {
-        incarnation: party.incarnation,
+fn peer_state(all: &mut BTreeMap<NodeId, PeerState>, peer: PeerIdentity) -> &mut PeerState {
+    let unknown = PeerState {
+        incarnation: peer.incarnation,
         process: None,
-        promise: Promise::default(),
-        told: None,
+        position: DurablePosition::default(),
+        logged_loss: None,
     };
-    let promised = all.entry(party.node).or_insert(unknown);
-    if promised.incarnation != party.incarnation {
+    let promised = all.entry(peer.node).or_insert(unknown);
+    if promised.incarnation != peer.incarnation {
         *promised = unknown;
     }
     promised
 }
 
-impl Promised {
+impl PeerState {
     /// Whether another process than the one before it may be this node.
-    fn admit(&mut self, node: NodeId, holds: Promise, at: SocketAddr) -> Result<(), Refusal> {
-        if !holds.keeps(self.promise) {
-            let refusal = Refusal::RolledBack {
+    fn admit(
+        &mut self,
+        node: NodeId,
+        holds: DurablePosition,
+        at: SocketAddr,
+    ) -> Result<(), PeerRefusal> {
+        if !holds.covers(self.position) {
+            let refusal = PeerRefusal::RolledBack {
                 node,
-                promised: self.promise,
+                promised: self.position,
             };
             tracing::error!(peer = %node, error = %refusal, %holds, "peer refused");
             return Err(refusal);
         }
         let running = self.process.filter(|process| 0 < process.connections);
         if let Some(Process { at: running, .. }) = running {
-            return Err(Refusal::Twice {
+            return Err(PeerRefusal::DuplicateProcess {
                 node,
                 running,
                 given: at,
             });
         }
         // Its last entry may be one that no leader acknowledges.
-        self.raise(holds.vote);
+        self.raise_vote(holds.vote);
         Ok(())
     }
 
-    fn raise(&mut self, vote: Option<LeadershipFormat>) {
-        if self.promise.vote < vote {
-            self.promise = Promise { vote, last: None };
+    fn raise_vote(&mut self, vote: Option<LeadershipFormat>) {
+        if self.position.vote < vote {
+            self.position = DurablePosition { vote, last: None };
         }
     }
 
     fn acknowledge(&mut self, leadership: LeadershipFormat, matching: LogId) {
-        if self.promise.vote == Some(leadership) {
-            self.promise.last = self.promise.last.max(Some(matching.into()));
+        if self.position.vote == Some(leadership) {
+            self.position.last = self.position.last.max(Some(matching.into()));
         }
     }
 
-    fn refuse(
+    fn check_conflict(
         &mut self,
         node: NodeId,
         leadership: LeadershipFormat,
         lacks: u64,
     ) -> Result<(), RPCError<TypeConfig>> {
-        let acknowledged = match self.promise {
-            Promise {
+        let acknowledged = match self.position {
+            DurablePosition {
                 vote: Some(vote),
                 last: Some(last),
             } if vote == leadership => LogId::from(last),
@@ -387,7 +406,7 @@ impl Promised {
             acknowledged,
             lacks,
         };
-        if self.told.replace(lost) != Some(lost) {
+        if self.logged_loss.replace(lost) != Some(lost) {
             tracing::error!("{lost}");
         }
         Err(Unreachable::new(&lost).into())
@@ -412,8 +431,8 @@ mod tests {
         Ok(Ok(Some(log_id(1, 1, index))))
     }
 
-    fn node_2() -> Party {
-        Party {
+    fn node_2() -> PeerIdentity {
+        PeerIdentity {
             node: id(2),
             incarnation: incarnation(2),
         }
@@ -428,26 +447,27 @@ mod tests {
         PeerHello {
             purpose: Purpose::Calls,
             cluster: fixed(0xc1),
-            from: Party {
+            from: PeerIdentity {
                 node: id(1),
                 incarnation: incarnation(1),
             },
             to: node_2(),
-            beginning: Beginning::default(),
+            boot_info: BootInfo::default(),
         }
     }
 
-    fn begins(process: u64, vote: Vote, last: LogId) -> Beginning {
-        Beginning {
+    fn booted_at(process: u64, vote: Vote, last: LogId) -> BootInfo {
+        BootInfo {
             process,
-            holds: Promise::new(Some(vote), Some(last)),
+            position: DurablePosition::new(Some(vote), Some(last)),
         }
     }
 
     #[test]
-    fn who_lacks_what_it_acknowledged_is_unreachable_and_who_is_behind_is_not() {
-        let promises = Promises::default();
-        let check = |result: AppendResult| promises.check(node_2(), vote(1, 1), result);
+    fn peer_that_lost_acknowledged_entries_is_unreachable_but_lagging_peer_is_not() {
+        let rollback_guard = RollbackGuard::default();
+        let check =
+            |result: AppendResult| rollback_guard.check_append_result(node_2(), vote(1, 1), result);
 
         // It has never acknowledged anything.
         assert_eq!(check(conflict(5)), conflict(5));
@@ -458,125 +478,143 @@ mod tests {
         let lost = check(conflict(7)).unwrap_err();
 
         assert!(matches!(lost, RPCError::Unreachable(_)), "{lost:?}");
-        let told = "node 2 has lost entries: it acknowledged all up to T1-N1.7, and lacks 7. It is sent nothing more";
-        assert!(lost.to_string().contains(told), "{lost}");
+        let expected = "node 2 has lost entries: it acknowledged all up to T1-N1.7, and lacks 7. It is sent nothing more";
+        assert!(lost.to_string().contains(expected), "{lost}");
         let broken: AppendResult = Err(NetworkError::from_string("cut").into());
         assert!(check(broken).is_err());
         assert!(check(conflict(7)).is_err(), "it still has not");
     }
 
     #[test]
-    fn under_another_vote_what_was_acknowledged_may_have_been_truncated() {
-        let promises = Promises::default();
-        assert!(promises.check(node_2(), vote(1, 1), matching(7)).is_ok());
+    fn acknowledged_entries_may_be_truncated_under_a_newer_vote() {
+        let rollback_guard = RollbackGuard::default();
+        assert!(
+            rollback_guard
+                .check_append_result(node_2(), vote(1, 1), matching(7))
+                .is_ok()
+        );
 
-        let later = promises.check(node_2(), vote(2, 1), conflict(5));
+        let later = rollback_guard.check_append_result(node_2(), vote(2, 1), conflict(5));
 
         assert_eq!(later, conflict(5));
     }
 
     #[test]
-    fn a_later_process_that_begins_with_less_than_was_acknowledged_is_refused() {
-        let promises = Promises::default();
-        let meet = |beginning| promises.meet(node_2(), beginning, at(1)).map(drop);
-        meet(begins(1, vote(1, 1), log_id(1, 1, 3))).unwrap();
-        assert!(promises.check(node_2(), vote(1, 1), matching(7)).is_ok());
+    fn restart_without_acknowledged_entries_is_rejected() {
+        let rollback_guard = RollbackGuard::default();
+        let register_process = |boot_info| {
+            rollback_guard
+                .register_process(node_2(), boot_info, at(1))
+                .map(drop)
+        };
+        register_process(booted_at(1, vote(1, 1), log_id(1, 1, 3))).unwrap();
+        assert!(
+            rollback_guard
+                .check_append_result(node_2(), vote(1, 1), matching(7))
+                .is_ok()
+        );
 
         // The same process connects again: it says with what it began, and has more by now.
-        meet(begins(1, vote(1, 1), log_id(1, 1, 3))).unwrap();
-        let refused = meet(begins(2, vote(1, 1), log_id(1, 1, 6))).unwrap_err();
+        register_process(booted_at(1, vote(1, 1), log_id(1, 1, 3))).unwrap();
+        let refused = register_process(booted_at(2, vote(1, 1), log_id(1, 1, 6))).unwrap_err();
         assert_eq!(
             refused.to_string(),
             "node 2 was given an older copy of its data directory: it has promised vote T1-N1, entries up to T1-N1.7"
         );
-        meet(begins(3, vote(1, 1), log_id(1, 1, 7))).unwrap();
+        register_process(booted_at(3, vote(1, 1), log_id(1, 1, 7))).unwrap();
     }
 
     #[test]
-    fn a_later_process_that_begins_with_an_older_vote_is_refused() {
-        let promises = Promises::default();
-        let meet = |beginning| promises.meet(node_2(), beginning, at(1)).map(drop);
-        promises.voted(node_2(), vote(4, 3));
+    fn restart_with_an_older_vote_is_rejected() {
+        let rollback_guard = RollbackGuard::default();
+        let register_process = |boot_info| {
+            rollback_guard
+                .register_process(node_2(), boot_info, at(1))
+                .map(drop)
+        };
+        rollback_guard.record_vote(node_2(), vote(4, 3));
 
-        meet(begins(1, vote(3, 1), log_id(1, 1, 90))).unwrap_err();
-        meet(begins(2, vote(4, 3), log_id(1, 1, 3))).unwrap();
+        register_process(booted_at(1, vote(3, 1), log_id(1, 1, 90))).unwrap_err();
+        register_process(booted_at(2, vote(4, 3), log_id(1, 1, 3))).unwrap();
     }
 
     #[test]
-    fn under_a_newer_vote_a_process_may_begin_with_less() {
-        let promises = Promises::default();
-        assert!(promises.check(node_2(), vote(1, 1), matching(7)).is_ok());
+    fn restart_with_a_shorter_log_is_accepted_under_a_newer_vote() {
+        let rollback_guard = RollbackGuard::default();
+        assert!(
+            rollback_guard
+                .check_append_result(node_2(), vote(1, 1), matching(7))
+                .is_ok()
+        );
 
         // Its new leader had truncated what was not committed, and it ended before it was sent anything else.
-        let beginning = begins(1, vote(2, 3), log_id(1, 1, 5));
+        let boot_info = booted_at(1, vote(2, 3), log_id(1, 1, 5));
 
-        promises.meet(node_2(), beginning, at(1)).unwrap();
-    }
-
-    #[test]
-    fn what_a_process_began_with_may_be_truncated_before_the_next_begins() {
-        let promises = Promises::default();
-        promises
-            .meet(node_2(), begins(1, vote(2, 3), log_id(1, 1, 9)), at(1))
-            .unwrap();
-
-        promises
-            .meet(node_2(), begins(2, vote(2, 3), log_id(1, 1, 5)), at(1))
+        rollback_guard
+            .register_process(node_2(), boot_info, at(1))
             .unwrap();
     }
 
     #[test]
-    fn another_process_is_refused_as_long_as_the_one_before_it_is_connected() {
-        let promises = Promises::default();
-        let meet = |process, port| {
-            let beginning = begins(process, vote(1, 1), log_id(1, 1, 3));
-            promises.meet(node_2(), beginning, at(port))
+    fn unacknowledged_entries_may_be_truncated_between_restarts() {
+        let rollback_guard = RollbackGuard::default();
+        rollback_guard
+            .register_process(node_2(), booted_at(1, vote(2, 3), log_id(1, 1, 9)), at(1))
+            .unwrap();
+
+        rollback_guard
+            .register_process(node_2(), booted_at(2, vote(2, 3), log_id(1, 1, 5)), at(1))
+            .unwrap();
+    }
+
+    #[test]
+    fn second_process_is_rejected_while_the_first_is_connected() {
+        let rollback_guard = RollbackGuard::default();
+        let register_process = |process, port| {
+            let boot_info = booted_at(process, vote(1, 1), log_id(1, 1, 3));
+            rollback_guard.register_process(node_2(), boot_info, at(port))
         };
-        let first = meet(1, 1000).unwrap();
-        let second = meet(1, 1001).unwrap();
+        let first = register_process(1, 1000).unwrap();
+        let second = register_process(1, 1001).unwrap();
         drop(first);
 
-        let refused = meet(2, 2000).unwrap_err();
+        let refused = register_process(2, 2000).unwrap_err();
         assert_eq!(
             refused.to_string(),
             "node 2 runs already, at 127.0.0.1:1001: the process at 127.0.0.1:2000 has the same data directory or a copy of it"
         );
         drop(second);
-        let other = meet(2, 2000).unwrap();
+        let other = register_process(2, 2000).unwrap();
         // So it goes for the first, too.
-        meet(1, 1002).unwrap_err();
+        register_process(1, 1002).unwrap_err();
         drop(other);
-        meet(1, 1002).unwrap();
+        register_process(1, 1002).unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_that_is_refused_for_another_for_long_must_not_run() {
-        let promises = Promises::default();
+    async fn duplicate_rejection_is_fatal_only_after_the_grace_period() {
+        let rollback_guard = RollbackGuard::default();
         let (hello, limits) = (hello(), Timing::default().into());
-        let refusal = Refusal::Twice {
+        let refusal = PeerRefusal::DuplicateProcess {
             node: hello.from.node,
             running: at(1000),
             given: at(2000),
         };
-        let refused = || promises.refused(&hello, refusal, limits);
-        let is_disowned = || promises.disowned().now_or_never();
+        let refused = || rollback_guard.record_refusal(&hello, refusal, limits);
+        let rejection = || rollback_guard.wait_for_rejection().now_or_never();
 
         refused();
-        tokio::time::advance(limits.silence * TWICE_SILENCES / 2).await;
+        tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS / 2).await;
         refused();
-        assert_eq!(
-            is_disowned(),
-            None,
-            "the one before may have ended just now"
-        );
-        promises.taken(hello.to.node);
-        tokio::time::advance(limits.silence * TWICE_SILENCES / 2).await;
+        assert_eq!(rejection(), None, "the one before may have ended just now");
+        rollback_guard.record_acceptance(hello.to.node);
+        tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS / 2).await;
         refused();
-        assert_eq!(is_disowned(), None, "it was taken meanwhile");
-        tokio::time::advance(limits.silence * TWICE_SILENCES).await;
+        assert_eq!(rejection(), None, "it was taken meanwhile");
+        tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS).await;
         refused();
 
-        let disowned = is_disowned().unwrap();
+        let disowned = rejection().unwrap();
         assert_eq!(
             disowned.to_string(),
             "node 1 runs twice: node 2 is connected to it at 127.0.0.1:1000, and this process, at 127.0.0.1:2000, has the \
@@ -585,14 +623,20 @@ mod tests {
     }
 
     #[test]
-    fn another_incarnation_has_promised_nothing() {
-        let promises = Promises::default();
-        assert!(promises.check(node_2(), vote(9, 1), matching(7)).is_ok());
-        let other = Party {
+    fn new_incarnation_starts_without_acknowledgments() {
+        let rollback_guard = RollbackGuard::default();
+        assert!(
+            rollback_guard
+                .check_append_result(node_2(), vote(9, 1), matching(7))
+                .is_ok()
+        );
+        let other = PeerIdentity {
             incarnation: incarnation(5),
             ..node_2()
         };
 
-        promises.meet(other, Beginning::default(), at(1)).unwrap();
+        rollback_guard
+            .register_process(other, BootInfo::default(), at(1))
+            .unwrap();
     }
 }

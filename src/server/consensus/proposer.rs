@@ -13,12 +13,12 @@ use openraft::raft::ClientWriteResponse;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Consensus, ForwardReply, Forwarded, Leader};
+use super::{Consensus, ForwardReply, ForwardedBatch, Leader};
 #[cfg(test)]
 use crate::planted::Bug;
-use crate::sequence::{Applied, Batch, BatchOutcome};
+use crate::sequence::{Batch, BatchOutcome, EntryOutcome};
 use crate::server::codec;
-use crate::server::tasks::gather;
+use crate::server::tasks::yield_for_batch;
 use crate::server::types::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, Leadership, PROPOSAL_BYTES_MAX, Proposal, TypeConfig,
 };
@@ -32,17 +32,17 @@ const BATCH_FRAME_BYTES: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Proposer {
     consensus: Consensus,
-    queue: mpsc::Receiver<Forwarded>,
+    queue: mpsc::Receiver<ForwardedBatch>,
     /// A batch that did not fit into the last entry.
-    held: Option<Forwarded>,
+    deferred: Option<ForwardedBatch>,
     /// How many requests the last entry answered.
-    crowd: usize,
+    last_batch_size: usize,
     clock: StateClock,
 }
 
 /// A batch that may be proposed.
-struct Admitted {
-    forwarded: Forwarded,
+struct DecodedBatch {
+    forwarded: ForwardedBatch,
     decoded: Batch,
 }
 
@@ -70,17 +70,17 @@ impl StateClock {
 
 impl Proposer {
     /// A queue for batches, and its receiving end for [`Proposer::new`].
-    pub(crate) fn queue() -> (mpsc::Sender<Forwarded>, mpsc::Receiver<Forwarded>) {
+    pub(crate) fn queue() -> (mpsc::Sender<ForwardedBatch>, mpsc::Receiver<ForwardedBatch>) {
         mpsc::channel(QUEUE_MAX)
     }
 
     /// A proposer for what arrives in the queue.
-    pub(crate) fn new(consensus: Consensus, queue: mpsc::Receiver<Forwarded>) -> Self {
+    pub(crate) fn new(consensus: Consensus, queue: mpsc::Receiver<ForwardedBatch>) -> Self {
         Self {
             consensus,
             queue,
-            held: None,
-            crowd: 0,
+            deferred: None,
+            last_batch_size: 0,
             clock: StateClock::default(),
         }
     }
@@ -90,39 +90,39 @@ impl Proposer {
     pub(crate) async fn run(mut self) {
         let consensus = self.consensus.clone();
         while let Some(first) = self.next().await {
-            gather(self.crowd).await;
+            yield_for_batch(self.last_batch_size).await;
             let group = self.collect(first);
             // While leadership is being handed over nothing new is proposed: whoever asks waits for the next leader.
-            let Some(_turn) = consensus.turn.try_take() else {
+            let Some(_permit) = consensus.proposal_lock.try_acquire() else {
                 answer_all(group, &ForwardReply::NotLeader { leader: None });
                 continue;
             };
             if let Some(staged) = self.stage(group) {
-                self.crowd = staged.serve(&consensus).await;
+                self.last_batch_size = staged.serve(&consensus).await;
             }
         }
     }
 
-    async fn next(&mut self) -> Option<Forwarded> {
-        match self.held.take() {
-            Some(held) => Some(held),
+    async fn next(&mut self) -> Option<ForwardedBatch> {
+        match self.deferred.take() {
+            Some(deferred) => Some(deferred),
             None => self.queue.recv().await,
         }
     }
 
     /// What fits into one entry, of what has arrived by now. Refuses what is too late or not a batch.
-    fn collect(&mut self, first: Forwarded) -> Vec<Admitted> {
+    fn collect(&mut self, first: ForwardedBatch) -> Vec<DecodedBatch> {
         let mut group = Vec::new();
-        let mut room = PROPOSAL_BYTES_MAX;
+        let mut bytes_left = PROPOSAL_BYTES_MAX;
         let mut next = Some(first);
         while let Some(forwarded) = next {
             let size = forwarded.batch.len() + BATCH_FRAME_BYTES;
-            if room < size && !group.is_empty() {
-                self.held = Some(forwarded);
+            if bytes_left < size && !group.is_empty() {
+                self.deferred = Some(forwarded);
                 break;
             }
             if let Some(admitted) = admit(forwarded) {
-                room = room.saturating_sub(size);
+                bytes_left = bytes_left.saturating_sub(size);
                 group.push(admitted);
             }
             next = self.queue.try_recv().ok();
@@ -132,23 +132,23 @@ impl Proposer {
 
     /// The group as a proposal under the present leadership. Where this node does not lead, or its disk is full, it is
     /// told so.
-    fn stage(&mut self, mut group: Vec<Admitted>) -> Option<Staged> {
-        let Leader::Here(leadership) = self.consensus.leader() else {
+    fn stage(&mut self, mut group: Vec<DecodedBatch>) -> Option<StagedEntry> {
+        let Leader::Local(leadership) = self.consensus.leader() else {
             answer_all(group, &not_leader(&self.consensus));
             return None;
         };
-        let others = group.extract_if(.., |Admitted { forwarded, .. }| {
+        let others = group.extract_if(.., |DecodedBatch { forwarded, .. }| {
             forwarded
                 .required
                 .is_some_and(|required| required != leadership)
         });
         answer_all(others.collect(), &ForwardReply::NotLeader { leader: None });
-        let deadline = group.iter().map(|one| one.forwarded.deadline).max()?;
+        let deadline = group.iter().map(|queued| queued.forwarded.deadline).max()?;
         if let Some(refusal) = self.consensus.full_disk_refusal() {
             answer_all(group, &refusal);
             return None;
         }
-        Some(Staged {
+        Some(StagedEntry {
             elapsed_ms: self.clock.elapsed_ms(leadership, Instant::now()),
             leadership,
             deadline,
@@ -158,26 +158,26 @@ impl Proposer {
 }
 
 /// What is about to become an entry.
-struct Staged {
+struct StagedEntry {
     leadership: Leadership,
     elapsed_ms: u32,
     /// The entry is not proposed after this.
     deadline: Instant,
-    group: Vec<Admitted>,
+    group: Vec<DecodedBatch>,
 }
 
-impl Staged {
+impl StagedEntry {
     /// Has the entry committed and gives everyone their outcomes, or the reason why there are none. How many outcomes there were.
     async fn serve(self, consensus: &Consensus) -> usize {
         #[cfg(test)]
-        if Bug::ReplyBeforeCommit.is_planted() {
+        if Bug::ReplyBeforeCommit.is_injected() {
             self.answer_early(consensus).await;
             return 0;
         }
-        let begun = Instant::now();
+        let start = Instant::now();
         let refusal = match self.commit(consensus).await {
             Ok(applied) if applied.batches.len() == self.group.len() => {
-                let took = begun.elapsed();
+                let took = start.elapsed();
                 let requests = answer_each(self.group, applied.batches, took);
                 consensus.metrics().raft.committed(requests, took);
                 return requests;
@@ -205,16 +205,16 @@ impl Staged {
         let elapsed_ms = self.elapsed_ms;
         let position = Position { entry, elapsed_ms };
         let outcomes = table.apply(position, &batches).batches;
-        for (Admitted { forwarded, .. }, outcome) in self.group.iter_mut().zip(outcomes) {
-            let (nobody, _) = tokio::sync::oneshot::channel();
-            let asked = std::mem::replace(&mut forwarded.reply, nobody);
-            asked.send(reply(outcome)).ok();
+        for (DecodedBatch { forwarded, .. }, outcome) in self.group.iter_mut().zip(outcomes) {
+            let (placeholder, _) = tokio::sync::oneshot::channel();
+            let reply_sender = std::mem::replace(&mut forwarded.reply, placeholder);
+            reply_sender.send(reply(outcome)).ok();
         }
         drop(self.commit(consensus).await);
     }
 
     /// Commits the entry. The windows that it could end grant nothing until its outcome shows whether they may continue.
-    async fn commit(&self, consensus: &Consensus) -> Result<Applied, ForwardReply> {
+    async fn commit(&self, consensus: &Consensus) -> Result<EntryOutcome, ForwardReply> {
         let is_paused = consensus.cached.pause(self.batches());
         let committed = self.propose(consensus).await;
         if is_paused {
@@ -225,16 +225,16 @@ impl Staged {
             };
             let batches = self.batches().take(appended).enumerate();
             let batches = batches.map(|(position, batch)| (batch, outcomes.get(position)));
-            consensus.cached.release(batches);
+            consensus.cached.resume(batches);
         }
         committed
     }
 
     fn batches(&self) -> impl Iterator<Item = &Batch> {
-        self.group.iter().map(|one| &one.decoded)
+        self.group.iter().map(|queued| &queued.decoded)
     }
 
-    async fn propose(&self, consensus: &Consensus) -> Result<Applied, ForwardReply> {
+    async fn propose(&self, consensus: &Consensus) -> Result<EntryOutcome, ForwardReply> {
         match self.write(consensus).await? {
             Ok(response) => Ok(response.data),
             // Nothing was appended: another node leads, or the quorum was slow for an election time-out. In that case
@@ -249,8 +249,11 @@ impl Staged {
     }
 
     /// One write. The outer error is an outcome that nobody knows: the entry may still commit.
-    async fn write(&self, consensus: &Consensus) -> Result<Written, ForwardReply> {
-        let batches = self.group.iter().map(|one| one.forwarded.batch.clone());
+    async fn write(&self, consensus: &Consensus) -> Result<WriteResult, ForwardReply> {
+        let batches = self
+            .group
+            .iter()
+            .map(|queued| queued.forwarded.batch.clone());
         let proposal = Proposal {
             elapsed_ms: self.elapsed_ms,
             batches: batches.collect(),
@@ -276,14 +279,14 @@ impl Staged {
     }
 }
 
-type Written = Result<ClientWriteResponse<TypeConfig>, ClientWriteError<TypeConfig>>;
+type WriteResult = Result<ClientWriteResponse<TypeConfig>, ClientWriteError<TypeConfig>>;
 
 /// Resolves a heartbeat after this node no longer leads by this leadership: long enough for a refusal that is on its
 /// way.
 async fn deposed(consensus: &Consensus, leadership: Leadership) {
     let mut changes = consensus.changes();
-    while consensus.leader() == Leader::Here(leadership) {
-        consensus.settle(&mut changes).await;
+    while consensus.leader() == Leader::Local(leadership) {
+        consensus.wait_for_change(&mut changes).await;
     }
     tokio::time::sleep(consensus.timing().heartbeat()).await;
 }
@@ -297,14 +300,14 @@ fn reply(outcome: BatchOutcome) -> ForwardReply {
 
 fn not_leader(consensus: &Consensus) -> ForwardReply {
     let leader = match consensus.leader() {
-        Leader::There(id, _) => Some(id),
-        Leader::Here(_) | Leader::Unknown => None,
+        Leader::Remote(id, _) => Some(id),
+        Leader::Local(_) | Leader::Unknown => None,
     };
     ForwardReply::NotLeader { leader }
 }
 
 /// Decodes a batch that may be proposed. Otherwise its sender receives the reason.
-fn admit(forwarded: Forwarded) -> Option<Admitted> {
+fn admit(forwarded: ForwardedBatch) -> Option<DecodedBatch> {
     if forwarded.deadline <= Instant::now() {
         answer(forwarded, ForwardReply::Expired);
         return None;
@@ -314,26 +317,26 @@ fn admit(forwarded: Forwarded) -> Option<Admitted> {
     if let Ok(decoded) = decoded
         && decoded.commands.len() <= BATCH_COMMANDS_MAX
     {
-        return Some(Admitted { forwarded, decoded });
+        return Some(DecodedBatch { forwarded, decoded });
     }
     tracing::error!("a forwarded batch does not decode: the sender runs another version");
     answer(forwarded, ForwardReply::Overloaded);
     None
 }
 
-fn answer(forwarded: Forwarded, reply: ForwardReply) {
+fn answer(forwarded: ForwardedBatch, reply: ForwardReply) {
     // A sender that is gone has given its requests their answer: unknown, at its own deadline.
     drop(forwarded.reply.send(reply));
 }
 
 /// Gives each its outcomes, and counts these.
-fn answer_each(group: Vec<Admitted>, outcomes: Vec<BatchOutcome>, took: Duration) -> usize {
+fn answer_each(group: Vec<DecodedBatch>, outcomes: Vec<BatchOutcome>, took: Duration) -> usize {
     let mut count = 0;
-    for (Admitted { forwarded, .. }, outcome) in group.into_iter().zip(outcomes) {
+    for (DecodedBatch { forwarded, .. }, outcome) in group.into_iter().zip(outcomes) {
         if let BatchOutcome::Applied(answered) = &outcome {
             count += answered.outcomes.len();
             for span in &forwarded.traced {
-                span.committed(answered.entry.index, took);
+                span.log_commit(answered.entry.index, took);
             }
         }
         answer(forwarded, reply(outcome));
@@ -341,8 +344,8 @@ fn answer_each(group: Vec<Admitted>, outcomes: Vec<BatchOutcome>, took: Duration
     count
 }
 
-fn answer_all(group: Vec<Admitted>, reply: &ForwardReply) {
-    for Admitted { forwarded, .. } in group {
+fn answer_all(group: Vec<DecodedBatch>, reply: &ForwardReply) {
+    for DecodedBatch { forwarded, .. } in group {
         answer(forwarded, reply.clone());
     }
 }

@@ -14,8 +14,8 @@ use super::level::LevelReply;
 use super::member_change::MemberChange;
 use super::membership::MemberReply;
 use super::status::ClusterView;
-use super::transfer::HandOverReply;
-use crate::sequence::{Answered, FeatureLevel, StateHash};
+use super::transfer::LeaderTransferReply;
+use crate::sequence::{BatchResult, FeatureLevel, StateHash};
 use crate::server::formats::{LeadershipFormat, LogIdFormat, VoteFormat};
 use crate::server::metrics::Load;
 use crate::server::store::DiskState;
@@ -56,7 +56,7 @@ pub(crate) enum Call {
         left_ms: u32,
     },
     /// Hand your leadership over. For the leader.
-    HandOver {
+    RequestLeaderTransfer {
         /// To whom; to whoever is fit, where nobody is named.
         to: Option<NodeId>,
     },
@@ -77,7 +77,7 @@ pub(crate) enum Call {
         left_ms: u32,
     },
     /// Do all nodes know this feature level? For the leader.
-    AllKnow {
+    CheckLevel {
         /// Which.
         level: FeatureLevel,
         /// Milliseconds that the asker still waits.
@@ -91,7 +91,7 @@ pub(crate) enum Call {
         left_ms: u32,
     },
     /// Which is the latest leadership that you have heard of, or voted for?
-    Heard,
+    LatestLeadership,
 }
 
 /// The answer to a [`Call`].
@@ -117,7 +117,7 @@ pub(crate) enum Reply {
         reason: String,
     },
     /// To [`Call::HandOver`].
-    HandOver(HandOverReply),
+    RequestLeaderTransfer(LeaderTransferReply),
     /// To [`Call::ChangeMember`].
     ChangeMember(MemberReply),
     /// To [`Call::Announce`].
@@ -126,25 +126,25 @@ pub(crate) enum Reply {
         done: bool,
     },
     /// To [`Call::AllKnow`].
-    AllKnow(LevelReply),
+    CheckLevel(LevelReply),
     /// To [`Call::LeaseCached`].
     LeaseCached(CachedReplies),
     /// To [`Call::Heard`].
-    Heard(LeadershipFormat),
+    LatestLeadership(LeadershipFormat),
 }
 
 /// Why leadership stays where it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum HandOverRefusal {
+pub(crate) enum LeaderTransferRefusal {
     /// The named one is none of the voters.
     #[error("node {to} is no voter of this cluster")]
-    NoVoter {
+    NotVoter {
         /// Who was named.
         to: NodeId,
     },
     /// Nobody that may lead is fit to.
     #[error("{reason}")]
-    NobodyFit {
+    NoEligibleVoter {
         /// In words.
         reason: String,
     },
@@ -154,7 +154,7 @@ pub(crate) enum HandOverRefusal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ForwardReply {
     /// Applied, each command by itself, now or when it was sent before.
-    Applied(Answered),
+    Applied(BatchResult),
     /// Not proposed: this node does not lead, and never forwards again.
     NotLeader {
         /// Who does, as far as it knows.
@@ -176,7 +176,7 @@ pub(crate) enum ForwardReply {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ReadIndexReply {
     /// It leads: a node that has applied this entry has all that was acknowledged before the question.
-    Leads {
+    Confirmed {
         /// The entry to wait for.
         read: LogIdFormat,
     },
@@ -186,7 +186,7 @@ pub(crate) enum ReadIndexReply {
         leader: Option<NodeId>,
     },
     /// No quorum confirmed it in time.
-    Unproved,
+    Unconfirmed,
 }
 
 /// How far a node is.

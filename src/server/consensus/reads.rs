@@ -14,54 +14,60 @@ use super::frame::IN_FLIGHT_MAX;
 /// Proofs of leadership in flight. One takes a round trip, so this many serve any number of readers.
 pub(super) const READS_MAX: usize = 64;
 /// Surveys of all members in flight.
-pub(super) const SURVEYS_MAX: usize = 16;
+pub(super) const STATUS_QUERIES_MAX: usize = 16;
 
-const _: () = assert!(READS_MAX + SURVEYS_MAX < IN_FLIGHT_MAX / 2);
+const _: () = assert!(READS_MAX + STATUS_QUERIES_MAX < IN_FLIGHT_MAX / 2);
 
 /// Places for those who ask. Clones share them.
 #[derive(Debug, Clone)]
-pub(super) struct Reads {
+pub(super) struct ReadLimiter {
     reads: Arc<Semaphore>,
-    surveys: Arc<Semaphore>,
+    status_queries: Arc<Semaphore>,
 }
 
-impl Default for Reads {
+impl Default for ReadLimiter {
     fn default() -> Self {
         Self {
             reads: Arc::new(Semaphore::new(READS_MAX)),
-            surveys: Arc::new(Semaphore::new(SURVEYS_MAX)),
+            status_queries: Arc::new(Semaphore::new(STATUS_QUERIES_MAX)),
         }
     }
 }
 
-impl Reads {
+impl ReadLimiter {
     /// Waits for a place to prove a read in.
     ///
     /// # Errors
     /// [`ReadError::Crowded`] where there is none by the deadline.
-    pub(super) async fn read(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, ReadError> {
-        place(&self.reads, deadline).await
+    pub(super) async fn acquire_read(
+        &self,
+        deadline: Instant,
+    ) -> Result<OwnedSemaphorePermit, ReadError> {
+        permit(&self.reads, deadline).await
     }
 
     /// Waits for a place to survey the members in.
     ///
     /// # Errors
     /// [`ReadError::Crowded`] where there is none by the deadline.
-    pub(super) async fn survey(
+    pub(super) async fn acquire_status_query(
         &self,
         deadline: Instant,
     ) -> Result<OwnedSemaphorePermit, ReadError> {
-        place(&self.surveys, deadline).await
+        permit(&self.status_queries, deadline).await
     }
 }
 
-async fn place(
-    places: &Arc<Semaphore>,
+async fn permit(
+    semaphore: &Arc<Semaphore>,
     deadline: Instant,
 ) -> Result<OwnedSemaphorePermit, ReadError> {
-    let place = timeout_at(deadline, Arc::clone(places).acquire_owned()).await;
+    let permit = timeout_at(deadline, Arc::clone(semaphore).acquire_owned()).await;
     // The semaphores are never closed.
-    place.ok().and_then(Result::ok).ok_or(ReadError::Crowded)
+    permit
+        .ok()
+        .and_then(Result::ok)
+        .ok_or(ReadError::Overloaded)
 }
 
 #[cfg(test)]
@@ -70,26 +76,33 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
-    async fn a_read_beyond_the_bound_waits_until_its_deadline_and_not_for_surveys() {
-        let reads = Reads::default();
+    async fn reads_and_status_queries_have_separate_limits() {
+        let reads = ReadLimiter::default();
         let deadline = Instant::now() + Duration::from_secs(5);
         let mut held = Vec::new();
         for _ in 0..READS_MAX {
-            held.push(reads.read(deadline).await.unwrap());
+            held.push(reads.acquire_read(deadline).await.unwrap());
         }
-        for _ in 0..SURVEYS_MAX {
-            held.push(reads.survey(deadline).await.unwrap());
+        for _ in 0..STATUS_QUERIES_MAX {
+            held.push(reads.acquire_status_query(deadline).await.unwrap());
         }
 
-        assert_eq!(reads.read(deadline).await.unwrap_err(), ReadError::Crowded);
         assert_eq!(
-            reads.survey(deadline).await.unwrap_err().to_string(),
+            reads.acquire_read(deadline).await.unwrap_err(),
+            ReadError::Overloaded
+        );
+        assert_eq!(
+            reads
+                .acquire_status_query(deadline)
+                .await
+                .unwrap_err()
+                .to_string(),
             "the read waited behind others until its deadline"
         );
 
         held.clear();
         let deadline = Instant::now() + Duration::from_secs(5);
-        drop(reads.read(deadline).await.unwrap());
-        drop(reads.survey(deadline).await.unwrap());
+        drop(reads.acquire_read(deadline).await.unwrap());
+        drop(reads.acquire_status_query(deadline).await.unwrap());
     }
 }

@@ -16,18 +16,18 @@ use super::{Consensus, ForwardReply, Leader};
 use crate::server::store::DiskState;
 
 /// How often a leader looks at its disk where no proposal makes it.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a hand-over in vain: whoever was unfit is asked again soon.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after one that succeeded: should this node be elected again at once, then because nobody else can be.
-const ELECTED_AGAIN_PAUSE: Duration = Duration::from_secs(5);
+const REELECTION_PAUSE: Duration = Duration::from_secs(5);
 
 /// What the proposer and the one who relieves tell each other.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Relief {
-    wanted: Arc<Notify>,
+pub(super) struct DiskFailover {
+    requested: Arc<Notify>,
     /// The last attempt to hand over changed nothing, and the disk is as it was.
-    in_vain: Arc<AtomicBool>,
+    attempted: Arc<AtomicBool>,
 }
 
 impl Consensus {
@@ -37,35 +37,35 @@ impl Consensus {
         if !self.disk.is_full() {
             return None;
         }
-        if self.relief.in_vain.load(Ordering::Acquire) {
+        if self.disk_failover.attempted.load(Ordering::Acquire) {
             return Some(ForwardReply::DiskFull);
         }
-        self.relief.wanted.notify_one();
+        self.disk_failover.requested.notify_one();
         Some(ForwardReply::NotLeader { leader: None })
     }
 
     /// Hands leadership over whenever this node has it and its disk is not fit for it, as long as the node runs.
-    pub(crate) async fn relieve(self) {
-        let mut told = None;
+    pub(crate) async fn transfer_on_disk_fault(self) {
+        let mut last_logged = None;
         loop {
-            let look = Instant::now() + LOOK_INTERVAL;
+            let next_poll = Instant::now() + POLL_INTERVAL;
             // Elapsed: it is time to look anyway.
-            drop(timeout_at(look, self.relief.wanted.notified()).await);
+            drop(timeout_at(next_poll, self.disk_failover.requested.notified()).await);
             let state = self.disk.state();
-            if state == DiskState::Fit || !matches!(self.leader(), Leader::Here(_)) {
-                self.relief.in_vain.store(false, Ordering::Release);
-                told = None;
+            if state == DiskState::Fit || !matches!(self.leader(), Leader::Local(_)) {
+                self.disk_failover.attempted.store(false, Ordering::Release);
+                last_logged = None;
                 continue;
             }
-            let handed = self.transfer_leader(None).await;
-            self.relief.in_vain.store(true, Ordering::Release);
-            let pause = match handed {
+            let result = self.transfer_leader(None).await;
+            self.disk_failover.attempted.store(true, Ordering::Release);
+            let pause = match result {
                 Ok(peer) => {
                     tracing::warn!(%peer, "leadership handed over because of this node's disk");
-                    ELECTED_AGAIN_PAUSE
+                    REELECTION_PAUSE
                 }
                 Err(error) => {
-                    tell(&error, &mut told);
+                    log_failure(&error, &mut last_logged);
                     RETRY_PAUSE
                 }
             };
@@ -75,9 +75,9 @@ impl Consensus {
 }
 
 /// Says why leadership stays here, once for each reason.
-fn tell(error: &TransferError, told: &mut Option<TransferError>) {
-    if told.as_ref() != Some(error) {
+fn log_failure(error: &TransferError, last_logged: &mut Option<TransferError>) {
+    if last_logged.as_ref() != Some(error) {
         tracing::warn!(%error, "leadership not handed over in spite of this node's disk");
-        *told = Some(error.clone());
+        *last_logged = Some(error.clone());
     }
 }

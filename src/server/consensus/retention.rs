@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::Consensus;
 use super::append::AppendResult;
 use crate::server::config::SnapshotInterval;
-use crate::server::store::{LogSize, Stretch};
+use crate::server::store::{LogSize, LogSpan};
 use crate::server::types::LogId;
 
 /// A snapshot is taken after this many bytes of applied log, if its entries are large.
@@ -36,24 +36,24 @@ const LAG_BYTES_MAX: u64 = 4 * LOG_BYTES_MAX;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Retention {
     /// What is applied above a snapshot before the next is taken.
-    pub(super) snapshot: Stretch,
+    pub(super) snapshot: LogSpan,
     /// How many entries below it are kept.
     pub(super) kept: u64,
     /// How far behind a follower may be that holds back a purge.
-    pub(super) lag: Stretch,
+    pub(super) lag: LogSpan,
 }
 
 impl Retention {
     /// With a snapshot after so many entries.
-    pub(crate) fn with(interval: SnapshotInterval) -> Self {
+    pub(crate) fn from_interval(interval: SnapshotInterval) -> Self {
         let entries = interval.entries();
         Self {
-            snapshot: Stretch {
+            snapshot: LogSpan {
                 entries,
                 bytes: LOG_BYTES_MAX,
             },
             kept: KEPT_ENTRIES_MAX.min(entries / 10),
-            lag: Stretch {
+            lag: LogSpan {
                 entries: LAG_INTERVALS_MAX * entries,
                 bytes: LAG_BYTES_MAX,
             },
@@ -63,17 +63,17 @@ impl Retention {
 
 impl Default for Retention {
     fn default() -> Self {
-        Self::with(SnapshotInterval::default())
+        Self::from_interval(SnapshotInterval::default())
     }
 }
 
 impl Consensus {
     /// Has a snapshot taken whenever that many bytes were applied since the last one. openraft itself counts the entries.
-    pub(crate) async fn keep_log_short(self) {
+    pub(crate) async fn trigger_snapshots_by_size(self) {
         let mut changes = self.raft.data_metrics();
         // Above which snapshot the last one was asked for, and after how many such stretches: while one is being sent none is
         // taken, so it is asked for again.
-        let mut asked = None;
+        let mut requested = None;
         loop {
             let applied = changes.borrow_watched().last_applied;
             let snapshot = self.log_size.snapshot();
@@ -81,12 +81,12 @@ impl Consensus {
                 (self.log_size.above(snapshot), self.log_size.above(applied));
             let bytes = after_snapshot.bytes.saturating_sub(after_applied.bytes);
             let due = bytes.checked_div(self.retention.snapshot.bytes);
-            if Some(0) < due && asked != Some((snapshot, due)) {
+            if Some(0) < due && requested != Some((snapshot, due)) {
                 // Where one is being taken already, this does nothing, and is asked again once that one counts.
                 if self.raft.trigger().snapshot().await.is_err() {
                     return;
                 }
-                asked = Some((snapshot, due));
+                requested = Some((snapshot, due));
             }
             if changes.changed().await.is_err() {
                 return;
@@ -112,7 +112,7 @@ impl LagLimit {
 
     /// Whether a follower that has answered up to here is too far behind. Where no purge waits for it, it is not: it could
     /// not get a snapshot that takes it further. Nor while it lacks less than a snapshot has: that would take longer.
-    fn is_passed(&self, matched: Option<LogId>) -> bool {
+    fn is_exceeded(&self, matched: Option<LogId>) -> bool {
         let Retention { kept, lag, .. } = self.retention;
         let purge = self.log_size.snapshot().map(|last| last.index());
         let purge = purge.and_then(|last| last.checked_sub(kept));
@@ -125,12 +125,12 @@ impl LagLimit {
 
 /// How far a follower has answered in one append stream. Clones are of the same stream.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Progress {
+pub(super) struct StreamProgress {
     /// None before the first request.
     matched: Arc<Mutex<Option<Option<LogId>>>>,
 }
 
-impl Progress {
+impl StreamProgress {
     /// A request builds on this entry, so the follower has it.
     pub(super) fn begin(&self, prev: Option<LogId>) {
         self.lock().get_or_insert(prev);
@@ -144,19 +144,19 @@ impl Progress {
 
     /// The stream's results, up to an error where the follower has come too far behind. openraft then purges what waited
     /// for it, and sends it the snapshot.
-    pub(super) fn watched<'a>(
+    pub(super) fn enforce_lag_limit<'a>(
         self,
         results: impl Stream<Item = AppendResult> + Send + 'a,
         limit: LagLimit,
-        every: Duration,
+        interval: Duration,
     ) -> impl Stream<Item = AppendResult> + Send + 'a {
-        let answered = self.clone();
-        let results = results.inspect(move |result| answered.advance(result));
-        let given_up = async move {
+        let progress = self.clone();
+        let results = results.inspect(move |result| progress.advance(result));
+        let lag_exceeded = async move {
             loop {
-                sleep(every).await;
+                sleep(interval).await;
                 let matched = *self.lock();
-                if matched.is_some_and(|matched| limit.is_passed(matched)) {
+                if matched.is_some_and(|matched| limit.is_exceeded(matched)) {
                     return Some(Err(NetworkError::from_string(
                         "it is too far behind the log: it gets a snapshot",
                     )
@@ -166,7 +166,7 @@ impl Progress {
         };
         // Whichever ends first ends the stream.
         let ends = results.map(Some).chain(once(ready(None)));
-        select(ends, once(given_up))
+        select(ends, once(lag_exceeded))
             .take_while(|result| ready(result.is_some()))
             .filter_map(ready)
             .scan(false, |ended, result| {

@@ -13,8 +13,8 @@ use openraft::raft::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::handshake::{Party, Refusal};
-use super::promises::{Beginning, Meeting};
+use super::handshake::{PeerIdentity, PeerRefusal};
+use super::promises::{BootInfo, PeerProcessGuard};
 use super::protocol::{Call, ForwardReply, NodeStatus, ReadIndexReply, Reply};
 use super::status::ClusterView;
 use crate::server::store::{SnapshotFile, SnapshotInbox};
@@ -26,7 +26,7 @@ pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, Member, Snapsh
 
 /// A batch from another node, for the dispatcher.
 #[derive(Debug)]
-pub(crate) struct Forwarded {
+pub(crate) struct ForwardedBatch {
     /// One encoded batch, as its origin froze it.
     pub(crate) batch: Bytes,
     /// After it the batch is dropped rather than proposed.
@@ -48,13 +48,18 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     fn has_removed(&self, node: NodeId) -> bool;
 
     /// With what this node's process began.
-    fn beginning(&self) -> Beginning;
+    fn boot_info(&self) -> BootInfo;
 
     /// Meets a peer that calls from this address.
     ///
     /// # Errors
     /// [`Refusal`] where it has promised more than it holds, or runs twice.
-    fn meet(&self, peer: Party, beginning: Beginning, at: SocketAddr) -> Result<Meeting, Refusal>;
+    fn register_process(
+        &self,
+        peer: PeerIdentity,
+        boot_info: BootInfo,
+        at: SocketAddr,
+    ) -> Result<PeerProcessGuard, PeerRefusal>;
 
     /// Raft's RequestVote.
     fn vote(
@@ -91,7 +96,7 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>>> + Send;
 
     /// Takes batches from other nodes; full, they are told so.
-    fn forwards(&self) -> &mpsc::Sender<Forwarded>;
+    fn forwards(&self) -> &mpsc::Sender<ForwardedBatch>;
 
     /// Proves leadership within this time, or does not.
     fn read_index(&self, within: Duration) -> impl Future<Output = ReadIndexReply> + Send;

@@ -18,18 +18,18 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::frame::{Connection, FRAME_BYTES_MAX, FrameReader, FrameWriter, Limits};
-use super::handshake::{self, HandshakeError, Party, PeerHello};
+use super::handshake::{self, HandshakeError, PeerHello, PeerIdentity};
 use super::service::{PeerService, Snapshot};
 use crate::server::codec;
 use crate::server::formats::{LogIdFormat, StoredMembershipFormat, VoteFormat};
-use crate::server::protection::Gate;
+use crate::server::protection::PeerAuth;
 use crate::server::store::SnapshotReader;
 use crate::server::types::{Address, SnapshotMeta, TypeConfig, Vote};
 
 /// The most bytes of one piece: over a slow link, too, one comes before the time for it is over.
-pub(super) const PIECE_BYTES_MAX: usize = 64 * 1024;
+pub(super) const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// How long the receiver waits for the next piece: the sender may have to read it from a slow disk.
-const PIECE_WAIT_MAX: Duration = Duration::from_secs(10);
+const CHUNK_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The first frame of a transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ impl SnapshotHeader {
 /// # Errors
 /// A transfer that shall be tried again, or a snapshot file that cannot be read.
 pub(super) async fn send(
-    (gate, address): (&Gate, &Address),
+    (peer_auth, address): (&PeerAuth, &Address),
     hello: PeerHello,
     (vote, snapshot): (Vote, Snapshot),
     limits: Limits,
@@ -85,23 +85,23 @@ pub(super) async fn send(
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(NetworkError::new(&error).into());
         }
-        Err(error) => return Err(unreadable(&error)),
+        Err(error) => return Err(read_error(&error)),
     };
     let Connection {
         reader, mut writer, ..
-    } = timeout(limits.connect, handshake::dial(gate, address, hello))
+    } = timeout(limits.connect, handshake::dial(peer_auth, address, hello))
         .await
         .unwrap_or(Err(HandshakeError::TimedOut))
         .map_err(|error| StreamingError::from(Unreachable::new(&error)))?;
     let _transfer = snapshot.snapshot.transfer();
     let header = SnapshotHeader::new(vote, &snapshot);
     let reply = pin!(read_reply(reader));
-    let pieces = pin!(write_pieces(&mut writer, file, &header, step));
+    let chunks = pin!(write_chunks(&mut writer, file, &header, step));
     // The receiver may refuse before it has seen everything.
-    let reply = match select(pieces, reply).await {
-        Either::Left((Ok(()), reply)) => {
-            timeout(step, reply).await.map_err(|_elapsed| slow(step))?
-        }
+    let reply = match select(chunks, reply).await {
+        Either::Left((Ok(()), reply)) => timeout(step, reply)
+            .await
+            .map_err(|_elapsed| timeout_error(step))?,
         // Its refusal explains a connection that it has closed.
         Either::Left((Err(error), reply)) => match timeout(limits.connect, reply).await {
             Ok(Ok(reply)) => Ok(reply),
@@ -117,7 +117,7 @@ pub(super) async fn send(
     }
 }
 
-async fn write_pieces(
+async fn write_chunks(
     writer: &mut FrameWriter,
     mut file: SnapshotReader,
     header: &SnapshotHeader,
@@ -128,13 +128,13 @@ async fn write_pieces(
     loop {
         timeout(step, writer.send(frame))
             .await
-            .map_err(|_elapsed| slow(step))?
+            .map_err(|_elapsed| timeout_error(step))?
             .map_err(|error| StreamingError::from(NetworkError::new(&error)))?;
         if left == 0 {
             return Ok(());
         }
-        let size = usize::try_from(left).map_or(PIECE_BYTES_MAX, |left| left.min(PIECE_BYTES_MAX));
-        frame = file.next(size).await.map_err(|error| unreadable(&error))?;
+        let size = usize::try_from(left).map_or(CHUNK_BYTES_MAX, |left| left.min(CHUNK_BYTES_MAX));
+        frame = file.next(size).await.map_err(|error| read_error(&error))?;
         left = left.saturating_sub(frame.len().try_into().unwrap_or(u64::MAX));
     }
 }
@@ -148,11 +148,11 @@ pub(super) async fn read_reply(mut reader: FrameReader) -> io::Result<SnapshotRe
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-fn slow(step: Duration) -> StreamingError<TypeConfig> {
+fn timeout_error(step: Duration) -> StreamingError<TypeConfig> {
     NetworkError::from_string(format!("a step of the snapshot took longer than {step:?}")).into()
 }
 
-fn unreadable(error: &io::Error) -> StreamingError<TypeConfig> {
+fn read_error(error: &io::Error) -> StreamingError<TypeConfig> {
     StorageError::read_snapshot(None, TypeConfig::err_from_error(error)).into()
 }
 
@@ -163,10 +163,10 @@ fn unreadable(error: &io::Error) -> StreamingError<TypeConfig> {
 pub(super) async fn receive<S: PeerService>(
     mut connection: Connection,
     service: S,
-    from: Party,
+    from: PeerIdentity,
     limits: Limits,
 ) -> io::Result<()> {
-    let reply = match take(&mut connection, &service).await {
+    let reply = match receive_and_install(&mut connection, &service).await {
         Ok(vote) => SnapshotReply::Installed { vote: vote.into() },
         Err(ReceiveError::Connection(error)) => return Err(error),
         Err(error) => {
@@ -200,7 +200,7 @@ enum ReceiveError {
     },
     /// No leader sends such a one.
     #[error("it is of a later leadership than its sender")]
-    Inverted,
+    NewerThanVote,
     /// The header or the membership in it is damaged.
     #[error("its header is damaged: {reason}")]
     Header {
@@ -215,7 +215,7 @@ enum ReceiveError {
     },
 }
 
-async fn take<S: PeerService>(
+async fn receive_and_install<S: PeerService>(
     connection: &mut Connection,
     service: &S,
 ) -> Result<Vote, ReceiveError> {
@@ -233,12 +233,12 @@ async fn take<S: PeerService>(
         .map_err(ReceiveError::Inbox)?;
     let mut left = header.length;
     while 0 < left {
-        let piece = next_frame(connection).await?;
-        let size = piece.len().try_into().unwrap_or(u64::MAX);
+        let chunk = next_frame(connection).await?;
+        let size = chunk.len().try_into().unwrap_or(u64::MAX);
         left = left.checked_sub(size).ok_or(ReceiveError::TooLong {
             length: header.length,
         })?;
-        incoming.write(piece).await.map_err(ReceiveError::Inbox)?;
+        incoming.write(chunk).await.map_err(ReceiveError::Inbox)?;
     }
     let file = incoming
         .finish(header.length, header.checksum)
@@ -270,7 +270,7 @@ fn check(header: &SnapshotHeader) -> Result<(Vote, SnapshotMeta), ReceiveError> 
     let vote = Vote::from(header.vote);
     let last_log_id = header.last_log_id.map(openraft::LogId::from);
     if last_log_id.is_some_and(|last| *vote.leader_id() < *last.committed_leader_id()) {
-        return Err(ReceiveError::Inverted);
+        return Err(ReceiveError::NewerThanVote);
     }
     let last_membership = header.membership.clone().try_into().map_err(
         |error: crate::server::formats::MembershipFormatError| ReceiveError::Header {
@@ -287,7 +287,7 @@ fn check(header: &SnapshotHeader) -> Result<(Vote, SnapshotMeta), ReceiveError> 
 }
 
 async fn next_frame(connection: &mut Connection) -> Result<Bytes, ReceiveError> {
-    match timeout(PIECE_WAIT_MAX, connection.receive()).await {
+    match timeout(CHUNK_WAIT_MAX, connection.receive()).await {
         Ok(frame) => frame.map_err(ReceiveError::Connection),
         Err(_elapsed) => Err(ReceiveError::Connection(io::ErrorKind::TimedOut.into())),
     }

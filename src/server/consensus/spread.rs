@@ -11,17 +11,21 @@ use super::{Call, Consensus, Reply};
 use crate::server::types::{LogId, Member, NodeId};
 
 /// How long the members are waited for. One that is gone would be waited for in vain.
-pub(crate) const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const APPLY_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Consensus {
     /// Waits until every member has applied this entry, and names those that have not said so by the deadline.
-    pub(crate) async fn not_applied_by(&self, index: u64, deadline: Instant) -> Vec<NodeId> {
-        let members = self.unled_view().members;
-        let asked = members.iter().map(async |(id, view)| {
+    pub(crate) async fn wait_for_apply_barrier(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> Vec<NodeId> {
+        let members = self.local_view().members;
+        let queries = members.iter().map(async |(id, view)| {
             let has_applied = self.has_applied(*id, &view.member, index, deadline);
             (!has_applied.await).then_some(*id)
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(queries).await.into_iter().flatten().collect()
     }
 
     /// Whether this node has applied nearly all that is committed, as far as it hears.
@@ -30,7 +34,7 @@ impl Consensus {
         let metrics = metrics.borrow_watched();
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
         let (committed, applied) = (metrics.cluster_committed, metrics.last_applied);
-        self.in_touch() && index(committed) <= index(applied).saturating_add(LAG_MAX)
+        self.has_leader_contact() && index(committed) <= index(applied).saturating_add(LAG_MAX)
     }
 
     async fn has_applied(

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::protocol::LogStatus;
 use super::{Call, Consensus, Leader, NodeStatus, ReadError, Reply, left_ms};
 use crate::server::config::Exposure;
-use crate::server::store::Stretch;
+use crate::server::store::LogSpan;
 use crate::server::types::{Member, NodeId};
 
 /// The cluster as its leader sees it, or without one as the asked node does.
@@ -55,14 +55,14 @@ impl Consensus {
     /// # Errors
     /// [`ReadError::Crowded`] where too many ask already.
     pub(crate) async fn cluster(&self, deadline: Instant) -> Result<ClusterView, ReadError> {
-        let _place = self.reads.survey(deadline).await?;
+        let _permit = self.read_limiter.acquire_status_query(deadline).await?;
         Ok(self.view(deadline).await)
     }
 
     async fn view(&self, deadline: Instant) -> ClusterView {
         match self.leader() {
-            Leader::Here(_) => self.survey(deadline).await,
-            Leader::There(id, member) => {
+            Leader::Local(_) => self.collect_status(deadline).await,
+            Leader::Remote(id, member) => {
                 match self
                     .call(
                         id,
@@ -75,10 +75,10 @@ impl Consensus {
                     .await
                 {
                     Ok(Reply::Cluster(view)) => view,
-                    Ok(_) | Err(_) => self.unled_view(),
+                    Ok(_) | Err(_) => self.local_view(),
                 }
             }
-            Leader::Unknown => self.unled_view(),
+            Leader::Unknown => self.local_view(),
         }
     }
 
@@ -92,7 +92,7 @@ impl Consensus {
             applied: applied.map(Into::into),
             last_log_index,
             state_hash: table.state_hash(),
-            checkpoints: self.tables().checkpoints(),
+            checkpoints: self.tables().state_hashes(),
             disk: self.disk().state(),
             log: self.log_status(),
             level_max: self.level_max,
@@ -103,7 +103,7 @@ impl Consensus {
 
     /// How much log this node keeps.
     pub(crate) fn log_status(&self) -> LogStatus {
-        let Stretch { entries, bytes } = self.log_size.above(None);
+        let LogSpan { entries, bytes } = self.log_size.above(None);
         LogStatus {
             entries,
             bytes,
@@ -113,9 +113,9 @@ impl Consensus {
     }
 
     /// Asks every member at once. Only the leader's survey knows how far each has come.
-    pub(crate) async fn survey(&self, deadline: Instant) -> ClusterView {
-        let mut view = self.unled_view();
-        let (leads, last, matched) = {
+    pub(crate) async fn collect_status(&self, deadline: Instant) -> ClusterView {
+        let mut view = self.local_view();
+        let (is_leader, last, matched) = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow_watched();
             let matched: BTreeMap<NodeId, u64> = metrics
@@ -126,7 +126,7 @@ impl Consensus {
                 .collect();
             (metrics.state.is_leader(), metrics.last_log_index, matched)
         };
-        if !leads {
+        if !is_leader {
             return view;
         }
         view.leader = Some(self.node());
@@ -138,14 +138,14 @@ impl Consensus {
         join_all(
             view.members
                 .iter_mut()
-                .map(|(id, member)| self.ask(*id, member, deadline)),
+                .map(|(id, member)| self.query_status(*id, member, deadline)),
         )
         .await;
         view
     }
 
     /// Asks one member how it is.
-    pub(super) async fn ask(&self, id: NodeId, view: &mut MemberView, deadline: Instant) {
+    pub(super) async fn query_status(&self, id: NodeId, view: &mut MemberView, deadline: Instant) {
         view.status = if id == self.node() {
             Some(self.status())
         } else {
@@ -157,7 +157,7 @@ impl Consensus {
         view.reachable = Some(view.status.is_some());
     }
 
-    pub(super) fn unled_view(&self) -> ClusterView {
+    pub(super) fn local_view(&self) -> ClusterView {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let membership = &metrics.membership_config;

@@ -7,37 +7,37 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep};
 
-use super::member_change::{MemberChange, MemberDone};
-use super::membership::{Leavers, MemberError};
-use super::promises::Disowned;
+use super::member_change::{MemberChange, MemberChangeOutcome};
+use super::membership::{FormerVoters, MemberError};
+use super::promises::RejectedByPeer;
 use super::{Call, Consensus, Leader, Reply, left_ms};
 use crate::server::types::{Member, NodeId};
 
 /// How often a leader looks whether somebody was admitted, or a change of its predecessor is unfinished.
-const TEND_INTERVAL: Duration = Duration::from_millis(200);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node waits for the answer to where it is reached, and how often it looks whether it is still a member.
-const OWN_INTERVAL: Duration = Duration::from_secs(1);
+const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Consensus {
     /// While this node leads: those who were admitted become learners, and an unfinished change is finished.
-    pub(crate) async fn tend_members(self) {
+    pub(crate) async fn run_reconciler(self) {
         loop {
-            sleep(TEND_INTERVAL).await;
-            if matches!(self.leader(), Leader::Here(_))
-                && let Ok(_turn) = self.changing.try_acquire()
+            sleep(RECONCILE_INTERVAL).await;
+            if matches!(self.leader(), Leader::Local(_))
+                && let Ok(_permit) = self.membership_lock.try_acquire()
             {
-                self.tend_once().await;
+                self.reconcile_once().await;
             }
         }
     }
 
-    pub(super) async fn tend_once(&self) {
+    pub(super) async fn reconcile_once(&self) {
         // Before it is applied, whom the table has waiting may have come and gone.
         let Some(membership) = self.applied_membership() else {
             return;
         };
         let joint = 1 < membership.membership().get_joint_config().len();
-        let mut admitted = self.admitted();
+        let mut admitted = self.admitted_nodes();
         admitted.retain(|id, _| membership.get_node(id).is_none());
         let changes = match (joint, admitted.is_empty()) {
             // Whoever was to go stays as a learner: whether it was to go for good is not known any more.
@@ -46,7 +46,11 @@ impl Consensus {
             (false, true) => return,
         };
         let deadline = Instant::now() + self.timing().election_max();
-        let written = self.write_membership((changes, Leavers::Stay), &membership, deadline);
+        let written = self.write_membership(
+            (changes, FormerVoters::KeepAsLearners),
+            &membership,
+            deadline,
+        );
         match written.await {
             Ok(()) => {
                 for peer in admitted.keys() {
@@ -59,11 +63,11 @@ impl Consensus {
     }
 
     /// Who has an id and is no member yet, by what this node has applied.
-    pub(super) fn admitted(&self) -> BTreeMap<NodeId, Member> {
+    pub(super) fn admitted_nodes(&self) -> BTreeMap<NodeId, Member> {
         let table = self.tables().table();
-        let waiting = table.nodes().waiting().filter_map(|(id, card)| {
+        let waiting = table.nodes().waiting().filter_map(|(id, info)| {
             // It was parsed before it was admitted.
-            Some((NodeId::from(*id), Member::try_from(card).ok()?))
+            Some((NodeId::from(*id), Member::try_from(info).ok()?))
         });
         waiting.collect()
     }
@@ -74,16 +78,16 @@ impl Consensus {
     }
 
     /// Resolves where this process must not be this node, as a peer says or its own log.
-    pub(crate) async fn disowned(&self) -> Disowned {
+    pub(crate) async fn wait_for_rejection(&self) -> RejectedByPeer {
         let node = self.node();
         let removed = async {
             while !self.has_left(node) {
-                sleep(OWN_INTERVAL).await;
+                sleep(SELF_CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
-            disowned = self.peers.promises().disowned() => disowned,
-            () = removed => Disowned::Removed { node, told_by: node },
+            disowned = self.peers.rollback_guard().wait_for_rejection() => disowned,
+            () = removed => RejectedByPeer::Removed { node, reported_by: node },
         }
     }
 
@@ -107,17 +111,17 @@ impl Consensus {
                 }
             }
             // Who is no member yet will be one with these addresses.
-            sleep(TEND_INTERVAL).await;
+            sleep(RECONCILE_INTERVAL).await;
         }
     }
 
     /// Whether this member has had the leader carry it out. The leader, which cannot reach this node, may be unknown here
     /// or have moved itself.
     async fn announce_to(&self, id: NodeId, member: &Member, own: &Member) -> bool {
-        let deadline = Instant::now() + OWN_INTERVAL;
+        let deadline = Instant::now() + SELF_CHECK_INTERVAL;
         if id == self.node() {
-            let leads = matches!(self.leader(), Leader::Here(_));
-            return leads && self.move_member(id, own.clone(), deadline).await.is_ok();
+            let is_leader = matches!(self.leader(), Leader::Local(_));
+            return is_leader && self.move_member(id, own.clone(), deadline).await.is_ok();
         }
         let call = Call::Announce {
             node: self.node(),
@@ -134,7 +138,7 @@ impl Consensus {
         node: NodeId,
         member: Member,
         deadline: Instant,
-    ) -> Result<MemberDone, MemberError> {
+    ) -> Result<MemberChangeOutcome, MemberError> {
         let change = MemberChange::Move { node, member };
         self.change_member(change, deadline).await
     }

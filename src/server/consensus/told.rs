@@ -11,18 +11,18 @@ const LINES_MAX: usize = 16;
 
 /// What was said last.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
-    what: Vec<(String, Instant)>,
+pub(crate) struct LogThrottle {
+    key: Vec<(String, Instant)>,
 }
 
-impl Told {
+impl LogThrottle {
     /// Whether a line about this is to be written now.
-    pub(crate) fn is_due(&mut self, what: &str, now: Instant) -> bool {
-        self.what.retain(|(_, at)| now < *at + REPEAT_INTERVAL);
-        if LINES_MAX <= self.what.len() || self.what.iter().any(|(said, _)| said == what) {
+    pub(crate) fn is_due(&mut self, key: &str, now: Instant) -> bool {
+        self.key.retain(|(_, at)| now < *at + REPEAT_INTERVAL);
+        if LINES_MAX <= self.key.len() || self.key.iter().any(|(logged, _)| logged == key) {
             return false;
         }
-        self.what.push((what.to_owned(), now));
+        self.key.push((key.to_owned(), now));
         true
     }
 }
@@ -32,12 +32,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_said_once_a_minute() {
-        let mut told = Told::default();
-        let begun = Instant::now();
-        let mut is_due = |what: &str, seconds| {
-            let now = begun + Duration::from_secs(seconds);
-            told.is_due(what, now)
+    fn same_line_is_logged_once_per_minute() {
+        let mut throttle = LogThrottle::default();
+        let start = Instant::now();
+        let mut is_due = |key: &str, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            throttle.is_due(key, now)
         };
 
         assert!(is_due("a", 0));
@@ -49,14 +49,14 @@ mod tests {
     }
 
     #[test]
-    fn within_a_minute_so_many_lines_are_said_and_no_more() {
-        let mut told = Told::default();
+    fn lines_per_minute_are_limited() {
+        let mut throttle = LogThrottle::default();
         let now = Instant::now();
         for number in 0..LINES_MAX {
-            assert!(told.is_due(&number.to_string(), now));
+            assert!(throttle.is_due(&number.to_string(), now));
         }
 
-        assert!(!told.is_due("another", now));
-        assert!(told.is_due("another", now + REPEAT_INTERVAL));
+        assert!(!throttle.is_due("another", now));
+        assert!(throttle.is_due("another", now + REPEAT_INTERVAL));
     }
 }

@@ -15,28 +15,28 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
 use super::at_leader::{LeaderError, LeaderReply};
-use super::protocol::{HandOverRefusal, TransferLeaderReply};
+use super::protocol::{LeaderTransferRefusal, TransferLeaderReply};
 use super::{Call, Consensus, Leader, Reply};
 use crate::server::store::DiskState;
 use crate::server::types::{Leadership, LogId, Member, NodeId};
 
 /// The right to append as the leader: the proposer has it while an entry is in flight, a transfer until it has ended.
 #[derive(Debug)]
-pub(super) struct Turn(Semaphore);
+pub(super) struct ProposalLock(Semaphore);
 
-impl Default for Turn {
+impl Default for ProposalLock {
     fn default() -> Self {
         Self(Semaphore::new(1))
     }
 }
 
-impl Turn {
+impl ProposalLock {
     /// The turn, unless somebody has it or waits for it.
-    pub(super) fn try_take(&self) -> Option<SemaphorePermit<'_>> {
+    pub(super) fn try_acquire(&self) -> Option<SemaphorePermit<'_>> {
         self.0.try_acquire().ok()
     }
 
-    async fn take(&self, deadline: Instant) -> Option<SemaphorePermit<'_>> {
+    async fn acquire(&self, deadline: Instant) -> Option<SemaphorePermit<'_>> {
         timeout_at(deadline, self.0.acquire()).await.ok()?.ok()
     }
 }
@@ -49,13 +49,13 @@ pub(crate) enum TransferError {
     NotLeader,
     /// The named one cannot lead.
     #[error("node {to} is no voter of this cluster")]
-    NoVoter {
+    NotVoter {
         /// Who was named.
         to: NodeId,
     },
     /// Nobody can take it.
     #[error("no other voter is fit to lead: {why}")]
-    NobodyFit {
+    NoEligibleVoter {
         /// What is wrong with each.
         why: String,
     },
@@ -81,7 +81,7 @@ pub(crate) enum TransferError {
     },
     /// The chosen one accepted, and did not win an election.
     #[error("node {to} was asked to lead, and nobody else led within {within:?}")]
-    NotTaken {
+    NoNewLeader {
         /// Who was asked.
         to: NodeId,
         /// How long was waited.
@@ -90,9 +90,9 @@ pub(crate) enum TransferError {
 }
 
 /// Who leads, or why nobody else does.
-pub(crate) type HandOverReply = LeaderReply<NodeId, HandOverRefusal>;
+pub(crate) type LeaderTransferReply = LeaderReply<NodeId, LeaderTransferRefusal>;
 /// Why another node does not lead.
-pub(crate) type HandOverError = LeaderError<HandOverRefusal>;
+pub(crate) type LeaderTransferError = LeaderError<LeaderTransferRefusal>;
 
 impl Consensus {
     /// Hands leadership to this voter, or to whichever is fit: its disk is, it answers within one heartbeat and has the
@@ -106,22 +106,23 @@ impl Consensus {
         &self,
         to: Option<NodeId>,
     ) -> Result<NodeId, TransferError> {
-        let Leader::Here(leadership) = self.leader() else {
+        let Leader::Local(leadership) = self.leader() else {
             return Err(TransferError::NotLeader);
         };
         let within = self.timing().election_max();
-        let fit = self.fit_voters(to, Instant::now() + within).await?;
+        let eligible = self.eligible_voters(to, Instant::now() + within).await?;
 
         // From here on nothing new is proposed, so that the last entry stays the last one.
         let until = Instant::now() + within;
-        let Some(_turn) = self.turn.take(until).await else {
+        let Some(_permit) = self.proposal_lock.acquire(until).await else {
             return Err(TransferError::InFlight { within });
         };
-        let Some((successor, last)) = self.caught_up(&fit, until).await else {
+        let Some((successor, last)) = self.wait_for_caught_up_voter(&eligible, until).await else {
             return Err(TransferError::Behind { within });
         };
-        self.ask_to_lead(successor, &fit, last).await?;
-        self.successor_of(leadership, successor).await
+        self.send_transfer_request(successor, &eligible, last)
+            .await?;
+        self.wait_for_successor(leadership, successor).await
     }
 
     /// Has whoever leads hand over to this voter, or to whichever is fit. Returns who leads then; a node that leads already
@@ -129,34 +130,38 @@ impl Consensus {
     ///
     /// # Errors
     /// [`HandOverError`], which says whether another may lead later.
-    pub(crate) async fn hand_over(
+    pub(crate) async fn request_leader_transfer(
         &self,
         to: Option<NodeId>,
         deadline: Instant,
-    ) -> Result<NodeId, HandOverError> {
+    ) -> Result<NodeId, LeaderTransferError> {
         let reply_of = |reply| match reply {
-            Reply::HandOver(reply) => Some(reply),
+            Reply::RequestLeaderTransfer(reply) => Some(reply),
             _ => None,
         };
-        self.at_leader(deadline, |_left_ms| Call::HandOver { to }, reply_of)
-            .await
+        self.call_leader(
+            deadline,
+            |_left_ms| Call::RequestLeaderTransfer { to },
+            reply_of,
+        )
+        .await
     }
 
     /// Hands this node's own leadership over, if it has it.
-    pub(super) async fn hand_over_own(&self, to: Option<NodeId>) -> HandOverReply {
-        if to == Some(self.node()) && matches!(self.leader(), Leader::Here(_)) {
-            return HandOverReply::Done(self.node());
+    pub(super) async fn serve_leader_transfer(&self, to: Option<NodeId>) -> LeaderTransferReply {
+        if to == Some(self.node()) && matches!(self.leader(), Leader::Local(_)) {
+            return LeaderTransferReply::Done(self.node());
         }
         match self.transfer_leader(to).await {
-            Ok(leader) => HandOverReply::Done(leader),
-            Err(TransferError::NotLeader) => HandOverReply::NotLeader,
-            Err(TransferError::NoVoter { to }) => {
-                HandOverReply::Refused(HandOverRefusal::NoVoter { to })
+            Ok(leader) => LeaderTransferReply::Done(leader),
+            Err(TransferError::NotLeader) => LeaderTransferReply::NotLeader,
+            Err(TransferError::NotVoter { to }) => {
+                LeaderTransferReply::Refused(LeaderTransferRefusal::NotVoter { to })
             }
-            Err(error @ TransferError::NotTaken { .. }) => HandOverReply::Unknown {
+            Err(error @ TransferError::NoNewLeader { .. }) => LeaderTransferReply::Unknown {
                 reason: error.to_string(),
             },
-            Err(error) => HandOverReply::Refused(HandOverRefusal::NobodyFit {
+            Err(error) => LeaderTransferReply::Refused(LeaderTransferRefusal::NoEligibleVoter {
                 reason: error.to_string(),
             }),
         }
@@ -180,7 +185,7 @@ impl Consensus {
     }
 
     /// The voters that could lead, and how to reach them.
-    async fn fit_voters(
+    async fn eligible_voters(
         &self,
         to: Option<NodeId>,
         until: Instant,
@@ -198,36 +203,38 @@ impl Consensus {
         if let Some(to) = to
             && voters.is_empty()
         {
-            return Err(TransferError::NoVoter { to });
+            return Err(TransferError::NotVoter { to });
         }
         loop {
-            let asked = voters.iter().map(async |(id, member)| {
-                let disk = self.disk_of(*id, member).await;
+            let queries = voters.iter().map(async |(id, member)| {
+                let disk = self.query_disk_state(*id, member).await;
                 (*id, member, disk)
             });
-            let answers = join_all(asked).await;
-            let is_fit = |disk: &Option<DiskState>| *disk == Some(DiskState::Fit);
-            let fit: BTreeMap<NodeId, Member> = answers
+            let disk_states = join_all(queries).await;
+            let is_healthy = |disk: &Option<DiskState>| *disk == Some(DiskState::Fit);
+            let eligible: BTreeMap<NodeId, Member> = disk_states
                 .iter()
-                .filter(|(_, _, disk)| is_fit(disk))
+                .filter(|(_, _, disk)| is_healthy(disk))
                 .map(|(id, member, _)| (*id, (*member).clone()))
                 .collect();
-            if !fit.is_empty() {
-                return Ok(fit);
+            if !eligible.is_empty() {
+                return Ok(eligible);
             }
             // One that is slow once may be quick the next time; a disk does not change so soon.
-            let silent = answers.iter().any(|(_, _, disk)| disk.is_none());
+            let silent = disk_states.iter().any(|(_, _, disk)| disk.is_none());
             if !silent || until <= Instant::now() {
-                let why = answers.iter().map(|(id, _, disk)| unfit(*id, *disk));
-                return Err(TransferError::NobodyFit {
-                    why: listed(why.collect()),
+                let why = disk_states
+                    .iter()
+                    .map(|(id, _, disk)| describe_ineligible(*id, *disk));
+                return Err(TransferError::NoEligibleVoter {
+                    why: join_reasons(why.collect()),
                 });
             }
         }
     }
 
     /// How a voter's disk is, where it answers within one heartbeat.
-    async fn disk_of(&self, id: NodeId, member: &Member) -> Option<DiskState> {
+    async fn query_disk_state(&self, id: NodeId, member: &Member) -> Option<DiskState> {
         let deadline = Instant::now() + self.timing().heartbeat();
         match self.call(id, member, Call::Status, deadline).await {
             Ok(Reply::Status(status)) => Some(status.disk),
@@ -240,9 +247,9 @@ impl Consensus {
     }
 
     /// Waits for a voter of these that has the last entry on its disk; with that entry.
-    async fn caught_up(
+    async fn wait_for_caught_up_voter(
         &self,
-        fit: &BTreeMap<NodeId, Member>,
+        eligible: &BTreeMap<NodeId, Member>,
         until: Instant,
     ) -> Option<(NodeId, Option<LogId>)> {
         let mut changes = self.raft().data_metrics();
@@ -252,7 +259,7 @@ impl Consensus {
                 let last = metrics.last_log;
                 let matched = metrics.replication.iter().flatten();
                 let mut ready =
-                    matched.filter(|(id, matched)| fit.contains_key(id) && **matched == last);
+                    matched.filter(|(id, matched)| eligible.contains_key(id) && **matched == last);
                 ready.next().map(|(id, _)| (*id, last))
             };
             if found.is_some() {
@@ -262,14 +269,14 @@ impl Consensus {
         }
     }
 
-    async fn ask_to_lead(
+    async fn send_transfer_request(
         &self,
         to: NodeId,
-        fit: &BTreeMap<NodeId, Member>,
+        eligible: &BTreeMap<NodeId, Member>,
         last: Option<LogId>,
     ) -> Result<(), TransferError> {
         let refused = |reason: String| Err(TransferError::Refused { to, reason });
-        let Some(member) = fit.get(&to) else {
+        let Some(member) = eligible.get(&to) else {
             return refused("it is not a member".to_owned());
         };
         let vote = self.raft().server_metrics().borrow_watched().vote;
@@ -292,7 +299,7 @@ impl Consensus {
     }
 
     /// Waits until somebody else is seen to lead, two election time-outs at most.
-    async fn successor_of(
+    async fn wait_for_successor(
         &self,
         leadership: Leadership,
         to: NodeId,
@@ -302,17 +309,17 @@ impl Consensus {
         let mut changes = self.changes();
         while Instant::now() < until {
             match self.leader() {
-                Leader::There(id, _) => return Ok(id),
+                Leader::Remote(id, _) => return Ok(id),
                 // It was deposed and won again.
-                Leader::Here(now) if now != leadership => break,
-                Leader::Here(_) | Leader::Unknown => self.settle(&mut changes).await,
+                Leader::Local(now) if now != leadership => break,
+                Leader::Local(_) | Leader::Unknown => self.wait_for_change(&mut changes).await,
             }
         }
-        Err(TransferError::NotTaken { to, within })
+        Err(TransferError::NoNewLeader { to, within })
     }
 }
 
-fn unfit(id: NodeId, disk: Option<DiskState>) -> String {
+fn describe_ineligible(id: NodeId, disk: Option<DiskState>) -> String {
     match disk {
         None => format!("node {id} does not answer"),
         Some(DiskState::Fit) => format!("node {id} is"),
@@ -321,7 +328,7 @@ fn unfit(id: NodeId, disk: Option<DiskState>) -> String {
     }
 }
 
-fn listed(why: Vec<String>) -> String {
+fn join_reasons(why: Vec<String>) -> String {
     if why.is_empty() {
         return "there is none".to_owned();
     }

@@ -19,8 +19,8 @@ use prometheus_client::registry::Registry;
 
 pub(crate) use self::leases::LeaseMetrics;
 pub(crate) use self::raft::RaftMetrics;
-pub(crate) use self::reading::{Label, Reading};
-pub(crate) use self::recent::{Load, Recent};
+pub(crate) use self::reading::{GaugeSet, Label};
+pub(crate) use self::recent::{Load, LoadSampler};
 pub(crate) use self::timings::Timings;
 pub(crate) use self::windows::{Loss, WindowMetrics};
 
@@ -44,7 +44,7 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     /// The certificate that a listener shows ends then, in seconds since 1970.
-    pub(crate) fn certificate_ends(&self, port: &'static str, at: i64) {
+    pub(crate) fn set_certificate_expiry(&self, port: &'static str, at: i64) {
         self.certificates.get_or_create(&[("port", port)]).set(at);
     }
 
@@ -53,10 +53,10 @@ impl Metrics {
         clippy::expect_used,
         reason = "only a writer can fail, and a string takes whatever is written"
     )]
-    pub(crate) fn text(&self, now: &Reading) -> String {
+    pub(crate) fn text(&self, gauges: &GaugeSet) -> String {
         let mut text = String::new();
         let written = encode_registry(&mut text, &self.registry)
-            .and_then(|()| encode_registry(&mut text, now.registry()))
+            .and_then(|()| encode_registry(&mut text, gauges.registry()))
             .and_then(|()| encode_eof(&mut text));
         written.expect("a string takes whatever is written");
         text
@@ -105,13 +105,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_counted_is_told_in_the_format_of_openmetrics() {
+    fn counters_are_encoded_as_openmetrics() {
         let metrics = Metrics::default();
         metrics.windows.reserved(1_000);
         metrics.windows.lost(Loss::Command, 900);
         metrics.windows.lost(Loss::Command, 90);
 
-        let text = metrics.text(&Reading::new());
+        let text = metrics.text(&GaugeSet::new());
 
         let version = env!("CARGO_PKG_VERSION");
         for line in [
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn every_histogram_has_an_infinite_bucket() {
-        let text = Metrics::default().text(&Reading::new());
+        let text = Metrics::default().text(&GaugeSet::new());
 
         let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let histograms = types.filter_map(|line| line.strip_suffix(" histogram"));
@@ -143,14 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn each_reason_is_told_from_the_start_and_explained_in_the_docs() {
-        let text = Metrics::default().text(&Reading::new());
+    fn every_loss_reason_is_exported_at_startup_and_documented() {
+        let text = Metrics::default().text(&GaugeSet::new());
         let docs = include_str!("../../../docs/cached-sequences.md");
 
         for loss in Loss::ALL {
-            let (name, told) = (loss.name(), "highwater_window_values_lost_total");
+            let (name, metric) = (loss.name(), "highwater_window_values_lost_total");
             assert!(
-                text.contains(&format!("{told}{{reason=\"{name}\"}} 0\n")),
+                text.contains(&format!("{metric}{{reason=\"{name}\"}} 0\n")),
                 "{text}"
             );
             assert!(docs.contains(&format!("\n| `{name}` | ")), "{name}");

@@ -15,22 +15,22 @@ type Gauges = Family<Vec<Label>, Gauge<f64, AtomicU64>>;
 
 /// Gauges as they are at one moment. One that nothing is known of is no number, so that its name is there all the same.
 #[derive(Debug)]
-pub(crate) struct Reading(Registry);
+pub(crate) struct GaugeSet(Registry);
 
-impl Reading {
+impl GaugeSet {
     /// Nothing is read yet.
     pub(crate) fn new() -> Self {
         Self(Registry::with_prefix(PREFIX))
     }
 
     /// One more gauge.
-    pub(crate) fn tell(&mut self, name: &str, help: &str, value: Option<impl Into<f64>>) {
+    pub(crate) fn add(&mut self, name: &str, help: &str, value: Option<impl Into<f64>>) {
         let value = value.map_or(f64::NAN, Into::into);
-        self.tell_each(name, help, [(Vec::new(), value)]);
+        self.add_labeled(name, help, [(Vec::new(), value)]);
     }
 
     /// One more, with a value for each of these labels.
-    pub(crate) fn tell_each(
+    pub(crate) fn add_labeled(
         &mut self,
         name: &str,
         help: &str,

@@ -13,7 +13,7 @@ use super::timings::Counts;
 /// How often the counters are looked at.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How many looks are kept: rates are those of the seconds between the first and the last.
-const LOOKS: usize = 6;
+const SAMPLES: usize = 6;
 
 /// How busy a node is. Sent to peers: a change of order or type is a new protocol version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,14 +36,14 @@ pub(crate) struct Load {
 
 /// Looks at what a node counts. Clones are the same.
 #[derive(Debug, Clone)]
-pub(crate) struct Recent {
+pub(crate) struct LoadSampler {
     metrics: Metrics,
     started: Instant,
-    looks: Arc<Mutex<VecDeque<Look>>>,
+    samples: Arc<Mutex<VecDeque<Sample>>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Look {
+struct Sample {
     at: Instant,
     grants: u64,
     ids: u64,
@@ -52,13 +52,13 @@ struct Look {
     syncs: Counts,
 }
 
-impl Recent {
+impl LoadSampler {
     /// Of a node that starts now.
     pub(crate) fn new(metrics: Metrics) -> Self {
         Self {
             metrics,
             started: Instant::now(),
-            looks: Arc::default(),
+            samples: Arc::default(),
         }
     }
 
@@ -68,23 +68,23 @@ impl Recent {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let look = self.look();
-            let mut looks = self.looks.lock().unwrap_or_else(PoisonError::into_inner);
-            looks.push_back(look);
-            if LOOKS < looks.len() {
-                looks.pop_front();
+            let sample = self.sample();
+            let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+            samples.push_back(sample);
+            if SAMPLES < samples.len() {
+                samples.pop_front();
             }
         }
     }
 
     /// How busy the node is; nothing but its age in its first second.
     pub(crate) fn load(&self) -> Load {
-        let looks = self.looks.lock().unwrap_or_else(PoisonError::into_inner);
+        let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         let idle = Load {
             uptime_seconds: self.started.elapsed().as_secs(),
             ..Load::default()
         };
-        let (Some(first), Some(last)) = (looks.front(), looks.back()) else {
+        let (Some(first), Some(last)) = (samples.front(), samples.back()) else {
             return idle;
         };
         let millis = u64::try_from((last.at - first.at).as_millis()).unwrap_or(u64::MAX);
@@ -104,9 +104,9 @@ impl Recent {
         }
     }
 
-    fn look(&self) -> Look {
+    fn sample(&self) -> Sample {
         let (grants, ids, refusals) = self.metrics.leases.counts();
-        Look {
+        Sample {
             at: Instant::now(),
             grants,
             ids,
@@ -122,34 +122,34 @@ mod tests {
     use std::pin::pin;
 
     use super::*;
-    use crate::server::tasks::run_until_it_waits;
+    use crate::server::tasks::poll_until_blocked;
 
     #[tokio::test(start_paused = true)]
-    async fn rates_are_those_of_the_last_seconds() {
+    async fn load_covers_only_the_last_few_seconds() {
         let metrics = Metrics::default();
-        let recent = Recent::new(metrics.clone());
-        let mut looking = pin!(recent.clone().run());
-        run_until_it_waits(looking.as_mut()).await;
-        assert_eq!(recent.load(), Load::default());
+        let sampler = LoadSampler::new(metrics.clone());
+        let mut sampling = pin!(sampler.clone().run());
+        poll_until_blocked(sampling.as_mut()).await;
+        assert_eq!(sampler.load(), Load::default());
         metrics
             .leases
             .granted(1_000, 5_000, Duration::from_micros(150));
         metrics.leases.refused("exhausted");
 
         tokio::time::advance(INTERVAL).await;
-        run_until_it_waits(looking.as_mut()).await;
+        poll_until_blocked(sampling.as_mut()).await;
 
-        let load = recent.load();
+        let load = sampler.load();
         assert_eq!((load.uptime_seconds, load.grants_per_second), (1, 1_000));
         assert_eq!((load.ids_per_second, load.refusals_per_second), (5_000, 1));
         assert_eq!((load.p50_us, load.sync_us), (Some(200), None));
 
-        for _ in 0..LOOKS {
+        for _ in 0..SAMPLES {
             tokio::time::advance(INTERVAL).await;
-            run_until_it_waits(looking.as_mut()).await;
+            poll_until_blocked(sampling.as_mut()).await;
         }
         assert_eq!(
-            (recent.load().grants_per_second, recent.load().p99_us),
+            (sampler.load().grants_per_second, sampler.load().p99_us),
             (0, None)
         );
     }

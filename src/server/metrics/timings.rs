@@ -10,24 +10,24 @@ use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
 /// The upper ends of the buckets but the last, in microseconds: from a lease out of memory to the longest deadline.
-const ENDS: [u64; 18] = [
+const UPPER_BOUNDS: [u64; 18] = [
     50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000,
     1_000_000, 2_000_000, 5_000_000, 10_000_000, 60_000_000,
 ];
-const BUCKETS: usize = ENDS.len() + 1;
+const BUCKETS: usize = UPPER_BOUNDS.len() + 1;
 
 /// A histogram without a lock, because it stands in the way of every lease, and of which the quantiles of a while can be told.
 /// Clones are the same.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Timings(Arc<Counted>);
+pub(crate) struct Timings(Arc<Buckets>);
 
 #[derive(Debug)]
-struct Counted {
+struct Buckets {
     buckets: [AtomicU64; BUCKETS],
     micros: AtomicU64,
 }
 
-impl Default for Counted {
+impl Default for Buckets {
     fn default() -> Self {
         Self {
             buckets: array::from_fn(|_| AtomicU64::default()),
@@ -40,8 +40,8 @@ impl Timings {
     /// One more, which took this long.
     pub(crate) fn record(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let place = ENDS.partition_point(|end| *end < micros);
-        if let Some(bucket) = self.0.buckets.get(place) {
+        let index = UPPER_BOUNDS.partition_point(|end| *end < micros);
+        if let Some(bucket) = self.0.buckets.get(index) {
             bucket.fetch_add(1, Ordering::Relaxed);
         }
         self.0.micros.fetch_add(micros, Ordering::Relaxed);
@@ -78,11 +78,15 @@ impl Counts {
 
     /// So many of a thousand took no longer than this, in microseconds, as if those of a bucket were evenly spread; `None` of
     /// none.
-    pub(super) fn quantile(&self, of_thousand: u64) -> Option<u64> {
-        let wanted = (self.sum() * of_thousand).div_ceil(1_000);
+    pub(super) fn quantile(&self, per_mille: u64) -> Option<u64> {
+        let wanted = (self.sum() * per_mille).div_ceil(1_000);
         let (mut below, mut start) = (0, 0);
         // Of those above the last end nothing more is known.
-        for (count, end) in self.0.iter().zip(ENDS.iter().chain(ENDS.last())) {
+        for (count, end) in self
+            .0
+            .iter()
+            .zip(UPPER_BOUNDS.iter().chain(UPPER_BOUNDS.last()))
+        {
             if 0 < *count && wanted <= below + count {
                 return Some(start + (end - start) * (wanted - below) / count);
             }
@@ -96,9 +100,9 @@ impl Counts {
 impl EncodeMetric for Timings {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
         let counts = self.counts();
-        let ends = ENDS.iter().map(|end| seconds(*end));
-        let ends = ends.chain([f64::INFINITY]);
-        let buckets: Vec<(f64, u64)> = ends.zip(counts.0).collect();
+        let bounds = UPPER_BOUNDS.iter().map(|end| seconds(*end));
+        let bounds = bounds.chain([f64::INFINITY]);
+        let buckets: Vec<(f64, u64)> = bounds.zip(counts.0).collect();
         let sum = seconds(self.0.micros.load(Ordering::Relaxed));
         encoder.encode_histogram::<NoLabelSet>(sum, counts.sum(), &buckets, None)
     }
@@ -117,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_lie_within_the_buckets_of_what_was_recorded() {
+    fn quantiles_are_interpolated_within_buckets() {
         let timings = Timings::default();
         assert_eq!(timings.counts().quantile(500), None);
         for _ in 0..99 {
@@ -136,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_longer_than_all_ends_is_counted_in_the_last_bucket() {
+    fn duration_above_all_bounds_goes_to_the_last_bucket() {
         let timings = Timings::default();
         timings.record(Duration::from_secs(90));
         timings.record(Duration::from_micros(50));

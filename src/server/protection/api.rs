@@ -6,8 +6,8 @@ use rustls::ServerConfig;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use super::ProtectionError;
-use super::kept::{Made, Source};
+use super::SecurityError;
+use super::kept::{Material, Source};
 use crate::server::config::CertificateFiles;
 use crate::trust;
 
@@ -34,14 +34,14 @@ pub(super) struct ApiFiles(pub(super) CertificateFiles);
 
 impl Source for ApiFiles {
     type Contents = [Vec<u8>; 2];
-    type Made = ServerConfig;
+    type Material = ServerConfig;
     const PORT: &'static str = "api";
 
-    fn read(&self) -> Result<Self::Contents, ProtectionError> {
+    fn read(&self) -> Result<Self::Contents, SecurityError> {
         self.0.read()
     }
 
-    fn make(&self, contents: &Self::Contents) -> Result<Made<ServerConfig>, ProtectionError> {
+    fn build(&self, contents: &Self::Contents) -> Result<Material<ServerConfig>, SecurityError> {
         let own = self.0.parse(contents)?;
         #[expect(
             clippy::expect_used,
@@ -50,10 +50,12 @@ impl Source for ApiFiles {
         let config = ServerConfig::builder_with_provider(trust::provider())
             .with_safe_default_protocol_versions()
             .expect("ring has ciphers for each version");
-        let mut config = config.with_no_client_auth().with_cert_resolver(own.shown);
+        let mut config = config
+            .with_no_client_auth()
+            .with_cert_resolver(own.resolver);
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Made {
-            made: config,
+        Ok(Material {
+            value: config,
             expires: Some(own.expires),
         })
     }

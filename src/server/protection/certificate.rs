@@ -7,7 +7,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, Error};
 
-use super::ProtectionError;
+use super::SecurityError;
 use super::files::{read, read_secret};
 use super::validity::expiry;
 use crate::server::config::CertificateFiles;
@@ -16,35 +16,32 @@ use crate::trust;
 /// A certificate with its key, ready to be shown.
 #[derive(Debug, Clone)]
 pub(crate) struct Certificate {
-    pub(super) shown: Arc<SingleCertAndKey>,
+    pub(super) resolver: Arc<SingleCertAndKey>,
     /// The end of its time, in seconds since 1970, or that of the first of those above it.
     pub(crate) expires: i64,
 }
 
 impl CertificateFiles {
     /// The bytes of both.
-    pub(crate) fn read(&self) -> Result<[Vec<u8>; 2], ProtectionError> {
+    pub(crate) fn read(&self) -> Result<[Vec<u8>; 2], SecurityError> {
         Ok([read(&self.certificate)?, read_secret(&self.key)?])
     }
 
     /// What both are together.
-    pub(crate) fn parse(
-        &self,
-        [chain, key]: &[Vec<u8>; 2],
-    ) -> Result<Certificate, ProtectionError> {
-        let no_certificate = || ProtectionError::NoCertificate {
+    pub(crate) fn parse(&self, [chain, key]: &[Vec<u8>; 2]) -> Result<Certificate, SecurityError> {
+        let no_certificate = || SecurityError::NoCertificate {
             path: self.certificate.clone(),
         };
-        let no_key = || ProtectionError::NoKey {
+        let no_key = || SecurityError::NoKey {
             path: self.key.clone(),
         };
         let chain = trust::certificates(chain);
-        let ends = chain.iter().map(|certificate| expiry(certificate));
-        let expires = ends.min().flatten().ok_or_else(no_certificate)?;
+        let expiries = chain.iter().map(|certificate| expiry(certificate));
+        let expires = expiries.min().flatten().ok_or_else(no_certificate)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_none| no_key())?;
         let certified = CertifiedKey::from_der(chain, key, &trust::provider());
         let certified = certified.map_err(|error| match error {
-            Error::InconsistentKeys(_) => ProtectionError::OtherKey {
+            Error::InconsistentKeys(_) => SecurityError::KeyMismatch {
                 key: self.key.clone(),
                 certificate: self.certificate.clone(),
             },
@@ -52,7 +49,7 @@ impl CertificateFiles {
             _ => no_key(),
         })?;
         Ok(Certificate {
-            shown: Arc::new(certified.into()),
+            resolver: Arc::new(certified.into()),
             expires,
         })
     }

@@ -7,7 +7,7 @@ use super::secret::{SECRET_BYTES_MIN, SECRETS_MAX};
 
 /// Why a file protects nobody, with the way out.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ProtectionError {
+pub(crate) enum SecurityError {
     /// It cannot be read.
     #[error("{} cannot be read: name a file that is there and that this node's user may read", path.display())]
     Unreadable {
@@ -18,7 +18,7 @@ pub(crate) enum ProtectionError {
     },
     /// Others have read it, for all that anybody knows.
     #[error("{} is secret, and others than its owner may read it (mode {mode:03o}): chmod 600 {}", path.display(), path.display())]
-    NotSecret {
+    UnsafePermissions {
         /// The file.
         path: PathBuf,
         /// Its permissions.
@@ -38,7 +38,7 @@ pub(crate) enum ProtectionError {
     },
     /// They are of two pairs.
     #[error("{} is not the key of the certificate in {}: give the two that were made together", key.display(), certificate.display())]
-    OtherKey {
+    KeyMismatch {
         /// The key's file.
         key: PathBuf,
         /// The certificate's.

@@ -11,9 +11,9 @@ use std::sync::{Arc, LazyLock};
 
 use tokio::sync::watch;
 
-use super::gate::{Gate, GateError};
+use super::gate::{PeerAuth, PeerAuthError};
 use super::peers::PeerTls;
-use super::secret::{End, PROOF_BYTES, SECRET_BYTES_MIN, Secrets};
+use super::secret::{PROOF_BYTES, SECRET_BYTES_MIN, Secrets, Side};
 use crate::server::host::Socket;
 
 static SECRETS: LazyLock<Secrets> = LazyLock::new(|| {
@@ -21,26 +21,26 @@ static SECRETS: LazyLock<Secrets> = LazyLock::new(|| {
 });
 
 /// Made once: a certificate of its own takes longer than all that a stranger says.
-static GATE: LazyLock<Gate> = LazyLock::new(|| {
+static PEER_AUTH: LazyLock<PeerAuth> = LazyLock::new(|| {
     let (_latest, seen) = watch::channel(Arc::new(PeerTls::with_secrets(SECRETS.clone())));
-    Gate::new(seen)
+    PeerAuth::new(seen)
 });
 
 /// What is sent to a protected peer port, and what is shown there instead of the secret.
 pub fn strangers(bytes: &[u8]) {
     let reads = std::io::Cursor::new(bytes.to_vec());
-    let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-    let socket = Socket::new((reads, tokio::io::sink()), nowhere);
-    match pollster::block_on(GATE.admit(socket)) {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+    let socket = Socket::new((reads, tokio::io::sink()), address);
+    match pollster::block_on(PEER_AUTH.accept(socket)) {
         Ok(_) => panic!("a stranger was let in"),
-        Err(GateError::OtherSecret) => panic!("it cannot have come so far"),
+        Err(PeerAuthError::WrongSecret) => panic!("it cannot have come so far"),
         Err(_) => {}
     }
     if let Some(proof) = bytes.first_chunk::<PROOF_BYTES>() {
-        assert!(!SECRETS.is_shown_by(End::Dials, b"session", proof));
+        assert!(!SECRETS.verify(Side::Dialer, b"session", proof));
     }
     if let Some(secrets) = Secrets::parse(bytes) {
-        let proof = secrets.proof(End::Dials, bytes);
-        assert!(secrets.is_shown_by(End::Dials, bytes, &proof));
+        let proof = secrets.proof(Side::Dialer, bytes);
+        assert!(secrets.verify(Side::Dialer, bytes, &proof));
     }
 }

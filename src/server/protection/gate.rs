@@ -16,25 +16,25 @@ use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::peers::PeerTls;
-use super::secret::{End, PROOF_BYTES};
+use super::secret::{PROOF_BYTES, Side};
 use crate::server::host::Socket;
 use crate::server::types::Address;
 use crate::trust;
 
 /// Under which name a connection's own bytes are derived.
-const SESSION: &[u8] = b"EXPORTER-highwater-cluster-secret";
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-highwater-cluster-secret";
 /// What a caller hears once its certificate was accepted, which TLS 1.3 does not tell it.
-const LET_IN: u8 = 1;
+const ACCEPTED: u8 = 1;
 
 /// What each connection between nodes passes before anything else. Clones are the same, the default lets everybody pass.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Gate {
+pub(crate) struct PeerAuth {
     latest: Option<watch::Receiver<Arc<PeerTls>>>,
 }
 
 /// Why a connection ended there.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum GateError {
+pub(crate) enum PeerAuthError {
     /// TLS, or what it says of the other's certificate.
     #[error("{reason}")]
     Tls {
@@ -43,32 +43,32 @@ pub(crate) enum GateError {
     },
     /// The other end has not shown the cluster's secret.
     #[error("it has another cluster secret")]
-    OtherSecret,
+    WrongSecret,
     /// The other end wants nothing to do with this one.
     #[error(
         "it ends the connection unheard: give both nodes the same cluster secret, or certificates of one authority"
     )]
-    Unheard,
+    Rejected,
     /// The other end has closed before it said anything.
     #[error(
         "it ends the connection at once: it is stopping, or protected in another way than this node"
     )]
-    Ended,
+    Closed,
     /// The connection broke.
     #[error(transparent)]
     Connection(io::Error),
 }
 
-impl From<io::Error> for GateError {
+impl From<io::Error> for PeerAuthError {
     fn from(error: io::Error) -> Self {
-        match trust::objection(&error) {
+        match trust::describe_tls_failure(&error) {
             Some(reason) => Self::Tls { reason },
             None => Self::Connection(error),
         }
     }
 }
 
-impl Gate {
+impl PeerAuth {
     pub(super) fn new(latest: watch::Receiver<Arc<PeerTls>>) -> Self {
         Self {
             latest: Some(latest),
@@ -84,7 +84,7 @@ impl Gate {
     ///
     /// # Errors
     /// [`GateError`]: it does not, or the connection broke. It was told nothing.
-    pub(crate) async fn admit(&self, socket: Socket) -> Result<Socket, GateError> {
+    pub(crate) async fn accept(&self, socket: Socket) -> Result<Socket, PeerAuthError> {
         let Some(tls) = self.latest() else {
             return Ok(socket);
         };
@@ -93,30 +93,34 @@ impl Gate {
             writes,
             peer,
         } = socket;
-        let acceptor = TlsAcceptor::from(Arc::clone(&tls.accepts));
+        let acceptor = TlsAcceptor::from(Arc::clone(&tls.server));
         let mut stream = acceptor.accept(join(reads, writes)).await?;
         if let Some(secrets) = &tls.secrets {
-            let session = session(stream.get_ref().1)?;
+            let channel_binding = channel_binding(stream.get_ref().1)?;
             let mut proof = [0; PROOF_BYTES];
             stream.read_exact(&mut proof).await?;
-            if !secrets.is_shown_by(End::Dials, &session, &proof) {
-                return Err(GateError::OtherSecret);
+            if !secrets.verify(Side::Dialer, &channel_binding, &proof) {
+                return Err(PeerAuthError::WrongSecret);
             }
-            let own = secrets.proof(End::Listens, &session);
+            let own = secrets.proof(Side::Listener, &channel_binding);
             stream.write_all(&own).await?;
         } else {
-            stream.write_all(&[LET_IN]).await?;
+            stream.write_all(&[ACCEPTED]).await?;
         }
         stream.flush().await?;
         let (reads, writes) = split(stream);
-        Ok(Socket::new((Framed(reads), writes), peer))
+        Ok(Socket::new((EofTolerantReader(reads), writes), peer))
     }
 
     /// Shows a node that this one belongs to its cluster, and sees that it does too.
     ///
     /// # Errors
     /// [`GateError`]: one of them does not, or the connection broke.
-    pub(crate) async fn pass(&self, socket: Socket, to: &Address) -> Result<Socket, GateError> {
+    pub(crate) async fn connect(
+        &self,
+        socket: Socket,
+        to: &Address,
+    ) -> Result<Socket, PeerAuthError> {
         let Some(tls) = self.latest() else {
             return Ok(socket);
         };
@@ -131,56 +135,56 @@ impl Gate {
             None => to.host().trim_matches(['[', ']']),
         };
         let name = ServerName::try_from(name.to_owned());
-        let name = name.map_err(|_no_name| GateError::Tls {
+        let name = name.map_err(|_no_name| PeerAuthError::Tls {
             reason: format!("{} is a name that no certificate can have", to.host()),
         })?;
-        let connector = TlsConnector::from(Arc::clone(&tls.dials));
+        let connector = TlsConnector::from(Arc::clone(&tls.client));
         let connected = connector.connect(name, join(reads, writes)).await;
         let mut stream = connected.map_err(|error| match unheard(error) {
-            GateError::Unheard => GateError::Ended,
+            PeerAuthError::Rejected => PeerAuthError::Closed,
             error => error,
         })?;
         if let Some(secrets) = &tls.secrets {
-            let session = session(stream.get_ref().1)?;
-            let own = secrets.proof(End::Dials, &session);
+            let channel_binding = channel_binding(stream.get_ref().1)?;
+            let own = secrets.proof(Side::Dialer, &channel_binding);
             stream.write_all(&own).await.map_err(unheard)?;
             stream.flush().await.map_err(unheard)?;
             let mut proof = [0; PROOF_BYTES];
             stream.read_exact(&mut proof).await.map_err(unheard)?;
-            if !secrets.is_shown_by(End::Listens, &session, &proof) {
-                return Err(GateError::OtherSecret);
+            if !secrets.verify(Side::Listener, &channel_binding, &proof) {
+                return Err(PeerAuthError::WrongSecret);
             }
         } else {
             stream.read_u8().await.map_err(unheard)?;
         }
         let (reads, writes) = split(stream);
-        Ok(Socket::new((Framed(reads), writes), peer))
+        Ok(Socket::new((EofTolerantReader(reads), writes), peer))
     }
 }
 
 /// Bytes that only the two ends of this connection have, and of no other one.
-pub(super) fn session<S: SideData>(
+pub(super) fn channel_binding<S: SideData>(
     connection: &ConnectionCommon<S>,
-) -> Result<[u8; 32], GateError> {
-    let derived = connection.export_keying_material([0; 32], SESSION, None);
-    derived.map_err(|error| GateError::Tls {
+) -> Result<[u8; 32], PeerAuthError> {
+    let derived = connection.export_keying_material([0; 32], EXPORTER_LABEL, None);
+    derived.map_err(|error| PeerAuthError::Tls {
         reason: error.to_string(),
     })
 }
 
 /// An end without a word is what strangers get.
-fn unheard(error: io::Error) -> GateError {
+fn unheard(error: io::Error) -> PeerAuthError {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => GateError::Unheard,
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => PeerAuthError::Rejected,
         _ => error.into(),
     }
 }
 
 /// Reads what says by itself where it ends, so that TLS need not: a process that is killed does not say goodbye.
 #[derive(Debug)]
-struct Framed<R>(R);
+struct EofTolerantReader<R>(R);
 
-impl<R: AsyncRead + Unpin> AsyncRead for Framed<R> {
+impl<R: AsyncRead + Unpin> AsyncRead for EofTolerantReader<R> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -202,21 +206,21 @@ mod tests {
     use tokio::io::{copy_bidirectional, duplex};
 
     use super::*;
-    use crate::server::config::{CertificateFiles, PeerProtection};
+    use crate::server::config::{CertificateFiles, PeerAuthConfig};
     use crate::server::protection::peers::PeerTls;
     use crate::server::protection::secret::Secrets;
-    use crate::server::protection::testing::{Authority, gate, write};
+    use crate::server::protection::testing::{TestCa, load_peer_auth, write};
 
-    fn secret(directory: &Path, text: &str) -> Gate {
+    fn secret(directory: &Path, text: &str) -> PeerAuth {
         let path = directory.join(text.replace('\n', "+"));
         let lines: Vec<String> = text.lines().map(|line| line.repeat(40)).collect();
-        gate(PeerProtection::Secret(write(&path, &lines.join("\n"))))
+        load_peer_auth(PeerAuthConfig::Secret(write(&path, &lines.join("\n"))))
     }
 
-    fn certificates(own: CertificateFiles, authorities: &Path) -> Gate {
-        gate(PeerProtection::Certificates {
+    fn certificates(own: CertificateFiles, authorities: &Path) -> PeerAuth {
+        load_peer_auth(PeerAuthConfig::Certificates {
             own,
-            authorities: authorities.to_owned(),
+            ca_file: authorities.to_owned(),
         })
     }
 
@@ -231,12 +235,12 @@ mod tests {
     }
 
     /// What the listener and the caller have of each other: nothing, or why not.
-    async fn meet(listens: &Gate, dials: &Gate) -> [Option<String>; 2] {
+    async fn handshake(listener_auth: &PeerAuth, caller_auth: &PeerAuth) -> [Option<String>; 2] {
         let (one, other) = sockets();
         let address = address();
         // Who refuses closes.
-        let admitted = async { listens.admit(one).await };
-        let passed = async { dials.pass(other, &address).await };
+        let admitted = async { listener_auth.accept(one).await };
+        let passed = async { caller_auth.connect(other, &address).await };
         match tokio::join!(admitted, passed) {
             (Ok(mut ours), Ok(mut theirs)) => {
                 theirs.writes.write_all(b"hello").await.unwrap();
@@ -254,10 +258,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nodes_of_one_cluster_pass_and_nobody_else_does() {
+    async fn only_peers_with_matching_credentials_authenticate() {
         let guard = tempfile::tempdir().unwrap();
         let directory = guard.path();
-        let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
+        let (ours, theirs) = (TestCa::new("ours"), TestCa::new("theirs"));
         let (one, two) = (ours.file(directory, "1"), theirs.file(directory, "2"));
         let both = directory.join("both");
         let pem = [&one, &two].map(|path| std::fs::read_to_string(path).unwrap());
@@ -267,12 +271,12 @@ mod tests {
         let rotating = secret(directory, "a\nb");
 
         let unknown = Some("its certificate is from an unknown authority");
-        let disbelieved = Some("it does not believe the certificate that it was shown");
+        let distrusted = Some("it does not believe the certificate that it was shown");
         let other_secret = Some("it has another cluster secret");
         let unheard = Some(
             "it ends the connection unheard: give both nodes the same cluster secret, or certificates of one authority",
         );
-        for (name, listens, dials, expected) in [
+        for (name, listener_auth, caller_auth, expected) in [
             ("one secret", &secret_one, &secret_one, [None, None]),
             ("the old one", &rotating, &secret_one, [None, None]),
             ("the new one", &secret_two, &rotating, [None, None]),
@@ -293,34 +297,34 @@ mod tests {
                 "another authority",
                 &node,
                 &certificates(theirs.node(directory, "other"), &both),
-                [unknown, disbelieved],
+                [unknown, distrusted],
             ),
             (
                 "an impostor",
                 &certificates(theirs.node(directory, "impostor"), &both),
                 &node,
-                [disbelieved, unknown],
+                [distrusted, unknown],
             ),
             (
                 "too late",
                 &node,
                 &certificates(ours.node_until(directory, "late", 2020), &one),
-                [Some("its certificate has expired"), disbelieved],
+                [Some("its certificate has expired"), distrusted],
             ),
             (
                 "a secret where certificates count",
                 &node,
                 &secret_one,
-                [unknown, disbelieved],
+                [unknown, distrusted],
             ),
             (
                 "certificates where a secret counts",
                 &secret_one,
                 &node,
-                [disbelieved, unknown],
+                [distrusted, unknown],
             ),
         ] {
-            let said = meet(listens, dials).await;
+            let said = handshake(listener_auth, caller_auth).await;
 
             let said = said.each_ref().map(Option::as_deref);
             assert_eq!(said, expected, "{name}");
@@ -328,28 +332,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_stands_between_two_nodes_cannot_pass_on_what_they_show() {
+    async fn man_in_the_middle_cannot_relay_proofs() {
         let guard = tempfile::tempdir().unwrap();
         let node = secret(guard.path(), "a");
         let own = PeerTls::with_secrets(Secrets::parse(&[b'x'; 32]).unwrap());
         let ((caller, near), (far, listener)) = (sockets(), sockets());
-        let between = async {
+        let man_in_the_middle = async {
             let near = join(near.reads, near.writes);
             let far = join(far.reads, far.writes);
-            let near = TlsAcceptor::from(Arc::clone(&own.accepts)).accept(near);
+            let near = TlsAcceptor::from(Arc::clone(&own.server)).accept(near);
             let name = ServerName::try_from("highwater").unwrap();
-            let far = TlsConnector::from(Arc::clone(&own.dials)).connect(name, far);
+            let far = TlsConnector::from(Arc::clone(&own.client)).connect(name, far);
             let (near, far) = tokio::join!(near, far);
             // To both it seems that it is the other node.
             drop(copy_bidirectional(&mut near.unwrap(), &mut far.unwrap()).await);
         };
         let address = address();
-        let admitted = async { node.admit(listener).await.err() };
-        let passed = async { node.pass(caller, &address).await.err() };
+        let admitted = async { node.accept(listener).await.err() };
+        let passed = async { node.connect(caller, &address).await.err() };
 
-        let (admitted, passed, ()) = tokio::join!(admitted, passed, between);
+        let (admitted, passed, ()) = tokio::join!(admitted, passed, man_in_the_middle);
 
-        assert!(matches!(admitted, Some(GateError::OtherSecret)));
-        assert!(matches!(passed, Some(GateError::Unheard)), "{passed:?}");
+        assert!(matches!(admitted, Some(PeerAuthError::WrongSecret)));
+        assert!(
+            matches!(passed, Some(PeerAuthError::Rejected)),
+            "{passed:?}"
+        );
     }
 }

@@ -6,14 +6,14 @@ use tokio_util::sync::CancellationToken;
 
 /// The handshakes that are not finished, the oldest first.
 #[derive(Debug)]
-pub(crate) struct Handshakes {
+pub(crate) struct HandshakeLimiter {
     unfinished: VecDeque<CancellationToken>,
     max: usize,
 }
 
-impl Handshakes {
+impl HandshakeLimiter {
     /// None yet, and at most so many.
-    pub(crate) fn at_most(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self {
             unfinished: VecDeque::new(),
             max,
@@ -28,8 +28,8 @@ impl Handshakes {
         {
             oldest.cancel();
         }
-        let place = CancellationToken::new();
-        self.unfinished.push_back(place.clone());
-        place
+        let token = CancellationToken::new();
+        self.unfinished.push_back(token.clone());
+        token
     }
 }

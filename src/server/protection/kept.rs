@@ -4,80 +4,80 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::ProtectionError;
+use super::SecurityError;
 
 /// Files, and what is made of them.
 pub(super) trait Source: Send + 'static {
     /// Their bytes.
     type Contents: PartialEq + Send;
-    type Made: Send + Sync;
+    type Material: Send + Sync;
     /// Which listener they are for.
     const PORT: &'static str;
 
     /// # Errors
     /// [`ProtectionError`] where one cannot be read, or by too many.
-    fn read(&self) -> Result<Self::Contents, ProtectionError>;
+    fn read(&self) -> Result<Self::Contents, SecurityError>;
 
     /// # Errors
     /// [`ProtectionError`] where one protects nobody.
-    fn make(&self, contents: &Self::Contents) -> Result<Made<Self::Made>, ProtectionError>;
+    fn build(&self, contents: &Self::Contents) -> Result<Material<Self::Material>, SecurityError>;
 }
 
 /// What was made, and when its own certificate ends, in seconds since 1970.
 #[derive(Debug)]
-pub(super) struct Made<T> {
-    pub(super) made: T,
+pub(super) struct Material<T> {
+    pub(super) value: T,
     pub(super) expires: Option<i64>,
 }
 
 /// What was made last.
 #[derive(Debug)]
-pub(super) struct Kept<S: Source> {
+pub(super) struct Reloadable<S: Source> {
     source: S,
     contents: S::Contents,
-    latest: watch::Sender<Arc<S::Made>>,
+    latest: watch::Sender<Arc<S::Material>>,
     expires: Option<i64>,
 }
 
 /// What a look at the files brought.
 #[derive(Debug)]
-pub(super) enum Look {
+pub(super) enum ReloadOutcome {
     /// They are as they were.
-    Same,
+    Unchanged,
     /// New connections are made with what is new.
-    Renewed,
+    Reloaded,
     /// What was made before stays in use.
-    Refused(ProtectionError),
+    Failed(SecurityError),
 }
 
-impl<S: Source> Kept<S> {
+impl<S: Source> Reloadable<S> {
     /// Reads them for the first time.
-    pub(super) fn load(source: S) -> Result<Self, ProtectionError> {
+    pub(super) fn load(source: S) -> Result<Self, SecurityError> {
         let contents = source.read()?;
-        let Made { made, expires } = source.make(&contents)?;
+        let Material { value, expires } = source.build(&contents)?;
         Ok(Self {
             source,
             contents,
-            latest: watch::Sender::new(Arc::new(made)),
+            latest: watch::Sender::new(Arc::new(value)),
             expires,
         })
     }
 
-    pub(super) fn latest(&self) -> watch::Receiver<Arc<S::Made>> {
+    pub(super) fn latest(&self) -> watch::Receiver<Arc<S::Material>> {
         self.latest.subscribe()
     }
 }
 
 /// The same, whatever it is made of.
-pub(super) trait Renew: Send {
+pub(super) trait Reload: Send {
     fn port(&self) -> &'static str;
     /// When the own certificate ends, in seconds since 1970.
     fn expires(&self) -> Option<i64>;
     /// Reads the files again.
-    fn look(&mut self) -> Look;
+    fn reload(&mut self) -> ReloadOutcome;
 }
 
-impl<S: Source> Renew for Kept<S> {
+impl<S: Source> Reload for Reloadable<S> {
     fn port(&self) -> &'static str {
         S::PORT
     }
@@ -86,20 +86,20 @@ impl<S: Source> Renew for Kept<S> {
         self.expires
     }
 
-    fn look(&mut self) -> Look {
+    fn reload(&mut self) -> ReloadOutcome {
         let contents = match self.source.read() {
-            Ok(contents) if contents == self.contents => return Look::Same,
+            Ok(contents) if contents == self.contents => return ReloadOutcome::Unchanged,
             Ok(contents) => contents,
-            Err(error) => return Look::Refused(error),
+            Err(error) => return ReloadOutcome::Failed(error),
         };
-        match self.source.make(&contents) {
-            Ok(Made { made, expires }) => {
+        match self.source.build(&contents) {
+            Ok(Material { value, expires }) => {
                 self.contents = contents;
                 self.expires = expires;
-                self.latest.send_replace(Arc::new(made));
-                Look::Renewed
+                self.latest.send_replace(Arc::new(value));
+                ReloadOutcome::Reloaded
             }
-            Err(error) => Look::Refused(error),
+            Err(error) => ReloadOutcome::Failed(error),
         }
     }
 }

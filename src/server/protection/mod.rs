@@ -21,49 +21,53 @@ pub(crate) mod testing;
 mod validity;
 
 pub(crate) use self::api::ApiTls;
-pub(crate) use self::error::ProtectionError;
-pub(crate) use self::gate::{Gate, GateError};
-pub(crate) use self::handshakes::Handshakes;
-pub(crate) use self::renewal::Renewal;
+pub(crate) use self::error::SecurityError;
+pub(crate) use self::gate::{PeerAuth, PeerAuthError};
+pub(crate) use self::handshakes::HandshakeLimiter;
+pub(crate) use self::renewal::Reloader;
 
 use self::api::ApiFiles;
 use self::peers::{PeerCertificates, SecretFile};
-use super::config::{PeerProtection, Protection};
+use super::config::{PeerAuthConfig, SecurityConfig};
 use super::metrics::Metrics;
 
 /// What a node's listeners are protected with, and what keeps that up to date.
 #[derive(Debug)]
-pub(crate) struct Guards {
+pub(crate) struct NodeCredentials {
     /// For workers' connections; none where they are not over TLS.
     pub(crate) api: Option<ApiTls>,
     /// For peers' connections.
-    pub(crate) gate: Gate,
+    pub(crate) peer_auth: PeerAuth,
     /// To be run as long as the node.
-    pub(crate) renewal: Renewal,
+    pub(crate) reloader: Reloader,
 }
 
-impl Guards {
+impl NodeCredentials {
     /// Reads the files.
     ///
     /// # Errors
     /// [`ProtectionError`] where one of them protects nobody.
-    pub(crate) fn load(files: &Protection, metrics: Metrics) -> Result<Self, ProtectionError> {
-        let mut renewal = Renewal::new(metrics);
+    pub(crate) fn load(files: &SecurityConfig, metrics: Metrics) -> Result<Self, SecurityError> {
+        let mut renewal = Reloader::new(metrics);
         let api = match &files.api {
-            Some(own) => Some(ApiTls::new(renewal.keep(ApiFiles(own.clone()))?)),
+            Some(own) => Some(ApiTls::new(renewal.watch(ApiFiles(own.clone()))?)),
             None => None,
         };
         let gate = match &files.peers {
-            PeerProtection::None => Gate::default(),
-            PeerProtection::Secret(file) => Gate::new(renewal.keep(SecretFile(file.clone()))?),
-            PeerProtection::Certificates { own, authorities } => {
+            PeerAuthConfig::None => PeerAuth::default(),
+            PeerAuthConfig::Secret(file) => PeerAuth::new(renewal.watch(SecretFile(file.clone()))?),
+            PeerAuthConfig::Certificates { own, ca_file } => {
                 let files = PeerCertificates {
                     own: own.clone(),
-                    authorities: authorities.clone(),
+                    ca_file: ca_file.clone(),
                 };
-                Gate::new(renewal.keep(files)?)
+                PeerAuth::new(renewal.watch(files)?)
             }
         };
-        Ok(Self { api, gate, renewal })
+        Ok(Self {
+            api,
+            peer_auth: gate,
+            reloader: renewal,
+        })
     }
 }

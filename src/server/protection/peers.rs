@@ -16,9 +16,9 @@ use rustls::{
     SignatureScheme, WantsVerifier,
 };
 
-use super::ProtectionError;
+use super::SecurityError;
 use super::files::{read, read_secret};
-use super::kept::{Made, Source};
+use super::kept::{Material, Source};
 use super::secret::Secrets;
 use crate::server::config::CertificateFiles;
 use crate::trust;
@@ -29,8 +29,8 @@ const PROTOCOL: &[u8] = b"highwater-peer";
 /// How peers' connections begin.
 #[derive(Debug)]
 pub(super) struct PeerTls {
-    pub(super) accepts: Arc<ServerConfig>,
-    pub(super) dials: Arc<ClientConfig>,
+    pub(super) server: Arc<ServerConfig>,
+    pub(super) client: Arc<ClientConfig>,
     /// What is to be shown beside certificates; without it, these have to be of the right authority.
     pub(super) secrets: Option<Secrets>,
 }
@@ -39,7 +39,7 @@ impl PeerTls {
     /// Nodes know one another by these, and no certificate is believed.
     pub(super) fn with_secrets(secrets: Secrets) -> Self {
         Self::new(
-            &passing_certificate(),
+            &placeholder_certificate(),
             WebPkiClientVerifier::no_client_auth(),
             Arc::new(AnyCertificate),
             Some(secrets),
@@ -47,28 +47,28 @@ impl PeerTls {
     }
 
     fn new(
-        shown: &Arc<SingleCertAndKey>,
-        callers: Arc<dyn ClientCertVerifier>,
-        listeners: Arc<dyn ServerCertVerifier>,
+        resolver: &Arc<SingleCertAndKey>,
+        client_verifier: Arc<dyn ClientCertVerifier>,
+        server_verifier: Arc<dyn ServerCertVerifier>,
         secrets: Option<Secrets>,
     ) -> Self {
-        let accepts = newest(ServerConfig::builder_with_provider(trust::provider()));
-        let accepts = accepts.with_client_cert_verifier(callers);
-        let mut accepts = accepts.with_cert_resolver(Arc::<SingleCertAndKey>::clone(shown));
-        accepts.alpn_protocols = vec![PROTOCOL.to_vec()];
+        let server = tls13_only(ServerConfig::builder_with_provider(trust::provider()));
+        let server = server.with_client_cert_verifier(client_verifier);
+        let mut server = server.with_cert_resolver(Arc::<SingleCertAndKey>::clone(resolver));
+        server.alpn_protocols = vec![PROTOCOL.to_vec()];
         // Each connection is a handshake of its own, so that a new file counts for all that come after it.
-        accepts.send_tls13_tickets = 0;
+        server.send_tls13_tickets = 0;
 
-        let dials = newest(ClientConfig::builder_with_provider(trust::provider()));
-        let dials = dials
+        let client = tls13_only(ClientConfig::builder_with_provider(trust::provider()));
+        let client = client
             .dangerous()
-            .with_custom_certificate_verifier(listeners);
-        let mut dials = dials.with_client_cert_resolver(Arc::<SingleCertAndKey>::clone(shown));
-        dials.alpn_protocols = vec![PROTOCOL.to_vec()];
-        dials.resumption = Resumption::disabled();
+            .with_custom_certificate_verifier(server_verifier);
+        let mut client = client.with_client_cert_resolver(Arc::<SingleCertAndKey>::clone(resolver));
+        client.alpn_protocols = vec![PROTOCOL.to_vec()];
+        client.resumption = Resumption::disabled();
         Self {
-            accepts: Arc::new(accepts),
-            dials: Arc::new(dials),
+            server: Arc::new(server),
+            client: Arc::new(client),
             secrets,
         }
     }
@@ -79,7 +79,7 @@ impl PeerTls {
     clippy::expect_used,
     reason = "the library's own version goes with its own ciphers"
 )]
-fn newest<S: ConfigSide>(
+fn tls13_only<S: ConfigSide>(
     builder: ConfigBuilder<S, rustls::WantsVersions>,
 ) -> ConfigBuilder<S, WantsVerifier> {
     let chosen = builder.with_protocol_versions(&[&TLS13]);
@@ -90,30 +90,33 @@ fn newest<S: ConfigSide>(
 #[derive(Debug)]
 pub(super) struct PeerCertificates {
     pub(super) own: CertificateFiles,
-    pub(super) authorities: PathBuf,
+    pub(super) ca_file: PathBuf,
 }
 
 impl Source for PeerCertificates {
     type Contents = ([Vec<u8>; 2], Vec<u8>);
-    type Made = PeerTls;
+    type Material = PeerTls;
     const PORT: &'static str = "peer";
 
-    fn read(&self) -> Result<Self::Contents, ProtectionError> {
-        Ok((self.own.read()?, read(&self.authorities)?))
+    fn read(&self) -> Result<Self::Contents, SecurityError> {
+        Ok((self.own.read()?, read(&self.ca_file)?))
     }
 
-    fn make(&self, (own, authorities): &Self::Contents) -> Result<Made<PeerTls>, ProtectionError> {
+    fn build(
+        &self,
+        (own, authorities): &Self::Contents,
+    ) -> Result<Material<PeerTls>, SecurityError> {
         let own = self.own.parse(own)?;
-        let no_authority = || ProtectionError::NoCertificate {
-            path: self.authorities.clone(),
+        let no_ca = || SecurityError::NoCertificate {
+            path: self.ca_file.clone(),
         };
-        let roots = trust::authorities(authorities).ok_or_else(no_authority)?;
-        let callers =
+        let roots = trust::root_store(authorities).ok_or_else(no_ca)?;
+        let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), trust::provider());
-        let callers = callers.build().map_err(|_none| no_authority())?;
-        let listeners = trust::verifier(roots).ok_or_else(no_authority)?;
-        Ok(Made {
-            made: PeerTls::new(&own.shown, callers, listeners, None),
+        let client_verifier = client_verifier.build().map_err(|_none| no_ca())?;
+        let server_verifier = trust::verifier(roots).ok_or_else(no_ca)?;
+        Ok(Material {
+            value: PeerTls::new(&own.resolver, client_verifier, server_verifier, None),
             expires: Some(own.expires),
         })
     }
@@ -125,20 +128,20 @@ pub(super) struct SecretFile(pub(super) PathBuf);
 
 impl Source for SecretFile {
     type Contents = Vec<u8>;
-    type Made = PeerTls;
+    type Material = PeerTls;
     const PORT: &'static str = "peer";
 
-    fn read(&self) -> Result<Vec<u8>, ProtectionError> {
+    fn read(&self) -> Result<Vec<u8>, SecurityError> {
         read_secret(&self.0)
     }
 
-    fn make(&self, text: &Vec<u8>) -> Result<Made<PeerTls>, ProtectionError> {
+    fn build(&self, text: &Vec<u8>) -> Result<Material<PeerTls>, SecurityError> {
         let secrets = Secrets::parse(text);
-        let secrets = secrets.ok_or_else(|| ProtectionError::NoClusterSecret {
+        let secrets = secrets.ok_or_else(|| SecurityError::NoClusterSecret {
             path: self.0.clone(),
         })?;
-        Ok(Made {
-            made: PeerTls::with_secrets(secrets),
+        Ok(Material {
+            value: PeerTls::with_secrets(secrets),
             expires: None,
         })
     }
@@ -146,13 +149,13 @@ impl Source for SecretFile {
 
 /// TLS wants one. It says nothing, and nobody believes it.
 #[expect(clippy::expect_used, reason = "nothing in it comes from outside")]
-fn passing_certificate() -> Arc<SingleCertAndKey> {
-    let made = rcgen::generate_simple_self_signed(["highwater".to_owned()]);
-    let rcgen::CertifiedKey { cert, signing_key } = made.expect("this is a name");
+fn placeholder_certificate() -> Arc<SingleCertAndKey> {
+    let generated = rcgen::generate_simple_self_signed(["highwater".to_owned()]);
+    let rcgen::CertifiedKey { cert, signing_key } = generated.expect("this is a name");
     let key = PrivateKeyDer::Pkcs8(signing_key.serialize_der().into());
     let chain = vec![cert.der().clone()];
-    let shown = CertifiedKey::from_der(chain, key, &trust::provider());
-    Arc::new(shown.expect("they were made together").into())
+    let resolver = CertifiedKey::from_der(chain, key, &trust::provider());
+    Arc::new(resolver.expect("they were made together").into())
 }
 
 /// Takes whatever certificate the other end shows, as long as it has its key: who it is shows by the secret.

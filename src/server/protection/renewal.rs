@@ -8,102 +8,102 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use super::ProtectionError;
-use super::kept::{Kept, Look, Renew, Source};
+use super::SecurityError;
+use super::kept::{Reload, ReloadOutcome, Reloadable, Source};
 use crate::server::host;
 use crate::server::metrics::Metrics;
 
 /// The pause between two looks.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// So many days before a certificate's end it is said for the first time, and then each day.
-const DAYS_WARNED: i64 = 30;
+const WARNING_DAYS: i64 = 30;
 const DAY: i64 = 24 * 60 * 60;
 
 /// Keeps what was made of files up to date with them.
-pub(crate) struct Renewal {
-    kept: Vec<Watched>,
+pub(crate) struct Reloader {
+    watched: Vec<WatchedFiles>,
     metrics: Metrics,
 }
 
-impl fmt::Debug for Renewal {
+impl fmt::Debug for Reloader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // There are keys in it.
-        f.debug_struct("Renewal").finish_non_exhaustive()
+        f.debug_struct("Reloader").finish_non_exhaustive()
     }
 }
 
-struct Watched {
-    files: Box<dyn Renew>,
+struct WatchedFiles {
+    files: Box<dyn Reload>,
     /// Why the last look brought nothing, and how often in a row.
-    refused: Option<(String, u32)>,
+    last_error: Option<(String, u32)>,
     /// How many days were left when it was said last.
-    days_told: Option<i64>,
+    last_warning_days: Option<i64>,
 }
 
-impl Renewal {
+impl Reloader {
     pub(super) fn new(metrics: Metrics) -> Self {
         Self {
-            kept: Vec::new(),
+            watched: Vec::new(),
             metrics,
         }
     }
 
     /// Reads these files now, and again whenever they change.
-    pub(super) fn keep<S: Source>(
+    pub(super) fn watch<S: Source>(
         &mut self,
         source: S,
-    ) -> Result<watch::Receiver<Arc<S::Made>>, ProtectionError> {
-        let kept = Kept::load(source)?;
+    ) -> Result<watch::Receiver<Arc<S::Material>>, SecurityError> {
+        let kept = Reloadable::load(source)?;
         let latest = kept.latest();
-        self.kept.push(Watched {
+        self.watched.push(WatchedFiles {
             files: Box::new(kept),
-            refused: None,
-            days_told: None,
+            last_error: None,
+            last_warning_days: None,
         });
         Ok(latest)
     }
 
     /// Looks after them until it is dropped.
     pub(crate) async fn run(mut self) {
-        while !self.kept.is_empty() {
-            let looked = host::blocking(move || {
-                self.look(now());
+        while !self.watched.is_empty() {
+            let polled = host::blocking(move || {
+                self.poll(now());
                 self
             });
-            match looked.await {
-                Ok(looked) => self = looked,
+            match polled.await {
+                Ok(polled) => self = polled,
                 // It has panicked, and that has ended the process.
                 Err(_) => return,
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn look(&mut self, now: i64) {
-        for watched in &mut self.kept {
-            watched.look();
+    fn poll(&mut self, now: i64) {
+        for watched in &mut self.watched {
+            watched.poll();
             if let Some(expires) = watched.files.expires() {
                 let port = watched.files.port();
-                self.metrics.certificate_ends(port, expires);
-                watched.warn(expires, now);
+                self.metrics.set_certificate_expiry(port, expires);
+                watched.warn_of_expiry(expires, now);
             }
         }
     }
 }
 
-impl Watched {
-    fn look(&mut self) {
+impl WatchedFiles {
+    fn poll(&mut self) {
         let port = self.files.port();
-        match self.files.look() {
-            Look::Same => self.refused = None,
-            Look::Renewed => {
-                self.refused = None;
-                self.days_told = None;
+        match self.files.reload() {
+            ReloadOutcome::Unchanged => self.last_error = None,
+            ReloadOutcome::Reloaded => {
+                self.last_error = None;
+                self.last_warning_days = None;
                 info!(port, "new certificate or secret in use");
             }
-            Look::Refused(error) => {
+            ReloadOutcome::Failed(error) => {
                 let text = error.to_string();
-                let times = match self.refused.take() {
+                let times = match self.last_error.take() {
                     Some((before, times)) if before == text => times.saturating_add(1),
                     _ => 1,
                 };
@@ -111,17 +111,17 @@ impl Watched {
                 if times == 2 {
                     warn!(port, error = text, "certificate or secret stays as it was");
                 }
-                self.refused = Some((text, times));
+                self.last_error = Some((text, times));
             }
         }
     }
 
-    fn warn(&mut self, expires: i64, now: i64) {
+    fn warn_of_expiry(&mut self, expires: i64, now: i64) {
         let days = (expires - now).div_euclid(DAY);
-        if DAYS_WARNED <= days || self.days_told == Some(days) {
+        if WARNING_DAYS <= days || self.last_warning_days == Some(days) {
             return;
         }
-        self.days_told = Some(days);
+        self.last_warning_days = Some(days);
         let port = self.files.port();
         if expires <= now {
             let what =
@@ -145,67 +145,69 @@ fn now() -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::config::{CertificateFiles, Protection};
-    use crate::server::protection::Guards;
-    use crate::server::protection::testing::Authority;
+    use crate::server::config::{CertificateFiles, SecurityConfig};
+    use crate::server::protection::NodeCredentials;
+    use crate::server::protection::testing::TestCa;
 
     #[test]
-    fn a_certificate_is_counted_and_warned_of_from_30_days_before_its_end_once_a_day() {
+    fn expiry_is_exported_and_warned_of_from_30_days_before() {
         let directory = tempfile::tempdir().unwrap();
-        let own = Authority::new("one").node(directory.path(), "node");
+        let own = TestCa::new("one").node(directory.path(), "node");
         let metrics = Metrics::default();
-        let files = Protection {
+        let files = SecurityConfig {
             api: Some(own),
-            ..Protection::default()
+            ..SecurityConfig::default()
         };
-        let mut renewal = Guards::load(&files, metrics.clone()).unwrap().renewal;
-        let ends = renewal.kept[0].files.expires().unwrap();
-        let mut told = |days: i64| {
-            renewal.look(ends - days * DAY + 1);
-            renewal.kept[0].days_told
+        let mut reloader = NodeCredentials::load(&files, metrics.clone())
+            .unwrap()
+            .reloader;
+        let ends = reloader.watched[0].files.expires().unwrap();
+        let mut warned = |days: i64| {
+            reloader.poll(ends - days * DAY + 1);
+            reloader.watched[0].last_warning_days
         };
 
-        assert_eq!(told(60), None);
-        assert_eq!(told(31), None);
-        assert_eq!(told(30), Some(29));
-        assert_eq!(told(2), Some(1));
-        assert_eq!(told(0), Some(-1), "it has expired");
+        assert_eq!(warned(60), None);
+        assert_eq!(warned(31), None);
+        assert_eq!(warned(30), Some(29));
+        assert_eq!(warned(2), Some(1));
+        assert_eq!(warned(0), Some(-1), "it has expired");
 
         let line =
             format!("highwater_certificate_expiry_timestamp_seconds{{port=\"api\"}} {ends}\n");
-        let text = metrics.text(&crate::server::metrics::Reading::new());
+        let text = metrics.text(&crate::server::metrics::GaugeSet::new());
         assert!(text.contains(&line), "{text}");
     }
 
     #[test]
-    fn what_is_new_counts_at_once_and_what_is_broken_never() {
+    fn valid_files_are_reloaded_and_invalid_ones_ignored() {
         let directory = tempfile::tempdir().unwrap();
-        let authority = Authority::new("one");
+        let authority = TestCa::new("one");
         let own = authority.node(directory.path(), "node");
-        let files = Protection {
+        let files = SecurityConfig {
             api: Some(own.clone()),
-            ..Protection::default()
+            ..SecurityConfig::default()
         };
-        let Guards {
-            api, mut renewal, ..
-        } = Guards::load(&files, Metrics::default()).unwrap();
+        let NodeCredentials {
+            api, mut reloader, ..
+        } = NodeCredentials::load(&files, Metrics::default()).unwrap();
         let api = api.unwrap();
         let config = || std::ptr::from_ref(api.acceptor().config().as_ref()) as usize;
         let first = config();
 
-        renewal.look(0);
+        reloader.poll(0);
         assert_eq!(config(), first, "nothing has changed");
         let CertificateFiles { certificate, key } = &own;
         let other = authority.node(directory.path(), "other");
         std::fs::copy(&other.certificate, certificate).unwrap();
         for times in 1..=3 {
-            renewal.look(0);
+            reloader.poll(0);
             assert_eq!(config(), first, "it is not the key's");
-            assert_eq!(renewal.kept[0].refused.as_ref().unwrap().1, times);
+            assert_eq!(reloader.watched[0].last_error.as_ref().unwrap().1, times);
         }
         std::fs::copy(&other.key, key).unwrap();
-        renewal.look(0);
+        reloader.poll(0);
         assert_ne!(config(), first);
-        assert!(renewal.kept[0].refused.is_none());
+        assert!(reloader.watched[0].last_error.is_none());
     }
 }

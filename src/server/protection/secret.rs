@@ -32,18 +32,18 @@ impl fmt::Debug for Secrets {
 
 /// Who shows that it has the secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum Side {
     /// The one that connected.
-    Dials,
+    Dialer,
     /// The other.
-    Listens,
+    Listener,
 }
 
-impl End {
+impl Side {
     const fn byte(self) -> u8 {
         match self {
-            Self::Dials => 1,
-            Self::Listens => 2,
+            Self::Dialer => 1,
+            Self::Listener => 2,
         }
     }
 }
@@ -53,8 +53,8 @@ impl Secrets {
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let lines: Vec<&[u8]> = lines.filter(|line| !line.is_empty()).collect();
-        let fit = lines.iter().all(|line| SECRET_BYTES_MIN <= line.len());
-        if !fit || !(1..=SECRETS_MAX).contains(&lines.len()) {
+        let are_long_enough = lines.iter().all(|line| SECRET_BYTES_MIN <= line.len());
+        if !are_long_enough || !(1..=SECRETS_MAX).contains(&lines.len()) {
             return None;
         }
         let keys = lines.iter().map(|line| blake3::derive_key(CONTEXT, line));
@@ -64,32 +64,37 @@ impl Secrets {
     }
 
     /// What this end shows on the connection with these bytes of its own.
-    pub(super) fn proof(&self, end: End, session: &[u8]) -> [u8; PROOF_BYTES] {
+    pub(super) fn proof(&self, side: Side, channel_binding: &[u8]) -> [u8; PROOF_BYTES] {
         // How many secrets there are is nobody's business.
         let mut proof: [u8; PROOF_BYTES] = rand::random();
-        for (place, key) in proof.chunks_exact_mut(OUT_LEN).zip(&self.keys) {
-            place.copy_from_slice(shown(key, end, session).as_bytes());
+        for (slot, key) in proof.chunks_exact_mut(OUT_LEN).zip(&self.keys) {
+            slot.copy_from_slice(keyed_hash(key, side, channel_binding).as_bytes());
         }
         proof
     }
 
     /// Whether the other end has one of these secrets.
-    pub(super) fn is_shown_by(&self, end: End, session: &[u8], proof: &[u8; PROOF_BYTES]) -> bool {
+    pub(super) fn verify(
+        &self,
+        side: Side,
+        channel_binding: &[u8],
+        proof: &[u8; PROOF_BYTES],
+    ) -> bool {
         let mut found = false;
         for key in &self.keys {
-            let expected = shown(key, end, session);
-            for place in proof.chunks_exact(OUT_LEN) {
+            let expected = keyed_hash(key, side, channel_binding);
+            for slot in proof.chunks_exact(OUT_LEN) {
                 // A hash compares itself in constant time, and all are compared.
-                found |= expected == *place;
+                found |= expected == *slot;
             }
         }
         found
     }
 }
 
-fn shown(key: &[u8; OUT_LEN], end: End, session: &[u8]) -> Hash {
+fn keyed_hash(key: &[u8; OUT_LEN], side: Side, channel_binding: &[u8]) -> Hash {
     let mut hasher = blake3::Hasher::new_keyed(key);
-    hasher.update(&[end.byte()]).update(session);
+    hasher.update(&[side.byte()]).update(channel_binding);
     hasher.finalize()
 }
 
@@ -107,35 +112,35 @@ mod tests {
     }
 
     #[test]
-    fn nodes_know_each_other_where_they_have_one_secret_in_common() {
-        for (ours, theirs, know) in [
+    fn proof_verifies_with_one_secret_in_common() {
+        for (local, remote, expected) in [
             (&[ONE][..], &[ONE][..], true),
             (&[ONE], &[ONE, TWO], true),
             (&[TWO], &[ONE, TWO], true),
             (&[ONE, TWO], &[TWO, ONE], true),
             (&[ONE], &[TWO], false),
         ] {
-            let (ours, theirs) = (secrets(ours), secrets(theirs));
-            for end in [End::Dials, End::Listens] {
-                let proof = ours.proof(end, b"session");
-                assert_eq!(theirs.is_shown_by(end, b"session", &proof), know);
+            let (local, remote) = (secrets(local), secrets(remote));
+            for side in [Side::Dialer, Side::Listener] {
+                let proof = local.proof(side, b"session");
+                assert_eq!(remote.verify(side, b"session", &proof), expected);
             }
         }
     }
 
     #[test]
-    fn a_proof_is_of_no_use_to_the_other_end_nor_on_another_connection() {
+    fn proof_is_bound_to_side_and_connection() {
         let secrets = secrets(&[ONE]);
 
-        let proof = secrets.proof(End::Dials, b"session");
+        let proof = secrets.proof(Side::Dialer, b"session");
 
-        assert!(secrets.is_shown_by(End::Dials, b"session", &proof));
-        assert!(!secrets.is_shown_by(End::Listens, b"session", &proof));
-        assert!(!secrets.is_shown_by(End::Dials, b"another", &proof));
+        assert!(secrets.verify(Side::Dialer, b"session", &proof));
+        assert!(!secrets.verify(Side::Listener, b"session", &proof));
+        assert!(!secrets.verify(Side::Dialer, b"another", &proof));
     }
 
     #[test]
-    fn a_secret_is_one_or_two_lines_that_nobody_guesses() {
+    fn secret_file_needs_one_or_two_long_lines() {
         let long = "x".repeat(SECRET_BYTES_MIN);
         let short = "x".repeat(SECRET_BYTES_MIN - 1);
         for (text, fits) in [
@@ -154,16 +159,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_other_bytes_are_a_proof(forged in any::<[u8; PROOF_BYTES]>(), at in 0..PROOF_BYTES, bit in 0..8_u32) {
+        fn forged_or_corrupted_proof_is_rejected(forged in any::<[u8; PROOF_BYTES]>(), at in 0..PROOF_BYTES, bit in 0..8_u32) {
             let secrets = secrets(&[ONE, TWO]);
-            prop_assert!(!secrets.is_shown_by(End::Dials, b"session", &forged));
+            prop_assert!(!secrets.verify(Side::Dialer, b"session", &forged));
 
             // One of the two stays whole.
-            let mut damaged = secrets.proof(End::Dials, b"session");
-            damaged[at] ^= 1 << bit;
-            prop_assert!(secrets.is_shown_by(End::Dials, b"session", &damaged));
-            damaged[(at + OUT_LEN) % PROOF_BYTES] ^= 1;
-            prop_assert!(!secrets.is_shown_by(End::Dials, b"session", &damaged));
+            let mut corrupted = secrets.proof(Side::Dialer, b"session");
+            corrupted[at] ^= 1 << bit;
+            prop_assert!(secrets.verify(Side::Dialer, b"session", &corrupted));
+            corrupted[(at + OUT_LEN) % PROOF_BYTES] ^= 1;
+            prop_assert!(!secrets.verify(Side::Dialer, b"session", &corrupted));
         }
     }
 }

@@ -9,21 +9,21 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tokio::io::{AsyncWriteExt, join, split};
 use tokio_rustls::TlsConnector;
 
-use super::gate::session;
+use super::gate::channel_binding;
 use super::peers::PeerTls;
-use super::secret::{End, PROOF_BYTES, SECRET_BYTES_MIN, Secrets};
-use super::{Gate, Guards};
-use crate::server::config::{CertificateFiles, PeerProtection, Protection};
+use super::secret::{PROOF_BYTES, SECRET_BYTES_MIN, Secrets, Side};
+use super::{NodeCredentials, PeerAuth};
+use crate::server::config::{CertificateFiles, PeerAuthConfig, SecurityConfig};
 use crate::server::host::Socket;
 use crate::server::metrics::Metrics;
 
 /// One that tests believe.
-pub(crate) struct Authority {
+pub(crate) struct TestCa {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     pub(crate) fn new(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -72,40 +72,42 @@ pub(crate) fn write(path: &Path, text: &str) -> PathBuf {
 }
 
 /// What those have whose secret is made of this letter.
-pub(crate) fn secret_gate(letter: &str) -> Gate {
+pub(crate) fn secret_peer_auth(letter: &str) -> PeerAuth {
     let directory = tempfile::tempdir().unwrap();
     let secret = letter.repeat(SECRET_BYTES_MIN);
     let file = write(&directory.path().join("secret"), &secret);
-    gate(PeerProtection::Secret(file))
+    load_peer_auth(PeerAuthConfig::Secret(file))
 }
 
 /// What those have whose certificates are of one new authority.
-pub(crate) fn certificate_gate() -> Gate {
-    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new("ours"));
-    gate(PeerProtection::Certificates {
+pub(crate) fn certificate_peer_auth() -> PeerAuth {
+    let (directory, authority) = (tempfile::tempdir().unwrap(), TestCa::new("ours"));
+    load_peer_auth(PeerAuthConfig::Certificates {
         own: authority.node(directory.path(), "node"),
-        authorities: authority.file(directory.path(), "ca.crt"),
+        ca_file: authority.file(directory.path(), "ca.crt"),
     })
 }
 
-pub(super) fn gate(peers: PeerProtection) -> Gate {
-    let files = Protection {
+pub(super) fn load_peer_auth(peers: PeerAuthConfig) -> PeerAuth {
+    let files = SecurityConfig {
         peers,
-        ..Protection::default()
+        ..SecurityConfig::default()
     };
-    Guards::load(&files, Metrics::default()).unwrap().gate
+    NodeCredentials::load(&files, Metrics::default())
+        .unwrap()
+        .peer_auth
 }
 
 /// A stranger who speaks TLS as peers do, with a certificate that nobody signed, and goes on whatever the answer is.
 pub(crate) struct Intruder {
     own: PeerTls,
     /// Only to make the proofs that a stranger may have come by.
-    theirs: Secrets,
+    cluster_secrets: Secrets,
 }
 
 /// What an intruder shows instead of the secret.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Pretence {
+pub(crate) enum ForgedProof {
     Nothing,
     Zeros,
     OtherSecret,
@@ -115,7 +117,7 @@ pub(crate) enum Pretence {
     Reflected,
 }
 
-impl Pretence {
+impl ForgedProof {
     pub(crate) const ALL: [Self; 5] = [
         Self::Nothing,
         Self::Zeros,
@@ -131,27 +133,27 @@ impl Intruder {
         let of = |letter: &str| Secrets::parse(letter.repeat(SECRET_BYTES_MIN).as_bytes()).unwrap();
         Self {
             own: PeerTls::with_secrets(of("?")),
-            theirs: of(letter),
+            cluster_secrets: of(letter),
         }
     }
 
     /// The connection inside TLS, behind the pretence.
-    pub(crate) async fn enter(&self, socket: Socket, pretence: Pretence) -> Socket {
-        let connector = TlsConnector::from(Arc::clone(&self.own.dials));
+    pub(crate) async fn connect(&self, socket: Socket, forged_proof: ForgedProof) -> Socket {
+        let connector = TlsConnector::from(Arc::clone(&self.own.client));
         let name = "highwater".try_into().unwrap();
         let connected = connector.connect(name, join(socket.reads, socket.writes));
         let mut stream = connected.await.unwrap();
-        let session = session(stream.get_ref().1).unwrap();
+        let session = channel_binding(stream.get_ref().1).unwrap();
         let own = self.own.secrets.as_ref().unwrap();
-        let shown: &[u8] = match pretence {
-            Pretence::Nothing => &[],
-            Pretence::Zeros => &[0; PROOF_BYTES],
-            Pretence::OtherSecret => &own.proof(End::Dials, &session),
-            Pretence::Replayed => &self.theirs.proof(End::Dials, &[0; 32]),
-            Pretence::Reflected => &self.theirs.proof(End::Listens, &session),
+        let presented: &[u8] = match forged_proof {
+            ForgedProof::Nothing => &[],
+            ForgedProof::Zeros => &[0; PROOF_BYTES],
+            ForgedProof::OtherSecret => &own.proof(Side::Dialer, &session),
+            ForgedProof::Replayed => &self.cluster_secrets.proof(Side::Dialer, &[0; 32]),
+            ForgedProof::Reflected => &self.cluster_secrets.proof(Side::Listener, &session),
         };
         // A node that asks for certificates may have closed already.
-        stream.write_all(shown).await.ok();
+        stream.write_all(presented).await.ok();
         Socket::new(split(stream), socket.peer)
     }
 }
@@ -161,32 +163,32 @@ mod tests {
     use rustls::pki_types::{ServerName, UnixTime};
 
     use super::*;
-    use crate::trust::{AuthoritiesFile, certificates};
+    use crate::trust::{CaFileVerifier, certificates};
 
-    fn believes(known: &AuthoritiesFile, authority: &Authority, directory: &Path) -> bool {
+    fn trusts(known: &CaFileVerifier, authority: &TestCa, directory: &Path) -> bool {
         let files = authority.node(directory, "node");
-        let shown = certificates(&fs::read(files.certificate).unwrap()).remove(0);
+        let presented = certificates(&fs::read(files.certificate).unwrap()).remove(0);
         let name = ServerName::try_from("localhost").unwrap();
-        let verified = known.verify_server_cert(&shown, &[], &name, &[], UnixTime::now());
+        let verified = known.verify_server_cert(&presented, &[], &name, &[], UnixTime::now());
         verified.is_ok()
     }
 
     #[test]
-    fn a_file_of_authorities_is_read_again_when_it_changes() {
+    fn ca_file_is_reloaded_when_it_changes() {
         let guard = tempfile::tempdir().unwrap();
         let directory = guard.path();
-        let (one, two) = (Authority::new("one"), Authority::new("two"));
+        let (one, two) = (TestCa::new("one"), TestCa::new("two"));
         let file = one.file(directory, "ca.crt");
-        let known = AuthoritiesFile::open(&file).unwrap();
-        assert!(believes(&known, &one, directory));
-        assert!(!believes(&known, &two, directory));
+        let known = CaFileVerifier::open(&file).unwrap();
+        assert!(trusts(&known, &one, directory));
+        assert!(!trusts(&known, &two, directory));
 
         fs::rename(two.file(directory, "new.crt"), &file).unwrap();
-        assert!(believes(&known, &two, directory));
-        assert!(!believes(&known, &one, directory));
+        assert!(trusts(&known, &two, directory));
+        assert!(!trusts(&known, &one, directory));
 
         // Whoever writes it in place may be half done.
         fs::write(&file, "-----BEGIN").unwrap();
-        assert!(believes(&known, &two, directory));
+        assert!(trusts(&known, &two, directory));
     }
 }

@@ -17,9 +17,9 @@ pub(super) fn expiry(certificate: &[u8]) -> Option<i64> {
     let (_signature, _issuer) = (fields.next()?, fields.next()?);
     let (_, validity) = fields.next()?;
     let mut validity = Der(validity);
-    let _begins = validity.next()?;
-    let (kind, ends) = validity.next()?;
-    seconds(kind, ends)
+    let _not_before = validity.next()?;
+    let (tag, not_after) = validity.next()?;
+    seconds(tag, not_after)
 }
 
 /// Values one after another, each behind its kind and its length (X.690, DER).
@@ -27,7 +27,7 @@ struct Der<'a>(&'a [u8]);
 
 impl<'a> Der<'a> {
     fn next(&mut self) -> Option<(u8, &'a [u8])> {
-        let ([kind, length], rest) = self.0.split_first_chunk::<2>()?;
+        let ([tag, length], rest) = self.0.split_first_chunk::<2>()?;
         let (length, rest) = match length {
             0..=0x7f => (usize::from(*length), rest),
             0x81 => {
@@ -42,27 +42,27 @@ impl<'a> Der<'a> {
         };
         let (value, rest) = rest.split_at_checked(length)?;
         self.0 = rest;
-        Some((*kind, value))
+        Some((*tag, value))
     }
 }
 
 /// `YYMMDDhhmmssZ`, or with four digits for the year.
-fn seconds(kind: u8, text: &[u8]) -> Option<i64> {
+fn seconds(tag: u8, text: &[u8]) -> Option<i64> {
     let mut digits = text.strip_suffix(b"Z")?.iter();
-    let mut two = || {
+    let mut two_digits = || {
         let digit = |byte: &u8| byte.is_ascii_digit().then(|| i64::from(byte - b'0'));
         Some(digit(digits.next()?)? * 10 + digit(digits.next()?)?)
     };
-    let year = match kind {
-        UTC_TIME => match two()? {
+    let year = match tag {
+        UTC_TIME => match two_digits()? {
             year @ 0..50 => 2000 + year,
             year => 1900 + year,
         },
-        GENERALIZED_TIME => two()? * 100 + two()?,
+        GENERALIZED_TIME => two_digits()? * 100 + two_digits()?,
         _ => return None,
     };
-    let (month, day) = (two()?, two()?);
-    let (hour, minute, second) = (two()?, two()?, two()?);
+    let (month, day) = (two_digits()?, two_digits()?);
+    let (hour, minute, second) = (two_digits()?, two_digits()?, two_digits()?);
     Some(((days(year, month, day) * 24 + hour) * 60 + minute) * 60 + second)
 }
 
@@ -82,31 +82,31 @@ mod tests {
     use rustls::pki_types::pem::PemObject as _;
 
     use super::*;
-    use crate::server::protection::testing::Authority;
+    use crate::server::protection::testing::TestCa;
 
-    fn until(year: i32) -> Vec<u8> {
+    fn certificate_until(year: i32) -> Vec<u8> {
         let directory = tempfile::tempdir().unwrap();
-        let files = Authority::new("ours").node_until(directory.path(), "node", year);
+        let files = TestCa::new("ours").node_until(directory.path(), "node", year);
         let certificate = CertificateDer::from_pem_file(files.certificate).unwrap();
         certificate.to_vec()
     }
 
     #[test]
-    fn a_certificate_says_when_it_ends() {
+    fn expiry_is_read_from_certificate() {
         // From 2050 on years have four digits.
-        for (year, ends) in [
+        for (year, not_after) in [
             (2020, 1_577_836_800),
             (2040, 2_208_988_800),
             (2060, 2_840_140_800),
         ] {
-            assert_eq!(expiry(&until(year)), Some(ends), "{year}");
+            assert_eq!(expiry(&certificate_until(year)), Some(not_after), "{year}");
         }
         assert_eq!(seconds(UTC_TIME, b"240229235959Z"), Some(1_709_251_199));
     }
 
     #[test]
-    fn what_is_cut_off_has_no_end() {
-        let certificate = until(2040);
+    fn truncated_certificate_has_no_expiry() {
+        let certificate = certificate_until(2040);
         let whole = (0..certificate.len()).find(|length| expiry(&certificate[..*length]).is_some());
 
         assert_eq!(whole, None);
@@ -114,7 +114,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             expiry(&bytes);
         }
     }

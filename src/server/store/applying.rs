@@ -7,30 +7,30 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 
 use super::snapshot_format::State;
-use super::state_machine::cards;
-use crate::sequence::{Applied, Batch, Command, EntryId, Position, SequenceName, Table};
+use super::state_machine::node_infos;
+use crate::sequence::{Batch, Command, EntryId, EntryOutcome, Position, SequenceName, Table};
 use crate::server::codec;
 use crate::server::types::{BATCH_BYTES_MAX, Entry, LogId, Membership, Proposal, StoredMembership};
 
 /// An entry whose batches are read: what is done while nobody can read the table is only to apply it.
-pub(super) struct Readable {
+pub(super) struct DecodedEntry {
     log_id: LogId,
-    work: Work,
+    decoded: DecodedPayload,
 }
 
-enum Work {
-    Nothing,
+enum DecodedPayload {
+    Blank,
     Batches(Position, Vec<Batch>),
-    Members(Membership),
+    Membership(Membership),
 }
 
-impl TryFrom<Entry> for Readable {
+impl TryFrom<Entry> for DecodedEntry {
     type Error = io::Error;
 
     fn try_from(entry: Entry) -> io::Result<Self> {
         let log_id = entry.log_id();
-        let work = match entry.payload {
-            EntryPayload::Blank => Work::Nothing,
+        let decoded = match entry.payload {
+            EntryPayload::Blank => DecodedPayload::Blank,
             EntryPayload::Normal(proposal) => {
                 let position = Position {
                     entry: EntryId {
@@ -39,11 +39,11 @@ impl TryFrom<Entry> for Readable {
                     },
                     elapsed_ms: proposal.elapsed_ms,
                 };
-                Work::Batches(position, batches(log_id, &proposal)?)
+                DecodedPayload::Batches(position, batches(log_id, &proposal)?)
             }
-            EntryPayload::Membership(membership) => Work::Members(membership),
+            EntryPayload::Membership(membership) => DecodedPayload::Membership(membership),
         };
-        Ok(Self { log_id, work })
+        Ok(Self { log_id, decoded })
     }
 }
 
@@ -58,7 +58,7 @@ fn batches(log_id: LogId, proposal: &Proposal) -> io::Result<Vec<Batch>> {
     })
 }
 
-impl Readable {
+impl DecodedEntry {
     /// Whether the feature level may be another after it.
     pub(super) fn may_raise_level(&self) -> bool {
         self.commands()
@@ -66,13 +66,13 @@ impl Readable {
     }
 
     /// The sequences whose marks it may raise without that anybody is given values, each once.
-    pub(super) fn leaping(&self, table: &Table) -> BTreeSet<SequenceName> {
+    pub(super) fn skipping_sequences(&self, table: &Table) -> BTreeSet<SequenceName> {
         let mut names = BTreeSet::new();
         let is_restored = !table.restore_steps().is_empty();
         for command in self.commands() {
             // A restore advances the sequences that this command creates. That is not part of their rate.
             if is_restored {
-                command.each_closed(|name| {
+                command.for_each_closed_window(|name| {
                     if table.get(name).is_none_or(|sequence| sequence.retired) {
                         names.insert(name.clone());
                     }
@@ -92,9 +92,9 @@ impl Readable {
     }
 
     fn commands(&self) -> impl Iterator<Item = &Command> {
-        let batches = match &self.work {
-            Work::Batches(_, batches) => &batches[..],
-            Work::Nothing | Work::Members(_) => &[],
+        let batches = match &self.decoded {
+            DecodedPayload::Batches(_, batches) => &batches[..],
+            DecodedPayload::Blank | DecodedPayload::Membership(_) => &[],
         };
         batches.iter().flat_map(|batch| &batch.commands)
     }
@@ -105,7 +105,10 @@ impl State {
     ///
     /// # Errors
     /// Where it is not a later one than the last.
-    pub(super) fn apply(&mut self, Readable { log_id, work }: Readable) -> io::Result<Applied> {
+    pub(super) fn apply(
+        &mut self,
+        DecodedEntry { log_id, decoded }: DecodedEntry,
+    ) -> io::Result<EntryOutcome> {
         // An entry that is applied twice would grant what no other node grants (I8).
         if let Some(last) = self.meta.last_log_id
             && log_id.index() <= last.index()
@@ -114,13 +117,13 @@ impl State {
                 "I8: entry {log_id} is to be applied after {last}"
             )));
         }
-        let applied = match work {
-            Work::Nothing => Applied::default(),
-            Work::Batches(position, batches) => self.table.apply(position, &batches),
-            Work::Members(membership) => {
-                self.table.set_members(cards(&membership));
+        let applied = match decoded {
+            DecodedPayload::Blank => EntryOutcome::default(),
+            DecodedPayload::Batches(position, batches) => self.table.apply(position, &batches),
+            DecodedPayload::Membership(membership) => {
+                self.table.set_members(node_infos(&membership));
                 self.meta.last_membership = StoredMembership::new(Some(log_id), membership);
-                Applied::default()
+                EntryOutcome::default()
             }
         };
         self.meta.last_log_id = Some(log_id);

@@ -16,18 +16,18 @@ pub(super) use reading::CHECKSUM_BYTES;
 
 use serde::{Deserialize, Serialize};
 
-use super::hashing::Hashing;
+use super::hashing::HashingStream;
 use super::snapshot_format::{self, State, write_piece, write_pieces};
 use crate::sequence::{SequenceName, Table};
 use crate::server::types::{ClusterId, LogId, SnapshotMeta};
 
 /// The last byte is the format's version.
 const MAGIC: &[u8; 8] = b"HWbkup\0\x01";
-const PIECE_RISES_MAX: usize = 256;
+const PIECE_GROWTH_ENTRIES_MAX: usize = 256;
 
 /// By how much marks rose in some time before the backup was taken.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Rises {
+pub(crate) struct MarkGrowth {
     /// That time; 0 where nothing is known of it.
     pub(crate) window_ms: u64,
     /// Of the sequences that rose at all.
@@ -42,7 +42,7 @@ pub(crate) struct Backup {
     /// When it was taken, by the wall clock, in milliseconds since 1970.
     pub(crate) taken_ms: u64,
     /// How fast the sequences rose before.
-    pub(crate) rises: Rises,
+    pub(crate) growth: MarkGrowth,
     /// The last entry that is in it.
     pub(crate) last: Option<LogId>,
     /// The sequences, under the epoch in which they were.
@@ -54,7 +54,7 @@ struct HeaderFormat {
     cluster: ClusterId,
     taken_ms: u64,
     window_ms: u64,
-    rises: u64,
+    growth_entries: u64,
 }
 
 impl Backup {
@@ -63,16 +63,20 @@ impl Backup {
     /// # Errors
     /// The file's.
     pub(crate) fn write(&self, file: impl Write) -> io::Result<()> {
-        let mut file = Hashing::new(file);
+        let mut file = HashingStream::new(file);
         file.write_all(MAGIC)?;
         let header = HeaderFormat {
             cluster: self.cluster,
             taken_ms: self.taken_ms,
-            window_ms: self.rises.window_ms,
-            rises: self.rises.by_name.len() as u64,
+            window_ms: self.growth.window_ms,
+            growth_entries: self.growth.by_name.len() as u64,
         };
         write_piece(&mut file, &header)?;
-        write_pieces(&mut file, self.rises.by_name.iter(), PIECE_RISES_MAX)?;
+        write_pieces(
+            &mut file,
+            self.growth.by_name.iter(),
+            PIECE_GROWTH_ENTRIES_MAX,
+        )?;
         // A restore makes its own membership.
         let meta = SnapshotMeta {
             last_log_id: self.last,

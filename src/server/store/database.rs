@@ -19,10 +19,10 @@ use super::files;
 use super::frame::{self, FrameError};
 #[cfg(test)]
 use super::medium::Value;
-use super::medium::{Medium, SEGMENT_BYTES};
-use super::probe::{Probe, Step};
+use super::medium::{Backend, SEGMENT_BYTES};
+use super::probe::{IoHook, IoStep};
 use super::record::{self, Record, RecordError};
-use super::sled_guard::{CHECK_TIME_MAX, OPEN_TIME_MAX, guarded, wait_until_unlocked};
+use super::sled_guard::{CHECK_TIME_MAX, OPEN_TIME_MAX, run_guarded, wait_until_unlocked};
 use crate::server::codec;
 
 /// The most bytes of changes between two syncs, counted as key + value + [`OPERATION_BYTES`].
@@ -64,7 +64,7 @@ impl MetaKey {
     }
 
     /// The one that a code stands for.
-    pub(super) fn of(code: u8) -> Option<Self> {
+    pub(super) fn from_code(code: u8) -> Option<Self> {
         let all = [Self::Vote, Self::Purged, Self::Committed];
         all.into_iter().find(|key| key.code() == code)
     }
@@ -73,8 +73,8 @@ impl MetaKey {
 /// The open database. It is closed when the last clone of its `Arc` is dropped, which then shows at `closed`.
 pub(super) struct Database {
     path: PathBuf,
-    medium: Medium,
-    probe: Probe,
+    backend: Backend,
+    io_hook: IoHook,
     /// Dropped last, after sled has let go of its files.
     _closed: oneshot::Sender<()>,
 }
@@ -98,8 +98,8 @@ pub(super) struct Changes {
 impl Changes {
     /// Whether a value of this many bytes can still be written or removed, and one beside the log after it.
     pub(super) fn has_room(&self, value_bytes: usize) -> bool {
-        let with_it = self.cost + cost(value_bytes) + cost(META_BYTES_MAX);
-        self.operations + 2 <= CHANGES_OPERATIONS_MAX && with_it <= CHANGES_BYTES_MAX
+        let total = self.cost + cost(value_bytes) + cost(META_BYTES_MAX);
+        self.operations + 2 <= CHANGES_OPERATIONS_MAX && total <= CHANGES_BYTES_MAX
     }
 
     /// Whether these may follow in the same sync.
@@ -179,8 +179,8 @@ impl Database {
     pub(super) fn create(path: &Path) -> Result<(), StoreError> {
         files::create_directory(path).map_err(StoreError::io("create", path))?;
         let (closed, _) = oneshot::channel();
-        let database = Self::start(path, Probe::default(), closed)?;
-        guarded(path, CHECK_TIME_MAX, move || database.sync_all())?;
+        let database = Self::start(path, IoHook::default(), closed)?;
+        run_guarded(path, CHECK_TIME_MAX, move || database.sync_all())?;
         match path.parent() {
             Some(parent) => files::sync_directory(parent).map_err(StoreError::io("sync", parent)),
             None => Ok(()),
@@ -191,28 +191,32 @@ impl Database {
     /// bounded time.
     pub(super) fn open<T: Send + 'static>(
         path: &Path,
-        probe: Probe,
+        io_hook: IoHook,
         closed: oneshot::Sender<()>,
         check: impl FnOnce(&Self) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<(Self, T), StoreError> {
-        Medium::check_files(path)?;
-        remove_unfinished(path)?;
-        let database = Self::start(path, probe, closed)?;
-        guarded(path, CHECK_TIME_MAX, move || {
+        Backend::check_files(path)?;
+        remove_unfinished_snapshots(path)?;
+        let database = Self::start(path, io_hook, closed)?;
+        run_guarded(path, CHECK_TIME_MAX, move || {
             database.sync_all()?;
             let checked = check(&database)?;
             Ok((database, checked))
         })
     }
 
-    fn start(path: &Path, probe: Probe, closed: oneshot::Sender<()>) -> Result<Self, StoreError> {
+    fn start(
+        path: &Path,
+        io_hook: IoHook,
+        closed: oneshot::Sender<()>,
+    ) -> Result<Self, StoreError> {
         let path = path.to_path_buf();
-        guarded(&path.clone(), OPEN_TIME_MAX, move || {
+        run_guarded(&path.clone(), OPEN_TIME_MAX, move || {
             wait_until_unlocked(&path.join("db"));
             Ok(Self {
-                medium: Medium::open(&path)?,
+                backend: Backend::open(&path)?,
                 path,
-                probe,
+                io_hook,
                 _closed: closed,
             })
         })
@@ -220,7 +224,7 @@ impl Database {
 
     /// What every start syncs before anything read from it may be relied on.
     fn sync_all(&self) -> Result<(), StoreError> {
-        self.medium.sync_all(&self.path)
+        self.backend.sync_all(&self.path)
     }
 
     /// Makes changes durable.
@@ -231,10 +235,10 @@ impl Database {
     pub(super) fn commit(&self, changes: Changes) -> io::Result<()> {
         let (operations, cost) = (changes.operations, changes.cost);
         debug_assert!(Changes::default().has_room_for(&changes));
-        let _asked = self.probe.ask();
-        self.medium.apply(changes).map_err(told)?;
-        self.probe.before(Step::Database { operations, cost })?;
-        self.medium.sync()
+        let _io = self.io_hook.start_io();
+        self.backend.apply(changes).map_err(to_io_error)?;
+        self.io_hook.before(IoStep::Database { operations, cost })?;
+        self.backend.sync()
     }
 
     /// Makes the journal's groups durable here. Those that are here already change nothing.
@@ -244,24 +248,24 @@ impl Database {
     pub(super) fn replay(&self, groups: Vec<Changes>) -> Result<(), StoreError> {
         let commit = |changes| {
             let committed = self.commit(changes);
-            committed.map_err(StoreError::writing(&self.path))
+            committed.map_err(StoreError::database_write(&self.path))
         };
-        let mut together = Changes::default();
+        let mut merged = Changes::default();
         for group in groups {
-            if !together.has_room_for(&group) {
-                commit(std::mem::take(&mut together))?;
+            if !merged.has_room_for(&group) {
+                commit(std::mem::take(&mut merged))?;
             }
-            together.extend(group);
+            merged.extend(group);
         }
-        if together.is_empty() {
+        if merged.is_empty() {
             return Ok(());
         }
-        commit(together)
+        commit(merged)
     }
 
     /// Wakes a `commit` that sleeps although sled has an error for it. Writes nothing that it would not write.
     pub(super) fn wake(&self) {
-        self.medium.wake();
+        self.backend.wake();
     }
 
     /// The value beside the log, or `None` where it was never written.
@@ -270,30 +274,30 @@ impl Database {
         key: MetaKey,
     ) -> Result<Option<T>, StoreError> {
         let what = key.name();
-        let found = self.medium.meta(key);
+        let found = self.backend.meta(key);
         let Some(bytes) = found.map_err(|error| StoreError::sled(&self.path, &error))? else {
             return Ok(None);
         };
-        if frame::is_later(META_FORMAT, &bytes) {
-            return Err(self.later());
+        if frame::is_newer_version(META_FORMAT, &bytes) {
+            return Err(self.newer_version_error());
         }
-        let damaged = |source| StoreError::ValueDamaged { what, source };
-        let body = frame::open(META_FORMAT, &bytes).map_err(damaged)?;
+        let corrupt = |source| StoreError::ValueCorrupt { what, source };
+        let body = frame::open(META_FORMAT, &bytes).map_err(corrupt)?;
         codec::decode::<T, META_BYTES_MAX>(body)
             .map(Some)
-            .map_err(|source| damaged(FrameError::Content(source)))
+            .map_err(|source| corrupt(FrameError::Content(source)))
     }
 
     /// How long the next sync of a simulated disk takes.
     #[cfg(test)]
     pub(super) fn sync_time(&self) -> std::time::Duration {
-        self.medium.sync_time()
+        self.backend.sync_time()
     }
 
     /// For tests of its layout.
     #[cfg(test)]
     pub(super) fn raw_meta(&self, key: MetaKey) -> Option<Value> {
-        self.medium.meta(key).ok()?
+        self.backend.meta(key).ok()?
     }
 
     /// The records of a range in order, each with its size.
@@ -301,37 +305,37 @@ impl Database {
         &self,
         range: impl RangeBounds<u64>,
     ) -> impl Iterator<Item = Result<(usize, Record), StoreError>> {
-        self.medium.scan(range).map(|found| {
+        self.backend.scan(range).map(|found| {
             let (key, value) = found.map_err(|error| StoreError::sled(&self.path, &error))?;
-            if record::is_later(&value) {
-                return Err(self.later());
+            if record::is_newer_version(&value) {
+                return Err(self.newer_version_error());
             }
             decode(&key, &value)
                 .map(|record| (value.len(), record))
-                .map_err(|(index, source)| StoreError::RecordDamaged { index, source })
+                .map_err(|(index, source)| StoreError::RecordCorrupt { index, source })
         })
     }
 
-    fn later(&self) -> StoreError {
-        StoreError::Later {
+    fn newer_version_error(&self) -> StoreError {
+        StoreError::NewerVersion {
             path: self.path.clone(),
         }
     }
 
     /// Whether there is a record in a range.
     pub(super) fn has_records(&self, range: impl RangeBounds<u64>) -> bool {
-        self.medium.scan(range).next().is_some()
+        self.backend.scan(range).next().is_some()
     }
 
     /// As many removals of records of a range as fit between two syncs; none where there are no records.
     pub(super) fn removals(&self, range: impl RangeBounds<u64>, end: End) -> io::Result<Changes> {
         let mut changes = Changes::default();
-        let mut scan = self.medium.scan(range);
+        let mut scan = self.backend.scan(range);
         while let Some(found) = match end {
             End::Front => scan.next(),
             End::Back => scan.next_back(),
         } {
-            let (key, value) = found.map_err(told)?;
+            let (key, value) = found.map_err(to_io_error)?;
             if !changes.has_room(value.len()) {
                 break;
             }
@@ -342,15 +346,15 @@ impl Database {
 }
 
 /// The system's error, where that is what sled tells.
-fn told(error: sled::Error) -> io::Error {
+fn to_io_error(error: sled::Error) -> io::Error {
     match error {
-        sled::Error::Io(error) => original(error),
+        sled::Error::Io(error) => restore_os_error(error),
         other => io::Error::other(other),
     }
 }
 
 /// sled keeps the first error and gives out copies of it, of which only the text has the system's number.
-fn original(error: io::Error) -> io::Error {
+fn restore_os_error(error: io::Error) -> io::Error {
     let text = error.to_string();
     let number = text
         .strip_prefix("Os { code: ")
@@ -382,7 +386,7 @@ fn index_of(key: &[u8]) -> u64 {
 }
 
 /// A snapshot of sled's own that was not finished makes the next open fail (sled#1527).
-fn remove_unfinished(path: &Path) -> Result<(), StoreError> {
+fn remove_unfinished_snapshots(path: &Path) -> Result<(), StoreError> {
     let mut entries = fs::read_dir(path).map_err(StoreError::io("read", path))?;
     entries
         .try_for_each(|entry| {
@@ -403,14 +407,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_of_the_system_is_told_as_the_system_told_it_also_where_sled_copied_it() {
+    fn os_error_code_survives_cloning_by_sled() {
         let system = sled::Error::Io(io::Error::from_raw_os_error(28));
         let copied = system.clone();
         let own = sled::Error::Io(io::Error::new(io::ErrorKind::InvalidData, "damaged"));
 
         for error in [system, copied] {
-            assert_eq!(told(error).raw_os_error(), Some(28));
+            assert_eq!(to_io_error(error).raw_os_error(), Some(28));
         }
-        assert_eq!(told(own).to_string(), "damaged");
+        assert_eq!(to_io_error(own).to_string(), "damaged");
     }
 }

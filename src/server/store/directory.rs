@@ -11,21 +11,21 @@ use super::error::StoreError;
 use super::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME, files};
 
 /// How long the lock is waited for: a process that ends, or one that only looks, gives it back within this time.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 
 /// Makes the directory where there is none, with all above it, and locks it for as long as the result lives.
 ///
 /// # Errors
 /// [`StoreError`] where it cannot be made, is locked, or may not be written by this process.
-pub(super) fn claim(path: &Path) -> Result<File, StoreError> {
-    files::create_directory(path).map_err(|error| why_not_made(path, error))?;
+pub(super) fn create_and_lock(path: &Path) -> Result<File, StoreError> {
+    files::create_directory(path).map_err(|error| creation_error(path, error))?;
     let directory = open(path)?;
-    let until = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     while let Err(error) = directory.try_lock() {
-        let refused = not_locked(path, error);
-        if !matches!(refused, StoreError::Locked { .. }) || until <= Instant::now() {
-            return Err(refused);
+        let failure = lock_error(path, error);
+        if !matches!(failure, StoreError::Locked { .. }) || deadline <= Instant::now() {
+            return Err(failure);
         }
         std::thread::sleep(LOCK_RETRY);
     }
@@ -41,14 +41,14 @@ pub(super) fn claim(path: &Path) -> Result<File, StoreError> {
 pub(super) fn check_unused(path: &Path) -> Result<(), StoreError> {
     open(path)?
         .try_lock_shared()
-        .map_err(|error| not_locked(path, error))
+        .map_err(|error| lock_error(path, error))
 }
 
 fn open(path: &Path) -> Result<File, StoreError> {
     File::open(path).map_err(StoreError::io("open the data directory", path))
 }
 
-fn not_locked(path: &Path, error: TryLockError) -> StoreError {
+fn lock_error(path: &Path, error: TryLockError) -> StoreError {
     match error {
         TryLockError::WouldBlock => StoreError::Locked {
             path: path.to_path_buf(),
@@ -58,14 +58,14 @@ fn not_locked(path: &Path, error: TryLockError) -> StoreError {
 }
 
 /// What stands in the way of the directory: the first of its path that is there, and is none.
-fn why_not_made(path: &Path, error: io::Error) -> StoreError {
-    let in_the_way = path.ancestors().find_map(|at| {
+fn creation_error(path: &Path, error: io::Error) -> StoreError {
+    let nearest = path.ancestors().find_map(|at| {
         let found = fs::symlink_metadata(at).ok()?;
-        let leads_nowhere = found.is_symlink() && fs::metadata(at).is_err();
-        Some((at, found, leads_nowhere))
+        let is_dangling = found.is_symlink() && fs::metadata(at).is_err();
+        Some((at, found, is_dangling))
     });
-    match in_the_way {
-        Some((at, _, true)) => StoreError::Dangling {
+    match nearest {
+        Some((at, _, true)) => StoreError::DanglingSymlink {
             path: at.to_path_buf(),
             target: fs::read_link(at).unwrap_or_default(),
         },

@@ -12,19 +12,19 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::database::Database;
-use super::space::Space;
+use super::space::DiskSpace;
 use crate::server::events::{Event, Events};
 use crate::server::metrics::Timings;
 
 /// How often the disk is looked at where nobody else does.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A disk that has not carried out one write or sync after this long does not answer. Slow ones take tenths of a second;
 /// a leader that is too patient keeps its cluster waiting, one that is not costs an election.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const IO_TIME_MAX: Duration = Duration::from_secs(3);
 /// One that took longer than this is slow: all grants waited for it.
 const SLOW_TIME: Duration = Duration::from_millis(500);
 /// How often a slow disk is told of.
-const SLOW_INTERVAL: Duration = Duration::from_secs(60);
+const SLOW_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How a node's disk is. Sent to peers: a change of order or type is a new protocol version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,27 +47,27 @@ pub(crate) struct Disk {
 #[derive(Debug, Default)]
 struct Inner {
     /// None in tests without a directory.
-    space: Option<Space>,
+    space: Option<DiskSpace>,
     /// The bytes below which the disk counts as full; 0 never does.
-    floor: u64,
-    pulse: Pulse,
+    threshold: u64,
+    timer: IoTimer,
 }
 
 impl Disk {
     /// The disk of a store, with a floor in bytes; 0 is none.
-    pub(crate) fn new(space: Space, floor: u64, pulse: Pulse) -> Self {
+    pub(crate) fn new(space: DiskSpace, threshold: u64, timer: IoTimer) -> Self {
         Self {
             inner: Arc::new(Inner {
                 space: Some(space),
-                floor,
-                pulse,
+                threshold,
+                timer,
             }),
         }
     }
 
     /// How it is now.
     pub(crate) fn state(&self) -> DiskState {
-        if self.inner.pulse.waits_for(ANSWER_TIME_MAX) {
+        if self.inner.timer.is_pending_for(IO_TIME_MAX) {
             DiskState::Stuck
         } else if self.is_full() {
             DiskState::Full
@@ -78,12 +78,12 @@ impl Disk {
 
     /// From now on it is counted there how long it takes.
     pub(crate) fn measure(&self, syncs: Timings) {
-        self.inner.pulse.measure(syncs);
+        self.inner.timer.measure(syncs);
     }
 
     /// Whether less is free than the floor. What cannot be measured is not taken for full.
     pub(crate) fn is_full(&self) -> bool {
-        self.free().is_some_and(|free| free < self.floor())
+        self.free().is_some_and(|free| free < self.threshold())
     }
 
     /// The bytes that may still be written, where that can be measured.
@@ -92,13 +92,13 @@ impl Disk {
     }
 
     /// The bytes below which it counts as full.
-    pub(crate) fn floor(&self) -> u64 {
-        self.inner.floor
+    pub(crate) fn threshold(&self) -> u64 {
+        self.inner.threshold
     }
 
-    fn keep_ballast(&self) -> io::Result<()> {
+    fn ensure_ballast(&self) -> io::Result<()> {
         match &self.inner.space {
-            Some(space) => space.keep_ballast(self.inner.floor),
+            Some(space) => space.ensure_ballast(self.inner.threshold),
             None => Ok(()),
         }
     }
@@ -106,28 +106,28 @@ impl Disk {
 
 /// Since when the writer waits for the disk. Clones tell of the same writer.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Pulse(Arc<Waits>);
+pub(crate) struct IoTimer(Arc<TimerInner>);
 
 #[derive(Debug, Default)]
-struct Waits {
-    waited: Mutex<Waited>,
+struct TimerInner {
+    timer_state: Mutex<TimerState>,
     /// Where it is counted how long each took, once somebody counts.
     syncs: OnceLock<Timings>,
 }
 
 #[derive(Debug, Default)]
-struct Waited {
+struct TimerState {
     /// When it was asked for what it has not carried out.
     since: Option<Instant>,
     /// The longest that it took since somebody looked.
     longest: Duration,
 }
 
-impl Pulse {
+impl IoTimer {
     /// The disk is about to be asked. It has answered when what this returns is dropped.
-    pub(super) fn ask(&self) -> Asked<'_> {
-        self.waited().since = Some(Instant::now());
-        Asked(self)
+    pub(super) fn start(&self) -> IoGuard<'_> {
+        self.timer_state().since = Some(Instant::now());
+        IoGuard(self)
     }
 
     /// From now on it is counted there how long the disk takes.
@@ -136,38 +136,41 @@ impl Pulse {
         self.0.syncs.set(syncs).ok();
     }
 
-    fn waits_for(&self, limit: Duration) -> bool {
-        self.waits().is_some_and(|waits| limit <= waits)
+    fn is_pending_for(&self, limit: Duration) -> bool {
+        self.elapsed().is_some_and(|elapsed| limit <= elapsed)
     }
 
     /// For how long the writer has waited, if it does.
-    fn waits(&self) -> Option<Duration> {
-        self.waited().since.map(|since| since.elapsed())
+    fn elapsed(&self) -> Option<Duration> {
+        self.timer_state().since.map(|since| since.elapsed())
     }
 
     /// The longest that the disk took for anything since this was asked last.
     fn take_longest(&self) -> Duration {
-        std::mem::take(&mut self.waited().longest)
+        std::mem::take(&mut self.timer_state().longest)
     }
 
-    fn waited(&self) -> MutexGuard<'_, Waited> {
-        self.0.waited.lock().unwrap_or_else(PoisonError::into_inner)
+    fn timer_state(&self) -> MutexGuard<'_, TimerState> {
+        self.0
+            .timer_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A question to the disk that has no answer yet.
 #[must_use = "the disk is asked for as long as this lives"]
-pub(super) struct Asked<'a>(&'a Pulse);
+pub(super) struct IoGuard<'a>(&'a IoTimer);
 
-impl Drop for Asked<'_> {
+impl Drop for IoGuard<'_> {
     fn drop(&mut self) {
-        let mut waited = self.0.waited();
-        let Some(since) = waited.since.take() else {
+        let mut timer_state = self.0.timer_state();
+        let Some(since) = timer_state.since.take() else {
             return;
         };
         let took = since.elapsed();
-        waited.longest = waited.longest.max(took);
-        drop(waited);
+        timer_state.longest = timer_state.longest.max(took);
+        drop(timer_state);
         if let Some(syncs) = self.0.0.syncs.get() {
             syncs.record(took);
         }
@@ -179,9 +182,9 @@ impl Drop for Asked<'_> {
 pub(crate) struct DiskWatch {
     disk: Disk,
     database: Weak<Database>,
-    waking: Option<JoinHandle<()>>,
-    told: DiskState,
-    told_slow: Option<Instant>,
+    wake_thread: Option<JoinHandle<()>>,
+    reported: DiskState,
+    slow_reported_at: Option<Instant>,
 }
 
 impl DiskWatch {
@@ -189,62 +192,62 @@ impl DiskWatch {
         Self {
             disk,
             database,
-            waking: None,
-            told: DiskState::Fit,
-            told_slow: None,
+            wake_thread: None,
+            reported: DiskState::Fit,
+            slow_reported_at: None,
         }
     }
 
     /// Keeps the ballast, wakes the database where it sleeps over an error, and says how the disk is when that changes.
     pub(crate) async fn run(mut self, events: Events) {
-        let mut ticks = interval(LOOK_INTERVAL);
+        let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            self.look(&events).await;
+            self.poll(&events).await;
         }
     }
 
-    async fn look(&mut self, events: &Events) {
-        if self.disk.inner.pulse.waits_for(LOOK_INTERVAL) {
+    async fn poll(&mut self, events: &Events) {
+        if self.disk.inner.timer.is_pending_for(POLL_INTERVAL) {
             self.wake_database();
         }
-        if let Some(took) = self.slow() {
+        if let Some(took) = self.take_slow_report() {
             let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
             tracing::warn!(
                 took_ms,
                 "the disk is slow: a write or a sync took this long"
             );
-            events.tell(Event::DiskSlow { took_ms });
+            events.publish(Event::DiskSlow { took_ms });
         }
         let state = self.disk.state();
         if state == DiskState::Fit {
             let disk = self.disk.clone();
             // On a thread that may wait for the disk. A panic in it has ended the process.
-            let kept = tokio::task::spawn_blocking(move || disk.keep_ballast()).await;
-            if let Ok(Err(error)) = kept {
+            let result = tokio::task::spawn_blocking(move || disk.ensure_ballast()).await;
+            if let Ok(Err(error)) = result {
                 tracing::debug!(%error, "the ballast cannot be made");
             }
         }
-        self.tell(state, events);
+        self.report_state(state, events);
     }
 
     /// How long the disk took for something, where that was too long and is to be told of.
-    fn slow(&mut self) -> Option<Duration> {
-        let longest = self.disk.inner.pulse.take_longest();
-        let is_known = |at: Instant| at.elapsed() < SLOW_INTERVAL;
-        if longest < SLOW_TIME || self.told_slow.is_some_and(is_known) {
+    fn take_slow_report(&mut self) -> Option<Duration> {
+        let longest = self.disk.inner.timer.take_longest();
+        let is_recent = |at: Instant| at.elapsed() < SLOW_REPORT_INTERVAL;
+        if longest < SLOW_TIME || self.slow_reported_at.is_some_and(is_recent) {
             return None;
         }
-        self.told_slow = Some(Instant::now());
+        self.slow_reported_at = Some(Instant::now());
         Some(longest)
     }
 
-    fn tell(&mut self, state: DiskState, events: &Events) {
-        if std::mem::replace(&mut self.told, state) == state {
+    fn report_state(&mut self, state: DiskState, events: &Events) {
+        if std::mem::replace(&mut self.reported, state) == state {
             return;
         }
-        events.tell(match state {
+        events.publish(match state {
             DiskState::Fit => {
                 tracing::info!("the disk is fit again");
                 Event::DiskFit
@@ -252,14 +255,14 @@ impl DiskWatch {
             DiskState::Full => {
                 tracing::warn!(
                     free_bytes = self.disk.free(),
-                    floor_bytes = self.disk.floor(),
+                    floor_bytes = self.disk.threshold(),
                     "the disk is full: less is free than the floor, and nothing is proposed from here"
                 );
                 Event::DiskFull
             }
             DiskState::Stuck => {
                 tracing::error!(
-                    waits_ms = self.disk.inner.pulse.waits().map(|waits| waits.as_millis()),
+                    waits_ms = self.disk.inner.timer.elapsed().map(|elapsed| elapsed.as_millis()),
                     "the disk does not answer: a write or a sync has not ended for seconds"
                 );
                 Event::DiskStuck
@@ -271,9 +274,9 @@ impl DiskWatch {
     /// error and wakes them. A disk that only hangs holds this thread too, so there is one at a time.
     fn wake_database(&mut self) {
         if self
-            .waking
+            .wake_thread
             .as_ref()
-            .is_some_and(|waking| !waking.is_finished())
+            .is_some_and(|wake_thread| !wake_thread.is_finished())
         {
             return;
         }
@@ -284,7 +287,7 @@ impl DiskWatch {
             .name("store-wake".to_owned())
             .spawn(move || database.wake());
         match spawned {
-            Ok(waking) => self.waking = Some(waking),
+            Ok(wake_thread) => self.wake_thread = Some(wake_thread),
             Err(error) => tracing::error!(%error, "no thread to wake the database with"),
         }
     }
@@ -295,48 +298,52 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_stuck_while_one_question_has_no_answer_for_too_long() {
-        let pulse = Pulse::default();
-        assert!(!pulse.waits_for(Duration::ZERO), "nothing is asked");
+    fn timer_tracks_pending_operation() {
+        let timer = IoTimer::default();
+        assert!(!timer.is_pending_for(Duration::ZERO), "nothing is asked");
 
-        let asked = pulse.ask();
-        assert!(pulse.waits_for(Duration::ZERO));
-        assert!(!pulse.waits_for(Duration::from_secs(600)));
+        let io_guard = timer.start();
+        assert!(timer.is_pending_for(Duration::ZERO));
+        assert!(!timer.is_pending_for(Duration::from_secs(600)));
 
-        drop(asked);
-        assert!(!pulse.waits_for(Duration::ZERO), "it has answered");
+        drop(io_guard);
+        assert!(!timer.is_pending_for(Duration::ZERO), "it has answered");
     }
 
     #[test]
-    fn a_slow_disk_is_told_of_with_the_longest_wait_once_a_minute() {
-        let pulse = Pulse::default();
-        let space = Space::at(tempfile::tempdir().unwrap().path()).unwrap();
-        let disk = Disk::new(space, 0, pulse.clone());
+    fn slow_disk_report_has_longest_time_and_is_rate_limited() {
+        let timer = IoTimer::default();
+        let space = DiskSpace::at(tempfile::tempdir().unwrap().path()).unwrap();
+        let disk = Disk::new(space, 0, timer.clone());
         let mut watch = DiskWatch::new(disk, Weak::new());
         let takes = |seconds| {
-            let asked = pulse.ask();
-            pulse.waited().since = Instant::now().checked_sub(Duration::from_secs(seconds));
-            drop(asked);
+            let io_guard = timer.start();
+            timer.timer_state().since = Instant::now().checked_sub(Duration::from_secs(seconds));
+            drop(io_guard);
         };
 
         takes(0);
-        assert_eq!(watch.slow(), None);
+        assert_eq!(watch.take_slow_report(), None);
         takes(2);
         takes(1);
-        assert_eq!(watch.slow().unwrap().as_secs(), 2);
+        assert_eq!(watch.take_slow_report().unwrap().as_secs(), 2);
         takes(4);
-        assert_eq!(watch.slow(), None);
-        watch.told_slow = None;
+        assert_eq!(watch.take_slow_report(), None);
+        watch.slow_reported_at = None;
         takes(1);
-        assert_eq!(watch.slow().unwrap().as_secs(), 1, "the 4 s are over");
+        assert_eq!(
+            watch.take_slow_report().unwrap().as_secs(),
+            1,
+            "the 4 s are over"
+        );
     }
 
     #[test]
-    fn a_disk_is_full_below_its_floor_and_never_without_one() {
+    fn disk_is_full_only_below_threshold() {
         let directory = tempfile::tempdir().unwrap();
-        for (floor, state) in [(0, DiskState::Fit), (u64::MAX, DiskState::Full)] {
-            let space = Space::at(directory.path()).unwrap();
-            let disk = Disk::new(space, floor, Pulse::default());
+        for (threshold, state) in [(0, DiskState::Fit), (u64::MAX, DiskState::Full)] {
+            let space = DiskSpace::at(directory.path()).unwrap();
+            let disk = Disk::new(space, threshold, IoTimer::default());
 
             assert_eq!(disk.state(), state);
         }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use super::frame::FrameError;
 use super::record::RecordError;
 use super::snapshot_format::SnapshotError;
-use crate::sequence::LaterLevel;
+use crate::sequence::UnsupportedLevel;
 use crate::server::types::{LogId, NodeId};
 
 /// What an operator can do when something that was promised is gone (I7). Rejoining under the old id could make
 /// two majorities, so it is not among the ways out. What each way takes is in docs/a-node-refuses-to-start.md.
-pub(crate) const WAY_OUT: &str =
+pub(crate) const RECOVERY_ADVICE: &str =
     "put the whole directory back as it last was, or replace the node by a new one";
 
 /// Why a data directory or the store in it is refused. A refusal changes nothing but what sled notes for itself when it
@@ -20,7 +20,7 @@ pub(crate) const WAY_OUT: &str =
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     /// The operating system refused.
-    #[error("cannot {action} {path}: {}", way_out_of(source))]
+    #[error("cannot {action} {path}: {}", advice_for(source))]
     Io {
         /// What was tried.
         action: &'static str,
@@ -40,7 +40,7 @@ pub(crate) enum StoreError {
     #[error(
         "{path} is a link to {target}, where nothing is: mount or make that, or choose another data directory"
     )]
-    Dangling {
+    DanglingSymlink {
         /// The link.
         path: PathBuf,
         /// Where it leads.
@@ -53,14 +53,14 @@ pub(crate) enum StoreError {
         path: PathBuf,
     },
     /// A store without the file that says whose it is.
-    #[error("{path} is missing beside a store: {WAY_OUT}")]
+    #[error("{path} is missing beside a store: {RECOVERY_ADVICE}")]
     IdentityMissing {
         /// The identity file.
         path: PathBuf,
     },
     /// The identity file does not hold an identity.
-    #[error("{path} is damaged: {WAY_OUT}")]
-    IdentityDamaged {
+    #[error("{path} is damaged: {RECOVERY_ADVICE}")]
+    IdentityCorrupt {
         /// The identity file.
         path: PathBuf,
         /// How it is damaged.
@@ -71,15 +71,17 @@ pub(crate) enum StoreError {
     #[error(
         "this directory belongs to node {node} of cluster {cluster}: use another data directory for another cluster"
     )]
-    AdoptedOther {
+    AlreadyInCluster {
         /// The node it is.
         node: NodeId,
         /// The cluster it is in.
         cluster: String,
     },
     /// A formation record that names this node with other disks.
-    #[error("the formation record expects other disks for node {node} than {path}: {WAY_OUT}")]
-    RecordOfOther {
+    #[error(
+        "the formation record expects other disks for node {node} than {path}: {RECOVERY_ADVICE}"
+    )]
+    IncarnationMismatch {
         /// The node that the record makes of this directory.
         node: NodeId,
         /// The data directory.
@@ -87,36 +89,36 @@ pub(crate) enum StoreError {
     },
     /// A store is opened before its node is in a cluster.
     #[error("{path} belongs to no cluster yet: form or join one first")]
-    NotAdopted {
+    NotInCluster {
         /// The data directory.
         path: PathBuf,
     },
     /// The file with what this node promised is gone.
-    #[error("{path} is missing, and with it what this node promised: {WAY_OUT}")]
+    #[error("{path} is missing, and with it what this node promised: {RECOVERY_ADVICE}")]
     SuperblockMissing {
         /// The superblock.
         path: PathBuf,
     },
     /// No slot of the superblock is whole.
-    #[error("{path} is damaged, and with it what this node promised: {WAY_OUT}")]
-    SuperblockDamaged {
+    #[error("{path} is damaged, and with it what this node promised: {RECOVERY_ADVICE}")]
+    SuperblockCorrupt {
         /// The superblock.
         path: PathBuf,
     },
     /// A superblock or a record of a later version.
-    #[error("{path} was written by a later version: start that version, or {WAY_OUT}")]
-    Later {
+    #[error("{path} was written by a later version: start that version, or {RECOVERY_ADVICE}")]
+    NewerVersion {
         /// The file.
         path: PathBuf,
     },
     /// The state holds, or may hold, what this node does not know.
     #[error(transparent)]
-    Level(#[from] LaterLevel),
+    Level(#[from] UnsupportedLevel),
     /// The superblock and the identity file are of different nodes.
     #[error(
-        "{path} belongs to another {what} ({found}) than the identity file beside it ({expected}): {WAY_OUT}"
+        "{path} belongs to another {what} ({found}) than the identity file beside it ({expected}): {RECOVERY_ADVICE}"
     )]
-    Foreign {
+    OwnerMismatch {
         /// The superblock.
         path: PathBuf,
         /// Cluster, node or incarnation.
@@ -127,20 +129,20 @@ pub(crate) enum StoreError {
         expected: String,
     },
     /// A part of the database is gone.
-    #[error("{path} is missing, and with it this node's log: {WAY_OUT}")]
+    #[error("{path} is missing, and with it this node's log: {RECOVERY_ADVICE}")]
     DatabaseMissing {
         /// The file or directory.
         path: PathBuf,
     },
     /// The database has records although nothing was ever promised from it.
-    #[error("{path} holds a vote or a log, but its superblock is missing: {WAY_OUT}")]
+    #[error("{path} holds a vote or a log, but its superblock is missing: {RECOVERY_ADVICE}")]
     DatabaseOrphaned {
         /// The database.
         path: PathBuf,
     },
     /// The database refused to open, or panicked.
-    #[error("{path} does not open ({reason}): {WAY_OUT}")]
-    DatabaseDamaged {
+    #[error("{path} does not open ({reason}): {RECOVERY_ADVICE}")]
+    DatabaseCorrupt {
         /// The database.
         path: PathBuf,
         /// What it said.
@@ -148,23 +150,23 @@ pub(crate) enum StoreError {
     },
     /// The database neither opened nor failed.
     #[error(
-        "{path} did not open within {limit:?}: try once more on a quieter disk; then {WAY_OUT}"
+        "{path} did not open within {limit:?}: try once more on a quieter disk; then {RECOVERY_ADVICE}"
     )]
-    DatabaseHangs {
+    DatabaseTimeout {
         /// The database.
         path: PathBuf,
         /// How long was waited.
         limit: Duration,
     },
     /// A value became a file of its own, which nothing makes durable.
-    #[error("{path} is not empty, and nothing in it is durable: {WAY_OUT}")]
+    #[error("{path} is not empty, and nothing in it is durable: {RECOVERY_ADVICE}")]
     Blobs {
         /// The database's directory of large values.
         path: PathBuf,
     },
     /// A value beside the log is not what was written.
-    #[error("the stored {what} is damaged: {WAY_OUT}")]
-    ValueDamaged {
+    #[error("the stored {what} is damaged: {RECOVERY_ADVICE}")]
+    ValueCorrupt {
         /// Vote, purged or committed.
         what: &'static str,
         /// How.
@@ -172,8 +174,8 @@ pub(crate) enum StoreError {
         source: FrameError,
     },
     /// A record is not what was written.
-    #[error("the log record at index {index} is damaged: {WAY_OUT}")]
-    RecordDamaged {
+    #[error("the log record at index {index} is damaged: {RECOVERY_ADVICE}")]
+    RecordCorrupt {
         /// Its index.
         index: u64,
         /// How.
@@ -182,7 +184,7 @@ pub(crate) enum StoreError {
     },
     /// A record does not follow the one before it.
     #[error(
-        "the log record at index {index} does not follow {before}: records are missing; {WAY_OUT}"
+        "the log record at index {index} does not follow {before}: records are missing; {RECOVERY_ADVICE}"
     )]
     ChainBroken {
         /// The index of the record that was found.
@@ -191,7 +193,7 @@ pub(crate) enum StoreError {
         before: String,
     },
     /// Acknowledged entries are gone.
-    #[error("the log ends at {found}, but this node acknowledged {promised}: {WAY_OUT}")]
+    #[error("the log ends at {found}, but this node acknowledged {promised}: {RECOVERY_ADVICE}")]
     LogBehind {
         /// The greatest of last record, purge and snapshot.
         found: String,
@@ -199,7 +201,7 @@ pub(crate) enum StoreError {
         promised: LogId,
     },
     /// The purge marker fell, so other values may have fallen with it.
-    #[error("the log is purged to {found}, but was purged to {promised} before: {WAY_OUT}")]
+    #[error("the log is purged to {found}, but was purged to {promised} before: {RECOVERY_ADVICE}")]
     PurgedBehind {
         /// What the database has.
         found: String,
@@ -207,14 +209,14 @@ pub(crate) enum StoreError {
         promised: LogId,
     },
     /// The snapshot that replaces the purged log is gone.
-    #[error("the snapshot {path} is missing: {WAY_OUT}")]
+    #[error("the snapshot {path} is missing: {RECOVERY_ADVICE}")]
     SnapshotMissing {
         /// The file.
         path: PathBuf,
     },
     /// The snapshot is not what was written.
-    #[error("the snapshot {path} is damaged: {WAY_OUT}")]
-    SnapshotDamaged {
+    #[error("the snapshot {path} is damaged: {RECOVERY_ADVICE}")]
+    SnapshotCorrupt {
         /// The file.
         path: PathBuf,
         /// How.
@@ -222,7 +224,9 @@ pub(crate) enum StoreError {
         source: SnapshotError,
     },
     /// Entries between the snapshot and the log are gone.
-    #[error("the log is purged to {purged}, but the snapshot ends at {snapshot}: {WAY_OUT}")]
+    #[error(
+        "the log is purged to {purged}, but the snapshot ends at {snapshot}: {RECOVERY_ADVICE}"
+    )]
     SnapshotBehind {
         /// Up to where the log is purged.
         purged: LogId,
@@ -255,7 +259,7 @@ impl StoreError {
         {
             return Self::io("open", path)(io::Error::from_raw_os_error(number));
         }
-        Self::DatabaseDamaged {
+        Self::DatabaseCorrupt {
             path: path.to_path_buf(),
             reason: error.to_string(),
         }
@@ -263,10 +267,10 @@ impl StoreError {
 
     /// What stood in the way of a write into the database. What sled finds by itself has no number: to write into a page it
     /// reads that first.
-    pub(super) fn writing(path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub(super) fn database_write(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |error| match error.raw_os_error() {
             Some(_) => Self::io("write", path)(error),
-            None => Self::DatabaseDamaged {
+            None => Self::DatabaseCorrupt {
                 path: path.to_path_buf(),
                 reason: error.to_string(),
             },
@@ -274,17 +278,17 @@ impl StoreError {
     }
 
     /// The same of the original, where it was found in a copy.
-    pub(super) fn moved(mut self, copy: &Path, original: &Path) -> Self {
-        if let Self::DatabaseDamaged { reason, .. } = &mut self {
+    pub(super) fn with_original_path(mut self, copy: &Path, original: &Path) -> Self {
+        if let Self::DatabaseCorrupt { reason, .. } = &mut self {
             let (copy, original) = (copy.to_string_lossy(), original.to_string_lossy());
             *reason = reason.replace(&*copy, &original);
         }
         if let Self::Io { path, .. }
-        | Self::Later { path }
+        | Self::NewerVersion { path }
         | Self::DatabaseMissing { path }
         | Self::DatabaseOrphaned { path }
-        | Self::DatabaseDamaged { path, .. }
-        | Self::DatabaseHangs { path, .. }
+        | Self::DatabaseCorrupt { path, .. }
+        | Self::DatabaseTimeout { path, .. }
         | Self::Blobs { path } = &mut self
             && let Ok(below) = path.strip_prefix(copy)
         {
@@ -296,7 +300,7 @@ impl StoreError {
 }
 
 /// The error and its causes on one line.
-pub(super) fn whole_line(error: &StoreError) -> String {
+pub(super) fn error_chain(error: &StoreError) -> String {
     let mut line = error.to_string();
     let mut cause = std::error::Error::source(error);
     while let Some(source) = cause {
@@ -308,7 +312,7 @@ pub(super) fn whole_line(error: &StoreError) -> String {
 }
 
 /// What helps where the operating system refused.
-fn way_out_of(error: &io::Error) -> &'static str {
+fn advice_for(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "give it to the user that runs this node",
         io::ErrorKind::ReadOnlyFilesystem => {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::oneshot;
 
-use crate::sequence::{FeatureLevel, LaterLevel};
+use crate::sequence::{FeatureLevel, UnsupportedLevel};
 
 /// Why the store must not go on.
 #[derive(Debug)]
@@ -13,33 +13,33 @@ pub(crate) enum StoreFailure {
     /// The disk failed.
     Disk(io::Error),
     /// The log, or a snapshot, holds what this node does not know.
-    Level(LaterLevel),
+    Level(UnsupportedLevel),
 }
 
 /// Takes failures after which the store must not go on. The first one counts. Clones report to the same place.
 #[derive(Debug, Clone)]
-pub(super) struct FailureReport(Arc<Mutex<Option<oneshot::Sender<StoreFailure>>>>);
+pub(super) struct FailureSender(Arc<Mutex<Option<oneshot::Sender<StoreFailure>>>>);
 
 /// Resolves once the store cannot go on, after which the process has to end.
 #[derive(Debug)]
-pub(crate) struct StoreFailed(oneshot::Receiver<StoreFailure>);
+pub(crate) struct FailureReceiver(oneshot::Receiver<StoreFailure>);
 
 /// A report and where it arrives.
-pub(super) fn channel() -> (FailureReport, StoreFailed) {
+pub(super) fn channel() -> (FailureSender, FailureReceiver) {
     let (sender, receiver) = oneshot::channel();
-    let report = FailureReport(Arc::new(Mutex::new(Some(sender))));
-    (report, StoreFailed(receiver))
+    let report = FailureSender(Arc::new(Mutex::new(Some(sender))));
+    (report, FailureReceiver(receiver))
 }
 
-impl FailureReport {
+impl FailureSender {
     /// The disk failed with this error.
     pub(super) fn send(&self, error: &io::Error) {
         self.send_first(StoreFailure::Disk(copy(error)));
     }
 
     /// Sees that the node knows the level of what it is given, and reports where it does not.
-    pub(super) fn check(&self, known: FeatureLevel, found: FeatureLevel) -> io::Result<()> {
-        known.check(found).map_err(|later| {
+    pub(super) fn check(&self, supported: FeatureLevel, found: FeatureLevel) -> io::Result<()> {
+        supported.check(found).map_err(|later| {
             self.send_first(StoreFailure::Level(later));
             io::Error::other(later)
         })
@@ -54,9 +54,9 @@ impl FailureReport {
     }
 }
 
-impl StoreFailed {
+impl FailureReceiver {
     /// What has failed already.
-    pub(crate) fn now(&mut self) -> Option<StoreFailure> {
+    pub(crate) fn try_recv(&mut self) -> Option<StoreFailure> {
         self.0.try_recv().ok()
     }
 
@@ -73,11 +73,11 @@ impl StoreFailed {
 /// What ended the writing, told to everybody from then on.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("nothing is written any more since the disk failed: {reason}")]
-pub(super) struct Failed {
+pub(super) struct WriterFailure {
     reason: String,
 }
 
-impl From<&io::Error> for Failed {
+impl From<&io::Error> for WriterFailure {
     fn from(error: &io::Error) -> Self {
         Self {
             reason: error.to_string(),

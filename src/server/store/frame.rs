@@ -65,7 +65,7 @@ pub(super) fn open<'a>(magic: &[u8], frame: &'a [u8]) -> Result<&'a [u8], FrameE
 }
 
 /// Whether this is a whole frame of the same kind in a later version than `magic`'s.
-pub(super) fn is_later(magic: &[u8], frame: &[u8]) -> bool {
+pub(super) fn is_newer_version(magic: &[u8], frame: &[u8]) -> bool {
     let Some((found, _)) = frame.split_at_checked(magic.len()) else {
         return false;
     };
@@ -88,7 +88,7 @@ mod tests {
     const MAGIC: &[u8] = b"test\x01";
 
     #[test]
-    fn a_frame_keeps_its_bytes() {
+    fn frame_format_is_stable() {
         let frame = seal(MAGIC, b"body");
 
         assert_eq!(frame, b"test\x01\xb0\xda\x27\x98body".to_vec());
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_is_found() {
+    fn bit_flips_and_truncation_are_detected() {
         let frame = seal(MAGIC, b"body");
 
         for bit in 0..frame.len() * 8 {
@@ -110,14 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_told_from_damage() {
+    fn newer_version_is_distinguished_from_corruption() {
         let later = seal(b"test\x02", b"other body");
-        let mut damaged = later.clone();
-        damaged[9] ^= 1;
+        let mut corrupt = later.clone();
+        corrupt[9] ^= 1;
 
-        assert!(is_later(MAGIC, &later));
-        assert!(!is_later(MAGIC, &damaged));
-        assert!(!is_later(MAGIC, &seal(MAGIC, b"body")));
-        assert!(!is_later(MAGIC, b"te"));
+        assert!(is_newer_version(MAGIC, &later));
+        assert!(!is_newer_version(MAGIC, &corrupt));
+        assert!(!is_newer_version(MAGIC, &seal(MAGIC, b"body")));
+        assert!(!is_newer_version(MAGIC, b"te"));
     }
 }

@@ -11,13 +11,13 @@ pub(super) struct Digest {
 }
 
 /// Counts and hashes what passes through it.
-pub(super) struct Hashing<F> {
+pub(super) struct HashingStream<F> {
     file: F,
     hasher: blake3::Hasher,
     length: u64,
 }
 
-impl<F> Hashing<F> {
+impl<F> HashingStream<F> {
     pub(super) fn new(file: F) -> Self {
         Self {
             file,
@@ -40,7 +40,7 @@ impl<F> Hashing<F> {
     }
 }
 
-impl<F: Write> Write for Hashing<F> {
+impl<F: Write> Write for HashingStream<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.count(bytes.get(..written).unwrap_or(bytes));
@@ -52,7 +52,7 @@ impl<F: Write> Write for Hashing<F> {
     }
 }
 
-impl<F: Read> Read for Hashing<F> {
+impl<F: Read> Read for HashingStream<F> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read(bytes)?;
         let passed = bytes.get(..read).unwrap_or_default();

@@ -49,16 +49,16 @@ pub(crate) struct FormationRecord {
 struct IdentityFormat {
     incarnation: Incarnation,
     formation: Option<FormationRecord>,
-    store_made: bool,
+    store_created: bool,
 }
 
 /// Whether a store was ever made in a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoreState {
     /// Nothing was ever promised from here.
-    Never,
+    NeverCreated,
     /// There must be a store.
-    Made,
+    Created,
 }
 
 /// A data directory, locked for as long as this value or a clone of it lives.
@@ -66,7 +66,7 @@ pub(super) enum StoreState {
 pub(crate) struct DataDir {
     path: PathBuf,
     identity: Identity,
-    store_made: Arc<AtomicBool>,
+    store_created: Arc<AtomicBool>,
     /// Holds the lock.
     _lock: Arc<File>,
 }
@@ -77,15 +77,15 @@ impl DataDir {
     /// # Errors
     /// [`StoreError`] where it cannot be made or locked, or its identity is missing beside a store or damaged.
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
-        let lock = directory::claim(path)?;
+        let lock = directory::create_and_lock(path)?;
         let (identity, store) = match read(path)? {
             Some(found) => found,
-            None => make(path)?,
+            None => create(path)?,
         };
         Ok(Self {
             path: path.to_path_buf(),
             identity,
-            store_made: Arc::new(AtomicBool::new(store == StoreState::Made)),
+            store_created: Arc::new(AtomicBool::new(store == StoreState::Created)),
             _lock: Arc::new(lock),
         })
     }
@@ -114,24 +114,24 @@ impl DataDir {
             if *adopted == record {
                 return Ok(());
             }
-            return Err(StoreError::AdoptedOther {
+            return Err(StoreError::AlreadyInCluster {
                 node: adopted.node,
                 cluster: adopted.cluster.to_string(),
             });
         }
-        let ours = self.identity.incarnation;
+        let own_incarnation = self.identity.incarnation;
         if record
             .members
             .get(&record.node)
-            .is_some_and(|member| member.incarnation != ours)
+            .is_some_and(|member| member.incarnation != own_incarnation)
         {
-            return Err(StoreError::RecordOfOther {
+            return Err(StoreError::IncarnationMismatch {
                 node: record.node,
                 path: self.path.clone(),
             });
         }
         let adopted = Identity {
-            incarnation: ours,
+            incarnation: own_incarnation,
             formation: Some(record),
         };
         self.write(&adopted, self.store_state())?;
@@ -141,17 +141,17 @@ impl DataDir {
 
     /// Whether a store was ever made here.
     pub(super) fn store_state(&self) -> StoreState {
-        if self.store_made.load(Ordering::Acquire) {
-            StoreState::Made
+        if self.store_created.load(Ordering::Acquire) {
+            StoreState::Created
         } else {
-            StoreState::Never
+            StoreState::NeverCreated
         }
     }
 
     /// From now on a directory without its store is refused. Durable before this returns.
-    pub(super) fn mark_store_made(&self) -> Result<(), StoreError> {
-        self.write(&self.identity, StoreState::Made)?;
-        self.store_made.store(true, Ordering::Release);
+    pub(super) fn mark_store_created(&self) -> Result<(), StoreError> {
+        self.write(&self.identity, StoreState::Created)?;
+        self.store_created.store(true, Ordering::Release);
         Ok(())
     }
 
@@ -180,11 +180,11 @@ pub(super) fn read(path: &Path) -> Result<Option<(Identity, StoreState)>, StoreE
         }
         Err(error) => return Err(StoreError::io("read", &file)(error)),
     };
-    let content = decode(&bytes).map_err(|source| damaged(&file, &bytes, source))?;
-    let store = if content.store_made {
-        StoreState::Made
+    let content = decode(&bytes).map_err(|source| decode_error(&file, &bytes, source))?;
+    let store = if content.store_created {
+        StoreState::Created
     } else {
-        StoreState::Never
+        StoreState::NeverCreated
     };
     let identity = Identity {
         incarnation: content.incarnation,
@@ -201,22 +201,22 @@ pub(super) fn has_store(path: &Path) -> bool {
 }
 
 /// A new directory's identity.
-fn make(path: &Path) -> Result<(Identity, StoreState), StoreError> {
+fn create(path: &Path) -> Result<(Identity, StoreState), StoreError> {
     let file = path.join(FILE_NAME);
     let identity = Identity {
         incarnation: Incarnation::generate(),
         formation: None,
     };
-    files::replace(&file, &encode(&identity, StoreState::Never))
+    files::replace(&file, &encode(&identity, StoreState::NeverCreated))
         .map_err(StoreError::io("write", &file))?;
-    Ok((identity, StoreState::Never))
+    Ok((identity, StoreState::NeverCreated))
 }
 
 pub(super) fn encode(identity: &Identity, store: StoreState) -> Vec<u8> {
     let content = IdentityFormat {
         incarnation: identity.incarnation,
         formation: identity.formation.clone(),
-        store_made: store == StoreState::Made,
+        store_created: store == StoreState::Created,
     };
     frame::seal(MAGIC, &codec::encode(&content))
 }
@@ -226,12 +226,12 @@ fn decode(bytes: &[u8]) -> Result<IdentityFormat, FrameError> {
     codec::decode::<IdentityFormat, BYTES_MAX>(body).map_err(FrameError::Content)
 }
 
-fn damaged(file: &Path, bytes: &[u8], source: FrameError) -> StoreError {
+fn decode_error(file: &Path, bytes: &[u8], source: FrameError) -> StoreError {
     let path = file.to_path_buf();
-    if frame::is_later(MAGIC, bytes) {
-        return StoreError::Later { path };
+    if frame::is_newer_version(MAGIC, bytes) {
+        return StoreError::NewerVersion { path };
     }
-    StoreError::IdentityDamaged { path, source }
+    StoreError::IdentityCorrupt { path, source }
 }
 
 #[cfg(test)]
@@ -242,7 +242,7 @@ mod tests {
     use crate::server::types::{ADDRESS_BYTES_MAX, Address, ClusterId, Member};
 
     #[test]
-    fn the_longest_formation_record_fits_and_more_than_its_bound_is_not_read() {
+    fn largest_formation_record_fits_and_oversized_one_is_rejected() {
         let longest: Address = format!("{}:1", "a".repeat(ADDRESS_BYTES_MAX - 2))
             .parse()
             .unwrap();
@@ -251,7 +251,7 @@ mod tests {
             peer: longest,
             ..Member::default()
         };
-        let of = |members: u64| Identity {
+        let identity_with = |members: u64| Identity {
             incarnation: Incarnation::generate(),
             formation: Some(FormationRecord {
                 cluster: ClusterId::generate(),
@@ -262,8 +262,8 @@ mod tests {
             }),
         };
 
-        let read = decode(&encode(&of(9), StoreState::Made)).unwrap();
-        let too_long = decode(&encode(&of(1_000), StoreState::Made));
+        let read = decode(&encode(&identity_with(9), StoreState::Created)).unwrap();
+        let too_long = decode(&encode(&identity_with(1_000), StoreState::Created));
 
         assert_eq!(read.formation.unwrap().members.len(), 9);
         assert!(matches!(too_long, Err(FrameError::Content(_))));

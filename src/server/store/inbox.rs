@@ -8,9 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::failure::FailureReport;
+use super::failure::FailureSender;
 use super::hashing::Digest;
-use super::snapshot::{SnapshotDirectory, SnapshotFile, Temporary};
+use super::snapshot::{SnapshotDirectory, SnapshotFile, TemporaryFile};
 use super::snapshot_format::{self, SNAPSHOT_BYTES_MAX, SnapshotError};
 use crate::sequence::FeatureLevel;
 use crate::server::host;
@@ -23,8 +23,8 @@ const INCOMING_MAX: usize = 2;
 pub(crate) struct SnapshotInbox {
     directory: SnapshotDirectory,
     level_max: FeatureLevel,
-    failed: FailureReport,
-    pub(super) places: Arc<Semaphore>,
+    failures: FailureSender,
+    pub(super) permits: Arc<Semaphore>,
 }
 
 impl SnapshotInbox {
@@ -32,13 +32,13 @@ impl SnapshotInbox {
     pub(super) fn new(
         directory: SnapshotDirectory,
         level_max: FeatureLevel,
-        failed: FailureReport,
+        failures: FailureSender,
     ) -> Self {
         Self {
             directory,
             level_max,
-            failed,
-            places: Arc::new(Semaphore::new(INCOMING_MAX)),
+            failures,
+            permits: Arc::new(Semaphore::new(INCOMING_MAX)),
         }
     }
 
@@ -47,7 +47,7 @@ impl SnapshotInbox {
     /// # Errors
     /// Where too many are being received, or the disk's.
     pub(crate) async fn begin(&self) -> io::Result<IncomingSnapshot> {
-        let place = Arc::clone(&self.places)
+        let permit = Arc::clone(&self.permits)
             .try_acquire_owned()
             .map_err(|_full| {
                 io::Error::new(
@@ -64,7 +64,7 @@ impl SnapshotInbox {
             file: Arc::new(file),
             hasher: blake3::Hasher::new(),
             length: 0,
-            _place: place,
+            _permit: permit,
         })
     }
 }
@@ -73,11 +73,11 @@ impl SnapshotInbox {
 #[derive(Debug)]
 pub(crate) struct IncomingSnapshot {
     inbox: SnapshotInbox,
-    temporary: Temporary,
+    temporary: TemporaryFile,
     file: Arc<File>,
     hasher: blake3::Hasher,
     pub(super) length: u64,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl IncomingSnapshot {
@@ -120,7 +120,7 @@ impl IncomingSnapshot {
                 |error: SnapshotError| io::Error::new(io::ErrorKind::InvalidData, error);
             let received = || File::open(&temporary.path);
             let level = snapshot_format::read_level(received()?).map_err(unreadable)?;
-            inbox.failed.check(inbox.level_max, level)?;
+            inbox.failures.check(inbox.level_max, level)?;
             let meta = snapshot_format::read_meta(received()?).map_err(unreadable)?;
             inbox.directory.publish(temporary, digest, meta)
         })

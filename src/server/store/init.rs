@@ -33,7 +33,7 @@ pub(crate) enum InitError {
 /// [`InitError`] if the directory belongs to a cluster or cannot be used.
 pub(crate) fn init(path: &Path) -> Result<(), InitError> {
     let dir = DataDir::open(path)?;
-    startup::refuse_orphan(&dir)?;
+    startup::check_no_orphan(&dir)?;
     if let Some(record) = &dir.identity().formation {
         return Err(InitError::AlreadyMember {
             path: path.to_path_buf(),

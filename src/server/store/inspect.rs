@@ -13,17 +13,17 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use super::database::{Database, MetaKey};
-use super::error::{StoreError, whole_line};
+use super::error::{StoreError, error_chain};
 use super::identity;
 use super::inspection::{
-    Inspection, LogView, SnapshotView, Unreadable, Verdict, entry, file_name, identity_view, marks,
-    superblock_view, table_view, vote_view,
+    Inspection, LogView, SnapshotView, UnreadablePart, Verdict, entry, file_name, identity_view,
+    marks, superblock_view, table_view, vote_view,
 };
-use super::probe::Probe;
+use super::probe::IoHook;
 use super::snapshot::{COMPLETE_EXTENSION, SnapshotFile};
 use super::snapshot_format::{self, State};
-use super::startup::{self, Found, Paths};
-use super::superblock::{self, Slot};
+use super::startup::{self, Paths, StorePresence};
+use super::superblock::{self, SuperblockContents};
 use super::{DATABASE_NAME, directory};
 use crate::sequence::FeatureLevel;
 use crate::server::formats::{LogIdFormat, VoteFormat};
@@ -42,7 +42,7 @@ pub(crate) enum InspectError {
     },
     /// It is in use, or the operating system refuses it.
     #[error(transparent)]
-    Refused(#[from] StoreError),
+    Store(#[from] StoreError),
     /// The copy cannot be made.
     #[error("{path} cannot be copied for a look at it: give TMPDIR a directory with as much space")]
     Copy {
@@ -60,12 +60,12 @@ pub(crate) enum InspectError {
 pub(crate) fn inspect(path: &Path) -> Result<Inspection, InspectError> {
     let (_copy, paths) = with_private_database(path)?;
     let parts = Arc::new(Mutex::new(Parts::default()));
-    let refused = judge(path, &paths, &parts).err();
-    if !Parts::lock(&parts).seen && paths.database.exists() {
-        look_only(&paths, &parts);
+    let startup_error = run_startup_check(path, &paths, &parts).err();
+    if !Parts::lock(&parts).database_opened && paths.database.exists() {
+        read_without_check(&paths, &parts);
     }
     let found = std::mem::take(&mut *Parts::lock(&parts));
-    let inspection = found.into_inspection(path, &paths, refused);
+    let inspection = found.into_inspection(path, &paths, startup_error);
     // A node that was started meanwhile has changed what was read.
     directory::check_unused(path)?;
     Ok(inspection)
@@ -79,7 +79,7 @@ pub(super) fn with_private_database(path: &Path) -> Result<(TempDir, Paths), Ins
     check_is_data_directory(path)?;
     directory::check_unused(path)?;
     let database = path.join(DATABASE_NAME);
-    let copy = TempDir::with_prefix("highwater-inspect-").map_err(copying(&database))?;
+    let copy = TempDir::with_prefix("highwater-inspect-").map_err(copy_error(&database))?;
     let paths = Paths {
         database: copy.path().join(DATABASE_NAME),
         ..Paths::of(path)
@@ -89,14 +89,16 @@ pub(super) fn with_private_database(path: &Path) -> Result<(TempDir, Paths), Ins
 }
 
 fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
-    let not = |what| {
+    let not_data_directory = |what| {
         let path = path.to_path_buf();
         Err(InspectError::NotDataDirectory { path, what })
     };
     match fs::metadata(path) {
-        Ok(found) if !found.is_dir() => return not("it is a file"),
+        Ok(found) if !found.is_dir() => return not_data_directory("it is a file"),
         Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return not("nothing is there"),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return not_data_directory("nothing is there");
+        }
         Err(error) => return Err(StoreError::io("read", path)(error).into()),
     }
     let mut entries = fs::read_dir(path).map_err(StoreError::io("read", path))?;
@@ -104,10 +106,10 @@ fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
     if is_empty || identity::has_store(path) || path.join(identity::FILE_NAME).exists() {
         return Ok(());
     }
-    not("it holds other things than a node's")
+    not_data_directory("it holds other things than a node's")
 }
 
-fn copying(path: &Path) -> impl FnOnce(io::Error) -> InspectError {
+fn copy_error(path: &Path) -> impl FnOnce(io::Error) -> InspectError {
     let path = path.to_path_buf();
     move |source| InspectError::Copy { path, source }
 }
@@ -119,7 +121,7 @@ fn copy_tree(from: &Path, to: &Path) -> Result<(), InspectError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(StoreError::io("read", from)(error).into()),
     };
-    fs::create_dir(to).map_err(copying(from))?;
+    fs::create_dir(to).map_err(copy_error(from))?;
     for entry in entries {
         let entry = entry.map_err(StoreError::io("read", from))?;
         let (path, copy) = (entry.path(), to.join(entry.file_name()));
@@ -129,19 +131,24 @@ fn copy_tree(from: &Path, to: &Path) -> Result<(), InspectError> {
             let mut source = File::open(&path).map_err(StoreError::io("read", &path))?;
             File::create(copy)
                 .and_then(|mut copy| io::copy(&mut source, &mut copy))
-                .map_err(copying(&path))?;
+                .map_err(copy_error(&path))?;
         }
     }
     Ok(())
 }
 
 /// The start-up check, as a start would go through it.
-fn judge(path: &Path, paths: &Paths, parts: &Arc<Mutex<Parts>>) -> Result<(), StoreError> {
+fn run_startup_check(
+    path: &Path,
+    paths: &Paths,
+    parts: &Arc<Mutex<Parts>>,
+) -> Result<(), StoreError> {
     let Some((identity, state)) = identity::read(path)? else {
         return Ok(());
     };
-    let of_original = |error: StoreError| error.moved(&paths.database, &path.join(DATABASE_NAME));
-    if startup::find(paths, state).map_err(of_original)? == Found::NoStore {
+    let to_original =
+        |error: StoreError| error.with_original_path(&paths.database, &path.join(DATABASE_NAME));
+    if startup::detect_store(paths, state).map_err(to_original)? == StorePresence::Absent {
         return Ok(());
     }
     let owner = match startup::owner(&identity, path) {
@@ -150,41 +157,52 @@ fn judge(path: &Path, paths: &Paths, parts: &Arc<Mutex<Parts>>) -> Result<(), St
     };
     let (closed, _) = oneshot::channel();
     let seen = Arc::clone(parts);
-    let whose = (owner, FeatureLevel::LATEST);
-    startup::check(paths, whose, Probe::default(), closed, move |database| {
-        look(database, &seen);
-    })
+    let expected = (owner, FeatureLevel::LATEST);
+    startup::check(
+        paths,
+        expected,
+        IoHook::default(),
+        closed,
+        move |database| {
+            read_database(database, &seen);
+        },
+    )
     .map(drop)
-    .map_err(of_original)
+    .map_err(to_original)
 }
 
 /// Looks at a database that the check did not come to.
-fn look_only(paths: &Paths, parts: &Arc<Mutex<Parts>>) {
+fn read_without_check(paths: &Paths, parts: &Arc<Mutex<Parts>>) {
     let (closed, _) = oneshot::channel();
     let seen = Arc::clone(parts);
-    let looked = Database::open(&paths.database, Probe::default(), closed, move |database| {
-        look(database, &seen);
-        Ok(())
-    });
-    if let Err(error) = looked {
+    let result = Database::open(
+        &paths.database,
+        IoHook::default(),
+        closed,
+        move |database| {
+            read_database(database, &seen);
+            Ok(())
+        },
+    );
+    if let Err(error) = result {
         Parts::lock(parts).unreadable("log", error);
     }
 }
 
 /// What is in the database, each as soon as it is read: what comes after may panic.
-fn look(database: &Database, parts: &Mutex<Parts>) {
-    Parts::lock(parts).seen = true;
+fn read_database(database: &Database, parts: &Mutex<Parts>) {
+    Parts::lock(parts).database_opened = true;
     match database.meta::<VoteFormat>(MetaKey::Vote) {
         Ok(vote) => Parts::lock(parts).vote = vote.map(Into::into),
         Err(error) => Parts::lock(parts).unreadable("vote", error),
     }
     let mut log = LogView::default();
-    for (key, place) in [
+    for (key, target) in [
         (MetaKey::Purged, &mut log.purged),
         (MetaKey::Committed, &mut log.committed),
     ] {
         match database.meta::<LogIdFormat>(key) {
-            Ok(found) => *place = found.map(|found| entry(found.into())),
+            Ok(found) => *target = found.map(|found| entry(found.into())),
             Err(error) => Parts::lock(parts).unreadable("log", error),
         }
     }
@@ -204,7 +222,7 @@ fn look(database: &Database, parts: &Mutex<Parts>) {
             Err(error) => {
                 let is_one_record = matches!(
                     error,
-                    StoreError::RecordDamaged { .. } | StoreError::Later { .. }
+                    StoreError::RecordCorrupt { .. } | StoreError::NewerVersion { .. }
                 );
                 Parts::lock(parts).unreadable("log", error);
                 if !is_one_record {
@@ -219,7 +237,7 @@ fn look(database: &Database, parts: &Mutex<Parts>) {
 #[derive(Debug, Default)]
 struct Parts {
     /// The database opened.
-    seen: bool,
+    database_opened: bool,
     vote: Option<Vote>,
     log: Option<LogView>,
     unreadable: Vec<(&'static str, StoreError)>,
@@ -242,7 +260,7 @@ impl Parts {
         mut self,
         path: &Path,
         paths: &Paths,
-        refused: Option<StoreError>,
+        startup_error: Option<StoreError>,
     ) -> Inspection {
         let identity = identity::read(path).unwrap_or_else(|error| {
             self.unreadable("identity", error);
@@ -257,19 +275,21 @@ impl Parts {
         };
         let (snapshot, state) = self.snapshot(paths, slot.as_ref());
         let vote = self.vote.map(VoteFormat::from);
-        let promised = slot.as_ref().and_then(|slot| slot.promised.vote);
-        let vote = vote.max(promised.map(VoteFormat::from)).map(Vote::from);
+        let superblock_vote = slot.as_ref().and_then(|slot| slot.hard_state.vote);
+        let vote = vote
+            .max(superblock_vote.map(VoteFormat::from))
+            .map(Vote::from);
         let original = path.join(DATABASE_NAME);
-        let unreadable = |(part, error): (&'static str, StoreError)| Unreadable {
+        let unreadable = |(part, error): (&'static str, StoreError)| UnreadablePart {
             part,
-            reason: whole_line(&error.moved(&paths.database, &original)),
+            reason: error_chain(&error.with_original_path(&paths.database, &original)),
         };
         Inspection {
-            verdict: match refused {
+            verdict: match startup_error {
                 Some(_) => Verdict::Refused,
                 None => Verdict::Starts,
             },
-            reason: refused.map(|error| whole_line(&error)),
+            reason: startup_error.map(|error| error_chain(&error)),
             identity: identity.map(|(identity, _)| identity_view(identity)),
             vote: vote.map(vote_view),
             log: self.log,
@@ -284,10 +304,10 @@ impl Parts {
     fn snapshot(
         &mut self,
         paths: &Paths,
-        slot: Option<&Slot>,
+        slot: Option<&SuperblockContents>,
     ) -> (Option<SnapshotView>, Option<State>) {
         let Some(slot) = slot else {
-            return match newest_in(&paths.snapshots) {
+            return match newest_snapshot(&paths.snapshots) {
                 Some((path, state)) => {
                     let last = state.meta.last_log_id.map(entry);
                     let file = file_name(&path);
@@ -296,7 +316,7 @@ impl Parts {
                 None => (None, None),
             };
         };
-        let Some(name) = slot.promised.snapshot else {
+        let Some(name) = slot.hard_state.snapshot else {
             return (None, None);
         };
         let view = SnapshotView {
@@ -314,7 +334,7 @@ impl Parts {
 }
 
 /// The newest whole snapshot of a directory, whether it is named or not.
-pub(super) fn newest_in(directory: &Path) -> Option<(PathBuf, State)> {
+pub(super) fn newest_snapshot(directory: &Path) -> Option<(PathBuf, State)> {
     let entries = fs::read_dir(directory).ok()?.flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     paths.retain(|path| {

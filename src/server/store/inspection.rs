@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::identity::Identity;
 use super::snapshot_format::State;
-use super::superblock::Slot;
+use super::superblock::SuperblockContents;
 use crate::sequence::{IdForm, Sequence, SequenceName};
 use crate::server::types::{LogId, Vote};
 
@@ -33,7 +33,7 @@ pub(crate) struct Inspection {
     #[serde(skip)]
     pub(crate) sequences: Vec<MarkView>,
     /// What is there and cannot be read.
-    pub(crate) unreadable: Vec<Unreadable>,
+    pub(crate) unreadable: Vec<UnreadablePart>,
 }
 
 /// What a start would do.
@@ -138,7 +138,7 @@ pub(crate) struct MarkView {
 
 /// A part that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Unreadable {
+pub(crate) struct UnreadablePart {
     pub(crate) part: &'static str,
     pub(crate) reason: String,
 }
@@ -184,15 +184,15 @@ pub(super) fn identity_view(identity: Identity) -> IdentityView {
     }
 }
 
-pub(super) fn superblock_view(slot: &Slot, snapshots: &Path) -> SuperblockView {
-    let snapshot = slot.promised.snapshot;
+pub(super) fn superblock_view(slot: &SuperblockContents, snapshots: &Path) -> SuperblockView {
+    let snapshot = slot.hard_state.snapshot;
     SuperblockView {
         cluster: slot.owner.cluster.to_string(),
         node: slot.owner.node.get(),
         incarnation: slot.owner.incarnation.to_string(),
-        vote: slot.promised.vote.map(vote_view),
-        last: slot.promised.last.map(entry),
-        purged: slot.promised.purged.map(entry),
+        vote: slot.hard_state.vote.map(vote_view),
+        last: slot.hard_state.last.map(entry),
+        purged: slot.hard_state.purged.map(entry),
         snapshot: snapshot.map(|name| file_name(&name.path(snapshots))),
     }
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::database::{CHANGES_BYTES_MAX, Changes, META_BYTES_MAX, MetaKey};
 use super::frame::{self, CHECKSUM_LENGTH};
-use super::superblock::{Promised, PromisedFormat};
+use super::superblock::{HardState, HardStateFormat};
 use crate::server::codec;
 use crate::server::types::RECORD_BYTES_MAX;
 
@@ -40,7 +40,7 @@ const _: () = assert!(RECORD_BYTES_MAX + META_BYTES_MAX < CHANGES_BYTES_MAX);
 
 /// Where the next group goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct JournalPosition {
     /// The counter of the slot that it follows.
     slot: u64,
     /// How many groups are between.
@@ -55,7 +55,7 @@ pub(super) struct Groups {
     /// The slot that they follow; none where there is no group.
     pub(super) slot: Option<u64>,
     /// What was promised with the last.
-    pub(super) promised: Option<Promised>,
+    pub(super) hard_state: Option<HardState>,
     /// The changes of each, in their order.
     pub(super) changes: Vec<Changes>,
 }
@@ -68,12 +68,12 @@ pub(super) struct Gap;
 struct GroupFormat {
     slot: u64,
     number: u64,
-    promised: PromisedFormat,
+    hard_state: HardStateFormat,
     records: Vec<(u64, Bytes)>,
     meta: Vec<(u8, Bytes)>,
 }
 
-impl Place {
+impl JournalPosition {
     /// The first behind a slot.
     pub(super) fn first(slot: u64) -> Self {
         Self {
@@ -99,7 +99,7 @@ impl Place {
     }
 
     /// The group as it is written, whole pages.
-    pub(super) fn group(self, promised: &Promised, changes: &Changes) -> Vec<u8> {
+    pub(super) fn encode_group(self, hard_state: &HardState, changes: &Changes) -> Vec<u8> {
         let records = changes.log.iter();
         // Nothing is removed by way of the journal.
         let records = records.filter_map(|(index, record)| Some((*index, record.clone()?)));
@@ -108,7 +108,7 @@ impl Place {
         let content = codec::encode(&GroupFormat {
             slot: self.slot,
             number: self.number,
-            promised: (*promised).into(),
+            hard_state: (*hard_state).into(),
             records: records.collect(),
             meta: meta.collect(),
         });
@@ -137,34 +137,34 @@ pub(super) fn read(journal: &[u8], newest: u64) -> Result<Groups, Gap> {
     let mut groups = Groups::default();
     let mut slots = newest..=newest.saturating_add(1);
     let (mut number, mut offset) = (0, 0);
-    while let Some((group, bytes)) = at(halves, offset, &slots, |found| found == number) {
+    while let Some((group, bytes)) = group_at(halves, offset, &slots, |found| found == number) {
         slots = group.slot..=group.slot;
         groups.slot = Some(group.slot);
         groups
             .changes
             .push(changes(group.records, group.meta).ok_or(Gap)?);
-        groups.promised = Some(group.promised.into());
+        groups.hard_state = Some(group.hard_state.into());
         number += 1;
         offset += bytes;
     }
     let mut rest = (offset..HALF_BYTES).step_by(PAGE_BYTES);
-    if rest.any(|offset| at(halves, offset, &slots, |found| number < found).is_some()) {
+    if rest.any(|offset| group_at(halves, offset, &slots, |found| number < found).is_some()) {
         return Err(Gap);
     }
     Ok(groups)
 }
 
 /// The whole group that begins here in either half, and its bytes.
-fn at(
+fn group_at(
     halves: [&[u8]; 2],
     offset: usize,
     slots: &RangeInclusive<u64>,
     is_wanted: impl Fn(u64) -> bool,
 ) -> Option<(GroupFormat, usize)> {
-    let whole = halves
+    let intact = halves
         .into_iter()
         .filter_map(|half| decode(half.get(offset..)?));
-    whole
+    intact
         .filter(|(group, _)| slots.contains(&group.slot) && is_wanted(group.number))
         .max_by_key(|(group, _)| group.slot)
 }
@@ -190,7 +190,7 @@ fn changes(records: Vec<(u64, Bytes)>, meta: Vec<(u8, Bytes)>) -> Option<Changes
         changes.put_record(index, record);
     }
     for (key, value) in meta {
-        changes.put_framed(MetaKey::of(key)?, value);
+        changes.put_framed(MetaKey::from_code(key)?, value);
     }
     Changes::default().has_room_for(&changes).then_some(changes)
 }

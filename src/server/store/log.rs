@@ -18,8 +18,8 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::record;
-use super::view::{Plan, Shared, next_index};
-use super::writer::{Command, Done, Encoded};
+use super::view::{ReadPlan, SharedLog, next_index};
+use super::writer::{Command, Done, EncodedRecord};
 #[cfg(test)]
 use crate::planted::Bug;
 use crate::server::host;
@@ -52,11 +52,11 @@ struct Deferred {
 /// Reads the log beside the one that writes it. Clones read the same log.
 #[derive(Debug, Clone)]
 pub(crate) struct LogReader {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
 }
 
 impl LogStore {
-    pub(super) fn new(shared: Arc<Shared>, queue: mpsc::Sender<Command>) -> Self {
+    pub(super) fn new(shared: Arc<SharedLog>, queue: mpsc::Sender<Command>) -> Self {
         Self {
             reader: LogReader { shared },
             queue,
@@ -67,31 +67,37 @@ impl LogStore {
 
     /// How many commands more the writer's queue takes, for tests.
     #[cfg(test)]
-    pub(super) fn queue_room(&self) -> usize {
+    pub(super) fn queue_capacity(&self) -> usize {
         self.queue.capacity()
     }
 
     /// For tests that look below.
     #[cfg(test)]
-    pub(super) fn shared(&self) -> Arc<Shared> {
+    pub(super) fn shared(&self) -> Arc<SharedLog> {
         Arc::clone(&self.reader.shared)
     }
 
     /// Encodes the entries and shows them to readers.
-    fn show(&self, entries: impl IntoIterator<Item = Entry>) -> io::Result<Vec<Encoded>> {
+    fn encode_and_cache(
+        &self,
+        entries: impl IntoIterator<Item = Entry>,
+    ) -> io::Result<Vec<EncodedRecord>> {
         let mut records = Vec::new();
-        let mut view = self.reader.shared.view();
+        let mut cache = self.reader.shared.cache();
         for entry in entries {
             let log_id = entry.log_id();
-            let bytes = Bytes::from(record::encode(&entry, view.last)?);
-            view.append(entry, bytes.len())?;
-            view.appended_bytes += bytes.len() as u64;
-            records.push(Encoded { log_id, bytes });
+            let bytes = Bytes::from(record::encode(&entry, cache.last)?);
+            cache.append(entry, bytes.len())?;
+            cache.appended_bytes += bytes.len() as u64;
+            records.push(EncodedRecord { log_id, bytes });
         }
         Ok(records)
     }
 
-    async fn room_for(&self, records: &[Encoded]) -> io::Result<OwnedSemaphorePermit> {
+    async fn reserve_queue_bytes(
+        &self,
+        records: &[EncodedRecord],
+    ) -> io::Result<OwnedSemaphorePermit> {
         let bytes: usize = records.iter().map(|record| record.bytes.len()).sum();
         let bytes = u32::try_from(bytes)
             .unwrap_or(u32::MAX)
@@ -107,16 +113,19 @@ impl LogStore {
         let purge = purge.map(|upto| Command::Purge { upto });
         let committed = committed.map(|committed| Command::SaveCommitted { committed });
         for command in purge.into_iter().chain(committed).chain([command]) {
-            self.queue.send(command).await.map_err(|_closed| ended())?;
+            self.queue
+                .send(command)
+                .await
+                .map_err(|_closed| writer_stopped())?;
         }
         Ok(())
     }
 
     /// Sends a command and waits until it is durable.
     async fn send_and_wait(&mut self, command: impl FnOnce(Done) -> Command) -> io::Result<()> {
-        let (done, answer) = oneshot::channel();
+        let (done, reply) = oneshot::channel();
         self.send(command(done)).await?;
-        answer.await.map_err(|_closed| ended())?
+        reply.await.map_err(|_closed| writer_stopped())?
     }
 
     /// Queues without waiting what is left in `deferred`.
@@ -125,14 +134,14 @@ impl LogStore {
             match self.queue.try_send(Command::Purge { upto }) {
                 Ok(()) => self.deferred.purge = None,
                 Err(TrySendError::Full(_)) => return Ok(()),
-                Err(TrySendError::Closed(_)) => return Err(ended()),
+                Err(TrySendError::Closed(_)) => return Err(writer_stopped()),
             }
         }
         if let Some(committed) = self.deferred.committed {
             match self.queue.try_send(Command::SaveCommitted { committed }) {
                 Ok(()) => self.deferred.committed = None,
                 Err(TrySendError::Full(_)) => {}
-                Err(TrySendError::Closed(_)) => return Err(ended()),
+                Err(TrySendError::Closed(_)) => return Err(writer_stopped()),
             }
         }
         Ok(())
@@ -140,7 +149,7 @@ impl LogStore {
 }
 
 /// The writer only ends after the last who could ask it, or by a panic, which ends the process.
-fn ended() -> io::Error {
+fn writer_stopped() -> io::Error {
     io::Error::other("the store's writer has ended")
 }
 
@@ -148,10 +157,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let view = self.reader.shared.view();
+        let cache = self.reader.shared.cache();
         Ok(LogState {
-            last_purged_log_id: view.purged,
-            last_log_id: view.last,
+            last_purged_log_id: cache.purged,
+            last_log_id: cache.last,
         })
     }
 
@@ -162,29 +171,29 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = *vote;
         #[cfg(test)]
-        if Bug::VoteNotSynced.is_planted() {
+        if Bug::VoteNotSynced.is_injected() {
             let (done, _) = oneshot::channel();
             self.send(Command::SaveVote { vote, done }).await?;
-            self.reader.shared.view().vote = Some(vote);
+            self.reader.shared.cache().vote = Some(vote);
             return Ok(());
         }
         self.send_and_wait(|done| Command::SaveVote { vote, done })
             .await?;
-        self.reader.shared.view().vote = Some(vote);
+        self.reader.shared.cache().vote = Some(vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.reader.shared.view().committed = committed;
+        self.reader.shared.cache().committed = committed;
         self.deferred.committed = committed.or(self.deferred.committed);
         self.send_deferred()
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        let view = self.reader.shared.view();
+        let cache = self.reader.shared.cache();
         // It may be ahead of the log, because openraft commits what others made durable before we did; beyond
         // the log's end it would end the start.
-        Ok(view.committed.min(view.last))
+        Ok(cache.committed.min(cache.last))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -192,8 +201,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let records = self.show(entries)?;
-        let permit = self.room_for(&records).await?;
+        let records = self.encode_and_cache(entries)?;
+        let permit = self.reserve_queue_bytes(&records).await?;
         self.send(Command::Append {
             records,
             flushed: callback,
@@ -203,7 +212,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
-        if !self.reader.shared.view().truncate_after(last_log_id) {
+        if !self.reader.shared.cache().truncate_after(last_log_id) {
             return Ok(());
         }
         self.send_and_wait(|done| Command::Truncate {
@@ -211,12 +220,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             done,
         })
         .await?;
-        self.reader.shared.view().truncated();
+        self.reader.shared.cache().mark_truncation_durable();
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        self.reader.shared.view().purge(log_id);
+        self.reader.shared.cache().purge(log_id);
         self.deferred.purge = self.deferred.purge.max(Some(log_id));
         self.send_deferred()
     }
@@ -226,9 +235,9 @@ impl LogReader {
     /// The entries of a range that there are, with sizes.
     async fn read(&self, range: Range<u64>) -> io::Result<Vec<(usize, Entry)>> {
         loop {
-            let plan = self.shared.view().plan(range.clone());
+            let plan = self.shared.cache().plan(range.clone());
             if plan.stored.is_empty() {
-                return Ok(plan.kept);
+                return Ok(plan.cached);
             }
             let stored = self.read_stored(plan.stored.clone()).await?;
             if let Some(entries) = self.join(plan, stored)? {
@@ -255,24 +264,24 @@ impl LogReader {
     /// missing; anything else that is missing is damage.
     fn join(
         &self,
-        plan: Plan,
+        plan: ReadPlan,
         stored: Vec<(usize, Entry)>,
     ) -> io::Result<Option<Vec<(usize, Entry)>>> {
-        let view = self.shared.view();
-        if !view.is_current(&plan) {
+        let cache = self.shared.cache();
+        if !cache.is_current(&plan) {
             return Ok(None);
         }
-        let start = plan.stored.start.max(next_index(view.purged));
-        let mut entries: Vec<_> = stored.into_iter().chain(plan.kept).collect();
+        let start = plan.stored.start.max(next_index(cache.purged));
+        let mut entries: Vec<_> = stored.into_iter().chain(plan.cached).collect();
         entries.retain(|(_, entry)| start <= entry.index());
         for (expected, (_, entry)) in (start..plan.stored.end).zip(&entries) {
             if entry.index() != expected {
                 return Err(missing(expected));
             }
         }
-        let there = u64::try_from(entries.len()).unwrap_or(u64::MAX);
-        if there < plan.stored.end.saturating_sub(start) {
-            return Err(missing(start + there));
+        let present = u64::try_from(entries.len()).unwrap_or(u64::MAX);
+        if present < plan.stored.end.saturating_sub(start) {
+            return Err(missing(start + present));
         }
         Ok(Some(entries))
     }
@@ -280,10 +289,10 @@ impl LogReader {
     /// The first entries of a range, as many as one append to a peer may have.
     async fn page(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         let page = {
-            let view = self.shared.view();
-            let start = range.start.max(view.first());
+            let cache = self.shared.cache();
+            let start = range.start.max(cache.first());
             let end = range.end.min(start.saturating_add(PAGE_ENTRIES_MAX));
-            start..view.end_of(start..end, PAGE_BYTES_MAX)
+            start..cache.page_end(start..end, PAGE_BYTES_MAX)
         };
         let entries = self.read(page).await?.into_iter();
         Ok(entries.map(|(_, entry)| entry).collect())
@@ -311,7 +320,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         }
         // Truncated or purged since the range was computed: the leadership that wanted it is over, or a snapshot goes
         // instead. openraft finds that out by itself once it has an answer.
-        if self.shared.view().lacks(start) {
+        if self.shared.cache().lacks(start) {
             return Ok(Vec::new());
         }
         Err(missing(start))
@@ -337,7 +346,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.shared.view().vote)
+        Ok(self.shared.cache().vote)
     }
 }
 

@@ -20,7 +20,7 @@ const CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub(super) type Value = sled::IVec;
 
 /// An open database's bytes.
-pub(super) enum Medium {
+pub(super) enum Backend {
     Sled {
         db: sled::Db,
         log: sled::Tree,
@@ -31,25 +31,25 @@ pub(super) enum Medium {
     Memory(MemoryDisk),
 }
 
-impl Medium {
+impl Backend {
     /// Opens it, or makes it where there is none. sled may panic or hang on damage.
     pub(super) fn open(path: &Path) -> Result<Self, StoreError> {
         #[cfg(test)]
-        if let Some(disk) = MemoryDisk::at(path) {
+        if let Some(disk) = MemoryDisk::lookup(path) {
             return Ok(Self::Memory(disk));
         }
-        let damaged = |error: sled::Error| StoreError::sled(path, &error);
+        let sled_error = |error: sled::Error| StoreError::sled(path, &error);
         let db = sled::Config::new()
             .path(path)
             .segment_size(SEGMENT_BYTES)
             .cache_capacity(CACHE_BYTES_MAX)
             .flush_every_ms(None)
             .open()
-            .map_err(damaged)?;
+            .map_err(sled_error)?;
         let file = path.join("db");
         Ok(Self::Sled {
-            log: db.open_tree("log").map_err(damaged)?,
-            meta: db.open_tree("meta").map_err(damaged)?,
+            log: db.open_tree("log").map_err(sled_error)?,
+            meta: db.open_tree("meta").map_err(sled_error)?,
             file: File::open(&file).map_err(StoreError::io("open", &file))?,
             db,
         })
@@ -58,7 +58,7 @@ impl Medium {
     /// What has to be there of a database that was made.
     pub(super) fn check_files(path: &Path) -> Result<(), StoreError> {
         #[cfg(test)]
-        if MemoryDisk::at(path).is_some() {
+        if MemoryDisk::lookup(path).is_some() {
             return Ok(());
         }
         for needed in [path.to_path_buf(), path.join("db"), path.join("conf")] {

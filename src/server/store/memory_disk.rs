@@ -26,7 +26,7 @@ pub(crate) struct MemoryDisk(Arc<Mutex<Inner>>);
 
 #[derive(Debug)]
 struct Inner {
-    seen: Content,
+    visible: Content,
     synced: Content,
     sync_time_max: Duration,
     syncs: u64,
@@ -40,9 +40,9 @@ struct Content {
 
 impl MemoryDisk {
     /// Puts an empty one at the place of a database: whoever opens that, on this thread, has this disk.
-    pub(crate) fn put(path: &Path) -> Self {
+    pub(crate) fn register(path: &Path) -> Self {
         let disk = Self(Arc::new(Mutex::new(Inner {
-            seen: Content::default(),
+            visible: Content::default(),
             synced: Content::default(),
             sync_time_max: SYNC_TIME,
             syncs: 0,
@@ -51,19 +51,19 @@ impl MemoryDisk {
         disk
     }
 
-    pub(super) fn at(path: &Path) -> Option<Self> {
+    pub(super) fn lookup(path: &Path) -> Option<Self> {
         DISKS.with_borrow(|disks| disks.get(path).cloned())
     }
 
     /// The power is cut.
     pub(crate) fn cut_power(&self) {
-        self.with(|inner| inner.seen = inner.synced.clone());
+        self.with(|inner| inner.visible = inner.synced.clone());
     }
 
     /// Everything on it is gone.
     pub(crate) fn wipe(&self) {
         self.with(|inner| {
-            inner.seen = Content::default();
+            inner.visible = Content::default();
             inner.synced = Content::default();
         });
     }
@@ -87,12 +87,12 @@ impl MemoryDisk {
         self.with(|inner| {
             for (index, record) in changes.log {
                 match record {
-                    Some(record) => inner.seen.log.insert(index, record),
-                    None => inner.seen.log.remove(&index),
+                    Some(record) => inner.visible.log.insert(index, record),
+                    None => inner.visible.log.remove(&index),
                 };
             }
             for (key, value) in changes.meta {
-                inner.seen.meta.insert(key.name(), value);
+                inner.visible.meta.insert(key.name(), value);
             }
         });
     }
@@ -100,14 +100,14 @@ impl MemoryDisk {
     pub(super) fn sync(&self) {
         self.with(|inner| {
             inner.syncs += 1;
-            inner.synced = inner.seen.clone();
+            inner.synced = inner.visible.clone();
         });
     }
 
     pub(super) fn meta(&self, key: MetaKey) -> Option<Value> {
         self.with(|inner| {
             inner
-                .seen
+                .visible
                 .meta
                 .get(key.name())
                 .map(|value| value[..].into())
@@ -116,7 +116,7 @@ impl MemoryDisk {
 
     pub(super) fn records(&self, range: impl RangeBounds<u64>) -> Vec<(Value, Value)> {
         self.with(|inner| {
-            let records = inner.seen.log.range(range);
+            let records = inner.visible.log.range(range);
             let bytes = |(index, record): (&u64, &Bytes)| {
                 (index.to_be_bytes().as_slice().into(), record[..].into())
             };
@@ -124,7 +124,7 @@ impl MemoryDisk {
         })
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut Inner) -> T) -> T {
-        look(&mut self.0.lock().unwrap())
+    fn with<T>(&self, access: impl FnOnce(&mut Inner) -> T) -> T {
+        access(&mut self.0.lock().unwrap())
     }
 }

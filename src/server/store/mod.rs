@@ -63,12 +63,12 @@ pub(crate) use backup::Backup;
 #[cfg(feature = "cli")]
 pub(crate) use backup::BackupError;
 #[cfg(test)]
-pub(crate) use backup::Rises;
+pub(crate) use backup::MarkGrowth;
 pub(crate) use bootstrap_state::{BootstrapState, ForeignDial};
 pub(crate) use directory_watch::{DirectoryLost, DirectoryWatch};
-pub(crate) use disk::{Disk, DiskState, DiskWatch, Pulse};
-pub(crate) use error::{StoreError, WAY_OUT};
-pub(crate) use failure::{StoreFailed, StoreFailure};
+pub(crate) use disk::{Disk, DiskState, DiskWatch, IoTimer};
+pub(crate) use error::{RECOVERY_ADVICE, StoreError};
+pub(crate) use failure::{FailureReceiver, StoreFailure};
 pub(crate) use identity::{DataDir, FormationRecord, Identity};
 pub(crate) use inbox::SnapshotInbox;
 #[cfg(feature = "cli")]
@@ -80,20 +80,20 @@ pub(crate) use inspection::{EntryView, Inspection, Verdict, VoteView};
 pub(crate) use log::LogStore;
 #[cfg(test)]
 pub(crate) use memory_disk::MemoryDisk;
-pub(crate) use pace::{Pace, Speeds};
+pub(crate) use pace::{RateTracker, Rates};
 #[cfg(test)]
-pub(crate) use probe::Probe;
+pub(crate) use probe::IoHook;
 #[cfg(feature = "cli")]
-pub(crate) use raise::Raise;
+pub(crate) use raise::RaisePolicy;
 #[cfg(feature = "cli")]
-pub(crate) use restore::{RestoreError, Restored, restore};
+pub(crate) use restore::{RestoreError, RestoreSummary, restore};
 #[cfg(feature = "cli")]
 pub(crate) use salvage::salvage;
-pub(crate) use sizes::{LogSize, Stretch};
+pub(crate) use sizes::{LogSize, LogSpan};
 #[cfg(test)]
 pub(crate) use snapshot::testing;
 pub(crate) use snapshot::{SnapshotFile, SnapshotReader};
-pub(crate) use space::Space;
+pub(crate) use space::DiskSpace;
 pub(crate) use state_machine::{StateMachine, TableReader};
 #[cfg(test)]
 pub(crate) use tests::refusals;
@@ -104,8 +104,8 @@ use tokio::sync::oneshot;
 
 use self::database::Database;
 #[cfg(not(test))]
-use self::probe::Probe;
-use self::snapshots::{CurrentSnapshot, Snapshots};
+use self::probe::IoHook;
+use self::snapshots::{CurrentSnapshot, SnapshotManager};
 use self::writer::Writer;
 use super::types::{LogId, Vote};
 use crate::sequence::FeatureLevel;
@@ -132,11 +132,11 @@ pub(crate) struct Store {
     /// The last entry found at the start: what was promised before is recovered once it is applied.
     pub(crate) last_log_id: Option<LogId>,
     /// Tells when it cannot write any more, whoever waits for a write or nobody.
-    pub(crate) failed: StoreFailed,
+    pub(crate) failed: FailureReceiver,
     /// Tells when everything is written and closed.
     pub(crate) closed: StoreClosed,
     /// Tells since when the disk has not answered.
-    pulse: Pulse,
+    io_timer: IoTimer,
     database: Weak<Database>,
     snapshot: CurrentSnapshot,
 }
@@ -162,14 +162,14 @@ impl Store {
     /// # Errors
     /// [`StoreError`] with what is missing and the way out.
     pub(crate) fn open(dir: &DataDir, level_max: FeatureLevel) -> Result<Self, StoreError> {
-        Self::open_with(dir, level_max, Probe::default())
+        Self::open_with(dir, level_max, IoHook::default())
     }
 
     /// The same on a thread of its own: it reads and checks the whole log, which may take seconds.
     ///
     /// # Errors
     /// Those of [`Store::open`].
-    pub(crate) async fn open_aside(
+    pub(crate) async fn open_async(
         dir: &DataDir,
         level_max: FeatureLevel,
     ) -> Result<Self, StoreError> {
@@ -182,41 +182,41 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] where there is something, or it cannot be told.
-    pub(crate) fn refuse_orphan(dir: &DataDir) -> Result<(), StoreError> {
-        startup::refuse_orphan(dir)
+    pub(crate) fn check_no_orphan(dir: &DataDir) -> Result<(), StoreError> {
+        startup::check_no_orphan(dir)
     }
 
     /// The same, with a probe that looks into the syncs.
     pub(crate) fn open_with(
         dir: &DataDir,
         level_max: FeatureLevel,
-        probe: Probe,
+        io_hook: IoHook,
     ) -> Result<Self, StoreError> {
-        let (closing, closed) = oneshot::channel();
-        let pulse = probe.pulse().clone();
-        let recovered = startup::recover(dir, level_max, probe, closing)?;
+        let (closed_sender, closed) = oneshot::channel();
+        let io_timer = io_hook.timer().clone();
+        let recovered = startup::recover(dir, level_max, io_hook, closed_sender)?;
         let last_log_id = recovered
-            .promised
+            .persisted
             .last
             .max(recovered.state.meta.last_log_id);
-        let vote = recovered.promised.vote;
+        let vote = recovered.persisted.vote;
         let shared = recovered.shared;
         let database = Arc::downgrade(&shared.database);
-        let (failing, failed) = failure::channel();
+        let (failure_sender, failed) = failure::channel();
         let writer = Writer::new(
             Arc::clone(&shared),
             recovered.superblock,
-            recovered.promised,
-            failing.clone(),
+            recovered.persisted,
+            failure_sender.clone(),
         );
         let queue = writer
             .start()
             .map_err(StoreError::io("start a thread for", dir.path()))?;
-        let snapshots = Snapshots::new(
+        let snapshots = SnapshotManager::new(
             recovered.directory.clone(),
             recovered.snapshot,
             queue.clone(),
-            failing.clone(),
+            failure_sender.clone(),
         );
         let log_size = LogSize::new(&shared, snapshots.current());
         let snapshot = snapshots.current();
@@ -226,12 +226,12 @@ impl Store {
             log: LogStore::new(shared, queue),
             tables: machine.reader(),
             machine,
-            snapshots: SnapshotInbox::new(recovered.directory, level_max, failing),
+            snapshots: SnapshotInbox::new(recovered.directory, level_max, failure_sender),
             vote,
             last_log_id,
             failed,
             closed: StoreClosed { closed },
-            pulse,
+            io_timer,
             database,
             snapshot,
         })
@@ -251,8 +251,8 @@ impl Store {
     }
 
     /// The disk below, with a floor in bytes, and what looks after it.
-    pub(crate) fn disk(&self, space: Space, floor: u64) -> (Disk, DiskWatch) {
-        let disk = Disk::new(space, floor, self.pulse.clone());
+    pub(crate) fn disk(&self, space: DiskSpace, threshold: u64) -> (Disk, DiskWatch) {
+        let disk = Disk::new(space, threshold, self.io_timer.clone());
         let watch = DiskWatch::new(disk.clone(), Weak::clone(&self.database));
         (disk, watch)
     }

@@ -12,7 +12,7 @@ use imbl::OrdMap;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::backup::Rises;
+use super::backup::MarkGrowth;
 use super::state_machine::TableReader;
 use crate::sequence::{Sequence, SequenceName, Table};
 use crate::server::host;
@@ -22,39 +22,39 @@ use crate::server::host;
 pub(super) const INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// A sequence that rises this many times as fast as it did over the last day is leased from by something that is broken, or stolen.
-const BURN_FACTOR: f64 = 10.0;
+const SPIKE_FACTOR: f64 = 10.0;
 /// Below this many values between two looks it is not worth a word, however quiet the sequence was.
-const BURN_RISE_MIN: u64 = 100_000;
+const SPIKE_VALUES_MIN: u64 = 100_000;
 /// Over which time the mean is taken, and for how much of it a node must have looked: a start at night knows no day.
 const MEAN_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 const MEAN_TIME_MIN: Duration = Duration::from_secs(6 * 60 * 60);
 /// The most sequences that are told to burn.
-const BURNING_MAX: usize = 16;
+const SPIKES_MAX: usize = 16;
 
 /// Less is no time to measure in: one lease in a moment makes no rate.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
 
 /// Remembers the marks of some minutes ago. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct Pace {
+pub(crate) struct RateTracker {
     tables: TableReader,
-    looks: Arc<Mutex<Looks>>,
+    samples: Arc<Mutex<Samples>>,
 }
 
 /// The two last looks, or fewer.
 #[derive(Debug, Default)]
-struct Looks {
-    before: Option<Look>,
-    last: Option<Look>,
+struct Samples {
+    before: Option<Sample>,
+    last: Option<Sample>,
 }
 
 #[derive(Debug, Clone)]
-struct Look {
+struct Sample {
     at: Instant,
     /// For how long marks are looked at.
     age: Duration,
     marks: Marks,
-    burning: Arc<[Burning]>,
+    spikes: Arc<[UsageSpike]>,
 }
 
 /// The marks of those sequences that have one, in the order of their names.
@@ -63,36 +63,36 @@ type Marks = Arc<Vec<(SequenceName, Mark)>>;
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     /// How far it rose since the sequence began, without leaps.
-    risen: u64,
+    net_growth: u64,
     /// Values given a second, over the last day or as long as it is looked at.
     mean: f32,
 }
 
 /// How far advances and imports raised marks since the node began: those values were given to nobody. A clone shares structure.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Leaps(OrdMap<SequenceName, u64>);
+pub(super) struct SkippedValues(OrdMap<SequenceName, u64>);
 
-impl Leaps {
+impl SkippedValues {
     /// The mark was there before such an entry.
     pub(super) fn add(&mut self, name: SequenceName, sequence: &Sequence, before: Option<u64>) {
-        let leap = rise(sequence, before);
-        if 0 < leap {
-            let leaps = self.0.entry(name).or_default();
-            *leaps = leaps.saturating_add(leap);
+        let distance = rise(sequence, before);
+        if 0 < distance {
+            let skipped = self.0.entry(name).or_default();
+            *skipped = skipped.saturating_add(distance);
         }
     }
 
     /// How far the mark rose since the sequence began, but for these; `None` where it has none.
-    fn risen(&self, name: &SequenceName, sequence: &Sequence) -> Option<u64> {
+    fn net_growth(&self, name: &SequenceName, sequence: &Sequence) -> Option<u64> {
         sequence.high?;
-        let leaps = self.0.get(name).copied().unwrap_or(0);
-        Some(rise(sequence, None).saturating_sub(leaps))
+        let skipped = self.0.get(name).copied().unwrap_or(0);
+        Some(rise(sequence, None).saturating_sub(skipped))
     }
 }
 
 /// A sequence that rises much faster than it used to.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Burning {
+pub(crate) struct UsageSpike {
     /// Which.
     pub(crate) sequence: SequenceName,
     /// Values that it gives a second.
@@ -101,12 +101,12 @@ pub(crate) struct Burning {
     pub(crate) mean: f64,
 }
 
-impl Pace {
+impl RateTracker {
     /// Of the sequences in these tables.
     pub(crate) fn new(tables: TableReader) -> Self {
         Self {
             tables,
-            looks: Arc::default(),
+            samples: Arc::default(),
         }
     }
 
@@ -118,68 +118,72 @@ impl Pace {
         }
         loop {
             // One that comes between the two is missed here, and not taken for a rise later.
-            let (at, leaps, table) = (Instant::now(), self.tables.leaps(), self.tables.table());
+            let (at, skipped, table) = (
+                Instant::now(),
+                self.tables.skipped_values(),
+                self.tables.table(),
+            );
             let last = self.lock().last.clone();
             // Elsewhere: a large table takes its time. Where there is no thread now, the next look tells of both intervals.
-            let looked = host::in_background("pace", move || look(at, &table, &leaps, last));
-            if let Ok(look) = looked.await {
-                self.lock().push(look);
+            let sampling = host::in_background("pace", move || sample(at, &table, &skipped, last));
+            if let Ok(sample) = sampling.await {
+                self.lock().push(sample);
             }
             sleep(INTERVAL).await;
         }
     }
 
     /// By how much the sequences of a table rose; nothing is known of it in the first second of a node.
-    pub(crate) fn rises(&self, table: &Table) -> Rises {
-        let Some(speeds) = self.speeds() else {
-            return Rises::default();
+    pub(crate) fn growth(&self, table: &Table) -> MarkGrowth {
+        let Some(rates) = self.rates() else {
+            return MarkGrowth::default();
         };
-        let mut then = speeds.then.marks_in_order();
-        let risen = |(name, sequence): (&SequenceName, Sequence)| {
-            let rise = speeds.rise(name, &sequence, then(name));
+        let mut then = rates.baseline.marks_in_order();
+        let net_growth = |(name, sequence): (&SequenceName, Sequence)| {
+            let rise = rates.rise(name, &sequence, then(name));
             (0 < rise).then(|| (name.clone(), rise))
         };
-        Rises {
-            window_ms: u64::try_from(speeds.window.as_millis()).unwrap_or(u64::MAX),
-            by_name: table.iter().filter_map(risen).collect(),
+        MarkGrowth {
+            window_ms: u64::try_from(rates.window.as_millis()).unwrap_or(u64::MAX),
+            by_name: table.iter().filter_map(net_growth).collect(),
         }
     }
 
     /// By how much marks rise a second; nothing is known of it in the first second of a node. Asked for after the table that it is
     /// about, so that each leap which is in there is known.
-    pub(crate) fn speeds(&self) -> Option<Speeds> {
+    pub(crate) fn rates(&self) -> Option<Rates> {
         let then = self.lock().oldest()?;
         let window = then.at.elapsed();
-        (WINDOW_MIN <= window).then(|| Speeds {
-            then,
-            leaps: self.tables.leaps(),
+        (WINDOW_MIN <= window).then(|| Rates {
+            baseline: then,
+            skipped: self.tables.skipped_values(),
             window,
         })
     }
 
     /// Which sequences rise much faster than they used to.
-    pub(crate) fn burning(&self) -> Arc<[Burning]> {
+    pub(crate) fn spikes(&self) -> Arc<[UsageSpike]> {
         let last = self.lock().last.clone();
-        last.map_or_else(Arc::default, |last| last.burning)
+        last.map_or_else(Arc::default, |last| last.spikes)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Looks> {
+    fn lock(&self) -> MutexGuard<'_, Samples> {
         // Nothing panics while it is changed.
-        self.looks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Looks {
-    fn push(&mut self, look: Look) {
-        self.before = self.last.replace(look);
+impl Samples {
+    fn push(&mut self, sample: Sample) {
+        self.before = self.last.replace(sample);
     }
 
-    fn oldest(&self) -> Option<Look> {
+    fn oldest(&self) -> Option<Sample> {
         self.before.as_ref().or(self.last.as_ref()).cloned()
     }
 }
 
-impl Look {
+impl Sample {
     fn mark(&self, name: &SequenceName) -> Option<Mark> {
         let place = self.marks.binary_search_by(|(then, _)| then.cmp(name));
         self.marks.get(place.ok()?).map(|(_, mark)| *mark)
@@ -198,27 +202,27 @@ impl Look {
 
 /// By how much marks rise, over the last minutes.
 #[derive(Debug)]
-pub(crate) struct Speeds {
-    then: Look,
-    leaps: Leaps,
+pub(crate) struct Rates {
+    baseline: Sample,
+    skipped: SkippedValues,
     window: Duration,
 }
 
-impl Speeds {
+impl Rates {
     /// By how much the mark of this sequence rises a second.
-    pub(crate) fn of(&self, name: &SequenceName, sequence: &Sequence) -> f64 {
-        self.per_second(self.rise(name, sequence, self.then.mark(name)))
+    pub(crate) fn rate(&self, name: &SequenceName, sequence: &Sequence) -> f64 {
+        self.per_second(self.rise(name, sequence, self.baseline.mark(name)))
     }
 
     /// The same for who goes through a table, in the order of its names.
     pub(crate) fn in_order(&self) -> impl FnMut(&SequenceName, &Sequence) -> f64 {
-        let mut then = self.then.marks_in_order();
+        let mut then = self.baseline.marks_in_order();
         move |name, sequence| self.per_second(self.rise(name, sequence, then(name)))
     }
 
     fn rise(&self, name: &SequenceName, sequence: &Sequence, then: Option<Mark>) -> u64 {
-        let now = self.leaps.risen(name, sequence).unwrap_or(0);
-        now.saturating_sub(then.map_or(0, |then| then.risen))
+        let now = self.skipped.net_growth(name, sequence).unwrap_or(0);
+        now.saturating_sub(then.map_or(0, |then| then.net_growth))
     }
 
     fn per_second(&self, rise: u64) -> f64 {
@@ -227,29 +231,35 @@ impl Speeds {
 }
 
 /// The marks by now, beside those of the last look.
-fn look(at: Instant, table: &Table, leaps: &Leaps, last: Option<Look>) -> Look {
-    let passed = last.as_ref().map_or(Duration::ZERO, |last| at - last.at);
+fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Sample>) -> Sample {
+    let elapsed = last.as_ref().map_or(Duration::ZERO, |last| at - last.at);
     let age = last
         .as_ref()
-        .map_or(Duration::ZERO, |last| last.age + passed);
+        .map_or(Duration::ZERO, |last| last.age + elapsed);
     // A plain mean until it is a day's; then the older a rate is, the less it counts.
-    let weight = passed.as_secs_f64() / age.clamp(Duration::from_secs(1), MEAN_TIME).as_secs_f64();
-    let mut before = last.as_ref().map(Look::marks_in_order);
-    let mut burning = Vec::new();
+    let weight = elapsed.as_secs_f64() / age.clamp(Duration::from_secs(1), MEAN_TIME).as_secs_f64();
+    let mut before = last.as_ref().map(Sample::marks_in_order);
+    let mut spikes = Vec::new();
     let marked = table.iter().filter_map(|(name, sequence)| {
-        let risen = leaps.risen(name, &sequence)?;
+        let net_growth = skipped.net_growth(name, &sequence)?;
         let Some(then) = before.as_mut().and_then(|mark| mark(name)) else {
-            return Some((name.clone(), Mark { risen, mean: 0.0 }));
+            return Some((
+                name.clone(),
+                Mark {
+                    net_growth,
+                    mean: 0.0,
+                },
+            ));
         };
-        let given = risen.saturating_sub(then.risen) / sequence.settings.increment();
-        let (now, mean) = (float(given) / passed.as_secs_f64(), f64::from(then.mean));
+        let granted = net_growth.saturating_sub(then.net_growth) / sequence.settings.increment();
+        let (now, mean) = (float(granted) / elapsed.as_secs_f64(), f64::from(then.mean));
         if MEAN_TIME_MIN <= age
-            && BURN_RISE_MIN <= given
-            && mean * BURN_FACTOR < now
-            && burning.len() < BURNING_MAX
+            && SPIKE_VALUES_MIN <= granted
+            && mean * SPIKE_FACTOR < now
+            && spikes.len() < SPIKES_MAX
         {
             let sequence = name.clone();
-            burning.push(Burning {
+            spikes.push(UsageSpike {
                 sequence,
                 now,
                 mean,
@@ -260,16 +270,16 @@ fn look(at: Instant, table: &Table, leaps: &Leaps, last: Option<Look>) -> Look {
             reason = "a mean for a comparison by ten"
         )]
         let mean = (mean + (now - mean) * weight) as f32;
-        Some((name.clone(), Mark { risen, mean }))
+        Some((name.clone(), Mark { net_growth, mean }))
     });
     // Tens of megabytes, which are not to be copied as they grow.
     let mut marks = Vec::with_capacity(table.len());
     marks.extend(marked);
-    Look {
+    Sample {
         at,
         age,
         marks: Arc::new(marks),
-        burning: burning.into(),
+        spikes: spikes.into(),
     }
 }
 
@@ -305,21 +315,21 @@ mod tests {
     }
 
     #[test]
-    fn a_sequence_that_rises_more_than_ten_times_as_fast_as_over_the_day_burns() {
+    fn rate_above_ten_times_daily_mean_is_a_spike() {
         let (mut last, mut high) = (None, 0);
         let start = Instant::now();
-        let mut looks = 0;
+        let mut samples = 0;
         let mut rise = |by| {
             high += by;
-            looks += 1;
-            let new = look(
-                start + INTERVAL * looks,
+            samples += 1;
+            let new = sample(
+                start + INTERVAL * samples,
                 &table(high),
-                &Leaps::default(),
+                &SkippedValues::default(),
                 last.take(),
             );
             last = Some(new.clone());
-            new.burning.to_vec()
+            new.spikes.to_vec()
         };
 
         for _ in 0..12 {
@@ -330,17 +340,17 @@ mod tests {
             assert_eq!(rise(10_000), []);
         }
         assert_eq!(rise(90_000), []);
-        let burning = rise(200_000);
+        let spikes = rise(200_000);
 
         let [
-            Burning {
+            UsageSpike {
                 sequence,
                 now,
                 mean,
             },
-        ] = &burning[..]
+        ] = &spikes[..]
         else {
-            panic!("{burning:?}");
+            panic!("{spikes:?}");
         };
         assert_eq!(sequence.as_str(), "s");
         assert!((666.0..667.0).contains(now), "{now}");
@@ -349,8 +359,8 @@ mod tests {
     }
 
     #[test]
-    fn of_many_that_burn_some_are_told() {
-        let names = (0..2 * BURNING_MAX).map(|number| format!("s{number}"));
+    fn reported_spikes_are_limited() {
+        let names = (0..2 * SPIKES_MAX).map(|number| format!("s{number}"));
         let names: Vec<SequenceName> = names.map(|name| name.parse().unwrap()).collect();
         let all = |high| {
             let mut all = table(0);
@@ -361,13 +371,18 @@ mod tests {
             }
             all
         };
-        let (start, leaps) = (Instant::now(), Leaps::default());
-        let quiet = look(start, &all(1), &leaps, None);
-        let quiet = look(start + MEAN_TIME, &all(2), &leaps, Some(quiet));
+        let (start, skipped) = (Instant::now(), SkippedValues::default());
+        let quiet = sample(start, &all(1), &skipped, None);
+        let quiet = sample(start + MEAN_TIME, &all(2), &skipped, Some(quiet));
 
-        let loud = look(start + MEAN_TIME * 2, &all(1_000_000), &leaps, Some(quiet));
-        let burning = loud.burning;
+        let loud = sample(
+            start + MEAN_TIME * 2,
+            &all(1_000_000),
+            &skipped,
+            Some(quiet),
+        );
+        let spikes = loud.spikes;
 
-        assert_eq!(burning.len(), BURNING_MAX);
+        assert_eq!(spikes.len(), SPIKES_MAX);
     }
 }

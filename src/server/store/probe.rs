@@ -3,12 +3,12 @@
 
 use std::io;
 
-use super::disk::{Asked, Pulse};
-use super::superblock::Promised;
+use super::disk::{IoGuard, IoTimer};
+use super::superblock::HardState;
 
 /// A moment at which the store asks the disk for something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum IoStep {
     /// The database's changes are about to be made durable.
     Database {
         /// How many keys they touch.
@@ -26,72 +26,72 @@ pub(crate) enum Step {
 }
 
 #[cfg(test)]
-type Hook = std::sync::Arc<dyn Fn(Step) -> io::Result<()> + Send + Sync>;
+type Callback = std::sync::Arc<dyn Fn(IoStep) -> io::Result<()> + Send + Sync>;
 
 /// Whether a start hears what the superblock says against the database.
 #[cfg(test)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Witness {
+pub(super) enum SuperblockCheck {
     #[default]
-    Heard,
-    Unheard,
+    Enabled,
+    Disabled,
 }
 
 /// The pulse, and a test's hook.
 #[derive(Clone, Default)]
-pub(crate) struct Probe {
-    pulse: Pulse,
+pub(crate) struct IoHook {
+    timer: IoTimer,
     #[cfg(test)]
-    hook: Option<Hook>,
+    callback: Option<Callback>,
     #[cfg(test)]
-    witness: Witness,
+    superblock_check: SuperblockCheck,
 }
 
-impl Probe {
+impl IoHook {
     /// Calls the hook at each step, on the thread that takes it.
     #[cfg(test)]
-    pub(crate) fn new(hook: impl Fn(Step) -> io::Result<()> + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(callback: impl Fn(IoStep) -> io::Result<()> + Send + Sync + 'static) -> Self {
         Self {
-            pulse: Pulse::default(),
-            hook: Some(std::sync::Arc::new(hook)),
-            witness: Witness::Heard,
+            timer: IoTimer::default(),
+            callback: Some(std::sync::Arc::new(callback)),
+            superblock_check: SuperblockCheck::Enabled,
         }
     }
 
     /// Since when the disk has not answered.
-    pub(super) fn pulse(&self) -> &Pulse {
-        &self.pulse
+    pub(super) fn timer(&self) -> &IoTimer {
+        &self.timer
     }
 
     /// The disk is asked from now until what this returns is dropped.
-    pub(super) fn ask(&self) -> Asked<'_> {
-        self.pulse.ask()
+    pub(super) fn start_io(&self) -> IoGuard<'_> {
+        self.timer.start()
     }
 
     /// Lets a start hear the superblock, or not.
     #[cfg(test)]
-    pub(super) fn hearing(witness: Witness) -> Self {
+    pub(super) fn with_superblock_check(superblock_check: SuperblockCheck) -> Self {
         Self {
-            witness,
+            superblock_check,
             ..Self::default()
         }
     }
 
     /// What the superblock is heard to have promised. The snapshot's name is always heard: nothing else has it.
     #[cfg(test)]
-    pub(super) fn heard(&self, promised: Promised) -> Promised {
-        match self.witness {
-            Witness::Heard => promised,
-            Witness::Unheard => Promised {
-                snapshot: promised.snapshot,
-                ..Promised::default()
+    pub(super) fn state_to_verify(&self, hard_state: HardState) -> HardState {
+        match self.superblock_check {
+            SuperblockCheck::Enabled => hard_state,
+            SuperblockCheck::Disabled => HardState {
+                snapshot: hard_state.snapshot,
+                ..HardState::default()
             },
         }
     }
 
     #[cfg(not(test))]
-    pub(super) fn heard(&self, promised: Promised) -> Promised {
-        promised
+    pub(super) fn state_to_verify(&self, hard_state: HardState) -> HardState {
+        hard_state
     }
 
     /// The step is about to be taken.
@@ -99,17 +99,19 @@ impl Probe {
     /// # Errors
     /// What a test plants.
     #[cfg(test)]
-    pub(super) fn before(&self, step: Step) -> io::Result<()> {
-        self.hook.as_ref().map_or(Ok(()), |hook| hook(step))
+    pub(super) fn before(&self, step: IoStep) -> io::Result<()> {
+        self.callback
+            .as_ref()
+            .map_or(Ok(()), |callback| callback(step))
     }
 
     #[cfg(not(test))]
-    pub(super) fn before(&self, _step: Step) -> io::Result<()> {
+    pub(super) fn before(&self, _step: IoStep) -> io::Result<()> {
         Ok(())
     }
 }
 
-impl std::fmt::Debug for Probe {
+impl std::fmt::Debug for IoHook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Probe")
     }

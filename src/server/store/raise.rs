@@ -6,7 +6,7 @@ use crate::sequence::{RestoreStep, Sequence, SequenceName, Skip, Table};
 
 /// What the operator decides. A mark is raised to the highest of what is named for it, and never falls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Raise {
+pub(crate) struct RaisePolicy {
     /// The advance of every mark. It is not limited by `max_value`.
     pub(crate) by: Option<u64>,
     /// The suggested advance of each sequence in the backup, used if `by` is not given.
@@ -30,7 +30,7 @@ pub(crate) enum RaiseError {
     },
 }
 
-impl Raise {
+impl RaisePolicy {
     /// Returns the table with raised marks, and with the steps that raise sequences created later.
     ///
     /// # Errors
@@ -65,17 +65,17 @@ impl Raise {
                     raised.push_restore_step(Some(name), *step);
                 }
             }
-            if let Some(step) = self.step_of_unknown(self.floors.get(name).copied()) {
+            if let Some(step) = self.step_for_unknown_name(self.floors.get(name).copied()) {
                 raised.push_restore_step(Some(name), step);
             }
         }
-        if let Some(step) = self.step_of_unknown(None) {
+        if let Some(step) = self.step_for_unknown_name(None) {
             raised.push_restore_step(None, step);
         }
     }
 
     /// Returns the step for a name that is not in the backup, unless it would change nothing.
-    fn step_of_unknown(&self, floor: Option<u64>) -> Option<RestoreStep> {
+    fn step_for_unknown_name(&self, floor: Option<u64>) -> Option<RestoreStep> {
         let skip = match (self.by, floor) {
             (_, None) if self.all_sequences_known => Skip::NONE,
             (Some(by), _) => Skip::Distance(by),
@@ -121,10 +121,10 @@ mod tests {
 
     fn raised(by: Option<u64>, floors: &[(&str, u64)]) -> Result<[Option<u64>; 3], RaiseError> {
         let floors = floors.iter().map(|(text, floor)| (name(text), *floor));
-        let raise = Raise {
+        let raise = RaisePolicy {
             by,
             floors: floors.collect(),
-            ..Raise::default()
+            ..RaisePolicy::default()
         };
         let table = raise.apply(&table())?;
         let high = |text| table.get(&name(text)).unwrap().high;
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mark_is_raised_to_the_highest_of_what_is_named_for_it_and_none_falls() {
+    fn marks_rise_to_highest_of_advance_and_floor() {
         for (by, floors, marks) in [
             (Some(0), &[] as &[_], [Some(10), None, Some(3)]),
             (Some(20), &[], [Some(30), Some(24), Some(23)]),
@@ -158,10 +158,10 @@ mod tests {
     }
 
     #[test]
-    fn the_raised_table_is_one_that_grants_above_its_marks_and_has_the_hash_of_its_content() {
-        let raise = Raise {
+    fn raised_table_has_consistent_hash_and_grants_above_marks() {
+        let raise = RaisePolicy {
             by: Some(5),
-            ..Raise::default()
+            ..RaisePolicy::default()
         };
         let mut raised = raise.apply(&table()).unwrap();
         let mut again = Table::with_header(raised.header());

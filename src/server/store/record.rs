@@ -87,8 +87,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record, RecordError> {
 }
 
 /// Whether this is a whole record of a later version.
-pub(super) fn is_later(bytes: &[u8]) -> bool {
-    frame::is_later(MAGIC, bytes)
+pub(super) fn is_newer_version(bytes: &[u8]) -> bool {
+    frame::is_newer_version(MAGIC, bytes)
 }
 
 /// The same with the checksum that it should have.

@@ -16,12 +16,12 @@ use super::backup::Backup;
 use super::database::{Changes, Database, MetaKey};
 use super::error::StoreError;
 use super::identity::{self, FormationRecord, Identity, StoreState};
-use super::probe::Probe;
-use super::raise::{Raise, RaiseError};
+use super::probe::IoHook;
+use super::raise::{RaiseError, RaisePolicy};
 use super::snapshot::SnapshotDirectory;
 use super::snapshot_format::State;
 use super::startup::Paths;
-use super::superblock::{Owner, Promised, Superblock};
+use super::superblock::{HardState, Owner, Superblock};
 use super::{directory, files};
 use crate::sequence::Table;
 use crate::server::formats::{LogIdFormat, VoteFormat};
@@ -55,7 +55,7 @@ pub(crate) enum RestoreError {
 
 /// What was made.
 #[derive(Debug)]
-pub(crate) struct Restored {
+pub(crate) struct RestoreSummary {
     /// The new cluster.
     pub(crate) cluster: ClusterId,
     /// Its sequences, with its epoch.
@@ -69,13 +69,13 @@ pub(crate) struct Restored {
 pub(crate) fn restore(
     path: &Path,
     backup: &Backup,
-    raise: &Raise,
+    raise: &RaisePolicy,
     (api, peer): (Address, Address),
-) -> Result<Restored, RestoreError> {
+) -> Result<RestoreSummary, RestoreError> {
     let epoch = next_epoch(backup.table.header().epoch, SystemTime::now());
     let mut table = raise.apply(&backup.table.restored(epoch))?;
-    let _lock = directory::claim(path)?;
-    refuse_content(path)?;
+    let _lock = directory::create_and_lock(path)?;
+    check_empty(path)?;
 
     let incarnation = Incarnation::generate();
     let node = NodeId::from(1);
@@ -93,7 +93,7 @@ pub(crate) fn restore(
         node,
         incarnation,
     };
-    make_store(&Paths::of(path), owner, backup.last, (&table, &members))?;
+    create_store(&Paths::of(path), owner, backup.last, (&table, &members))?;
 
     let file = path.join(identity::FILE_NAME);
     let identity = Identity {
@@ -104,9 +104,9 @@ pub(crate) fn restore(
             members,
         }),
     };
-    let bytes = identity::encode(&identity, StoreState::Made);
+    let bytes = identity::encode(&identity, StoreState::Created);
     files::replace(&file, &bytes).map_err(StoreError::io("write", &file))?;
-    Ok(Restored { cluster, table })
+    Ok(RestoreSummary { cluster, table })
 }
 
 /// Above the old one, and above that of every other restore of the same backup, unless two are made in one second.
@@ -116,7 +116,7 @@ fn next_epoch(old: u64, now: SystemTime) -> u64 {
     old.saturating_add(1).max(seconds)
 }
 
-fn refuse_content(path: &Path) -> Result<(), RestoreError> {
+fn check_empty(path: &Path) -> Result<(), RestoreError> {
     let unreadable = |error: io::Error| StoreError::io("read", path)(error);
     for entry in fs::read_dir(path).map_err(unreadable)? {
         if entry.map_err(unreadable)?.file_name() != LOST_AND_FOUND {
@@ -130,7 +130,7 @@ fn refuse_content(path: &Path) -> Result<(), RestoreError> {
 
 /// A store in which this node has led, its membership is committed, and the log is purged to that: as if the table had
 /// always been its own.
-fn make_store(
+fn create_store(
     paths: &Paths,
     owner: Owner,
     old_last: Option<LogId>,
@@ -163,12 +163,12 @@ fn make_store(
     changes.put_meta(MetaKey::Vote, &VoteFormat::from(vote));
     changes.put_meta(MetaKey::Purged, &LogIdFormat::from(last));
     changes.put_meta(MetaKey::Committed, &LogIdFormat::from(last));
-    let (closing, closed) = oneshot::channel();
+    let (closed_sender, closed) = oneshot::channel();
     let path = paths.database.clone();
     let (database, ()) = Database::open(
         &paths.database,
-        Probe::default(),
-        closing,
+        IoHook::default(),
+        closed_sender,
         move |database| {
             database
                 .commit(changes)
@@ -179,11 +179,11 @@ fn make_store(
     // The sender is only ever dropped.
     closed.blocking_recv().ok();
 
-    let promised = Promised {
+    let hard_state = HardState {
         vote: Some(vote),
         last: Some(last),
         purged: Some(last),
         snapshot: Some(snapshot.name()),
     };
-    Superblock::create(&paths.superblock, owner, &promised)
+    Superblock::create(&paths.superblock, owner, &hard_state)
 }

@@ -11,14 +11,14 @@ use std::time::SystemTime;
 use openraft::entry::RaftEntry;
 use tokio::sync::oneshot;
 
-use super::applying::Readable;
-use super::backup::{Backup, Rises};
+use super::applying::DecodedEntry;
+use super::backup::{Backup, MarkGrowth};
 use super::error::StoreError;
 use super::frame::FrameError;
 use super::inspect::{InspectError, with_private_database};
-use super::probe::Probe;
+use super::probe::IoHook;
 use super::snapshot_format::State;
-use super::startup::{self, Found, Paths};
+use super::startup::{self, Paths, StorePresence};
 use super::{DATABASE_NAME, directory, identity};
 use crate::sequence::FeatureLevel;
 use crate::server::types::ClusterId;
@@ -31,60 +31,60 @@ pub(crate) fn salvage(path: &Path) -> Result<Backup, InspectError> {
     let taken_ms = last_write_ms(&Paths::of(path));
     let (_copy, paths) = with_private_database(path)?;
     let original = path.join(DATABASE_NAME);
-    let of_original = |error: StoreError| error.moved(&paths.database, &original);
+    let to_original = |error: StoreError| error.with_original_path(&paths.database, &original);
     let Some((identity, store)) = identity::read(path)? else {
-        return Err(nothing_in(path));
+        return Err(no_store_error(path));
     };
-    if startup::find(&paths, store).map_err(of_original)? == Found::NoStore {
-        return Err(nothing_in(path));
+    if startup::detect_store(&paths, store).map_err(to_original)? == StorePresence::Absent {
+        return Err(no_store_error(path));
     }
     let owner = startup::owner(&identity, path)?;
     let (closed, _) = oneshot::channel();
-    let whose = (owner, FeatureLevel::LATEST);
-    let checked = startup::check(&paths, whose, Probe::default(), closed, |_| {});
-    let checked = checked.map_err(of_original)?;
+    let expected = (owner, FeatureLevel::LATEST);
+    let checked = startup::check(&paths, expected, IoHook::default(), closed, |_| {});
+    let checked = checked.map_err(to_original)?;
     let mut state = checked.state;
     let first = state
         .meta
         .last_log_id
         .map_or(0, |last| last.index().saturating_add(1));
     for found in checked.database.records(first..) {
-        let (_, record) = found.map_err(of_original)?;
+        let (_, record) = found.map_err(to_original)?;
         let index = record.entry.index();
-        Readable::try_from(record.entry)
+        DecodedEntry::try_from(record.entry)
             .and_then(|entry| state.apply(entry))
-            .map_err(|error| not_applied(index, &error))?;
+            .map_err(|error| apply_error(index, &error))?;
         FeatureLevel::LATEST
             .check(state.table.header().level)
             .map_err(StoreError::from)?;
     }
     // A node that was started meanwhile has changed what was read.
     directory::check_unused(path)?;
-    Ok(of(owner.cluster, taken_ms, state))
+    Ok(to_backup(owner.cluster, taken_ms, state))
 }
 
-fn of(cluster: ClusterId, taken_ms: u64, state: State) -> Backup {
+fn to_backup(cluster: ClusterId, taken_ms: u64, state: State) -> Backup {
     Backup {
         cluster,
         taken_ms,
         // A log does not tell when its entries were made.
-        rises: Rises::default(),
+        growth: MarkGrowth::default(),
         last: state.meta.last_log_id,
         table: state.table.restored(state.table.header().epoch),
     }
 }
 
-fn nothing_in(path: &Path) -> InspectError {
+fn no_store_error(path: &Path) -> InspectError {
     InspectError::NotDataDirectory {
         path: path.to_path_buf(),
         what: "nothing was ever stored in it",
     }
 }
 
-fn not_applied(index: u64, error: &io::Error) -> StoreError {
+fn apply_error(index: u64, error: &io::Error) -> StoreError {
     let reason = error.to_string();
     let source = FrameError::Invalid { reason };
-    StoreError::RecordDamaged { index, source }
+    StoreError::RecordCorrupt { index, source }
 }
 
 /// When the node wrote for the last time: what others granted later is not in its directory.

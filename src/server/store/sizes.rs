@@ -8,19 +8,19 @@ use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 use super::snapshots::CurrentSnapshot;
-use super::view::{Shared, next_index};
+use super::view::{SharedLog, next_index};
 use crate::server::types::LogId;
 
 /// The sizes of consecutive records, as sums: what lies between two of them is a difference.
 #[derive(Debug, Default)]
-pub(super) struct Sizes {
+pub(super) struct RecordSizes {
     /// What was counted before the first.
     before: u64,
     /// What was counted up to each and with it.
     sums: VecDeque<u64>,
 }
 
-impl Sizes {
+impl RecordSizes {
     fn sum(&self) -> u64 {
         self.sums.back().copied().unwrap_or(self.before)
     }
@@ -59,13 +59,13 @@ impl Sizes {
 /// Asks how much log there is. Clones ask of the same log, and none of them keeps it open.
 #[derive(Debug, Clone)]
 pub(crate) struct LogSize {
-    shared: Weak<Shared>,
+    shared: Weak<SharedLog>,
     snapshot: CurrentSnapshot,
 }
 
 /// A part of the log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Stretch {
+pub(crate) struct LogSpan {
     /// How many records there are in it.
     pub(crate) entries: u64,
     /// Their bytes.
@@ -73,7 +73,7 @@ pub(crate) struct Stretch {
 }
 
 impl LogSize {
-    pub(super) fn new(shared: &Arc<Shared>, snapshot: CurrentSnapshot) -> Self {
+    pub(super) fn new(shared: &Arc<SharedLog>, snapshot: CurrentSnapshot) -> Self {
         Self {
             shared: Arc::downgrade(shared),
             snapshot,
@@ -91,24 +91,24 @@ impl LogSize {
     }
 
     /// When it was made, in seconds since 1970; `None` where there is none.
-    pub(crate) fn snapshot_made(&self) -> Option<u64> {
-        let made = self.snapshot.file()?.made().ok()?;
-        let made = made.duration_since(SystemTime::UNIX_EPOCH).ok()?;
-        Some(made.as_secs())
+    pub(crate) fn snapshot_written_at(&self) -> Option<u64> {
+        let written_at = self.snapshot.file()?.written_at().ok()?;
+        let written_at = written_at.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        Some(written_at.as_secs())
     }
 
     /// What follows this entry in the log; nothing once the store is closed.
-    pub(crate) fn above(&self, log_id: Option<LogId>) -> Stretch {
+    pub(crate) fn above(&self, log_id: Option<LogId>) -> LogSpan {
         let shared = self.shared.upgrade();
-        shared.map_or_else(Stretch::default, |shared| {
-            shared.view().stretch_from(next_index(log_id))
+        shared.map_or_else(LogSpan::default, |shared| {
+            shared.cache().span_from(next_index(log_id))
         })
     }
 
     /// The bytes of all records that were appended since the store was opened.
     pub(crate) fn appended_bytes(&self) -> u64 {
         let shared = self.shared.upgrade();
-        shared.map_or(0, |shared| shared.view().appended_bytes)
+        shared.map_or(0, |shared| shared.cache().appended_bytes)
     }
 }
 
@@ -117,8 +117,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_counted_follows_appends_truncations_and_purges() {
-        let mut sizes = Sizes::default();
+    fn sizes_track_appends_truncations_and_purges() {
+        let mut sizes = RecordSizes::default();
         assert_eq!(sizes.after(0), 0);
         for bytes in [10, 20, 30, 40] {
             sizes.push(bytes);

@@ -24,7 +24,7 @@ const OPEN_THREAD: &str = "store-open";
 
 /// Runs what may panic or hang on damaged files on a thread of its own. One that hangs is left behind: the
 /// process is about to end.
-pub(super) fn guarded<T: Send + 'static>(
+pub(super) fn run_guarded<T: Send + 'static>(
     path: &Path,
     time_max: Duration,
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
@@ -35,26 +35,26 @@ pub(super) fn guarded<T: Send + 'static>(
     let bytes = fs::metadata(path.join("db")).map_or(0, |db| db.len());
     let gib = u32::try_from(bytes >> 30).unwrap_or(u32::MAX);
     let limit = time_max + TIME_MAX_PER_GIB.saturating_mul(gib);
-    let (answer, answered) = mpsc::sync_channel(1);
+    let (outcome, received) = mpsc::sync_channel(1);
     let thread = move || {
         // Nobody listens any more once the limit has passed.
-        answer.send(catch_panics(work)).ok();
+        outcome.send(catch_panics(work)).ok();
     };
     std::thread::Builder::new()
         .name(OPEN_THREAD.to_owned())
         .spawn(thread)
         .map_err(StoreError::io("start a thread for", path))?;
-    match in_slices(limit, |slice| answered.recv_timeout(slice)) {
+    match wait_in_slices(limit, |slice| received.recv_timeout(slice)) {
         Ok(Ok(result)) => result,
-        Ok(Err(panicked)) => Err(StoreError::DatabaseDamaged {
+        Ok(Err(panicked)) => Err(StoreError::DatabaseCorrupt {
             path: path.to_path_buf(),
             reason: panicked.to_string(),
         }),
-        Err(mpsc::RecvTimeoutError::Disconnected) => Err(StoreError::DatabaseDamaged {
+        Err(mpsc::RecvTimeoutError::Disconnected) => Err(StoreError::DatabaseCorrupt {
             path: path.to_path_buf(),
             reason: "it ended without an answer".to_owned(),
         }),
-        Err(mpsc::RecvTimeoutError::Timeout) => Err(StoreError::DatabaseHangs {
+        Err(mpsc::RecvTimeoutError::Timeout) => Err(StoreError::DatabaseTimeout {
             path: path.to_path_buf(),
             limit,
         }),
@@ -63,14 +63,14 @@ pub(super) fn guarded<T: Send + 'static>(
 
 /// Waits for this long. What a process stands still meanwhile (it is stopped, or its machine is suspended) is no time that
 /// sled had, and counts as one slice however long it is.
-fn in_slices<T>(
+fn wait_in_slices<T>(
     limit: Duration,
     mut wait: impl FnMut(Duration) -> Result<T, mpsc::RecvTimeoutError>,
 ) -> Result<T, mpsc::RecvTimeoutError> {
     for _ in 0..SLICES {
         match wait(limit / SLICES) {
             Err(mpsc::RecvTimeoutError::Timeout) => {}
-            answered => return answered,
+            received => return received,
         }
     }
     Err(mpsc::RecvTimeoutError::Timeout)
@@ -82,9 +82,9 @@ pub(super) fn wait_until_unlocked(file: &Path) {
     let Ok(file) = File::open(file) else {
         return;
     };
-    let until = Instant::now() + OPEN_TIME_MAX / 2;
+    let deadline = Instant::now() + OPEN_TIME_MAX / 2;
     while let Err(fs::TryLockError::WouldBlock) = file.try_lock() {
-        if until <= Instant::now() {
+        if deadline <= Instant::now() {
             return;
         }
         std::thread::sleep(LOCK_RETRY);
@@ -97,11 +97,11 @@ mod tests {
 
     // A node that was stopped while it started, for longer than that may take, did not come back by itself.
     #[test]
-    fn a_standstill_counts_as_one_part_of_the_time_however_long_it_is() {
+    fn process_pause_uses_only_one_timeout_slice() {
         let limit = Duration::from_secs(5);
         let mut waited = Vec::new();
 
-        let answer = in_slices(limit, |slice| {
+        let outcome = wait_in_slices(limit, |slice| {
             waited.push(slice);
             // Each may have lasted for hours.
             match waited.len() {
@@ -110,14 +110,14 @@ mod tests {
             }
         });
 
-        assert_eq!(answer, Ok("it is open"));
+        assert_eq!(outcome, Ok("it is open"));
         assert_eq!(waited, [limit / SLICES; 3]);
-        let never = in_slices(limit, |_| Err::<(), _>(mpsc::RecvTimeoutError::Timeout));
+        let never = wait_in_slices(limit, |_| Err::<(), _>(mpsc::RecvTimeoutError::Timeout));
         assert_eq!(never, Err(mpsc::RecvTimeoutError::Timeout));
     }
 
     #[test]
-    fn what_hangs_is_given_up_at_its_limit_and_more_data_has_more_time() {
+    fn hung_open_times_out_and_timeout_scales_with_size() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         let (release, released) = mpsc::channel::<()>();
@@ -125,14 +125,14 @@ mod tests {
         let limit = Duration::from_millis(20);
 
         // Released in the end, so that a limit that is missing is a failure and no hanging test.
-        let hung = guarded(path, limit, move || {
+        let hung = run_guarded(path, limit, move || {
             released.recv_timeout(Duration::from_secs(10)).ok();
             Ok(())
         });
         let file = File::create(path.join("db")).unwrap();
         // A hole: it takes no disk.
         file.set_len(1 << 30).unwrap();
-        let large = guarded(path, limit, move || {
+        let large = run_guarded(path, limit, move || {
             released_later.recv_timeout(Duration::from_secs(10)).ok();
             Ok(())
         });

@@ -27,9 +27,9 @@ use crate::server::host;
 use crate::server::types::{LogId, SnapshotMeta};
 
 /// After so many bytes of a file that is built the disk is given them, and the build rests. Just less than one write of `snapshot_format`.
-const STRETCH_BYTES: u64 = snapshot_format::BUFFER_BYTES as u64 / 8 * 7;
+const BURST_BYTES: u64 = snapshot_format::BUFFER_BYTES as u64 / 8 * 7;
 /// How long it rests: a stretch takes a millisecond, and a full table of short names thirteen seconds.
-const REST: Duration = Duration::from_millis(50);
+const BURST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) const COMPLETE_EXTENSION: &str = "snapshot";
 const TEMPORARY_EXTENSION: &str = "new";
@@ -68,14 +68,14 @@ struct Inner {
     name: SnapshotName,
     meta: SnapshotMeta,
     length: u64,
-    named: AtomicBool,
+    referenced: AtomicBool,
     /// How many transfers of it there are.
-    sent: AtomicUsize,
+    transfers: AtomicUsize,
 }
 
 /// A transfer of a snapshot to another node, as long as it lasts.
 #[derive(Debug)]
-pub(crate) struct Transfer {
+pub(crate) struct TransferGuard {
     file: SnapshotFile,
 }
 
@@ -99,9 +99,9 @@ impl SnapshotReader {
     }
 }
 
-impl Drop for Transfer {
+impl Drop for TransferGuard {
     fn drop(&mut self) {
-        self.file.inner.sent.fetch_sub(1, Ordering::Release);
+        self.file.inner.transfers.fetch_sub(1, Ordering::Release);
     }
 }
 
@@ -115,7 +115,7 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// The operating system's.
-    pub(super) fn made(&self) -> io::Result<SystemTime> {
+    pub(super) fn written_at(&self) -> io::Result<SystemTime> {
         fs::metadata(&self.inner.path)?.modified()
     }
 
@@ -140,14 +140,14 @@ impl SnapshotFile {
     }
 
     /// It is being sent from now on, until that is dropped.
-    pub(crate) fn transfer(&self) -> Transfer {
-        self.inner.sent.fetch_add(1, Ordering::Release);
-        Transfer { file: self.clone() }
+    pub(crate) fn transfer(&self) -> TransferGuard {
+        self.inner.transfers.fetch_add(1, Ordering::Release);
+        TransferGuard { file: self.clone() }
     }
 
     /// Whether it is being sent.
     pub(super) fn is_being_sent(&self) -> bool {
-        0 < self.inner.sent.load(Ordering::Acquire)
+        0 < self.inner.transfers.load(Ordering::Acquire)
     }
 
     pub(super) fn name(&self) -> SnapshotName {
@@ -162,12 +162,12 @@ impl SnapshotFile {
 
     /// The superblock names it: from now on it stays.
     pub(super) fn keep(&self) {
-        self.inner.named.store(true, Ordering::Release);
+        self.inner.referenced.store(true, Ordering::Release);
     }
 
     /// The superblock names another: it goes when nobody reads it any more.
     pub(super) fn release(&self) {
-        self.inner.named.store(false, Ordering::Release);
+        self.inner.referenced.store(false, Ordering::Release);
     }
 
     /// The snapshot that the superblock names, and the state in it, for a node that knows levels up to this one.
@@ -192,11 +192,11 @@ impl SnapshotFile {
             Ok(state) => state,
             Err(source) => {
                 // What is whole is what was written, by whichever version.
-                let whole = snapshot_format::level_of_whole(&path, name.checksum);
-                whole.map_or(Ok(()), |level| level_max.check(level))?;
-                return Err(match (whole, source) {
-                    (Some(_), SnapshotError::Format) => StoreError::Later { path },
-                    (_, source) => StoreError::SnapshotDamaged { path, source },
+                let intact_level = snapshot_format::level_if_intact(&path, name.checksum);
+                intact_level.map_or(Ok(()), |level| level_max.check(level))?;
+                return Err(match (intact_level, source) {
+                    (Some(_), SnapshotError::Format) => StoreError::NewerVersion { path },
+                    (_, source) => StoreError::SnapshotCorrupt { path, source },
                 });
             }
         };
@@ -207,8 +207,8 @@ impl SnapshotFile {
                 name,
                 meta: state.meta.clone(),
                 length,
-                named: AtomicBool::new(true),
-                sent: AtomicUsize::new(0),
+                referenced: AtomicBool::new(true),
+                transfers: AtomicUsize::new(0),
             }),
         };
         Ok((file, state))
@@ -221,14 +221,14 @@ fn read_checked(file: File, name: SnapshotName) -> Result<State, SnapshotError> 
         return Err(SnapshotError::Checksum);
     }
     if state.meta.last_log_id != name.last() {
-        return Err(SnapshotError::Other);
+        return Err(SnapshotError::LogIdMismatch);
     }
     Ok(state)
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if !self.named.load(Ordering::Acquire) {
+        if !self.referenced.load(Ordering::Acquire) {
             // What stays behind is removed at the next start.
             fs::remove_file(&self.path).ok();
         }
@@ -243,17 +243,17 @@ pub(super) struct SnapshotDirectory {
 
 impl SnapshotDirectory {
     /// Makes the directory and removes all snapshots in it, whole or not, but the one that is named.
-    pub(super) fn open(path: &Path, named: Option<SnapshotName>) -> Result<Self, StoreError> {
+    pub(super) fn open(path: &Path, referenced: Option<SnapshotName>) -> Result<Self, StoreError> {
         files::create_directory(path).map_err(StoreError::io("create", path))?;
-        let keep = named.map(|name| name.path(path));
+        let keep = referenced.map(|name| name.path(path));
         fs::read_dir(path)
             .and_then(|mut entries| {
                 entries.try_for_each(|entry| {
                     let found = entry?.path();
-                    let ours = found.extension().is_some_and(|extension| {
+                    let is_snapshot = found.extension().is_some_and(|extension| {
                         extension == COMPLETE_EXTENSION || extension == TEMPORARY_EXTENSION
                     });
-                    if !ours || Some(&found) == keep.as_ref() {
+                    if !is_snapshot || Some(&found) == keep.as_ref() {
                         return Ok(());
                     }
                     fs::remove_file(found)
@@ -267,13 +267,13 @@ impl SnapshotDirectory {
     pub(super) fn build(&self, state: &State) -> io::Result<SnapshotFile> {
         let temporary = self.temporary();
         let file = File::create(&temporary.path)?;
-        let digest = snapshot_format::write(state, Paced::new(&file, thread::sleep))?;
+        let digest = snapshot_format::write(state, ThrottledWriter::new(&file, thread::sleep))?;
         file.sync_all()?;
         self.publish(temporary, digest, state.meta.clone())
     }
 
-    pub(super) fn temporary(&self) -> Temporary {
-        Temporary {
+    pub(super) fn temporary(&self) -> TemporaryFile {
+        TemporaryFile {
             path: self
                 .path
                 .join(format!("{:016x}.new", rand::random::<u64>())),
@@ -282,7 +282,7 @@ impl SnapshotDirectory {
 
     pub(super) fn publish(
         &self,
-        temporary: Temporary,
+        temporary: TemporaryFile,
         digest: Digest,
         meta: SnapshotMeta,
     ) -> io::Result<SnapshotFile> {
@@ -299,41 +299,41 @@ impl SnapshotDirectory {
                 name,
                 meta,
                 length: digest.length,
-                named: AtomicBool::new(false),
-                sent: AtomicUsize::new(0),
+                referenced: AtomicBool::new(false),
+                transfers: AtomicUsize::new(0),
             }),
         })
     }
 }
 
 /// A file that grows a stretch at a time: all at once it would hold up whoever waits for a grant.
-struct Paced<'a, R> {
+struct ThrottledWriter<'a, R> {
     file: &'a File,
-    rest: R,
+    pause: R,
     begin: u64,
     end: u64,
 }
 
-impl<'a, R: FnMut(Duration)> Paced<'a, R> {
-    fn new(file: &'a File, rest: R) -> Self {
+impl<'a, R: FnMut(Duration)> ThrottledWriter<'a, R> {
+    fn new(file: &'a File, pause: R) -> Self {
         Self {
             file,
-            rest,
+            pause,
             begin: 0,
             end: 0,
         }
     }
 }
 
-impl<R: FnMut(Duration)> Write for Paced<'_, R> {
+impl<R: FnMut(Duration)> Write for ThrottledWriter<'_, R> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.end += written as u64;
-        let stretch = NonZeroU64::new(self.end - self.begin);
-        if let Some(stretch) = stretch.filter(|stretch| STRETCH_BYTES <= stretch.get()) {
+        let burst = NonZeroU64::new(self.end - self.begin);
+        if let Some(burst) = burst.filter(|burst| BURST_BYTES <= burst.get()) {
             // Linux begins to write it to the disk. A sync would be waited for, by the log's syncs too, and comes at the end.
-            fadvise(self.file, self.begin, Some(stretch), Advice::DontNeed).ok();
-            (self.rest)(REST);
+            fadvise(self.file, self.begin, Some(burst), Advice::DontNeed).ok();
+            (self.pause)(BURST_PAUSE);
             self.begin = self.end;
         }
         Ok(written)
@@ -346,11 +346,11 @@ impl<R: FnMut(Duration)> Write for Paced<'_, R> {
 
 /// A file that is removed where it does not get its final name.
 #[derive(Debug)]
-pub(super) struct Temporary {
+pub(super) struct TemporaryFile {
     pub(super) path: PathBuf,
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryFile {
     fn drop(&mut self) {
         // It is gone already where it was given its final name.
         fs::remove_file(&self.path).ok();
@@ -362,17 +362,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_grows_rests_after_each_stretch() {
+    fn throttled_writer_pauses_after_each_burst() {
         let directory = tempfile::tempdir().unwrap();
         let file = File::create(directory.path().join("f")).unwrap();
-        let mut rests = 0;
-        let mut paced = Paced::new(&file, |_| rests += 1);
+        let mut pauses = 0;
+        let mut throttled = ThrottledWriter::new(&file, |_| pauses += 1);
 
         for _ in 0..7 {
-            paced.write_all(&[1; 112 * 1024]).unwrap();
+            throttled.write_all(&[1; 112 * 1024]).unwrap();
         }
 
-        assert_eq!(rests, 3);
+        assert_eq!(pauses, 3);
     }
 }
 
@@ -401,8 +401,8 @@ pub(crate) mod testing {
     }
 
     /// How many snapshots it would still take. Looking takes no place from one that comes at that moment.
-    pub(crate) fn places_left(inbox: &SnapshotInbox) -> usize {
-        inbox.places.available_permits()
+    pub(crate) fn permits_left(inbox: &SnapshotInbox) -> usize {
+        inbox.permits.available_permits()
     }
 
     /// A snapshot in this directory, of at least so many bytes.

@@ -12,13 +12,13 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::hashing::{Digest, Hashing};
+use super::hashing::{Digest, HashingStream};
 use super::snapshot_header::{
     self as header, HeaderFormat, HeaderWithoutLevel, NodesFormat, TokensFormat,
 };
 use crate::sequence::{
-    Answer, FeatureLevel, Kept, LaterLevel, NameShare, Origin, RestoreStep, Sequence, SequenceName,
-    Session, SessionId, Table, Token, TokenName, Window,
+    FeatureLevel, NameShare, Origin, RestoreStep, Sequence, SequenceName, Session, SessionId,
+    StoredReply, StoredResult, Table, Token, TokenName, UnsupportedLevel, Window,
 };
 use crate::server::codec::{self, DecodeError};
 use crate::server::formats::MembershipFormatError;
@@ -53,7 +53,7 @@ pub(crate) enum SnapshotError {
     Format,
     /// It may hold what this program does not know.
     #[error(transparent)]
-    Level(#[from] LaterLevel),
+    Level(#[from] UnsupportedLevel),
     /// A piece longer than any may be.
     #[error("a piece of {length} bytes is longer than {limit}")]
     TooLong {
@@ -84,7 +84,7 @@ pub(crate) enum SnapshotError {
     Checksum,
     /// It is another log position's snapshot than its name says.
     #[error("it ends at another entry than its name says")]
-    Other,
+    LogIdMismatch,
 }
 
 /// A state machine's whole state.
@@ -106,11 +106,11 @@ struct SessionFormat {
 }
 
 /// An answer under its batch's number.
-type AnswerFormat = (u64, Answer);
+type AnswerFormat = (u64, StoredResult);
 
 /// Writes a snapshot.
 pub(super) fn write(state: &State, file: impl Write) -> io::Result<Digest> {
-    let mut file = io::BufWriter::with_capacity(BUFFER_BYTES, Hashing::new(file));
+    let mut file = io::BufWriter::with_capacity(BUFFER_BYTES, HashingStream::new(file));
     let tokens = state.table.tokens();
     let header = HeaderFormat {
         level: state.table.header().level,
@@ -118,7 +118,7 @@ pub(super) fn write(state: &State, file: impl Write) -> io::Result<Digest> {
             last_log_id: state.meta.last_log_id.map(Into::into),
             membership: (&state.meta.last_membership).into(),
             table: state.table.header().into(),
-            nodes: NodesFormat::of(&state.table),
+            nodes: NodesFormat::from_table(&state.table),
             sequences: count(state.table.len()),
             sessions: count(state.table.sessions().len()),
             keys: count(state.table.keys().len()),
@@ -150,7 +150,7 @@ pub(super) fn write(state: &State, file: impl Write) -> io::Result<Digest> {
 /// # Errors
 /// [`SnapshotError`] where it is not what was written.
 pub(super) fn read(file: impl Read) -> Result<(State, Digest), SnapshotError> {
-    let mut file = Hashing::new(io::BufReader::new(file));
+    let mut file = HashingStream::new(io::BufReader::new(file));
     let header = header::read(&mut file)?;
     let mut table = Table::with_header(header.table());
     let NodesFormat { next, known } = header.rest.nodes.clone();
@@ -162,18 +162,18 @@ pub(super) fn read(file: impl Read) -> Result<(State, Digest), SnapshotError> {
     }
     let mut keys = 0;
     while keys < header.rest.keys {
-        let piece = required::<Vec<Kept>, KEYS_BYTES_MAX>(&mut file)?;
+        let piece = read_required::<Vec<StoredReply>, KEYS_BYTES_MAX>(&mut file)?;
         if piece.is_empty() {
             return Err(SnapshotError::Length);
         }
-        for kept in piece {
-            table.restore_key(kept);
+        for stored in piece {
+            table.restore_key(stored);
             keys += 1;
         }
     }
     let all = (table.sessions().len(), table.keys().len());
-    let told = (header.rest.sessions, header.rest.keys);
-    if (count(all.0), count(all.1)) != told {
+    let declared = (header.rest.sessions, header.rest.keys);
+    if (count(all.0), count(all.1)) != declared {
         return Err(SnapshotError::Length);
     }
     read_tokens(&mut file, header.tokens, &mut table)?;
@@ -197,8 +197,8 @@ pub(super) fn read_meta(file: impl Read) -> Result<SnapshotMeta, SnapshotError> 
 }
 
 /// The feature level of a snapshot of any version, where the file is whole by the checksum that belongs to it.
-pub(super) fn level_of_whole(path: &Path, checksum: [u8; 32]) -> Option<FeatureLevel> {
-    let mut file = Hashing::new(io::BufReader::new(File::open(path).ok()?));
+pub(super) fn level_if_intact(path: &Path, checksum: [u8; 32]) -> Option<FeatureLevel> {
+    let mut file = HashingStream::new(io::BufReader::new(File::open(path).ok()?));
     let level = header::read_level(&mut file).ok()?;
     io::copy(&mut file, &mut io::sink()).ok()?;
     (file.digest().checksum == checksum).then_some(level)
@@ -223,7 +223,7 @@ fn read_sequences(
 ) -> Result<(), SnapshotError> {
     let mut found = 0;
     while found < expected {
-        let piece = required::<PieceFormat, PIECE_BYTES_MAX>(file)?;
+        let piece = read_required::<PieceFormat, PIECE_BYTES_MAX>(file)?;
         if piece.is_empty() {
             return Err(SnapshotError::Count { found, expected });
         }
@@ -248,7 +248,7 @@ fn read_tokens(
 ) -> Result<(), SnapshotError> {
     let mut tokens = Vec::new();
     while count(tokens.len()) < all {
-        let piece = required::<Vec<(TokenName, Token)>, TOKENS_BYTES_MAX>(file)?;
+        let piece = read_required::<Vec<(TokenName, Token)>, TOKENS_BYTES_MAX>(file)?;
         if piece.is_empty() {
             return Err(SnapshotError::Length);
         }
@@ -286,7 +286,7 @@ fn read_list<T: DeserializeOwned>(
     mut add: impl FnMut(T),
 ) -> Result<(), SnapshotError> {
     loop {
-        let piece = required::<Vec<T>, PIECE_BYTES_MAX>(file)?;
+        let piece = read_required::<Vec<T>, PIECE_BYTES_MAX>(file)?;
         if piece.is_empty() {
             return Ok(());
         }
@@ -313,10 +313,10 @@ fn write_session(file: &mut impl Write, id: SessionId, session: &Session) -> io:
         id,
         origin: session.origin,
         ack: session.ack,
-        answers: count(session.answers.len()),
+        answers: count(session.results.len()),
     };
     write_piece(file, &head)?;
-    for (number, answer) in &session.answers {
+    for (number, answer) in &session.results {
         write_piece(file, &(number, answer))?;
     }
     Ok(())
@@ -328,21 +328,21 @@ fn read_session(file: &mut impl Read) -> Result<(SessionId, Session), SnapshotEr
         origin,
         ack,
         answers,
-    } = required::<_, SESSION_BYTES_MAX>(file)?;
+    } = read_required::<_, SESSION_BYTES_MAX>(file)?;
     let mut session = Session {
         origin,
         ack,
-        answers: imbl::OrdMap::new(),
+        results: imbl::OrdMap::new(),
     };
     for _ in 0..answers {
-        let (number, answer) = required::<AnswerFormat, ANSWER_BYTES_MAX>(file)?;
-        session.answers.insert(number, answer);
+        let (number, answer) = read_required::<AnswerFormat, ANSWER_BYTES_MAX>(file)?;
+        session.results.insert(number, answer);
     }
     Ok((id, session))
 }
 
 /// The next piece, which must be there.
-pub(super) fn required<T: DeserializeOwned, const LIMIT: usize>(
+pub(super) fn read_required<T: DeserializeOwned, const LIMIT: usize>(
     file: &mut impl Read,
 ) -> Result<T, SnapshotError> {
     read_piece::<T, LIMIT>(file)?.ok_or(SnapshotError::Length)
@@ -408,12 +408,12 @@ mod tests {
     };
     use crate::server::types::BATCH_BYTES_MAX;
 
-    fn refusal(bytes: &[u8]) -> String {
+    fn read_error(bytes: &[u8]) -> String {
         read(bytes).unwrap_err().to_string()
     }
 
     #[test]
-    fn a_header_or_piece_beyond_its_bound_is_refused_before_it_is_read() {
+    fn oversized_header_or_piece_is_rejected_before_reading() {
         let mut header = MAGIC.to_vec();
         header.extend(u32::MAX.to_le_bytes());
         let beyond = |announced: &str, limit: usize| {
@@ -428,11 +428,11 @@ mod tests {
                 };
             bytes[at] = 1;
             bytes.extend(u32::try_from(limit + 1).unwrap().to_le_bytes());
-            refusal(&bytes)
+            read_error(&bytes)
         };
 
         assert_eq!(
-            refusal(&header),
+            read_error(&header),
             "a piece of 4294967295 bytes is longer than 131072"
         );
         assert_eq!(
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_of_the_largest_sequences_fits() {
+    fn largest_sequences_fit_piece_limit() {
         // All of them in one would be far beyond a piece's bytes.
         let count = 4 * PIECE_SEQUENCES_MAX + 1;
         let create = |number: usize| Command::Create {
@@ -464,10 +464,10 @@ mod tests {
             ..State::default()
         };
 
-        assert_read_back(state);
+        assert_round_trips(state);
     }
 
-    fn assert_read_back(state: State) {
+    fn assert_round_trips(state: State) {
         let mut bytes = Vec::new();
         write(&state, &mut bytes).unwrap();
 
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_largest_batches_are_answered_fits() {
+    fn largest_batch_replies_fit_piece_limit() {
         let mut table = Table::default();
         let origin = Origin { node: 1, nonce: 2 };
         table.apply(at(1), &[batch(vec![Command::OpenSession { origin }])]);
@@ -510,16 +510,16 @@ mod tests {
         table.apply(at(2), &[sent(1, 0..in_one), sent(2, 0..in_one)]);
 
         let sessions = table.sessions().iter();
-        let answers: usize = sessions.map(|(_, session)| session.answers.len()).sum();
+        let answers: usize = sessions.map(|(_, session)| session.results.len()).sum();
         assert_eq!(answers, 2);
-        assert_read_back(State {
+        assert_round_trips(State {
             table,
             ..State::default()
         });
     }
 
     #[test]
-    fn a_piece_of_the_largest_tokens_fits() {
+    fn largest_tokens_fit_piece_limit() {
         let scope = format!("lease:{}*", "x".repeat(crate::NAME_LENGTH_MAX));
         let scopes: Vec<Scope> = vec![scope.parse().unwrap(); 16];
         let mut table = Table::default();
@@ -536,21 +536,21 @@ mod tests {
         }
         assert_eq!(table.tokens().len(), PIECE_TOKENS_MAX + 1);
 
-        assert_read_back(State {
+        assert_round_trips(State {
             table,
             ..State::default()
         });
     }
 
     #[test]
-    fn a_piece_of_the_largest_keys_fits() {
+    fn largest_keys_fit_piece_limit() {
         let mut table = Table::default();
         for key in 0..=PIECE_KEYS_MAX as u128 {
             table.apply(at(u64::MAX), &[batch(vec![leases(key)])]);
         }
         assert_eq!(table.keys().len(), PIECE_KEYS_MAX + 1);
 
-        assert_read_back(State {
+        assert_round_trips(State {
             table,
             ..State::default()
         });

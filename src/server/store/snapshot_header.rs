@@ -7,8 +7,8 @@ use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize};
 
-use super::snapshot_format::{SnapshotError, required, write_piece};
-use super::state_machine::cards;
+use super::snapshot_format::{SnapshotError, read_required, write_piece};
+use super::state_machine::node_infos;
 use crate::sequence::{FeatureLevel, KnownNode, Table, TableHeader};
 use crate::server::formats::{LogIdFormat, StoredMembershipFormat};
 use crate::server::types::{SnapshotMeta, StoredMembership};
@@ -123,7 +123,7 @@ impl TryFrom<HeaderWithoutNodes> for HeaderWithoutLevel {
     fn try_from(older: HeaderWithoutNodes) -> Result<Self, SnapshotError> {
         Ok(Self {
             last_log_id: older.last_log_id,
-            nodes: NodesFormat::of_members(&older.membership)?,
+            nodes: NodesFormat::from_membership(&older.membership)?,
             membership: older.membership,
             table: older.table,
             sequences: older.sequences,
@@ -134,7 +134,7 @@ impl TryFrom<HeaderWithoutNodes> for HeaderWithoutLevel {
 }
 
 impl NodesFormat {
-    pub(super) fn of(table: &Table) -> Self {
+    pub(super) fn from_table(table: &Table) -> Self {
         let known = table.nodes().iter();
         Self {
             next: table.nodes().next(),
@@ -143,14 +143,14 @@ impl NodesFormat {
     }
 
     /// Before nodes were admitted, those of the only membership were all.
-    fn of_members(membership: &StoredMembershipFormat) -> Result<Self, SnapshotError> {
+    fn from_membership(membership: &StoredMembershipFormat) -> Result<Self, SnapshotError> {
         let membership: StoredMembership = membership
             .clone()
             .try_into()
             .map_err(SnapshotError::Membership)?;
         let mut table = Table::default();
-        table.set_members(cards(membership.membership()));
-        Ok(Self::of(&table))
+        table.set_members(node_infos(membership.membership()));
+        Ok(Self::from_table(&table))
     }
 }
 
@@ -243,21 +243,22 @@ pub(super) fn read_level(file: &mut impl Read) -> Result<FeatureLevel, SnapshotE
 pub(super) fn read(file: &mut impl Read) -> Result<HeaderFormat, SnapshotError> {
     let older = match &read_magic(file)? {
         MAGIC | MAGIC_WITHOUT_NAME_RULES => {
-            let header: HeaderFormat = required::<_, HEADER_BYTES_MAX>(file)?;
+            let header: HeaderFormat = read_required::<_, HEADER_BYTES_MAX>(file)?;
             FeatureLevel::LATEST.check(header.level)?;
             return Ok(header);
         }
         MAGIC_WITHOUT_TOKENS => {
-            let older: HeaderWithoutTokens = required::<_, HEADER_BYTES_MAX>(file)?;
+            let older: HeaderWithoutTokens = read_required::<_, HEADER_BYTES_MAX>(file)?;
             FeatureLevel::LATEST.check(older.level)?;
             return Ok(older.into());
         }
-        MAGIC_WITHOUT_LEVEL => required::<_, HEADER_BYTES_MAX>(file)?,
-        MAGIC_WITHOUT_NODES => {
-            HeaderWithoutLevel::try_from(required::<HeaderWithoutNodes, HEADER_BYTES_MAX>(file)?)?
-        }
+        MAGIC_WITHOUT_LEVEL => read_required::<_, HEADER_BYTES_MAX>(file)?,
+        MAGIC_WITHOUT_NODES => HeaderWithoutLevel::try_from(read_required::<
+            HeaderWithoutNodes,
+            HEADER_BYTES_MAX,
+        >(file)?)?,
         MAGIC_WITHOUT_SESSIONS => {
-            let older = required::<HeaderWithoutSessions, HEADER_BYTES_MAX>(file)?;
+            let older = read_required::<HeaderWithoutSessions, HEADER_BYTES_MAX>(file)?;
             HeaderWithoutNodes::from(older).try_into()?
         }
         _ => return Err(SnapshotError::Format),

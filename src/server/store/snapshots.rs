@@ -8,7 +8,7 @@ use openraft::storage::Snapshot;
 use openraft::type_config::alias::SnapshotOf;
 use tokio::sync::{mpsc, oneshot};
 
-use super::failure::FailureReport;
+use super::failure::FailureSender;
 use super::snapshot::{SnapshotDirectory, SnapshotFile};
 use super::snapshot_format::State;
 use super::writer::Command;
@@ -19,7 +19,7 @@ use crate::server::types::{LogId, TypeConfig};
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
     state: State,
-    snapshots: Snapshots,
+    snapshots: SnapshotManager,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -32,35 +32,35 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let file = host::in_background("snapshot", move || directory.build(&state))
             .await
             .flatten()
-            .inspect_err(|error| self.snapshots.failed.send(error))?;
-        Ok(described(self.snapshots.name(file).await?))
+            .inspect_err(|error| self.snapshots.failures.send(error))?;
+        Ok(to_raft_snapshot(self.snapshots.set_current(file).await?))
     }
 }
 
 /// The snapshot that the superblock names, and how it comes to name another. Clones share it.
 #[derive(Debug, Clone)]
-pub(super) struct Snapshots {
+pub(super) struct SnapshotManager {
     directory: SnapshotDirectory,
     queue: mpsc::Sender<Command>,
     current: CurrentSnapshot,
     /// One at a time, so that an older one never replaces a newer.
-    naming: Arc<tokio::sync::Mutex<()>>,
-    pub(super) failed: FailureReport,
+    replace_lock: Arc<tokio::sync::Mutex<()>>,
+    pub(super) failures: FailureSender,
 }
 
-impl Snapshots {
+impl SnapshotManager {
     pub(super) fn new(
         directory: SnapshotDirectory,
         current: Option<SnapshotFile>,
         queue: mpsc::Sender<Command>,
-        failed: FailureReport,
+        failures: FailureSender,
     ) -> Self {
         Self {
             directory,
             queue,
             current: CurrentSnapshot(Arc::new(Mutex::new(current))),
-            naming: Arc::default(),
-            failed,
+            replace_lock: Arc::default(),
+            failures,
         }
     }
 
@@ -79,23 +79,26 @@ impl Snapshots {
 
     /// Makes a snapshot the one that counts, durably, unless a newer one does: a build that took long may end
     /// after an installation. Returns the one that counts.
-    pub(super) async fn name(&self, file: SnapshotFile) -> io::Result<SnapshotFile> {
-        let _one_at_a_time = self.naming.lock().await;
+    pub(super) async fn set_current(&self, file: SnapshotFile) -> io::Result<SnapshotFile> {
+        let _guard = self.replace_lock.lock().await;
         if let Some(current) = self.current.file()
             && file.name().last() <= current.name().last()
         {
             return Ok(current);
         }
-        let ended = || io::Error::other("the store's writer has ended");
-        let (done, answer) = oneshot::channel();
+        let writer_stopped = || io::Error::other("the store's writer has ended");
+        let (done, reply) = oneshot::channel();
         // Kept from here on: if the answer is lost, the superblock may name it.
         file.keep();
-        let command = Command::NameSnapshot {
+        let command = Command::SetSnapshot {
             name: file.name(),
             done,
         };
-        self.queue.send(command).await.map_err(|_closed| ended())?;
-        answer.await.map_err(|_closed| ended())??;
+        self.queue
+            .send(command)
+            .await
+            .map_err(|_closed| writer_stopped())?;
+        reply.await.map_err(|_closed| writer_stopped())??;
         let before = self.current.lock().replace(file.clone());
         if let Some(before) = before {
             before.release();
@@ -132,7 +135,7 @@ impl CurrentSnapshot {
 }
 
 /// As openraft sees it.
-pub(super) fn described(file: SnapshotFile) -> SnapshotOf<TypeConfig, SnapshotFile> {
+pub(super) fn to_raft_snapshot(file: SnapshotFile) -> SnapshotOf<TypeConfig, SnapshotFile> {
     Snapshot {
         meta: file.meta().clone(),
         snapshot: file,

@@ -29,12 +29,12 @@ const START_PAUSE: Duration = Duration::from_secs(1);
 
 /// The file system under a data directory.
 #[derive(Debug)]
-pub(crate) struct Space {
+pub(crate) struct DiskSpace {
     path: PathBuf,
     directory: File,
 }
 
-impl Space {
+impl DiskSpace {
     /// The file system of this directory.
     ///
     /// # Errors
@@ -62,19 +62,19 @@ impl Space {
     }
 
     /// Waits until there is room for a start, and gives up the ballast for it.
-    pub(crate) async fn await_room(&self) {
-        let mut told = false;
-        while let Some(lack) = self.lacking() {
-            if !told {
-                tracing::warn!(error = %lack, "no room for a start: the node waits for it");
-                told = true;
+    pub(crate) async fn wait_for_space(&self) {
+        let mut warned = false;
+        while let Some(shortage) = self.free_space_for_start() {
+            if !warned {
+                tracing::warn!(error = %shortage, "no room for a start: the node waits for it");
+                warned = true;
             }
             tokio::time::sleep(START_PAUSE).await;
         }
     }
 
     /// What is missing for a start, also without the ballast.
-    fn lacking(&self) -> Option<Lack> {
+    fn free_space_for_start(&self) -> Option<SpaceShortage> {
         let found = || self.free().ok().filter(|free| *free < START_BYTES);
         found()?;
         match fs::remove_file(self.ballast()) {
@@ -83,7 +83,7 @@ impl Space {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => tracing::error!(%error, "the ballast cannot be removed"),
         }
-        found().map(|free| Lack {
+        found().map(|free| SpaceShortage {
             path: self.path.clone(),
             free,
         })
@@ -93,9 +93,9 @@ impl Space {
     ///
     /// # Errors
     /// The operating system's. What was made is removed again.
-    pub(super) fn keep_ballast(&self, floor: u64) -> io::Result<()> {
+    pub(super) fn ensure_ballast(&self, threshold: u64) -> io::Result<()> {
         let path = self.ballast();
-        if is_whole(&path) || self.free()? < floor.saturating_add(2 * BALLAST_BYTES) {
+        if is_fully_allocated(&path) || self.free()? < threshold.saturating_add(2 * BALLAST_BYTES) {
             return Ok(());
         }
         fill(&path).inspect_err(|_| {
@@ -115,13 +115,13 @@ impl Space {
     "the disk of {} has {} MiB free, and a start needs {}: free some",
     path.display(), free >> 20, START_BYTES >> 20
 )]
-struct Lack {
+struct SpaceShortage {
     path: PathBuf,
     free: u64,
 }
 
 /// Whether the file takes the place that it is there for.
-fn is_whole(path: &Path) -> bool {
+fn is_fully_allocated(path: &Path) -> bool {
     // A block of `blocks` has 512 bytes, whatever the file system's have.
     fs::metadata(path).is_ok_and(|found| BALLAST_BYTES <= found.blocks().saturating_mul(512))
 }
@@ -129,13 +129,13 @@ fn is_whole(path: &Path) -> bool {
 fn fill(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
     match fallocate(&file, FallocateFlags::empty(), 0, BALLAST_BYTES) {
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_out(&mut file),
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => fill_with_random_data(&mut file),
         allocated => Ok(allocated?),
     }
 }
 
 /// Fills a file on a file system that cannot allocate, by chance, so that none makes it smaller.
-fn write_out(file: &mut File) -> io::Result<()> {
+fn fill_with_random_data(file: &mut File) -> io::Result<()> {
     let mut piece = [0; PIECE_BYTES];
     for _ in 0..BALLAST_BYTES / PIECE_BYTES as u64 {
         rand::rng().fill_bytes(&mut piece);
@@ -149,55 +149,55 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ballast_takes_its_place_and_stays_where_there_is_room() {
+    fn ballast_is_allocated_and_kept_while_space_is_free() {
         let directory = tempfile::tempdir().unwrap();
-        let space = Space::at(directory.path()).unwrap();
+        let space = DiskSpace::at(directory.path()).unwrap();
         let ballast = directory.path().join("ballast");
 
-        space.keep_ballast(0).unwrap();
-        assert!(is_whole(&ballast));
+        space.ensure_ballast(0).unwrap();
+        assert!(is_fully_allocated(&ballast));
         assert_eq!(fs::metadata(&ballast).unwrap().len(), BALLAST_BYTES);
 
         // A short one, as a full disk leaves it, is made whole.
         File::create(&ballast).unwrap().set_len(4096).unwrap();
-        space.keep_ballast(0).unwrap();
-        assert!(is_whole(&ballast));
+        space.ensure_ballast(0).unwrap();
+        assert!(is_fully_allocated(&ballast));
 
         // There is room here, so it stays.
-        assert_eq!(space.lacking(), None);
-        assert!(is_whole(&ballast));
+        assert_eq!(space.free_space_for_start(), None);
+        assert!(is_fully_allocated(&ballast));
     }
 
     #[test]
-    fn no_ballast_is_made_where_it_would_reach_the_floor() {
+    fn ballast_is_not_created_near_threshold() {
         let directory = tempfile::tempdir().unwrap();
-        let space = Space::at(directory.path()).unwrap();
+        let space = DiskSpace::at(directory.path()).unwrap();
 
-        space.keep_ballast(u64::MAX).unwrap();
+        space.ensure_ballast(u64::MAX).unwrap();
 
         assert!(!directory.path().join("ballast").exists());
     }
 
     #[test]
-    fn where_a_file_system_cannot_allocate_the_ballast_is_written() {
+    fn fallback_writes_full_ballast() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ballast");
 
-        write_out(&mut File::create(&path).unwrap()).unwrap();
+        fill_with_random_data(&mut File::create(&path).unwrap()).unwrap();
 
-        assert!(is_whole(&path));
+        assert!(is_fully_allocated(&path));
         assert_eq!(fs::metadata(&path).unwrap().len(), BALLAST_BYTES);
     }
 
     #[test]
-    fn a_lack_of_room_says_what_is_there_and_what_is_needed() {
-        let lack = Lack {
+    fn shortage_reports_free_and_required_space() {
+        let shortage = SpaceShortage {
             path: "/data".into(),
             free: 3 << 20,
         };
 
         assert_eq!(
-            lack.to_string(),
+            shortage.to_string(),
             "the disk of /data has 3 MiB free, and a start needs 10: free some"
         );
     }

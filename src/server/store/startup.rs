@@ -14,11 +14,11 @@ use tokio::sync::oneshot;
 use super::database::{Database, MetaKey};
 use super::error::{StoreError, or_nothing};
 use super::identity::{DataDir, Identity, StoreState};
-use super::probe::Probe;
+use super::probe::IoHook;
 use super::snapshot::{SnapshotDirectory, SnapshotFile};
 use super::snapshot_format::State;
-use super::superblock::{self, Owner, Promised, Slot, Superblock};
-use super::view::{Shared, View};
+use super::superblock::{self, HardState, Owner, Superblock, SuperblockContents};
+use super::view::{LogCache, SharedLog};
 use super::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME, files};
 #[cfg(test)]
 use crate::planted::Bug;
@@ -28,10 +28,10 @@ use crate::server::types::{LogId, Vote};
 use openraft::entry::RaftEntry;
 
 /// A store that passed.
-pub(super) struct Recovered {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct RecoveredStore {
+    pub(super) shared: Arc<SharedLog>,
     pub(super) superblock: Superblock,
-    pub(super) promised: Promised,
+    pub(super) persisted: HardState,
     pub(super) directory: SnapshotDirectory,
     pub(super) snapshot: Option<SnapshotFile>,
     pub(super) state: State,
@@ -60,36 +60,36 @@ impl Paths {
 pub(super) fn recover(
     dir: &DataDir,
     level_max: FeatureLevel,
-    probe: Probe,
+    io_hook: IoHook,
     closed: oneshot::Sender<()>,
-) -> Result<Recovered, StoreError> {
+) -> Result<RecoveredStore, StoreError> {
     let owner = owner(dir.identity(), dir.path())?;
     let paths = Paths::of(dir.path());
-    prepare(dir, &paths, owner)?;
-    let Checked {
+    create_if_new(dir, &paths, owner)?;
+    let VerifiedStore {
         slot,
         database,
-        view,
+        cache,
         snapshot,
         state,
-    } = check(&paths, (owner, level_max), probe.clone(), closed, |_| {})?;
+    } = check(&paths, (owner, level_max), io_hook.clone(), closed, |_| {})?;
 
-    let mut superblock = Superblock::open(&paths.superblock, &slot, probe)?;
-    let directory = SnapshotDirectory::open(&paths.snapshots, slot.promised.snapshot)?;
-    let promised = Promised {
-        vote: view.vote,
-        last: view.last,
-        purged: view.purged,
-        snapshot: slot.promised.snapshot,
+    let mut superblock = Superblock::open(&paths.superblock, &slot, io_hook)?;
+    let directory = SnapshotDirectory::open(&paths.snapshots, slot.hard_state.snapshot)?;
+    let persisted = HardState {
+        vote: cache.vote,
+        last: cache.last,
+        purged: cache.purged,
+        snapshot: slot.hard_state.snapshot,
     };
     // An unacknowledged tail is kept, so from now on it is promised. The database has what the journal had.
     superblock
-        .write(&promised)
+        .write(&persisted)
         .map_err(StoreError::io("write", &paths.superblock))?;
-    Ok(Recovered {
-        shared: Arc::new(Shared::new(view, Arc::new(database))),
+    Ok(RecoveredStore {
+        shared: Arc::new(SharedLog::new(cache, Arc::new(database))),
         superblock,
-        promised,
+        persisted,
         directory,
         snapshot,
         state,
@@ -99,7 +99,7 @@ pub(super) fn recover(
 /// Whose promises a directory's store must hold.
 pub(super) fn owner(identity: &Identity, directory: &Path) -> Result<Owner, StoreError> {
     let Some(record) = &identity.formation else {
-        return Err(StoreError::NotAdopted {
+        return Err(StoreError::NotInCluster {
             path: directory.to_path_buf(),
         });
     };
@@ -112,14 +112,16 @@ pub(super) fn owner(identity: &Identity, directory: &Path) -> Result<Owner, Stor
 
 /// Refuses what is there of a store beside an identity that is in no cluster: a database that holds something, or the
 /// superblock of other disks. Told before a cluster is joined, because that changes the identity.
-pub(super) fn refuse_orphan(dir: &DataDir) -> Result<(), StoreError> {
+pub(super) fn check_no_orphan(dir: &DataDir) -> Result<(), StoreError> {
     let paths = Paths::of(dir.path());
-    if dir.identity().formation.is_some() || find(&paths, dir.store_state())? == Found::NoStore {
+    if dir.identity().formation.is_some()
+        || detect_store(&paths, dir.store_state())? == StorePresence::Absent
+    {
         return Ok(());
     }
     let found = superblock::read(&paths.superblock)?.owner;
-    let here = unformed_owner(dir.identity(), found);
-    superblock::check_owner(&paths.superblock, found, here)
+    let expected = unformed_owner(dir.identity(), found);
+    superblock::check_owner(&paths.superblock, found, expected)
 }
 
 /// Whose promises a store must hold beside an identity that is in no cluster: the cluster is not known, its disks are.
@@ -132,61 +134,61 @@ pub(super) fn unformed_owner(identity: &Identity, found: Owner) -> Owner {
 
 /// Makes a store where there never was one: database, then superblock, then the mark in the identity, each
 /// durable before the next. Nothing is promised before the last.
-fn prepare(dir: &DataDir, paths: &Paths, owner: Owner) -> Result<(), StoreError> {
-    let made = dir.store_state() == StoreState::Made;
+fn create_if_new(dir: &DataDir, paths: &Paths, owner: Owner) -> Result<(), StoreError> {
+    let created = dir.store_state() == StoreState::Created;
     #[cfg(test)]
-    let made = made && (!Bug::WipedNodeVotes.is_planted() || paths.superblock.exists());
-    if made {
+    let created = created && (!Bug::WipedNodeVotes.is_injected() || paths.superblock.exists());
+    if created {
         return Ok(());
     }
-    if find(paths, StoreState::Never)? == Found::NoStore {
+    if detect_store(paths, StoreState::NeverCreated)? == StorePresence::Absent {
         remove_unfinished_creation(&paths.database)?;
         Database::create(&paths.database)?;
-        Superblock::create(&paths.superblock, owner, &Promised::default())?;
+        Superblock::create(&paths.superblock, owner, &HardState::default())?;
     }
-    dir.mark_store_made()
+    dir.mark_store_created()
 }
 
 /// Whether there is a store to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
-    Store,
+pub(super) enum StorePresence {
+    Present,
     /// None came to be, whatever is there of a database in the making.
-    NoStore,
+    Absent,
 }
 
 /// Tells a store from one that was never finished. Where none was, a database that holds anything was not in the making.
-pub(super) fn find(paths: &Paths, state: StoreState) -> Result<Found, StoreError> {
-    if state == StoreState::Made || paths.superblock.exists() {
-        return Ok(Found::Store);
+pub(super) fn detect_store(paths: &Paths, state: StoreState) -> Result<StorePresence, StoreError> {
+    if state == StoreState::Created || paths.superblock.exists() {
+        return Ok(StorePresence::Present);
     }
     let path = &paths.database;
     if !path.exists() {
-        return Ok(Found::NoStore);
+        return Ok(StorePresence::Absent);
     }
     let (closed, _) = oneshot::channel();
-    let found = Database::open(path, Probe::default(), closed, |database| {
+    let found = Database::open(path, IoHook::default(), closed, |database| {
         let vote = database.meta::<VoteFormat>(MetaKey::Vote)?;
         Ok(vote.is_some() || database.has_records(..))
     });
-    let holds_something = match &found {
+    let has_data = match &found {
         Ok((_, holds)) => *holds,
         Err(
-            StoreError::ValueDamaged { .. }
-            | StoreError::RecordDamaged { .. }
-            | StoreError::Later { .. },
+            StoreError::ValueCorrupt { .. }
+            | StoreError::RecordCorrupt { .. }
+            | StoreError::NewerVersion { .. },
         ) => true,
         // Whether it holds anything is not known.
         Err(StoreError::Io { source, .. }) if source.kind() != io::ErrorKind::NotFound => {
-            return found.map(|_| Found::Store);
+            return found.map(|_| StorePresence::Present);
         }
-        Err(StoreError::DatabaseHangs { .. }) => return found.map(|_| Found::Store),
+        Err(StoreError::DatabaseTimeout { .. }) => return found.map(|_| StorePresence::Present),
         Err(_) => false,
     };
-    if holds_something {
+    if has_data {
         return Err(StoreError::DatabaseOrphaned { path: path.clone() });
     }
-    Ok(Found::NoStore)
+    Ok(StorePresence::Absent)
 }
 
 /// Removes what a crash left of a database in the making.
@@ -202,10 +204,10 @@ fn remove_unfinished_creation(path: &Path) -> Result<(), StoreError> {
 }
 
 /// A store in which nothing is missing.
-pub(super) struct Checked {
-    pub(super) slot: Slot,
+pub(super) struct VerifiedStore {
+    pub(super) slot: SuperblockContents,
     pub(super) database: Database,
-    pub(super) view: View,
+    pub(super) cache: LogCache,
     pub(super) snapshot: Option<SnapshotFile>,
     pub(super) state: State,
 }
@@ -215,14 +217,14 @@ pub(super) struct Checked {
 pub(super) fn check(
     paths: &Paths,
     (owner, level_max): (Owner, FeatureLevel),
-    probe: Probe,
+    io_hook: IoHook,
     closed: oneshot::Sender<()>,
-    look: impl FnOnce(&Database) + Send + 'static,
-) -> Result<Checked, StoreError> {
+    observe: impl FnOnce(&Database) + Send + 'static,
+) -> Result<VerifiedStore, StoreError> {
     let mut slot = superblock::read(&paths.superblock)?;
     superblock::check_owner(&paths.superblock, slot.owner, owner)?;
-    let promised = probe.heard(slot.promised);
-    let (snapshot, state) = match promised.snapshot {
+    let persisted = io_hook.state_to_verify(slot.hard_state);
+    let (snapshot, state) = match persisted.snapshot {
         Some(name) => {
             let (file, state) = SnapshotFile::recover(&paths.snapshots, name, level_max)?;
             (Some(file), state)
@@ -230,76 +232,80 @@ pub(super) fn check(
         None => (None, State::default()),
     };
     let groups = std::mem::take(&mut slot.groups);
-    let (database, view) = Database::open(&paths.database, probe, closed, move |database| {
+    let (database, cache) = Database::open(&paths.database, io_hook, closed, move |database| {
         database.replay(groups)?;
-        look(database);
-        check_log(database, promised)
+        observe(database);
+        check_log(database, persisted)
     })?;
-    check_ends(promised, &view, state.meta.last_log_id)?;
-    Ok(Checked {
+    check_log_bounds(persisted, &cache, state.meta.last_log_id)?;
+    Ok(VerifiedStore {
         slot,
         database,
-        view,
+        cache,
         snapshot,
         state,
     })
 }
 
 /// Reads everything above the purge marker: each record whole, each naming the one before it.
-fn check_log(database: &Database, slot: Promised) -> Result<View, StoreError> {
+fn check_log(database: &Database, slot: HardState) -> Result<LogCache, StoreError> {
     let purged = database
         .meta::<LogIdFormat>(MetaKey::Purged)?
         .map(LogId::from);
     if purged < slot.purged
-        && let Some(promised) = slot.purged
+        && let Some(persisted) = slot.purged
     {
         return Err(StoreError::PurgedBehind {
             found: or_nothing(purged),
-            promised,
+            promised: persisted,
         });
     }
-    let mut view = View::purged_to(purged);
-    view.vote = greater_vote(database.meta(MetaKey::Vote)?, slot.vote);
-    view.committed = database
+    let mut cache = LogCache::purged_to(purged);
+    cache.vote = greater_vote(database.meta(MetaKey::Vote)?, slot.vote);
+    cache.committed = database
         .meta::<LogIdFormat>(MetaKey::Committed)?
         .map(Into::into);
-    for found in database.records(view.first()..) {
+    for found in database.records(cache.first()..) {
         let (bytes, record) = found?;
         let index = record.entry.index();
         let broken = StoreError::ChainBroken {
             index,
-            before: or_nothing(view.last),
+            before: or_nothing(cache.last),
         };
-        if record.previous != view.last {
+        if record.previous != cache.last {
             return Err(broken);
         }
-        view.append(record.entry, bytes).map_err(|_hole| broken)?;
-        view.flushed_all();
+        cache.append(record.entry, bytes).map_err(|_hole| broken)?;
+        cache.mark_all_checkpointed();
     }
-    Ok(view)
+    Ok(cache)
 }
 
-fn greater_vote(stored: Option<VoteFormat>, promised: Option<Vote>) -> Option<Vote> {
-    stored.max(promised.map(Into::into)).map(Into::into)
+fn greater_vote(stored: Option<VoteFormat>, persisted: Option<Vote>) -> Option<Vote> {
+    stored.max(persisted.map(Into::into)).map(Into::into)
 }
 
 /// Whether all that was promised is there: as records, as purged, or in the snapshot.
-fn check_ends(slot: Promised, view: &View, snapshot: Option<LogId>) -> Result<(), StoreError> {
-    if snapshot < view.purged
-        && let Some(purged) = view.purged
+fn check_log_bounds(
+    slot: HardState,
+    cache: &LogCache,
+    snapshot: Option<LogId>,
+) -> Result<(), StoreError> {
+    if snapshot < cache.purged
+        && let Some(purged) = cache.purged
     {
         return Err(StoreError::SnapshotBehind {
             purged,
             snapshot: or_nothing(snapshot),
         });
     }
-    let found = view.last.max(snapshot);
+    let found = cache.last.max(snapshot);
     if found < slot.last
-        && let Some(promised) = slot.last
+        && let Some(persisted) = slot.last
     {
         return Err(StoreError::LogBehind {
             found: or_nothing(found),
-            promised,
+            promised: persisted,
         });
     }
     Ok(())

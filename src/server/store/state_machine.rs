@@ -14,39 +14,39 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 
-use super::applying::Readable;
+use super::applying::DecodedEntry;
 use super::error::or_nothing;
-use super::pace::Leaps;
+use super::pace::SkippedValues;
 use super::sizes::LogSize;
 use super::snapshot::SnapshotFile;
 use super::snapshot_format::State;
-use super::snapshots::{SnapshotBuilder, Snapshots, described};
+use super::snapshots::{SnapshotBuilder, SnapshotManager, to_raft_snapshot};
 #[cfg(test)]
 use crate::planted::Bug;
 use crate::sequence::{
-    Applied, FeatureLevel, NodeCard, SequenceName, StateHash, Table, TokenId, Tokens,
+    EntryOutcome, FeatureLevel, NodeInfo, SequenceName, StateHash, Table, TokenId, Tokens,
 };
 use crate::server::host;
 use crate::server::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// After how many entries the hash of the state is remembered, at the same ones on every node.
-const CHECKPOINT_ENTRIES: u64 = 64;
+const STATE_HASH_INTERVAL: u64 = 64;
 /// How many of these hashes: some thousand entries, more than any node lags behind that is well.
-const CHECKPOINTS_MAX: usize = 32;
+const STATE_HASHES_MAX: usize = 32;
 
 /// The replicated state, and what openraft asks of it.
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     shared: TableReader,
-    snapshots: Snapshots,
+    snapshots: SnapshotManager,
     level_max: FeatureLevel,
     /// How large the log may get above a snapshot that is being sent.
-    held: Option<HeldLog>,
+    log_hold: Option<LogHold>,
 }
 
 /// The log that whoever is sent a snapshot needs next.
 #[derive(Debug)]
-struct HeldLog {
+struct LogHold {
     size: LogSize,
     bytes_max: u64,
 }
@@ -58,10 +58,10 @@ struct HeldLog {
 #[derive(Debug, Clone)]
 pub(crate) struct TableReader {
     state: Arc<RwLock<State>>,
-    checkpoints: Arc<Mutex<VecDeque<(u64, StateHash)>>>,
+    state_hashes: Arc<Mutex<VecDeque<(u64, StateHash)>>>,
     /// How often the tokens were changed: every request asks, and nobody waits for it.
     token_changes: Arc<AtomicU64>,
-    leaps: Arc<Mutex<Leaps>>,
+    skipped_values: Arc<Mutex<SkippedValues>>,
 }
 
 impl TableReader {
@@ -69,8 +69,8 @@ impl TableReader {
         Self {
             token_changes: Arc::new(state.table.tokens().changes().into()),
             state: Arc::new(RwLock::new(state)),
-            checkpoints: Arc::default(),
-            leaps: Arc::default(),
+            state_hashes: Arc::default(),
+            skipped_values: Arc::default(),
         }
     }
 
@@ -106,7 +106,7 @@ impl TableReader {
     }
 
     /// Whether this secret of a token is accepted.
-    pub(crate) fn knows_token(&self, id: TokenId) -> bool {
+    pub(crate) fn accepts_token(&self, id: TokenId) -> bool {
         self.read(|state| state.table.tokens().check(id).is_ok())
     }
 
@@ -116,33 +116,35 @@ impl TableReader {
     }
 
     /// The hash of the state after some entries, by their indexes.
-    pub(crate) fn checkpoints(&self) -> Vec<(u64, StateHash)> {
-        self.lock_checkpoints().iter().copied().collect()
+    pub(crate) fn state_hashes(&self) -> Vec<(u64, StateHash)> {
+        self.lock_state_hashes().iter().copied().collect()
     }
 
-    fn remember(&self, index: u64, hash: StateHash) {
-        let mut checkpoints = self.lock_checkpoints();
-        if CHECKPOINTS_MAX <= checkpoints.len() {
-            checkpoints.pop_front();
+    fn record_state_hash(&self, index: u64, hash: StateHash) {
+        let mut state_hashes = self.lock_state_hashes();
+        if STATE_HASHES_MAX <= state_hashes.len() {
+            state_hashes.pop_front();
         }
-        checkpoints.push_back((index, hash));
+        state_hashes.push_back((index, hash));
     }
 
-    fn lock_checkpoints(&self) -> MutexGuard<'_, VecDeque<(u64, StateHash)>> {
+    fn lock_state_hashes(&self) -> MutexGuard<'_, VecDeque<(u64, StateHash)>> {
         // Nothing panics while it is changed.
-        self.checkpoints
+        self.state_hashes
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How far marks rose without that anybody was given values.
-    pub(super) fn leaps(&self) -> Leaps {
-        self.lock_leaps().clone()
+    pub(super) fn skipped_values(&self) -> SkippedValues {
+        self.lock_skipped_values().clone()
     }
 
-    fn lock_leaps(&self) -> MutexGuard<'_, Leaps> {
+    fn lock_skipped_values(&self) -> MutexGuard<'_, SkippedValues> {
         // Nothing panics while it is changed.
-        self.leaps.lock().unwrap_or_else(PoisonError::into_inner)
+        self.skipped_values
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     #[cfg(test)]
@@ -151,7 +153,7 @@ impl TableReader {
     }
 
     /// Reads the table without cloning it. No entry is applied until `work` returns.
-    pub(crate) fn while_read<T>(&self, work: impl FnOnce(&Table) -> T) -> T {
+    pub(crate) fn with_table<T>(&self, work: impl FnOnce(&Table) -> T) -> T {
         self.read(|state| work(&state.table))
     }
 
@@ -172,19 +174,19 @@ impl TableReader {
 
 impl StateMachine {
     /// A state machine that goes on from a snapshot's state, and applies nothing above this level.
-    pub(super) fn new(state: State, snapshots: Snapshots, level_max: FeatureLevel) -> Self {
+    pub(super) fn new(state: State, snapshots: SnapshotManager, level_max: FeatureLevel) -> Self {
         Self {
             shared: TableReader::new(state),
             snapshots,
             level_max,
-            held: None,
+            log_hold: None,
         }
     }
 
     /// While a snapshot is being sent no other is built, so that the log above it stays for whoever gets it
     /// (openraft#1706), up to so many bytes.
     pub(crate) fn hold_log_for_transfers(&mut self, size: LogSize, bytes_max: u64) {
-        self.held = Some(HeldLog { size, bytes_max });
+        self.log_hold = Some(LogHold { size, bytes_max });
     }
 
     /// The latest feature level that this node knows.
@@ -195,8 +197,10 @@ impl StateMachine {
     fn holds_log(&self) -> bool {
         let current = self.snapshots.current().file();
         let sent = current.filter(SnapshotFile::is_being_sent);
-        sent.zip(self.held.as_ref())
-            .is_some_and(|(sent, held)| held.size.above(sent.name().last()).bytes < held.bytes_max)
+        sent.zip(self.log_hold.as_ref())
+            .is_some_and(|(sent, log_hold)| {
+                log_hold.size.above(sent.name().last()).bytes < log_hold.bytes_max
+            })
     }
 
     /// Reads its table.
@@ -204,30 +208,31 @@ impl StateMachine {
         self.shared.clone()
     }
 
-    fn apply_entry(&self, entry: Entry) -> io::Result<Applied> {
+    fn apply_entry(&self, entry: Entry) -> io::Result<EntryOutcome> {
         let index = entry.index();
-        let entry = Readable::try_from(entry)?;
+        let entry = DecodedEntry::try_from(entry)?;
         self.shared.change(|state| {
-            let leaping = entry.leaping(&state.table);
+            let skipping = entry.skipping_sequences(&state.table);
             let before = entry.may_raise_level().then(|| state.clone());
             let high = |name| state.table.get(name).and_then(|sequence| sequence.high);
-            let marks: Vec<_> = leaping.iter().map(high).collect();
+            let marks: Vec<_> = skipping.iter().map(high).collect();
             let applied = state.apply(entry)?;
             let level = state.table.header().level;
-            if let Err(later) = self.snapshots.failed.check(self.level_max, level) {
+            if let Err(later) = self.snapshots.failures.check(self.level_max, level) {
                 // What comes after this entry may be unknown here. So nobody sees this one either.
                 if let Some(before) = before {
                     *state = before;
                 }
                 return Err(later);
             }
-            for (name, mark) in leaping.into_iter().zip(marks) {
+            for (name, mark) in skipping.into_iter().zip(marks) {
                 if let Some(sequence) = state.table.get(&name) {
-                    self.shared.lock_leaps().add(name, &sequence, mark);
+                    self.shared.lock_skipped_values().add(name, &sequence, mark);
                 }
             }
-            if index.is_multiple_of(CHECKPOINT_ENTRIES) {
-                self.shared.remember(index, state.table.state_hash());
+            if index.is_multiple_of(STATE_HASH_INTERVAL) {
+                self.shared
+                    .record_state_hash(index, state.table.state_hash());
             }
             Ok(applied)
         })
@@ -235,7 +240,7 @@ impl StateMachine {
 }
 
 /// The nodes of a membership, as the table knows them.
-pub(super) fn cards(membership: &Membership) -> BTreeMap<u64, NodeCard> {
+pub(super) fn node_infos(membership: &Membership) -> BTreeMap<u64, NodeInfo> {
     let nodes = membership.nodes();
     nodes
         .map(|(id, member)| (id.get(), member.into()))
@@ -281,8 +286,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         #[cfg(test)]
         let state = {
             let mut state = state;
-            if Bug::SessionsNotInSnapshot.is_planted() {
-                state.table.forget_sessions();
+            if Bug::SessionsNotInSnapshot.is_injected() {
+                state.table.clear_sessions();
             }
             state
         };
@@ -312,7 +317,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state = host::blocking(move || source.read())
             .await?
             .map_err(io::Error::other)?;
-        self.snapshots.name(snapshot).await?;
+        self.snapshots.set_current(snapshot).await?;
         let before = self.shared.change(|now| std::mem::replace(now, state));
         // Freed outside the lock: a large table takes its time.
         drop(before);
@@ -322,6 +327,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(
         &mut self,
     ) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>> {
-        Ok(self.snapshots.current().file().map(described))
+        Ok(self.snapshots.current().file().map(to_raft_snapshot))
     }
 }

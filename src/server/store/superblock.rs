@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::database::Changes;
 use super::error::StoreError;
-use super::journal::{self, Groups, HALF_BYTES, JOURNAL_BYTES, Place};
-use super::probe::{Probe, Step};
+use super::journal::{self, Groups, HALF_BYTES, JOURNAL_BYTES, JournalPosition};
+use super::probe::{IoHook, IoStep};
 use super::snapshot::SnapshotName;
 use super::{files, frame};
 use crate::server::codec;
@@ -43,7 +43,7 @@ pub(super) struct Owner {
 
 /// What was promised: nothing of it may be missing after a start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Promised {
+pub(super) struct HardState {
     /// The greatest vote.
     pub(super) vote: Option<Vote>,
     /// The last entry, or where the log is purged to if none follows.
@@ -56,10 +56,10 @@ pub(super) struct Promised {
 
 /// What the file says: the newest whole slot, and the groups behind it.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct SuperblockContents {
     pub(super) owner: Owner,
     /// By the last group, or by the slot where none follows.
-    pub(super) promised: Promised,
+    pub(super) hard_state: HardState,
     /// What the database may lack, in the order in which it was written.
     pub(super) groups: Vec<Changes>,
     /// The next slot's is greater.
@@ -73,31 +73,31 @@ struct SlotFormat {
     cluster: ClusterId,
     node: NodeId,
     incarnation: Incarnation,
-    promised: PromisedFormat,
+    hard_state: HardStateFormat,
 }
 
 /// The layout of what was promised.
 #[derive(Serialize, Deserialize)]
-pub(super) struct PromisedFormat {
+pub(super) struct HardStateFormat {
     vote: Option<VoteFormat>,
     last: Option<LogIdFormat>,
     purged: Option<LogIdFormat>,
     snapshot: Option<SnapshotName>,
 }
 
-impl From<Promised> for PromisedFormat {
-    fn from(promised: Promised) -> Self {
+impl From<HardState> for HardStateFormat {
+    fn from(hard_state: HardState) -> Self {
         Self {
-            vote: promised.vote.map(Into::into),
-            last: promised.last.map(Into::into),
-            purged: promised.purged.map(Into::into),
-            snapshot: promised.snapshot,
+            vote: hard_state.vote.map(Into::into),
+            last: hard_state.last.map(Into::into),
+            purged: hard_state.purged.map(Into::into),
+            snapshot: hard_state.snapshot,
         }
     }
 }
 
-impl From<PromisedFormat> for Promised {
-    fn from(format: PromisedFormat) -> Self {
+impl From<HardStateFormat> for HardState {
+    fn from(format: HardStateFormat) -> Self {
         Self {
             vote: format.vote.map(Into::into),
             last: format.last.map(Into::into),
@@ -114,14 +114,18 @@ pub(super) struct Superblock {
     owner: Owner,
     counter: u64,
     /// The next group's.
-    place: Place,
-    probe: Probe,
+    position: JournalPosition,
+    io_hook: IoHook,
 }
 
 impl Superblock {
     /// Makes the file. Durable before this returns.
-    pub(super) fn create(path: &Path, owner: Owner, promised: &Promised) -> Result<(), StoreError> {
-        let mut bytes = slot(0, owner, promised);
+    pub(super) fn create(
+        path: &Path,
+        owner: Owner,
+        hard_state: &HardState,
+    ) -> Result<(), StoreError> {
+        let mut bytes = slot(0, owner, hard_state);
         bytes.resize(FILE_BYTES, 0);
         files::replace(path, &bytes).map_err(StoreError::io("write", path))
     }
@@ -130,7 +134,11 @@ impl Superblock {
     ///
     /// # Errors
     /// [`StoreError`] where it cannot be written.
-    pub(super) fn open(path: &Path, read: &Slot, probe: Probe) -> Result<Self, StoreError> {
+    pub(super) fn open(
+        path: &Path,
+        read: &SuperblockContents,
+        io_hook: IoHook,
+    ) -> Result<Self, StoreError> {
         let opened = || {
             if fs::metadata(path)?.len() == SLOTS_BYTES as u64 {
                 // As a whole: a file that a crash left between the two lengths would be damage.
@@ -148,8 +156,8 @@ impl Superblock {
             file: opened().map_err(StoreError::io("open", path))?,
             owner: read.owner,
             counter: read.counter,
-            place: Place::first(read.counter),
-            probe,
+            position: JournalPosition::first(read.counter),
+            io_hook,
         })
     }
 
@@ -158,9 +166,9 @@ impl Superblock {
     ///
     /// # Errors
     /// The disk's; after it nothing may be written any more.
-    pub(super) fn write(&mut self, promised: &Promised) -> io::Result<()> {
-        let _asked = self.probe.ask();
-        self.probe.before(Step::Superblock)?;
+    pub(super) fn write(&mut self, hard_state: &HardState) -> io::Result<()> {
+        let _io = self.io_hook.start_io();
+        self.io_hook.before(IoStep::Superblock)?;
         // 2^64 slots outlast the disk.
         self.counter = self.counter.saturating_add(1);
         let at = if self.counter.is_multiple_of(2) {
@@ -169,43 +177,47 @@ impl Superblock {
             SLOT_BYTES as u64
         };
         self.file
-            .write_all_at(&slot(self.counter, self.owner, promised), at)?;
+            .write_all_at(&slot(self.counter, self.owner, hard_state), at)?;
         self.file.sync_data()?;
-        self.place = Place::first(self.counter);
+        self.position = JournalPosition::first(self.counter);
         Ok(())
     }
 
     /// Whether a group of these changes fits before the next slot.
     pub(super) fn has_room(&self, changes: &Changes) -> bool {
-        self.place.has_room(changes)
+        self.position.has_room(changes)
     }
 
     /// Writes a group, for which there is room, and what is promised with it. Durable before this returns.
     ///
     /// # Errors
     /// The disk's; after it nothing may be written any more.
-    pub(super) fn write_group(&mut self, promised: &Promised, changes: &Changes) -> io::Result<()> {
-        let _asked = self.probe.ask();
+    pub(super) fn write_group(
+        &mut self,
+        hard_state: &HardState,
+        changes: &Changes,
+    ) -> io::Result<()> {
+        let _io = self.io_hook.start_io();
         let operations = changes.operations();
-        self.probe.before(Step::Group { operations })?;
-        let group = self.place.group(promised, changes);
-        let at = SLOTS_BYTES + self.place.offset;
+        self.io_hook.before(IoStep::Group { operations })?;
+        let group = self.position.encode_group(hard_state, changes);
+        let at = SLOTS_BYTES + self.position.offset;
         for half in [at, at + HALF_BYTES] {
             self.file.write_all_at(&group, half as u64)?;
         }
         self.file.sync_data()?;
-        self.place = self.place.after(group.len());
+        self.position = self.position.after(group.len());
         Ok(())
     }
 }
 
-pub(super) fn slot(counter: u64, owner: Owner, promised: &Promised) -> Vec<u8> {
+pub(super) fn slot(counter: u64, owner: Owner, hard_state: &HardState) -> Vec<u8> {
     let mut body = codec::encode(&SlotFormat {
         counter,
         cluster: owner.cluster,
         node: owner.node,
         incarnation: owner.incarnation,
-        promised: (*promised).into(),
+        hard_state: (*hard_state).into(),
     });
     // The length stands first, so that the rest of the page is no part of the value.
     let mut padded = u16::try_from(body.len())
@@ -221,7 +233,7 @@ pub(super) fn slot(counter: u64, owner: Owner, promised: &Promised) -> Vec<u8> {
 ///
 /// # Errors
 /// [`StoreError`] where there is no slot, or a group is missing.
-pub(super) fn read(path: &Path) -> Result<Slot, StoreError> {
+pub(super) fn read(path: &Path) -> Result<SuperblockContents, StoreError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -231,33 +243,33 @@ pub(super) fn read(path: &Path) -> Result<Slot, StoreError> {
         }
         Err(error) => return Err(StoreError::io("read", path)(error)),
     };
-    let damaged = || StoreError::SuperblockDamaged {
+    let corrupt = || StoreError::SuperblockCorrupt {
         path: path.to_path_buf(),
     };
     if ![SLOTS_BYTES, FILE_BYTES].contains(&bytes.len()) {
-        return Err(damaged());
+        return Err(corrupt());
     }
     let (slots, journal) = bytes.split_at(SLOTS_BYTES);
     let (newest, version) = newest(path, slots)?;
     if journal.is_empty() && version == MAGIC {
-        return Err(damaged());
+        return Err(corrupt());
     }
     let Groups {
         slot,
-        promised,
+        hard_state,
         changes,
-    } = journal::read(journal, newest.counter).map_err(|_gap| damaged())?;
-    Ok(Slot {
+    } = journal::read(journal, newest.counter).map_err(|_gap| corrupt())?;
+    Ok(SuperblockContents {
         owner: Owner {
             cluster: newest.cluster,
             node: newest.node,
             incarnation: newest.incarnation,
         },
-        promised: promised.unwrap_or_else(|| newest.promised.into()),
+        hard_state: hard_state.unwrap_or_else(|| newest.hard_state.into()),
         groups: changes,
         // Where the newest slot is spoiled, the next takes its place, and not that of the only whole one.
         counter: match slot {
-            Some(spoiled) if newest.counter < spoiled => spoiled.saturating_add(1),
+            Some(lost_slot) if newest.counter < lost_slot => lost_slot.saturating_add(1),
             _ => newest.counter,
         },
     })
@@ -268,9 +280,9 @@ fn newest(path: &Path, slots: &[u8]) -> Result<(SlotFormat, &'static [u8]), Stor
     let (first, second) = slots.split_at(SLOT_BYTES);
     if [first, second]
         .iter()
-        .any(|slot| frame::is_later(MAGIC, slot))
+        .any(|slot| frame::is_newer_version(MAGIC, slot))
     {
-        return Err(StoreError::Later {
+        return Err(StoreError::NewerVersion {
             path: path.to_path_buf(),
         });
     }
@@ -278,7 +290,7 @@ fn newest(path: &Path, slots: &[u8]) -> Result<(SlotFormat, &'static [u8]), Stor
     both.flat_map(|slot| [MAGIC, MAGIC_1].map(|magic| Some((decode(magic, slot)?, magic))))
         .flatten()
         .max_by_key(|(slot, _)| slot.counter)
-        .ok_or_else(|| StoreError::SuperblockDamaged {
+        .ok_or_else(|| StoreError::SuperblockCorrupt {
             path: path.to_path_buf(),
         })
 }
@@ -299,7 +311,7 @@ pub(super) fn check_owner(path: &Path, found: Owner, expected: Owner) -> Result<
         if found == expected {
             return Ok(());
         }
-        Err(StoreError::Foreign {
+        Err(StoreError::OwnerMismatch {
             path: path.to_path_buf(),
             what,
             found,

@@ -12,25 +12,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openraft::entry::RaftEntry;
 
 use super::database::Database;
-use super::sizes::{Sizes, Stretch};
+use super::sizes::{LogSpan, RecordSizes};
 use crate::server::types::{Entry, LogId, Vote};
 
 /// How much of the durable log is kept in memory. With entries of some hundred bytes it is all of it.
 pub(super) const TAIL_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// What an entry in memory takes beside its own bytes.
-const KEPT_BYTES: usize = 256;
+const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// What the log's readers and its writer share.
 #[derive(Debug)]
-pub(super) struct Shared {
-    view: Mutex<View>,
+pub(super) struct SharedLog {
+    cache: Mutex<LogCache>,
     pub(super) database: Arc<Database>,
 }
 
 /// The log, durable or not.
 #[derive(Debug, Default)]
-pub(super) struct View {
+pub(super) struct LogCache {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
     pub(super) purged: Option<LogId>,
@@ -38,48 +38,48 @@ pub(super) struct View {
     /// The indices that there are. They may begin above 0 where nothing was purged: openraft allows it.
     indices: Range<u64>,
     /// Of the records at these.
-    sizes: Sizes,
+    sizes: RecordSizes,
     /// The bytes of all records that were appended since the start.
     pub(super) appended_bytes: u64,
-    tail: VecDeque<Kept>,
+    tail: VecDeque<CachedEntry>,
     tail_bytes: usize,
     /// Entries below this index are in the database.
-    durable: u64,
+    checkpointed: u64,
     /// Counts truncations: what was read from the database before one may be another log's.
     truncations: u64,
 }
 
 #[derive(Debug, Clone)]
-struct Kept {
+struct CachedEntry {
     entry: Entry,
     bytes: usize,
 }
 
 /// A read: what memory holds, and what is still to be read from the database.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct ReadPlan {
     /// Indices below those of `kept`, to be read from the database.
     pub(super) stored: Range<u64>,
     /// The end of what was asked for, with sizes.
-    pub(super) kept: Vec<(usize, Entry)>,
+    pub(super) cached: Vec<(usize, Entry)>,
     truncations: u64,
 }
 
-impl Shared {
-    pub(super) fn new(view: View, database: Arc<Database>) -> Self {
+impl SharedLog {
+    pub(super) fn new(cache: LogCache, database: Arc<Database>) -> Self {
         Self {
-            view: Mutex::new(view),
+            cache: Mutex::new(cache),
             database,
         }
     }
 
     /// The view. No caller panics while it changes it, so a poisoned one is whole.
-    pub(super) fn view(&self) -> MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn cache(&self) -> MutexGuard<'_, LogCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl View {
+impl LogCache {
     /// The view of a log that ends at `purged`, to which a start appends what it finds.
     pub(super) fn purged_to(purged: Option<LogId>) -> Self {
         let next = next_index(purged);
@@ -87,7 +87,7 @@ impl View {
             purged,
             last: purged,
             indices: next..next,
-            durable: next,
+            checkpointed: next,
             ..Self::default()
         }
     }
@@ -111,14 +111,14 @@ impl View {
         }
         if self.indices.is_empty() {
             self.indices = index..index;
-            self.durable = self.durable.max(index);
+            self.checkpointed = self.checkpointed.max(index);
         }
         self.indices.end = index + 1;
         self.sizes.push(bytes);
         self.last = Some(log_id);
-        self.tail.push_back(Kept { entry, bytes });
-        self.tail_bytes += KEPT_BYTES + bytes;
-        self.shrink();
+        self.tail.push_back(CachedEntry { entry, bytes });
+        self.tail_bytes += ENTRY_OVERHEAD_BYTES + bytes;
+        self.evict();
         Ok(())
     }
 
@@ -129,10 +129,10 @@ impl View {
             return false;
         }
         for _ in keep..self.indices.end {
-            let Some(kept) = self.tail.pop_back() else {
+            let Some(cached) = self.tail.pop_back() else {
                 break;
             };
-            self.tail_bytes -= KEPT_BYTES + kept.bytes;
+            self.tail_bytes -= ENTRY_OVERHEAD_BYTES + cached.bytes;
         }
         self.indices.end = keep;
         self.sizes.truncate(self.count_below(keep));
@@ -142,8 +142,8 @@ impl View {
     }
 
     /// The truncation is durable: nothing above the log's end is in the database any more.
-    pub(super) fn truncated(&mut self) {
-        self.durable = self.durable.min(self.indices.end);
+    pub(super) fn mark_truncation_durable(&mut self) {
+        self.checkpointed = self.checkpointed.min(self.indices.end);
     }
 
     /// Forgets what is up to `upto`, which may be beyond the last entry.
@@ -155,26 +155,26 @@ impl View {
         self.last = self.last.max(Some(upto));
         let next = upto.index() + 1;
         while self.tail_start() < next {
-            let Some(kept) = self.tail.pop_front() else {
+            let Some(cached) = self.tail.pop_front() else {
                 break;
             };
-            self.tail_bytes -= KEPT_BYTES + kept.bytes;
+            self.tail_bytes -= ENTRY_OVERHEAD_BYTES + cached.bytes;
         }
         self.sizes.remove_front(self.count_below(next));
         self.indices = self.indices.start.max(next)..self.indices.end.max(next);
-        self.durable = self.durable.max(self.indices.start);
+        self.checkpointed = self.checkpointed.max(self.indices.start);
     }
 
     /// Entries up to `last` are in the database.
-    pub(super) fn flushed(&mut self, last: LogId) {
-        self.durable = self.durable.max(last.index() + 1);
-        self.shrink();
+    pub(super) fn mark_checkpointed(&mut self, last: LogId) {
+        self.checkpointed = self.checkpointed.max(last.index() + 1);
+        self.evict();
     }
 
     /// All that is in it was read from the database.
-    pub(super) fn flushed_all(&mut self) {
-        self.durable = self.indices.end;
-        self.shrink();
+    pub(super) fn mark_all_checkpointed(&mut self) {
+        self.checkpointed = self.indices.end;
+        self.evict();
     }
 
     /// What the entries in memory take.
@@ -194,17 +194,17 @@ impl View {
     }
 
     /// The log from this index on.
-    pub(super) fn stretch_from(&self, index: u64) -> Stretch {
+    pub(super) fn span_from(&self, index: u64) -> LogSpan {
         let start = index.clamp(self.indices.start, self.indices.end);
-        Stretch {
+        LogSpan {
             entries: self.indices.end - start,
             bytes: self.sizes.after(self.count_below(start)),
         }
     }
 
     /// Where so many bytes of a range end, after one entry at least.
-    pub(super) fn end_of(&self, range: Range<u64>, bytes_max: u64) -> u64 {
-        let from = |index| self.stretch_from(index).bytes;
+    pub(super) fn page_end(&self, range: Range<u64>, bytes_max: u64) -> u64 {
+        let from = |index| self.span_from(index).bytes;
         let fits = |end: &u64| from(range.start) - from(*end) <= bytes_max;
         let more = range.start.saturating_add(2)..=range.end;
         let end = more.take_while(fits).last();
@@ -212,27 +212,27 @@ impl View {
     }
 
     /// How to read a range as it is now.
-    pub(super) fn plan(&self, range: Range<u64>) -> Plan {
+    pub(super) fn plan(&self, range: Range<u64>) -> ReadPlan {
         let start = range.start.max(self.indices.start);
         let end = range.end.min(self.indices.end).max(start);
         let tail_start = self.tail_start().clamp(start, end);
         let skip = usize::try_from(tail_start.saturating_sub(self.tail_start()));
         let take = usize::try_from(end - tail_start);
-        Plan {
+        ReadPlan {
             stored: start..tail_start,
-            kept: self
+            cached: self
                 .tail
                 .iter()
                 .skip(skip.unwrap_or(usize::MAX))
                 .take(take.unwrap_or(usize::MAX))
-                .map(|kept| (kept.bytes, kept.entry.clone()))
+                .map(|cached| (cached.bytes, cached.entry.clone()))
                 .collect(),
             truncations: self.truncations,
         }
     }
 
     /// Whether what was read by a plan is still this log.
-    pub(super) fn is_current(&self, plan: &Plan) -> bool {
+    pub(super) fn is_current(&self, plan: &ReadPlan) -> bool {
         self.truncations == plan.truncations
     }
 
@@ -248,12 +248,12 @@ impl View {
         self.indices.end - self.tail.len() as u64
     }
 
-    fn shrink(&mut self) {
-        while TAIL_BYTES_MAX < self.tail_bytes && self.tail_start() < self.durable {
-            let Some(kept) = self.tail.pop_front() else {
+    fn evict(&mut self) {
+        while TAIL_BYTES_MAX < self.tail_bytes && self.tail_start() < self.checkpointed {
+            let Some(cached) = self.tail.pop_front() else {
                 break;
             };
-            self.tail_bytes -= KEPT_BYTES + kept.bytes;
+            self.tail_bytes -= ENTRY_OVERHEAD_BYTES + cached.bytes;
         }
     }
 }

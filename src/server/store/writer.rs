@@ -22,12 +22,12 @@ use openraft::storage::IOFlushed;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use self::waiting::Waiting;
+use self::waiting::Waiter;
 use super::database::{Changes, META_BYTES_MAX, MetaKey};
-use super::failure::{Failed, FailureReport};
+use super::failure::{FailureSender, WriterFailure};
 use super::snapshot::SnapshotName;
-use super::superblock::{Promised, Superblock};
-use super::view::Shared;
+use super::superblock::{HardState, Superblock};
+use super::view::SharedLog;
 use crate::server::formats::{LogIdFormat, VoteFormat};
 use crate::server::types::{LogId, TypeConfig, Vote};
 
@@ -40,7 +40,7 @@ pub(super) type Done = oneshot::Sender<io::Result<()>>;
 /// What the writer is asked to do, in this order.
 pub(super) enum Command {
     Append {
-        records: Vec<Encoded>,
+        records: Vec<EncodedRecord>,
         flushed: IOFlushed<TypeConfig>,
         /// The queue's bytes, given back when they are written.
         permit: OwnedSemaphorePermit,
@@ -60,71 +60,71 @@ pub(super) enum Command {
     Purge {
         upto: LogId,
     },
-    NameSnapshot {
+    SetSnapshot {
         name: SnapshotName,
         done: Done,
     },
 }
 
 /// An encoded record.
-pub(super) struct Encoded {
+pub(super) struct EncodedRecord {
     pub(super) log_id: LogId,
     pub(super) bytes: Bytes,
 }
 
 /// Changes on their way to one sync.
 #[derive(Default)]
-struct Part {
+struct PendingGroup {
     changes: Changes,
-    waiting: Vec<Waiting>,
+    waiters: Vec<Waiter>,
 }
 
 /// What the journal has and the database has not.
 #[derive(Default)]
-struct Unsettled {
+struct JournaledChanges {
     changes: Changes,
     /// What is promised with it.
-    promised: Promised,
+    hard_state: HardState,
 }
 
 /// The thread's state.
 pub(super) struct Writer {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
     superblock: Superblock,
     /// As it will be when the part is durable.
-    promised: Promised,
+    hard_state: HardState,
     /// Not written yet.
     committed: Option<LogId>,
     /// Records up to this index are to be removed.
-    removing: Option<u64>,
-    part: Part,
-    unsettled: Unsettled,
+    remove_upto: Option<u64>,
+    pending: PendingGroup,
+    journaled: JournaledChanges,
     /// Who waits for a command that is not wholly in the part yet.
-    current: Option<Waiting>,
-    failed: FailureReport,
+    current_waiter: Option<Waiter>,
+    failures: FailureSender,
 }
 
 impl Writer {
     /// A writer that goes on from what was promised, and first finishes a purge.
     pub(super) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<SharedLog>,
         superblock: Superblock,
-        promised: Promised,
-        failed: FailureReport,
+        hard_state: HardState,
+        failed: FailureSender,
     ) -> Self {
         Self {
             shared,
             superblock,
-            promised,
+            hard_state,
             committed: None,
-            removing: promised.purged.map(|purged| purged.index()),
-            part: Part::default(),
-            unsettled: Unsettled {
+            remove_upto: hard_state.purged.map(|purged| purged.index()),
+            pending: PendingGroup::default(),
+            journaled: JournaledChanges {
                 changes: Changes::default(),
-                promised,
+                hard_state,
             },
-            current: None,
-            failed,
+            current_waiter: None,
+            failures: failed,
         }
     }
 
@@ -147,16 +147,16 @@ impl Writer {
             return;
         };
         // First, so that whoever is told ends for the reason that there is.
-        self.failed.send(&error);
-        let failed = Failed::from(&error);
+        self.failures.send(&error);
+        let failed = WriterFailure::from(&error);
         let fail = || Err(io::Error::other(failed.clone()));
-        let waiting = self.part.waiting.drain(..);
-        for waiting in waiting.chain(self.current.take()) {
-            waiting.tell(fail());
+        let waiting = self.pending.waiters.drain(..);
+        for waiting in waiting.chain(self.current_waiter.take()) {
+            waiting.notify(fail());
         }
         while let Some(command) = queue.blocking_recv() {
-            if let Some(waiting) = command.into_waiting() {
-                waiting.tell(fail());
+            if let Some(waiting) = command.into_waiter() {
+                waiting.notify(fail());
             }
         }
         // Closed, sled would write and sync once more. The database stays open until the process is gone.
@@ -167,10 +167,10 @@ impl Writer {
 
     fn serve(&mut self, queue: &mut mpsc::Receiver<Command>) -> io::Result<()> {
         // Where no record follows the purged ones, they go before any may follow.
-        if self.promised.last == self.promised.purged {
-            self.remove_all()?;
+        if self.hard_state.last == self.hard_state.purged {
+            self.remove_all_purged()?;
         }
-        while let Some(first) = self.next(queue)? {
+        while let Some(first) = self.next_command(queue)? {
             self.write_group(first, queue)?;
         }
         self.close()
@@ -189,17 +189,17 @@ impl Writer {
             };
             self.add(command)?;
         }
-        self.finish()?;
-        self.remove_some()
+        self.flush_pending()?;
+        self.remove_purged_batch()
     }
 
     /// The next command. While there is none, purged records are removed.
-    fn next(&mut self, queue: &mut mpsc::Receiver<Command>) -> io::Result<Option<Command>> {
-        while self.removing.is_some() {
+    fn next_command(&mut self, queue: &mut mpsc::Receiver<Command>) -> io::Result<Option<Command>> {
+        while self.remove_upto.is_some() {
             match queue.try_recv() {
                 Ok(command) => return Ok(Some(command)),
                 Err(TryRecvError::Disconnected) => return Ok(None),
-                Err(TryRecvError::Empty) => self.remove_some()?,
+                Err(TryRecvError::Empty) => self.remove_purged_batch()?,
             }
         }
         Ok(queue.blocking_recv())
@@ -212,11 +212,11 @@ impl Writer {
                 flushed,
                 permit,
             } => {
-                self.current = Some(Waiting::Appended(flushed, permit));
+                self.current_waiter = Some(Waiter::Append(flushed, permit));
                 self.append(records)
             }
             Command::SaveVote { vote, done } => {
-                self.current = Some(Waiting::Done(done));
+                self.current_waiter = Some(Waiter::Done(done));
                 self.save_vote(vote)
             }
             Command::SaveCommitted { committed } => {
@@ -224,87 +224,90 @@ impl Writer {
                 Ok(())
             }
             Command::Truncate { after, done } => {
-                self.current = Some(Waiting::Done(done));
-                self.settle()?;
+                self.current_waiter = Some(Waiter::Done(done));
+                self.checkpoint()?;
                 self.truncate(after)
             }
             Command::Purge { upto } => self.purge(upto),
-            Command::NameSnapshot { name, done } => {
-                self.current = Some(Waiting::Done(done));
-                self.settle()?;
-                self.name_snapshot(name)
+            Command::SetSnapshot { name, done } => {
+                self.current_waiter = Some(Waiter::Done(done));
+                self.checkpoint()?;
+                self.set_snapshot(name)
             }
         }?;
         // Where nothing is left to be made durable, there is nothing to wait for either.
-        self.part.waiting.extend(self.current.take());
-        if self.part.changes.is_empty() {
-            self.tell();
+        self.pending.waiters.extend(self.current_waiter.take());
+        if self.pending.changes.is_empty() {
+            self.notify_waiters();
         }
         Ok(())
     }
 
-    fn append(&mut self, records: Vec<Encoded>) -> io::Result<()> {
-        for Encoded { log_id, bytes } in records {
+    fn append(&mut self, records: Vec<EncodedRecord>) -> io::Result<()> {
+        for EncodedRecord { log_id, bytes } in records {
             self.make_room(bytes.len())?;
-            self.part.changes.put_record(log_id.index(), bytes);
-            self.promised.last = Some(log_id);
+            self.pending.changes.put_record(log_id.index(), bytes);
+            self.hard_state.last = Some(log_id);
         }
         Ok(())
     }
 
     fn save_vote(&mut self, vote: Vote) -> io::Result<()> {
         let format = VoteFormat::from(vote);
-        if Some(format) < self.promised.vote.map(Into::into) {
+        if Some(format) < self.hard_state.vote.map(Into::into) {
             return Err(io::Error::other(format!(
                 "I7: the vote would fall to {vote}"
             )));
         }
         self.make_room(META_BYTES_MAX)?;
-        self.part.changes.put_meta(MetaKey::Vote, &format);
-        self.promised.vote = Some(vote);
+        self.pending.changes.put_meta(MetaKey::Vote, &format);
+        self.hard_state.vote = Some(vote);
         Ok(())
     }
 
     fn make_room(&mut self, value_bytes: usize) -> io::Result<()> {
-        if self.part.changes.has_room(value_bytes) {
+        if self.pending.changes.has_room(value_bytes) {
             return Ok(());
         }
-        self.finish()
+        self.flush_pending()
     }
 
     /// Makes the part durable and tells who waits for it.
-    fn finish(&mut self) -> io::Result<()> {
-        if self.part.changes.is_empty() {
+    fn flush_pending(&mut self) -> io::Result<()> {
+        if self.pending.changes.is_empty() {
             return Ok(());
         }
         self.put_committed();
-        let changes = std::mem::take(&mut self.part.changes);
-        if !self.superblock.has_room(&changes) || !self.unsettled.changes.has_room_for(&changes) {
-            self.settle_journal()?;
+        let changes = std::mem::take(&mut self.pending.changes);
+        if !self.superblock.has_room(&changes) || !self.journaled.changes.has_room_for(&changes) {
+            self.checkpoint_journal()?;
         }
-        self.superblock.write_group(&self.promised, &changes)?;
-        self.unsettled.changes.extend(changes);
-        self.unsettled.promised = self.promised;
-        self.tell();
+        self.superblock.write_group(&self.hard_state, &changes)?;
+        self.journaled.changes.extend(changes);
+        self.journaled.hard_state = self.hard_state;
+        self.notify_waiters();
         Ok(())
     }
 
     /// The same, and leaves nothing to the journal.
-    fn settle(&mut self) -> io::Result<()> {
-        self.finish()?;
-        self.settle_journal()
+    fn checkpoint(&mut self) -> io::Result<()> {
+        self.flush_pending()?;
+        self.checkpoint_journal()
     }
 
     /// Moves what the journal has to the database.
-    fn settle_journal(&mut self) -> io::Result<()> {
-        let Unsettled { changes, promised } = &mut self.unsettled;
+    fn checkpoint_journal(&mut self) -> io::Result<()> {
+        let JournaledChanges {
+            changes,
+            hard_state,
+        } = &mut self.journaled;
         if changes.is_empty() {
             return Ok(());
         }
         self.shared.database.commit(std::mem::take(changes))?;
-        self.superblock.write(promised)?;
-        if let Some(last) = promised.last {
-            self.shared.view().flushed(last);
+        self.superblock.write(hard_state)?;
+        if let Some(last) = hard_state.last {
+            self.shared.cache().mark_checkpointed(last);
         }
         Ok(())
     }
@@ -312,19 +315,19 @@ impl Writer {
     fn put_committed(&mut self) {
         if let Some(committed) = self.committed.take() {
             let format = LogIdFormat::from(committed);
-            self.part.changes.put_meta(MetaKey::Committed, &format);
+            self.pending.changes.put_meta(MetaKey::Committed, &format);
         }
     }
 
     /// Nobody waits any more. What was queued without a sync of its own is written now.
     fn close(&mut self) -> io::Result<()> {
         self.put_committed();
-        self.settle()
+        self.checkpoint()
     }
 
-    fn tell(&mut self) {
-        for waiting in self.part.waiting.drain(..) {
-            waiting.tell(Ok(()));
+    fn notify_waiters(&mut self) {
+        for waiting in self.pending.waiters.drain(..) {
+            waiting.notify(Ok(()));
         }
     }
 }

@@ -48,7 +48,7 @@ impl Ledger {
 }
 
 #[test]
-fn grants_side_by_side_become_one_range_in_any_order() {
+fn adjacent_grants_merge_in_any_order() {
     let mut ledger = Ledger::default();
     for (first, last) in [(1, 3), (7, 9), (4, 4), (10, 20), (5, 6)] {
         ledger.grant(first, last).unwrap();
@@ -59,7 +59,7 @@ fn grants_side_by_side_become_one_range_in_any_order() {
 }
 
 #[test]
-fn a_value_that_nobody_got_is_missing_and_one_that_two_got_is_found() {
+fn counts_gaps_and_detects_duplicates() {
     let mut ledger = Ledger::default();
     assert_eq!((ledger.high(), ledger.missing()), (0, 0));
     ledger.grant(3, 5).unwrap();

@@ -16,7 +16,7 @@ use super::ledger::Ledger;
 /// Leases of one request of several: as many as there may be.
 const LEASES: usize = 256;
 /// How many grants of several at once there are for each that is leased by itself.
-const SEVERAL_PER_SINGLE: u64 = 4;
+const BATCHED_PER_SINGLE: u64 = 4;
 /// How long a worker waits where its node has no leader, or another worker has to catch up.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -37,10 +37,10 @@ pub(super) struct Load {
 }
 
 /// What became of a request.
-enum Asked {
+enum RequestOutcome {
     Granted(RawAnswer),
     /// It changed nothing.
-    Refused,
+    Rejected,
     /// Nobody knows.
     Unknown,
 }
@@ -107,29 +107,30 @@ impl Load {
         let name = &self.names[number % self.names.len()];
         let path = format!("/v1/sequences/{name}/leases");
         while !self.is_done() {
-            let Asked::Granted(answer) = worker.ask(&path, "", 1).await? else {
+            let RequestOutcome::Granted(answer) = worker.send(&path, "", 1).await? else {
                 continue;
             };
-            let grant: GrantBody = parsed(&answer)?;
-            worker.take(&grant)?;
+            let grant: GrantBody = parse_body(&answer)?;
+            worker.check_grant(&grant)?;
             self.singles.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Leases from many sequences at once, in one commit.
-    pub(super) async fn lease_several(self: Arc<Self>, number: usize) -> Result<(), String> {
+    pub(super) async fn lease_batches(self: Arc<Self>, number: usize) -> Result<(), String> {
         let mut worker = Worker::new(&self, number).await?;
         let part = |name| format!("{{\"sequence\":\"{name}\"}}");
         let parts = self.names.iter().cycle().take(LEASES).map(part);
         let body = format!("[{}]", parts.collect::<Vec<_>>().join(","));
         while !self.is_done() {
             self.wait_for_singles().await;
-            let Asked::Granted(answer) = worker.ask("/v1/leases", &body, LEASES as u64).await?
+            let RequestOutcome::Granted(answer) =
+                worker.send("/v1/leases", &body, LEASES as u64).await?
             else {
                 continue;
             };
-            let grants: GrantsBody = parsed(&answer)?;
+            let grants: GrantsBody = parse_body(&answer)?;
             if grants.grants.len() != LEASES {
                 return Err(format!(
                     "{} grants for {LEASES} leases",
@@ -137,7 +138,7 @@ impl Load {
                 ));
             }
             for grant in &grants.grants {
-                worker.take(grant)?;
+                worker.check_grant(grant)?;
             }
             self.several.fetch_add(LEASES as u64, Ordering::Relaxed);
         }
@@ -147,7 +148,7 @@ impl Load {
     /// Waits until the single leases have caught up, so that both kinds go on to the end.
     async fn wait_for_singles(&self) {
         let several = || self.several.load(Ordering::Relaxed);
-        while !self.is_done() && self.singles() * SEVERAL_PER_SINGLE < several() {
+        while !self.is_done() && self.singles() * BATCHED_PER_SINGLE < several() {
             sleep(PAUSE).await;
         }
     }
@@ -175,32 +176,34 @@ impl<'a> Worker<'a> {
     }
 
     /// Sends a request for so many values.
-    async fn ask(&mut self, path: &str, body: &str, values: u64) -> Result<Asked, String> {
+    async fn send(
+        &mut self,
+        path: &str,
+        body: &str,
+        values: u64,
+    ) -> Result<RequestOutcome, String> {
         let asked = match self.connection.ask("POST", path, body).await {
-            Ok(answer) if answer.status == 201 => return Ok(Asked::Granted(answer)),
-            Ok(answer) => not_granted(&answer)?,
+            Ok(answer) if answer.status == 201 => return Ok(RequestOutcome::Granted(answer)),
+            Ok(answer) => classify_failure(&answer)?,
             Err(_lost) => {
-                self.connection = self
-                    .reconnected()
-                    .await
-                    .map_err(|error| error.to_string())?;
-                Asked::Unknown
+                self.connection = self.reconnect().await.map_err(|error| error.to_string())?;
+                RequestOutcome::Unknown
             }
         };
         match asked {
-            Asked::Unknown => self.load.unknown.fetch_add(values, Ordering::Relaxed),
+            RequestOutcome::Unknown => self.load.unknown.fetch_add(values, Ordering::Relaxed),
             _ => self.load.refused.fetch_add(1, Ordering::Relaxed),
         };
         wait_a_moment().await;
         Ok(asked)
     }
 
-    async fn reconnected(&self) -> io::Result<Connection> {
+    async fn reconnect(&self) -> io::Result<Connection> {
         Connection::open(self.url).await
     }
 
     /// Checks a grant, also against what this worker got before it (I2).
-    fn take(&mut self, grant: &GrantBody) -> Result<(), String> {
+    fn check_grant(&mut self, grant: &GrantBody) -> Result<(), String> {
         let last = self.load.check(grant)?;
         let before = self.seen.insert(grant.sequence.clone(), last);
         if before.is_some_and(|before| last <= before) {
@@ -216,16 +219,16 @@ async fn wait_a_moment() {
 }
 
 /// A node that refuses or loses a request says so, and nothing else happens in a soak.
-fn not_granted(answer: &RawAnswer) -> Result<Asked, String> {
-    let problem: Problem = parsed(answer)?;
+fn classify_failure(answer: &RawAnswer) -> Result<RequestOutcome, String> {
+    let problem: Problem = parse_body(answer)?;
     match (answer.status, problem.outcome) {
-        (503, ProblemOutcome::NotApplied) => Ok(Asked::Refused),
-        (504, ProblemOutcome::Unknown) => Ok(Asked::Unknown),
+        (503, ProblemOutcome::NotApplied) => Ok(RequestOutcome::Rejected),
+        (504, ProblemOutcome::Unknown) => Ok(RequestOutcome::Unknown),
         (status, _) => Err(format!("{status} {}: {}", problem.code, problem.detail)),
     }
 }
 
-fn parsed<T: serde::de::DeserializeOwned>(answer: &RawAnswer) -> Result<T, String> {
+fn parse_body<T: serde::de::DeserializeOwned>(answer: &RawAnswer) -> Result<T, String> {
     serde_json::from_slice(&answer.body).map_err(|error| {
         let body = String::from_utf8_lossy(&answer.body);
         format!("{error}: {} {body}", answer.status)

@@ -22,10 +22,10 @@ use tokio::time::{sleep, timeout};
 use self::load::Load;
 use self::samples::{NodeSample, Sample, levels_off, series, snapshots, table};
 use crate::settings::{program, setting};
-use crate::world::wait_for_one_state;
+use crate::world::wait_for_convergence;
 
 /// Longer than anything takes on a busy machine, but for the run itself.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Grants of a short run. `HIGHWATER_TEST_SOAK_GRANTS` asks for more.
@@ -34,7 +34,7 @@ const GRANTS: u64 = 60_000;
 const SNAPSHOT_ENTRIES: &str = "500";
 /// Workers that lease one value at a time, and those that lease many at once.
 const SINGLE_WORKERS: usize = 6;
-const SEVERAL_WORKERS: usize = 3;
+const BATCH_WORKERS: usize = 3;
 /// Sequences they share.
 const SEQUENCES: usize = 64;
 /// Samples of a run, evenly spaced in grants.
@@ -50,18 +50,18 @@ const DISK_MAX: u64 = 768 * 1024 * 1024;
 const LOG_ENTRIES_MAX: u64 = 16_000;
 const LOG_BYTES_MAX: u64 = 160 * 1024 * 1024;
 
-async fn ask(url: &str, method: &str, path: &str) -> (u16, Vec<u8>) {
+async fn request(url: &str, method: &str, path: &str) -> (u16, Vec<u8>) {
     let asked = async {
         let mut connection = Connection::open(url).await.unwrap();
         connection.ask(method, path, "").await.unwrap()
     };
-    let answer = timeout(PATIENCE, asked).await.unwrap();
+    let answer = timeout(WAIT_TIMEOUT, asked).await.unwrap();
     (answer.status, answer.body)
 }
 
 /// All sequences, but for what follows from the time.
 async fn sequences(url: &str) -> Vec<SequenceBody> {
-    let (status, body) = ask(url, "GET", "/v1/sequences").await;
+    let (status, body) = request(url, "GET", "/v1/sequences").await;
     assert_eq!(status, 200, "{}", String::from_utf8_lossy(&body));
     let listed: SequencesBody = serde_json::from_slice(&body).unwrap();
     let timeless = listed.sequences.into_iter().map(|sequence| SequenceBody {
@@ -73,7 +73,7 @@ async fn sequences(url: &str) -> Vec<SequenceBody> {
 }
 
 async fn shown(url: &str) -> ClusterBody {
-    let (status, body) = ask(url, "GET", "/v1/cluster").await;
+    let (status, body) = request(url, "GET", "/v1/cluster").await;
     assert_eq!(status, 200, "{}", String::from_utf8_lossy(&body));
     serde_json::from_slice(&body).unwrap()
 }
@@ -109,8 +109,8 @@ async fn run(cluster: &mut LocalCluster, load: &Arc<Load>, wanted: u64) -> Vec<S
     for number in 0..SINGLE_WORKERS {
         workers.spawn(Arc::clone(load).lease_singles(number));
     }
-    for number in 0..SEVERAL_WORKERS {
-        workers.spawn(Arc::clone(load).lease_several(number));
+    for number in 0..BATCH_WORKERS {
+        workers.spawn(Arc::clone(load).lease_batches(number));
     }
     let failed = async {
         while let Some(ended) = workers.join_next().await {
@@ -125,7 +125,7 @@ async fn run(cluster: &mut LocalCluster, load: &Arc<Load>, wanted: u64) -> Vec<S
 async fn check_marks(url: &str, load: &Load) {
     let mut missing = 0;
     for (name, (granted, gaps)) in load.granted() {
-        let (status, body) = ask(url, "GET", &format!("/v1/sequences/{name}")).await;
+        let (status, body) = request(url, "GET", &format!("/v1/sequences/{name}")).await;
         assert_eq!(status, 200);
         let sequence: SequenceBody = serde_json::from_slice(&body).unwrap();
         let high = sequence.high.and_then(Number::get).unwrap_or(0);
@@ -141,20 +141,20 @@ async fn check_marks(url: &str, load: &Load) {
 
 /// Stops all nodes in good order and starts them again; how long they took to be ready.
 async fn restart(cluster: &mut LocalCluster) -> Duration {
-    let ended = cluster.terminate_all(PATIENCE).await.unwrap();
+    let ended = cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
     assert!(ended.iter().all(|status| status.success()), "{ended:?}");
     let begun = Instant::now();
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     begun.elapsed()
 }
 
 /// The next value of each sequence follows its mark.
 async fn check_continuation(url: &str, load: &Load) {
     for name in load.granted().into_keys() {
-        let (_, before) = ask(url, "GET", &format!("/v1/sequences/{name}")).await;
+        let (_, before) = request(url, "GET", &format!("/v1/sequences/{name}")).await;
         let before: SequenceBody = serde_json::from_slice(&before).unwrap();
-        let (status, body) = ask(url, "POST", &format!("/v1/sequences/{name}/leases")).await;
+        let (status, body) = request(url, "POST", &format!("/v1/sequences/{name}/leases")).await;
         assert_eq!(status, 201, "{}", String::from_utf8_lossy(&body));
         let grant: GrantBody = serde_json::from_slice(&body).unwrap();
         load.check(&grant).unwrap();
@@ -163,7 +163,7 @@ async fn check_continuation(url: &str, load: &Load) {
     }
 }
 
-fn check_use(samples: &[Sample]) {
+fn check_resource_usage(samples: &[Sample]) {
     for node in 0..samples[0].nodes.len() {
         let of = |what: fn(&NodeSample) -> u64| series(samples, node, what);
         let limits: [(&str, Vec<u64>, u64); 4] = [
@@ -268,14 +268,16 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
         cluster.serve_with(&["--snapshot-entries", SNAPSHOT_ENTRIES]);
     }
     cluster.start_all().unwrap();
-    cluster.all_ready(PATIENCE).await.unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(0);
     let client = Client::builder().nodes([&url]).build().unwrap();
     let names = (0..SEQUENCES).map(|number| format!("soak.sequence-{number:02}"));
     let names: Vec<SequenceName> = names.map(|name| name.parse().unwrap()).collect();
     for name in &names {
         assert_eq!(
-            ask(&url, "PUT", &format!("/v1/sequences/{name}")).await.0,
+            request(&url, "PUT", &format!("/v1/sequences/{name}"))
+                .await
+                .0,
             201
         );
     }
@@ -285,7 +287,7 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
     let samples = run(&mut cluster, &load, wanted).await;
 
     let seconds = begun.elapsed().as_secs_f64();
-    wait_for_one_state(&client, PATIENCE).await;
+    wait_for_convergence(&client, WAIT_TIMEOUT).await;
     check_marks(&url, &load).await;
     let before = sequences(&url).await;
     let restart = restart(&mut cluster).await;
@@ -293,7 +295,7 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
         load: &load,
         samples: &samples,
         seconds,
-        state_hash: wait_for_one_state(&client, PATIENCE).await,
+        state_hash: wait_for_convergence(&client, WAIT_TIMEOUT).await,
         restart,
     };
     outcome.write();
@@ -301,8 +303,8 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
     let after = sequences(&url).await;
     assert!(after == before, "a restart changed the sequences");
     check_continuation(&url, &load).await;
-    wait_for_one_state(&client, PATIENCE).await;
-    check_use(&samples);
+    wait_for_convergence(&client, WAIT_TIMEOUT).await;
+    check_resource_usage(&samples);
     for node in 0..3 {
         assert!(0 < snapshots(&samples, node), "too short for a snapshot");
     }

@@ -154,7 +154,7 @@ pub(super) fn to_json(samples: &[Sample]) -> Value {
 }
 
 #[test]
-fn what_goes_up_and_down_levels_off_and_what_only_grows_does_not() {
+fn levels_off_accepts_sawtooth_and_rejects_leak() {
     let saw: Vec<u64> = (0..60).map(|at| 100 + at % 10).collect();
     levels_off("memory", &saw).unwrap();
     let warmed_up: Vec<u64> = (0..60).map(|at| 100 * at.min(20)).collect();

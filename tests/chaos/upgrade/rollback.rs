@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::load::{CACHED, Load, PLAIN, lease};
 use super::older;
 use crate::settings::program;
-use crate::world::{PATIENCE, POLL_INTERVAL, World, wait_for_one_state};
+use crate::world::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_for_convergence};
 
 /// The highest feature level of 0.1.0. Using its features must not raise the cluster above it.
 const LEVEL: u32 = 2;
@@ -27,14 +27,14 @@ fn body<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-fn client(world: &World, token: TokenSecret) -> Client {
+fn client(world: &TestCluster, token: TokenSecret) -> Client {
     let builder = Client::builder().nodes(world.cluster.urls()).token(token);
-    let builder = builder.spread(Spread::RoundRobin).deadline(PATIENCE);
+    let builder = builder.spread(Spread::RoundRobin).deadline(WAIT_TIMEOUT);
     builder.build().unwrap()
 }
 
 /// Selects the binary and options of the nodes that start next.
-fn configure(world: &mut World, (program, options): (Program, &[&str])) {
+fn configure(world: &mut TestCluster, (program, options): (Program, &[&str])) {
     let token = world.directory.path().join("admin.token");
     let entries = SNAPSHOT_ENTRIES.to_string();
     let token = ["--admin-token-file", token.to_str().unwrap()];
@@ -44,7 +44,7 @@ fn configure(world: &mut World, (program, options): (Program, &[&str])) {
 }
 
 /// Starts a cluster that requires tokens, and returns it with an admin's client.
-async fn start(version: (Program, &[&str])) -> (World, Client) {
+async fn start(version: (Program, &[&str])) -> (TestCluster, Client) {
     let directory = tempfile::tempdir().unwrap();
     let (token, file) = (
         TokenSecret::generate(),
@@ -53,7 +53,7 @@ async fn start(version: (Program, &[&str])) -> (World, Client) {
     fs::write(&file, token.reveal()).unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
     let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
-    let mut world = World { cluster, directory };
+    let mut world = TestCluster { cluster, directory };
     world.cluster.show_token(&token).unwrap();
     configure(&mut world, version);
     world.restart().await;
@@ -96,7 +96,7 @@ async fn send_all_commands(admin: &Client, name: &str) {
 
 /// Waits until the running nodes have purged entries that the stopped node lacks, so that it needs a snapshot.
 async fn wait_until_log_is_purged(admin: &Client, stopped: u64) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut first_missing = None;
     loop {
         let mut members = admin.cluster().await.unwrap().members;
@@ -116,7 +116,7 @@ async fn wait_until_log_is_purged(admin: &Client, stopped: u64) {
 
 /// Transfers leadership. The cluster rejects the transfer while the node is catching up.
 async fn wait_until_leader_is(admin: &Client, node: u64) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while let Err(error) = admin.transfer_leader(Some(node)).await {
         assert!(Instant::now() < deadline, "{error}");
         sleep(POLL_INTERVAL).await;
@@ -144,7 +144,11 @@ async fn rolling_upgrade_and_rollback_keep_every_guarantee() {
         for node in 1..=3 {
             eprintln!("{direction} of node {node}");
             let load = Load::start(&worker);
-            let exits = world.cluster.terminate(&[node], PATIENCE).await.unwrap();
+            let exits = world
+                .cluster
+                .terminate(&[node], WAIT_TIMEOUT)
+                .await
+                .unwrap();
             assert!(exits.iter().all(std::process::ExitStatus::success));
             wait_until_log_is_purged(&admin, node).await;
             world.restart().await;
@@ -158,7 +162,7 @@ async fn rolling_upgrade_and_rollback_keep_every_guarantee() {
             for sequence in &sequences {
                 history.push(lease(&worker, sequence, Some(&first_key)).await);
             }
-            wait_for_one_state(&admin, PATIENCE).await;
+            wait_for_convergence(&admin, WAIT_TIMEOUT).await;
             assert_eq!(admin.cluster().await.unwrap().feature_level, LEVEL);
         }
     }

@@ -1,8 +1,8 @@
 //! I3: the marks that are read at the end cover everything that was acknowledged.
 
-use super::Judged;
+use super::CheckedRun;
 use crate::history::ViolationKind;
 
-pub(super) fn broken(judged: &Judged<'_>) -> Vec<String> {
-    judged.found(&[ViolationKind::Lost])
+pub(super) fn violations(judged: &CheckedRun<'_>) -> Vec<String> {
+    judged.violations_of(&[ViolationKind::Lost])
 }

@@ -1,16 +1,16 @@
 //! I12: a node that has lost what it promised takes no part any more.
 
-use super::Judged;
+use super::CheckedRun;
 
-pub(super) fn broken(Judged { run, .. }: &Judged<'_>) -> Vec<String> {
+pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String> {
     let Some(lost) = run.seen.lost else {
         return Vec::new();
     };
     let refused = run
         .seen
-        .ends
+        .exits
         .iter()
-        .any(|end| end.node == lost && !end.was_cut());
+        .any(|end| end.node == lost && !end.was_power_cut());
     if refused {
         return Vec::new();
     }

@@ -2,24 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use super::Judged;
+use super::CheckedRun;
 
-pub(super) fn broken(Judged { run, .. }: &Judged<'_>) -> Vec<String> {
+pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String> {
     let mut votes = BTreeMap::new();
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for start in &run.seen.starts {
         let before = votes.insert(start.node, start.vote);
         if let Some(before) = before
             && start.vote < before
         {
-            broken.push(format!(
+            violations.push(format!(
                 "I7: the vote of node {} fell: {start:?}",
                 start.node
             ));
         }
     }
-    let ends = run.seen.ends.iter();
-    let ends = ends.filter(|end| !end.was_cut() && Some(end.node) != run.seen.lost);
-    broken.extend(ends.map(|end| format!("I7: node {} ended by itself: {}", end.node, end.why)));
-    broken
+    let ends = run.seen.exits.iter();
+    let ends = ends.filter(|end| !end.was_power_cut() && Some(end.node) != run.seen.lost);
+    violations
+        .extend(ends.map(|end| format!("I7: node {} ended by itself: {}", end.node, end.why)));
+    violations
 }

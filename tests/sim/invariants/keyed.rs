@@ -1,8 +1,8 @@
 //! I4: a request key has one range.
 
-use super::Judged;
+use super::CheckedRun;
 use crate::history::ViolationKind;
 
-pub(super) fn broken(judged: &Judged<'_>) -> Vec<String> {
-    judged.found(&[ViolationKind::Key])
+pub(super) fn violations(judged: &CheckedRun<'_>) -> Vec<String> {
+    judged.violations_of(&[ViolationKind::Key])
 }

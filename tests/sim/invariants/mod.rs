@@ -16,14 +16,14 @@ use super::run::Run;
 use crate::history::{Checker, GapRule, Report, Source, ViolationKind};
 
 /// A run, and the checker's judgement of its history.
-struct Judged<'a> {
+struct CheckedRun<'a> {
     run: &'a Run,
     report: Report,
 }
 
-impl Judged<'_> {
+impl CheckedRun<'_> {
     /// What the checker found of these kinds, each with its witnesses.
-    fn found(&self, kinds: &[ViolationKind]) -> Vec<String> {
+    fn violations_of(&self, kinds: &[ViolationKind]) -> Vec<String> {
         let found = self.report.violations.iter();
         let found = found.filter(|violation| kinds.contains(&violation.kind));
         found.map(ToString::to_string).collect()
@@ -31,26 +31,26 @@ impl Judged<'_> {
 }
 
 /// What is not true of it, in words.
-pub(super) fn broken(run: &Run) -> Vec<String> {
+pub(super) fn violations(run: &Run) -> Vec<String> {
     let lines: Vec<String> = run.seen.lines.iter().map(|line| line.to_json()).collect();
     let report = Checker::new(GapRule::MustBeExplained)
         .source(Source::text("run", lines.join("\n")))
         .check()
         .unwrap();
-    let judged = Judged { run, report };
+    let judged = CheckedRun { run, report };
     let found = [
-        unique::broken(&judged),
-        ordered::broken(&judged),
-        durable::broken(&judged),
-        keyed::broken(&judged),
-        told::broken(&judged),
-        fresh::broken(&judged),
-        kept::broken(&judged),
-        same_state::broken(&judged),
-        quorum::broken(&judged),
-        identity::broken(&judged),
+        unique::violations(&judged),
+        ordered::violations(&judged),
+        durable::violations(&judged),
+        keyed::violations(&judged),
+        told::violations(&judged),
+        fresh::violations(&judged),
+        kept::violations(&judged),
+        same_state::violations(&judged),
+        quorum::violations(&judged),
+        identity::violations(&judged),
         // Last: of what is broken it says the least.
-        live::broken(&judged),
+        live::violations(&judged),
     ];
     found.into_iter().flatten().collect()
 }

@@ -1,8 +1,8 @@
 //! I2: what is asked for after an answer lies above it.
 
-use super::Judged;
+use super::CheckedRun;
 use crate::history::ViolationKind;
 
-pub(super) fn broken(judged: &Judged<'_>) -> Vec<String> {
-    judged.found(&[ViolationKind::Order])
+pub(super) fn violations(judged: &CheckedRun<'_>) -> Vec<String> {
+    judged.violations_of(&[ViolationKind::Order])
 }

@@ -1,9 +1,9 @@
 //! I11: a node that reaches no majority from before a request was sent until it was answered grants nothing.
 
-use super::Judged;
+use super::CheckedRun;
 use crate::history::Operation;
 
-pub(super) fn broken(Judged { run, .. }: &Judged<'_>) -> Vec<String> {
+pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String> {
     let granted = run.seen.lines.iter().filter(|line| {
         // Under a key that was used before, what was granted is told again.
         line.is_grant() && matches!(line.operation, Operation::Lease { key: None, .. })

@@ -1,8 +1,8 @@
 //! I5: values are dense. One that nobody has is a request that was applied twice, or refused and applied.
 
-use super::Judged;
+use super::CheckedRun;
 use crate::history::ViolationKind;
 
-pub(super) fn broken(judged: &Judged<'_>) -> Vec<String> {
-    judged.found(&[ViolationKind::Gap])
+pub(super) fn violations(judged: &CheckedRun<'_>) -> Vec<String> {
+    judged.violations_of(&[ViolationKind::Gap])
 }

@@ -15,21 +15,21 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &DemoView) {
     let width = WIDTH.min(area.width);
     let height = u16::try_from(text.lines().count() + 2).unwrap_or(u16::MAX);
     let height = height.min(area.height);
-    let place = Rect {
+    let popup = Rect {
         x: area.x + (area.width - width) / 2,
         y: area.y + (area.height - height) / 2,
         width,
         height,
     };
     let block = Block::bordered().title_top(" help: any key goes back ");
-    frame.render_widget(Clear, place);
+    frame.render_widget(Clear, popup);
     let help = Paragraph::new(text).wrap(Wrap { trim: false });
-    frame.render_widget(help.block(block), place);
+    frame.render_widget(help.block(block), popup);
 }
 
 fn text(view: &DemoView) -> String {
     let nodes = view.nodes.len();
-    let running = view.nodes.iter().find(|node| node.state.runs());
+    let running = view.nodes.iter().find(|node| node.state.is_running());
     let url = running.map_or("", |node| &node.url);
     format!(
         "The nodes are real processes, and the workers lease from all of them over

@@ -3,35 +3,35 @@
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
 
-use super::super::keys::Choice;
-use super::{Colours, cut, has_quorum};
+use super::super::keys::InputState;
+use super::{Colours, has_quorum, truncate};
 use crate::chaos::demo_view::{DemoView, NodeState, NodeView};
 use crate::cli::output::or_dash;
 
 /// The nodes of a run, with a heading.
-pub(super) fn rows(view: &DemoView, choice: Choice, colours: Colours) -> Vec<Line<'static>> {
+pub(super) fn rows(view: &DemoView, input: InputState, colours: Colours) -> Vec<Line<'static>> {
     let heading = line(
         " ",
         ["NODE", "STATE", "ROLE", "TERM", "APPLIED", "LAG", "API"].map(str::to_owned),
     );
     let mut lines = vec![Line::styled(heading, Modifier::DIM)];
     for node in &view.nodes {
-        let is_chosen = choice.node == Some(node.id);
-        let said = node.said;
+        let is_selected = input.node == Some(node.id);
+        let status = node.status;
         let text = line(
-            if is_chosen { ">" } else { " " },
+            if is_selected { ">" } else { " " },
             [
                 node.id.to_string(),
                 state(node.state).to_owned(),
                 role(node, view).to_owned(),
-                or_dash(said.map(|said| said.term)),
-                or_dash(said.and_then(|said| said.applied)),
-                or_dash(said.and_then(|said| said.lag)),
+                or_dash(status.map(|status| status.term)),
+                or_dash(status.and_then(|status| status.applied)),
+                or_dash(status.and_then(|status| status.lag)),
                 node.url.trim_start_matches("http://").to_owned(),
             ],
         );
         let mut style = style(node, colours);
-        if is_chosen {
+        if is_selected {
             style = style.add_modifier(Modifier::REVERSED);
         }
         lines.push(Line::styled(text, style));
@@ -40,7 +40,7 @@ pub(super) fn rows(view: &DemoView, choice: Choice, colours: Colours) -> Vec<Lin
 }
 
 fn line(mark: &str, [id, state, role, term, applied, lag, api]: [String; 7]) -> String {
-    let (state, role) = (cut(&state, 20), cut(&role, 9));
+    let (state, role) = (truncate(&state, 20), truncate(&role, 9));
     format!("{mark}{id:<5}{state:<21}{role:<10}{term:>6}{applied:>10}{lag:>6}  {api}")
 }
 
@@ -50,17 +50,17 @@ fn state(state: NodeState) -> &'static str {
         NodeState::Ready => "up",
         NodeState::Stopping => "stopping",
         NodeState::Down => "killed, comes back",
-        NodeState::HeldKilled => "killed by you: r",
-        NodeState::HeldStopped => "stopped by you: r",
+        NodeState::KilledByUser => "killed by you: r",
+        NodeState::StoppedByUser => "stopped by you: r",
     }
 }
 
 fn role(node: &NodeView, view: &DemoView) -> &'static str {
-    match (node.said, view.leader) {
+    match (node.status, view.leader) {
         (None, _) => "-",
         // Who led goes on saying so.
         (Some(_), _) if !has_quorum(view) => "no quorum",
-        (Some(said), _) if said.leads => "leader",
+        (Some(status), _) if status.is_leader => "leader",
         (Some(_), Some(_)) => "follower",
         (Some(_), None) => "no leader",
     }
@@ -68,12 +68,12 @@ fn role(node: &NodeView, view: &DemoView) -> &'static str {
 
 fn style(node: &NodeView, colours: Colours) -> Style {
     match node.state {
-        NodeState::Ready if node.said.is_some_and(|said| said.leads) => {
+        NodeState::Ready if node.status.is_some_and(|status| status.is_leader) => {
             colours.style(Color::Green).add_modifier(Modifier::BOLD)
         }
         NodeState::Ready => Style::new(),
         NodeState::Starting | NodeState::Stopping => colours.style(Color::Yellow),
-        NodeState::Down | NodeState::HeldKilled | NodeState::HeldStopped => {
+        NodeState::Down | NodeState::KilledByUser | NodeState::StoppedByUser => {
             colours.style(Color::Red)
         }
     }

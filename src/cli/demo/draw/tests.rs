@@ -5,7 +5,7 @@ use ratatui::backend::TestBackend;
 use ratatui::buffer::Buffer;
 
 use super::*;
-use crate::chaos::demo_view::{LastGrant, Latency, NodeSaid, NodeState, NodeView, WorkerView};
+use crate::chaos::demo_view::{LastGrant, Latency, NodeState, NodeStatus, NodeView, WorkerView};
 
 /// A run in its thirteenth second: node 2 leads, and node 3 is on its way back.
 fn view() -> DemoView {
@@ -13,8 +13,8 @@ fn view() -> DemoView {
         id,
         url: format!("http://127.0.0.1:{}", 20_000 + id),
         state,
-        said: (state == NodeState::Ready).then_some(NodeSaid {
-            leads: id == 2,
+        status: (state == NodeState::Ready).then_some(NodeStatus {
+            is_leader: id == 2,
             term: 7,
             applied: Some(1_941 - lag),
             lag: Some(lag),
@@ -50,10 +50,10 @@ fn view() -> DemoView {
         ],
         quorum: 2,
         leader: Some(Leader { node: 2, term: 7 }),
-        kills: Kills::Healing,
+        kills: KillStatus::Recovering,
         leader_kills: 3,
         unknown: 8,
-        figures: FiguresView {
+        stats: StatsView {
             grants: 8_452,
             rate: 423,
             latency: Some(Latency {
@@ -63,7 +63,7 @@ fn view() -> DemoView {
             trace: (0..60).map(|slice| slice % 9 * 50).collect(),
             workers: (1..=8).map(worker).collect(),
             duplicates: 0,
-            disorders: 0,
+            order_violations: 0,
         },
         events: (0..9)
             .map(|second| event(second * 1_000, "all nodes are ready again"))
@@ -73,10 +73,15 @@ fn view() -> DemoView {
 }
 
 /// The buffer of a terminal of this size.
-fn drawn((width, height): (u16, u16), view: &DemoView, choice: Choice, colours: Colours) -> Buffer {
+fn render(
+    (width, height): (u16, u16),
+    view: &DemoView,
+    input: InputState,
+    colours: Colours,
+) -> Buffer {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-    let drawn = terminal.draw(|frame| draw(frame, view, choice, colours));
-    drawn.unwrap().buffer.clone()
+    let render = terminal.draw(|frame| draw(frame, view, input, colours));
+    render.unwrap().buffer.clone()
 }
 
 /// What stands there, line by line.
@@ -89,35 +94,35 @@ fn text(buffer: &Buffer) -> String {
     lines.collect()
 }
 
-fn shown(size: (u16, u16), view: &DemoView) -> String {
-    text(&drawn(size, view, Choice::default(), Colours::Some))
+fn render_text(size: (u16, u16), view: &DemoView) -> String {
+    text(&render(size, view, InputState::default(), Colours::Enabled))
 }
 
 /// The line that begins so.
-fn line<'a>(text: &'a str, begins: &str) -> &'a str {
-    let line = text.lines().find(|line| line.starts_with(begins));
-    line.unwrap_or_else(|| panic!("no line begins with {begins:?}:\n{text}"))
+fn line<'a>(text: &'a str, prefix: &str) -> &'a str {
+    let line = text.lines().find(|line| line.starts_with(prefix));
+    line.unwrap_or_else(|| panic!("no line begins with {prefix:?}:\n{text}"))
 }
 
 #[test]
-fn a_window_of_80_by_24_shows_all_of_a_run() {
-    assert_eq!(shown((80, 24), &view()), include_str!("80x24.txt"));
+fn renders_all_sections_at_80x24() {
+    assert_eq!(render_text((80, 24), &view()), include_str!("80x24.txt"));
 }
 
 #[test]
-fn a_small_window_shows_what_matters_most() {
-    assert_eq!(shown((60, 15), &view()), include_str!("60x15.txt"));
+fn renders_main_sections_at_60x15() {
+    assert_eq!(render_text((60, 15), &view()), include_str!("60x15.txt"));
 }
 
 #[test]
-fn five_nodes_fit_into_80_by_24() {
+fn five_nodes_fit_in_80x24() {
     let mut view = view();
     for id in [4, 5] {
         let like = view.nodes[0].clone();
         view.nodes.push(NodeView { id, ..like });
     }
 
-    let text = shown((80, 24), &view);
+    let text = render_text((80, 24), &view);
 
     assert_eq!(line(&text, " 5 ").split_whitespace().nth(1), Some("up"));
     assert!(line(&text, " w4 ").contains("w8"));
@@ -126,26 +131,31 @@ fn five_nodes_fit_into_80_by_24() {
 }
 
 #[test]
-fn no_size_is_too_small_and_none_too_large() {
-    let help = Choice {
+fn rendering_does_not_panic_at_any_size() {
+    let help = InputState {
         help: true,
-        ..Choice::default()
+        ..InputState::default()
     };
     for width in (0..90).step_by(3).chain([1, 45, 46, 47, 500]) {
         for height in (0..26).chain([200]) {
-            drawn((width, height), &view(), help, Colours::Some);
-            drawn((width, height), &DemoView::default(), help, Colours::None);
+            render((width, height), &view(), help, Colours::Enabled);
+            render(
+                (width, height),
+                &DemoView::default(),
+                help,
+                Colours::Disabled,
+            );
         }
     }
 }
 
 #[test]
-fn a_window_may_change_its_size_while_it_is_drawn_on() {
+fn renders_correctly_after_resize() {
     let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
     for (width, height) in [(80, 24), (60, 15), (20, 3), (120, 50), (80, 24)] {
         terminal.backend_mut().resize(width, height);
         terminal
-            .draw(|frame| draw(frame, &view(), Choice::default(), Colours::Some))
+            .draw(|frame| draw(frame, &view(), InputState::default(), Colours::Enabled))
             .unwrap();
     }
 
@@ -154,26 +164,26 @@ fn a_window_may_change_its_size_while_it_is_drawn_on() {
 }
 
 #[test]
-fn without_a_leader_there_is_an_election_unless_too_few_nodes_run() {
+fn status_distinguishes_election_from_lost_quorum() {
     let mut view = view();
     view.leader = None;
     for node in &mut view.nodes {
-        node.said = node.said.map(|said| NodeSaid {
-            leads: false,
+        node.status = node.status.map(|status| NodeStatus {
+            is_leader: false,
             applied: None,
             lag: None,
-            ..said
+            ..status
         });
     }
-    let text = shown((80, 24), &view);
+    let text = render_text((80, 24), &view);
     assert!(text.contains("\n No node leads just now: one is being elected.\n"));
     assert_eq!(
         line(&text, " 1 "),
         " 1    up                   no leader      7         -     -  127.0.0.1:20001"
     );
 
-    view.nodes[0].state = NodeState::HeldKilled;
-    let text = shown((80, 24), &view);
+    view.nodes[0].state = NodeState::KilledByUser;
+    let text = render_text((80, 24), &view);
     let nothing = " Nothing is granted: 1 of 3 nodes up, and a grant needs 2. Press r.";
     assert!(text.contains(nothing), "{text}");
     assert!(line(&text, " 1 ").contains("killed by you: r"));
@@ -182,16 +192,16 @@ fn without_a_leader_there_is_an_election_unless_too_few_nodes_run() {
 }
 
 #[test]
-fn all_nodes_may_be_down() {
+fn renders_with_all_nodes_down() {
     let mut view = view();
     view.leader = None;
-    view.kills = Kills::Unsafe;
+    view.kills = KillStatus::Unsafe;
     for node in &mut view.nodes {
-        node.state = NodeState::HeldStopped;
-        node.said = None;
+        node.state = NodeState::StoppedByUser;
+        node.status = None;
     }
 
-    let text = shown((80, 24), &view);
+    let text = render_text((80, 24), &view);
 
     assert!(text.contains("0 of 3 nodes up, and a grant needs 2"));
     assert!(text.contains(" no kills: one loss more would stop the grants\n"));
@@ -199,10 +209,10 @@ fn all_nodes_may_be_down() {
 }
 
 #[test]
-fn long_names_and_large_values_keep_their_columns() {
+fn long_values_are_truncated_to_their_columns() {
     let mut view = view();
     view.nodes[0].url = "http://a-very-long-name.of-a.host.example:65535".to_owned();
-    let worker = &mut view.figures.workers[0];
+    let worker = &mut view.stats.workers[0];
     worker.name = "worker-1".to_owned();
     worker.sequence = "a-sequence-with-a-long-name".to_owned();
     worker.last = Some(LastGrant {
@@ -212,7 +222,7 @@ fn long_names_and_large_values_keep_their_columns() {
         age: Duration::ZERO,
     });
 
-    let text = shown((80, 24), &view);
+    let text = render_text((80, 24), &view);
 
     assert_eq!(
         line(&text, " wo… "),
@@ -223,53 +233,54 @@ fn long_names_and_large_values_keep_their_columns() {
 }
 
 #[test]
-fn a_fault_that_was_seen_stands_at_the_top() {
+fn violations_appear_in_title() {
     let mut view = view();
-    view.figures.duplicates = 1;
-    view.figures.disorders = 2;
+    view.stats.duplicates = 1;
+    view.stats.order_violations = 2;
 
-    let text = shown((80, 24), &view);
+    let text = render_text((80, 24), &view);
 
     let first = " highwater demo  12 s of 20 s  so far: VIOLATED: 1 granted twice, 2 out of order";
     assert_eq!(text.lines().next(), Some(first));
 }
 
 #[test]
-fn the_keys_say_what_they_are_for_now() {
-    let shown = |view: &DemoView, choice| text(&drawn((80, 24), view, choice, Colours::Some));
-    let chosen = Choice {
+fn key_hints_follow_current_state() {
+    let render_text =
+        |view: &DemoView, input| text(&render((80, 24), view, input, Colours::Enabled));
+    let chosen = InputState {
         node: Some(3),
-        ..Choice::default()
+        ..InputState::default()
     };
-    let ends = Choice {
-        ends: true,
-        ..Choice::default()
+    let ends = InputState {
+        quit_requested: true,
+        ..InputState::default()
     };
     let mut view = view();
-    view.kills = Kills::Paused;
+    view.kills = KillStatus::Paused;
 
-    let text = shown(&view, chosen);
+    let text = render_text(&view, chosen);
     assert!(line(&text, ">3 ").contains("killed, comes back"));
     let keys = " k kill node 3  s stop  r restart  Esc the leader again  p go on  q end  ? help";
     assert_eq!(text.lines().last(), Some(keys));
-    let text = shown(&view, ends);
+    let text = render_text(&view, ends);
     let keys = " q end at once, without a verdict";
     assert_eq!(text.lines().last(), Some(keys));
     assert!(text.contains(" It ends as you asked, with its verdict."));
     view.phase = Phase::Finishing;
-    assert_eq!(shown(&view, chosen).lines().last(), Some(keys));
-    view.phase = Phase::Judging;
-    assert_eq!(shown(&view, ends).lines().last(), Some(""));
+    assert_eq!(render_text(&view, chosen).lines().last(), Some(keys));
+    view.phase = Phase::Checking;
+    assert_eq!(render_text(&view, ends).lines().last(), Some(""));
 }
 
 #[test]
-fn help_fits_into_80_by_24_as_a_whole() {
-    let help = Choice {
+fn help_fits_in_80x24() {
+    let help = InputState {
         help: true,
-        ..Choice::default()
+        ..InputState::default()
     };
 
-    let text = text(&drawn((80, 24), &view(), help, Colours::Some));
+    let text = text(&render((80, 24), &view(), help, Colours::Enabled));
 
     assert!(text.contains("│The nodes are real processes"), "{text}");
     let last = "│curl -X POST http://127.0.0.1:20001/v1/sequences/mine/leases";
@@ -277,9 +288,9 @@ fn help_fits_into_80_by_24_as_a_whole() {
 }
 
 #[test]
-fn colours_are_only_there_where_they_are_wanted() {
+fn disabling_colours_keeps_the_same_text() {
     let colours = |colours| {
-        let buffer = drawn((80, 24), &view(), Choice::default(), colours);
+        let buffer = render((80, 24), &view(), InputState::default(), colours);
         let is_coloured = |cell: &ratatui::buffer::Cell| cell.fg != Color::Reset;
         buffer
             .content
@@ -288,9 +299,9 @@ fn colours_are_only_there_where_they_are_wanted() {
             .count()
     };
 
-    assert!(0 < colours(Colours::Some));
-    assert_eq!(colours(Colours::None), 0);
-    let coloured = drawn((80, 24), &view(), Choice::default(), Colours::Some);
-    let plain = drawn((80, 24), &view(), Choice::default(), Colours::None);
+    assert!(0 < colours(Colours::Enabled));
+    assert_eq!(colours(Colours::Disabled), 0);
+    let coloured = render((80, 24), &view(), InputState::default(), Colours::Enabled);
+    let plain = render((80, 24), &view(), InputState::default(), Colours::Disabled);
     assert_eq!(text(&coloured), text(&plain));
 }

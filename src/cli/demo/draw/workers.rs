@@ -5,12 +5,12 @@ use std::time::Duration;
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
 
-use super::{Colours, cut};
+use super::{Colours, truncate};
 use crate::chaos::demo_view::WorkerView;
 
 const COLUMN_WIDTH: u16 = 40;
 /// Longer than a change of the leader takes: who has waited so long waits for something else.
-const AGE_TOLD: Duration = Duration::from_secs(2);
+const STALE_AGE: Duration = Duration::from_secs(2);
 
 /// How many lines so many workers take.
 pub(super) fn lines(workers: usize, width: u16) -> usize {
@@ -32,7 +32,7 @@ fn columns(width: u16) -> usize {
 }
 
 fn cell(worker: &WorkerView, colours: Colours) -> Span<'static> {
-    let (name, sequence) = (cut(&worker.name, 3), cut(&worker.sequence, 11));
+    let (name, sequence) = (truncate(&worker.name, 3), truncate(&worker.sequence, 11));
     let (range, from, style) = match worker.last {
         None => ("-".to_owned(), String::new(), Style::new()),
         Some(last) => {
@@ -41,8 +41,8 @@ fn cell(worker: &WorkerView, colours: Colours) -> Span<'static> {
             } else {
                 format!("{}..{}", last.first, last.last)
             };
-            if AGE_TOLD <= last.age {
-                (range, ago(last.age), colours.style(Color::Yellow))
+            if STALE_AGE <= last.age {
+                (range, format_age(last.age), colours.style(Color::Yellow))
             } else {
                 let from = last
                     .node
@@ -51,13 +51,13 @@ fn cell(worker: &WorkerView, colours: Colours) -> Span<'static> {
             }
         }
     };
-    let (range, from) = (cut(&range, 14), cut(&from, 8));
+    let (range, from) = (truncate(&range, 14), truncate(&from, 8));
     let text = format!(" {name:<3} {sequence:<11} {range:<14} {from:<8}");
     Span::styled(text, style)
 }
 
 /// In at most eight letters, for the first hours.
-fn ago(age: Duration) -> String {
+fn format_age(age: Duration) -> String {
     match age.as_secs() {
         seconds @ ..100 => format!("{seconds} s ago"),
         seconds => format!("{} min", seconds / 60),

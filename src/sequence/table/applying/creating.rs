@@ -1,13 +1,13 @@
 //! The commands that a pending restore or a name share affects, and those that change these rules.
 
-use super::Applying;
+use super::EntryApplier;
 use crate::sequence::table::sequence::{Advance, Sequence};
 use crate::sequence::{
-    Changes, FeatureLevel, ImportPart, Imported, NameShare, Outcome, Refusal, RequestKey,
+    Changes, FeatureLevel, ImportOutcome, ImportPart, NameShare, Outcome, Refusal, RequestKey,
     SequenceName, Settings, TokenId, TokenName, WindowParts,
 };
 
-impl Applying<'_> {
+impl EntryApplier<'_> {
     pub(super) fn create(
         &mut self,
         name: &SequenceName,
@@ -28,7 +28,7 @@ impl Applying<'_> {
         });
         let (fresh, sequence) = match created {
             Err(Refusal::UnknownSequence) => {
-                self.table.check_room(0)?;
+                self.table.check_capacity(0)?;
                 let sequence = new?;
                 self.put(name, sequence.clone());
                 (true, sequence)
@@ -46,7 +46,7 @@ impl Applying<'_> {
         let steps = self.table.restore_steps.pending().to_vec();
         self.change(name, |found| {
             let max_value = found.settings.max_value();
-            found.living()?.alter(changes)?;
+            found.active()?.alter(changes)?;
             if max_value < found.settings.max_value() {
                 found.skip_widened_range(&steps);
             }
@@ -55,8 +55,8 @@ impl Applying<'_> {
         })
     }
 
-    pub(super) fn import(&mut self, part: &ImportPart) -> Result<Imported, Refusal> {
-        let steps = self.table.restore_steps.of(&part.sequence).to_vec();
+    pub(super) fn import(&mut self, part: &ImportPart) -> Result<ImportOutcome, Refusal> {
+        let steps = self.table.restore_steps.for_name(&part.sequence).to_vec();
         let raise = |sequence: &mut Sequence| -> Result<Advance, Refusal> {
             let mut raised = sequence.clone();
             let previous = raised.advance(part.at_least)?.previous;
@@ -69,15 +69,15 @@ impl Applying<'_> {
             })
         };
         let advanced = self.change(&part.sequence, |found| {
-            let found = found.living()?;
-            if !part.means(&found.settings) {
+            let found = found.active()?;
+            if !part.matches_settings(&found.settings) {
                 return Err(Refusal::SequenceExists);
             }
             Ok((raise(found)?, found.settings.id_form()))
         });
         let fresh = advanced == Err(Refusal::UnknownSequence);
         let (Advance { previous, high }, id_form) = if fresh {
-            self.table.check_room(0)?;
+            self.table.check_capacity(0)?;
             let mut sequence = Sequence::new(part.settings);
             let advance = raise(&mut sequence)?;
             self.put(&part.sequence, sequence);
@@ -86,7 +86,7 @@ impl Applying<'_> {
             advanced?
         };
         self.table.set_window(&part.sequence, None);
-        Ok(Imported::Done {
+        Ok(ImportOutcome::Done {
             fresh,
             previous,
             high,
@@ -95,7 +95,7 @@ impl Applying<'_> {
     }
 
     /// Grants leases that carry a token, and charges the names they create to that token.
-    pub(super) fn grant_all_entitled(
+    pub(super) fn grant_all_with_token(
         &mut self,
         token: TokenId,
         key: Option<RequestKey>,
@@ -116,7 +116,7 @@ impl Applying<'_> {
         {
             charge = Some((token.clone(), self.table.charged_share(token, names)?));
         }
-        let outcome = self.grant_taken(key, parts, create);
+        let outcome = self.grant_from_windows(key, parts, create);
         if let (Some((token, share)), Outcome::GrantedAll { .. }) = (charge, &outcome) {
             self.table.set_name_share(&token, Some(share));
         }

@@ -11,13 +11,13 @@ use crate::sequence::{Credential, Scope, Scopes, TokenHash, TokenId, TokenLimits
 use crate::server::api::quota::Quota;
 
 /// The name of the token in a node's own file: no other can have brackets.
-const OWN_FILE: &str = "(admin-token-file)";
+const ADMIN_FILE_TOKEN_NAME: &str = "(admin-token-file)";
 /// How exactly the last use is noted: a use within it writes nothing, so that the processors need not agree about it each time.
 const USE_STEP_MS: u64 = 1_000;
 
 /// A secret that is accepted, with what is known of its token.
 #[derive(Debug)]
-pub(in crate::server::api) struct Shown {
+pub(in crate::server::api) struct CachedCredential {
     name: SmolStr,
     scopes: Scopes,
     id: Option<TokenId>,
@@ -28,11 +28,11 @@ pub(in crate::server::api) struct Shown {
     quota: Arc<Quota>,
 }
 
-impl Shown {
+impl CachedCredential {
     /// That of a node's own file.
-    pub(super) fn of_file(hash: TokenHash) -> Self {
+    pub(super) fn for_admin_file(hash: TokenHash) -> Self {
         Self {
-            name: SmolStr::new_static(OWN_FILE),
+            name: SmolStr::new_static(ADMIN_FILE_TOKEN_NAME),
             scopes: Scope::Admin.into(),
             id: None,
             hash,
@@ -63,12 +63,12 @@ impl Shown {
     }
 
     /// Whether it is what was shown. How long that takes tells nothing.
-    pub(super) fn is(&self, hash: TokenHash) -> bool {
+    pub(super) fn matches_hash(&self, hash: TokenHash) -> bool {
         self.hash.0.ct_eq(&hash.0).into()
     }
 
     /// Notes that it is used now.
-    pub(super) fn note_use(&self) {
+    pub(super) fn record_use(&self) {
         let now_ms = now_ms();
         if self.used_ms.load(Ordering::Relaxed) + USE_STEP_MS <= now_ms {
             self.used_ms.store(now_ms, Ordering::Relaxed);
@@ -89,27 +89,28 @@ pub(in crate::server::api) fn now_ms() -> u64 {
 
 /// All secrets that are accepted after so many changes of the tokens.
 #[derive(Debug, Default)]
-pub(in crate::server::api) struct Known {
+pub(in crate::server::api) struct TokenCache {
     changes: u64,
     /// By the beginnings of their hashes.
-    shown: Vec<(u64, Arc<Shown>)>,
+    cached: Vec<(u64, Arc<CachedCredential>)>,
 }
 
-impl Known {
+impl TokenCache {
     /// After how many changes.
     pub(super) fn changes(&self) -> u64 {
         self.changes
     }
 
     /// The same after other changes, with what was noted of those that stay.
-    pub(super) fn renewed(&self, tokens: &Tokens) -> Self {
-        let mut shown = Vec::new();
+    pub(super) fn rebuild(&self, tokens: &Tokens) -> Self {
+        let mut cached = Vec::new();
         for (name, token) in tokens.iter() {
-            let mut same = self.shown.iter().map(|(_, shown)| shown);
-            let same = same
-                .find(|shown| shown.name == name.as_str() && *shown.quota.limits() == token.limits);
+            let mut same = self.cached.iter().map(|(_, cached)| cached);
+            let same = same.find(|cached| {
+                cached.name == name.as_str() && *cached.quota.limits() == token.limits
+            });
             let quota = match same {
-                Some(shown) => Arc::clone(&shown.quota),
+                Some(cached) => Arc::clone(&cached.quota),
                 None => Arc::new(Quota::new(token.limits)),
             };
             for Credential {
@@ -119,9 +120,13 @@ impl Known {
                 ..
             } in token.credentials()
             {
-                let before = self.shown.iter().find(|(_, shown)| shown.id == Some(*id));
-                let used_ms = before.map_or(0, |(_, shown)| shown.used_ms.load(Ordering::Relaxed));
-                let accepted = Shown {
+                let before = self
+                    .cached
+                    .iter()
+                    .find(|(_, cached)| cached.id == Some(*id));
+                let used_ms =
+                    before.map_or(0, |(_, cached)| cached.used_ms.load(Ordering::Relaxed));
+                let accepted = CachedCredential {
                     name: name.as_str().into(),
                     scopes: token.scopes.clone(),
                     id: Some(*id),
@@ -130,38 +135,39 @@ impl Known {
                     used_ms: AtomicU64::new(used_ms),
                     quota: Arc::clone(&quota),
                 };
-                shown.push((beginning(*hash), Arc::new(accepted)));
+                cached.push((hash_prefix(*hash), Arc::new(accepted)));
             }
         }
-        shown.sort_by_key(|(beginning, _)| *beginning);
+        cached.sort_by_key(|(hash_prefix, _)| *hash_prefix);
         Self {
             changes: tokens.changes(),
-            shown,
+            cached,
         }
     }
 
     /// What was shown, where it is accepted now. Where it is looked for tells of others no more than how their hashes begin.
-    pub(super) fn find(&self, hash: TokenHash) -> Option<Arc<Shown>> {
-        let sought = beginning(hash);
+    pub(super) fn find(&self, hash: TokenHash) -> Option<Arc<CachedCredential>> {
+        let wanted_prefix = hash_prefix(hash);
         let from = self
-            .shown
-            .partition_point(|(beginning, _)| *beginning < sought);
-        let alike = self.shown.iter().skip(from);
-        let mut alike = alike.take_while(|(beginning, _)| *beginning == sought);
-        let (_, found) = alike.find(|(_, shown)| shown.is(hash))?;
+            .cached
+            .partition_point(|(hash_prefix, _)| *hash_prefix < wanted_prefix);
+        let candidates = self.cached.iter().skip(from);
+        let mut candidates =
+            candidates.take_while(|(hash_prefix, _)| *hash_prefix == wanted_prefix);
+        let (_, found) = candidates.find(|(_, cached)| cached.matches_hash(hash))?;
         (!found.has_expired()).then(|| Arc::clone(found))
     }
 
     /// When each secret was used last at this node, in milliseconds since 1970.
     pub(in crate::server::api) fn uses(&self) -> impl Iterator<Item = (TokenId, u64)> {
-        self.shown.iter().filter_map(|(_, shown)| {
-            let used_ms = shown.used_ms.load(Ordering::Relaxed);
-            Some((shown.id?, used_ms)).filter(|_| 0 < used_ms)
+        self.cached.iter().filter_map(|(_, cached)| {
+            let used_ms = cached.used_ms.load(Ordering::Relaxed);
+            Some((cached.id?, used_ms)).filter(|_| 0 < used_ms)
         })
     }
 }
 
-fn beginning(TokenHash(hash): TokenHash) -> u64 {
+fn hash_prefix(TokenHash(hash): TokenHash) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = hash;
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }

@@ -44,14 +44,14 @@ pub(super) fn tls_required() -> Kind {
     )
 }
 
-const SEE: &str = "GET /v1/tokens to see all of them";
+const LIST_TOKENS_HINT: &str = "GET /v1/tokens to see all of them";
 
 pub(super) fn unknown_token() -> Kind {
-    kind(ProblemCode::UnknownToken, SEE)
+    kind(ProblemCode::UnknownToken, LIST_TOKENS_HINT)
 }
 
 pub(super) fn token_exists() -> Kind {
-    kind(ProblemCode::TokenExists, SEE)
+    kind(ProblemCode::TokenExists, LIST_TOKENS_HINT)
 }
 
 pub(super) fn too_many_tokens() -> Kind {
@@ -69,7 +69,7 @@ pub(super) mod cases {
     use crate::server::api::error::tests::Case;
     use crate::server::api::quota::QuotaError;
 
-    pub(in crate::server::api::error) fn not_allowed() -> Vec<Case> {
+    pub(in crate::server::api::error) fn auth_errors() -> Vec<Case> {
         vec![
             (
                 ApiError::Unauthenticated,
@@ -87,7 +87,10 @@ pub(super) mod cases {
                 "this needs the scope admin, which the token worker-7 does not have",
             ),
             (
-                ApiError::Quota(QuotaError::Lease { asked: 7, limit: 5 }),
+                ApiError::Quota(QuotaError::Lease {
+                    requested: 7,
+                    limit: 5,
+                }),
                 429,
                 "quota",
                 "a lease of 7 values is too large here: lease at most 5 at once",
@@ -119,8 +122,7 @@ pub(super) mod cases {
         ]
     }
 
-    pub(in crate::server::api::error) fn refused_by_the_tokens() -> Vec<(Refusal, u16, &'static str)>
-    {
+    pub(in crate::server::api::error) fn token_refusals() -> Vec<(Refusal, u16, &'static str)> {
         vec![
             (Refusal::Revoked, 401, "unauthenticated"),
             (Refusal::UnknownToken, 404, "unknown_token"),

@@ -2,32 +2,32 @@
 
 use super::{Kind, kind};
 use crate::server::consensus::{
-    HandOverError, HandOverRefusal, LevelError, MemberError, MemberRefusal,
+    LeaderTransferError, LeaderTransferRefusal, LevelError, MemberError, MemberRefusal,
 };
 use crate::wire::ProblemCode;
 
-pub(super) fn hand_over_kind(error: &HandOverError) -> Kind {
+pub(super) fn leader_transfer_kind(error: &LeaderTransferError) -> Kind {
     match error {
-        HandOverError::NoLeader => kind(
+        LeaderTransferError::NoLeader => kind(
             ProblemCode::NoLeader,
             "send it again; if it lasts, look for a quorum of nodes",
         ),
-        HandOverError::Refused(HandOverRefusal::NoVoter { .. }) => kind(
+        LeaderTransferError::Refused(LeaderTransferRefusal::NotVoter { .. }) => kind(
             ProblemCode::UnknownVoter,
             "GET /v1/cluster to see the members",
         ),
-        HandOverError::Refused(HandOverRefusal::NobodyFit { .. }) => kind(
+        LeaderTransferError::Refused(LeaderTransferRefusal::NoEligibleVoter { .. }) => kind(
             ProblemCode::NoSuccessor,
             "the leader leads on: send it again once another voter is well",
         ),
-        HandOverError::Unknown { .. } => {
+        LeaderTransferError::Unknown { .. } => {
             kind(ProblemCode::TimedOut, "GET /v1/cluster to see who leads")
         }
     }
 }
 
 pub(super) fn members_kind(error: &MemberError) -> Kind {
-    const SEE: &str = "GET /v1/cluster/members to see the members";
+    const LIST_MEMBERS_HINT: &str = "GET /v1/cluster/members to see the members";
     let refusal = match error {
         MemberError::NoLeader => {
             return kind(
@@ -44,12 +44,14 @@ pub(super) fn members_kind(error: &MemberError) -> Kind {
         MemberError::Refused(refusal) => refusal,
     };
     match refusal {
-        MemberRefusal::NoMember { .. } => kind(ProblemCode::UnknownMember, SEE),
+        MemberRefusal::NotMember { .. } => kind(ProblemCode::UnknownMember, LIST_MEMBERS_HINT),
         MemberRefusal::HasLeft { .. } => kind(
             ProblemCode::MemberLeft,
             "start the node with an empty data directory and --join: it is given a new id",
         ),
-        MemberRefusal::OtherIncarnation { .. } => kind(ProblemCode::OtherIncarnation, SEE),
+        MemberRefusal::OtherIncarnation { .. } => {
+            kind(ProblemCode::OtherIncarnation, LIST_MEMBERS_HINT)
+        }
         MemberRefusal::LosesQuorum { .. } => kind(
             ProblemCode::QuorumAtRisk,
             "grants would stop: make the named nodes answer first",
@@ -58,7 +60,7 @@ pub(super) fn members_kind(error: &MemberError) -> Kind {
             ProblemCode::NotCaughtUp,
             "send it again; a node that is new or was away needs a moment",
         ),
-        MemberRefusal::Leads { .. } => kind(
+        MemberRefusal::LeaderTransferFailed { .. } => kind(
             ProblemCode::NoSuccessor,
             "send it again once another voter is fit to lead",
         ),
@@ -91,37 +93,37 @@ pub(super) fn older_node_kind() -> Kind {
 #[cfg(test)]
 pub(super) mod cases {
     use super::*;
-    use crate::sequence::{FeatureLevel, LaterLevel};
+    use crate::sequence::{FeatureLevel, UnsupportedLevel};
     use crate::server::api::error::ApiError;
     use crate::server::api::error::tests::Case;
     use crate::server::consensus::LevelRefusal;
     use crate::server::types::NodeId;
 
     /// Of another leader.
-    pub(in crate::server::api::error) fn not_handed_over() -> Vec<Case> {
+    pub(in crate::server::api::error) fn leader_transfer_errors() -> Vec<Case> {
         let reason = || "node 2 does not answer".to_owned();
-        let refused = |refusal| ApiError::HandOver(HandOverError::Refused(refusal));
+        let refused = |refusal| ApiError::LeaderTransfer(LeaderTransferError::Refused(refusal));
         vec![
             (
-                ApiError::HandOver(HandOverError::NoLeader),
+                ApiError::LeaderTransfer(LeaderTransferError::NoLeader),
                 503,
                 "no_leader",
                 "no leader was found before the deadline",
             ),
             (
-                refused(HandOverRefusal::NoVoter { to: 9.into() }),
+                refused(LeaderTransferRefusal::NotVoter { to: 9.into() }),
                 404,
                 "unknown_voter",
                 "node 9 is no voter of this cluster",
             ),
             (
-                refused(HandOverRefusal::NobodyFit { reason: reason() }),
+                refused(LeaderTransferRefusal::NoEligibleVoter { reason: reason() }),
                 503,
                 "no_successor",
                 "node 2 does not answer",
             ),
             (
-                ApiError::HandOver(HandOverError::Unknown { reason: reason() }),
+                ApiError::LeaderTransfer(LeaderTransferError::Unknown { reason: reason() }),
                 504,
                 "timed_out",
                 "node 2 does not answer",
@@ -130,7 +132,7 @@ pub(super) mod cases {
     }
 
     /// Of other members, which no leader was asked for.
-    pub(in crate::server::api::error) fn members_not_asked_for() -> Vec<Case> {
+    pub(in crate::server::api::error) fn member_request_errors() -> Vec<Case> {
         let reason = || "no other voter is fit to lead: node 2 does not answer".to_owned();
         vec![
             (
@@ -157,12 +159,12 @@ pub(super) mod cases {
     }
 
     /// Of other members, which the leader refuses.
-    pub(in crate::server::api::error) fn members_not_changed() -> Vec<Case> {
+    pub(in crate::server::api::error) fn member_state_errors() -> Vec<Case> {
         let refused = |refusal| ApiError::Members(MemberError::Refused(refusal));
         let node = NodeId::from(4);
         vec![
             (
-                refused(MemberRefusal::NoMember { node }),
+                refused(MemberRefusal::NotMember { node }),
                 404,
                 "unknown_member",
                 "node 4 is no member of this cluster",
@@ -198,7 +200,7 @@ pub(super) mod cases {
     }
 
     /// Of a feature level that somebody does not know.
-    pub(in crate::server::api::error) fn level_not_known() -> Vec<Case> {
+    pub(in crate::server::api::error) fn feature_level_errors() -> Vec<Case> {
         let [first, second] = [1, 2].map(|number| FeatureLevel::from_number(number).unwrap());
         let lacking = [(2.into(), Some(first)), (3.into(), None)].into();
         let refusal = LevelRefusal {
@@ -227,7 +229,7 @@ pub(super) mod cases {
                 "feature level 2 is needed, and node 2 knows levels up to 1, node 3 does not answer",
             ),
             (
-                ApiError::OlderNode(LaterLevel {
+                ApiError::OlderNode(UnsupportedLevel {
                     found: second,
                     known: first,
                 }),
@@ -240,7 +242,7 @@ pub(super) mod cases {
     }
 
     /// Of other members, which would leave too few, or come at a bad moment.
-    pub(in crate::server::api::error) fn members_at_risk() -> Vec<Case> {
+    pub(in crate::server::api::error) fn member_safety_errors() -> Vec<Case> {
         let refused = |refusal| ApiError::Members(MemberError::Refused(refusal));
         vec![
             (
@@ -266,7 +268,7 @@ pub(super) mod cases {
                 "that would leave no voter, and a cluster has at least one",
             ),
             (
-                refused(MemberRefusal::Leads {
+                refused(MemberRefusal::LeaderTransferFailed {
                     node: 4.into(),
                     reason: "no other voter is fit".to_owned(),
                 }),

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::OPENAPI;
-use super::operations::{self, Answer, Content, Operation};
-use crate::server::api::access::Need;
+use super::operations::{self, Operation, RequestBody, ResponseBody};
+use crate::server::api::access::Permission;
 use crate::server::api::routes::{self, DELETE, GET, PATCH, POST, PUT, Route};
 use crate::wire::Problem;
 use crate::wire::ProblemCode::{self, *};
@@ -32,9 +32,9 @@ struct Document {
 /// What the operations refer to.
 struct Components {
     /// Of what nodes write.
-    answers: SchemaGenerator,
+    response_schemas: SchemaGenerator,
     /// Of what they read: another schema of the same type, where something may be left out.
-    requests: SchemaGenerator,
+    request_schemas: SchemaGenerator,
     responses: Map<String, Value>,
 }
 
@@ -45,14 +45,17 @@ fn document() -> String {
     let mut components = Components::new();
     let routes = routes();
     for operation in operations::all() {
-        let is_it = |route: &&Route| route.is(operation.method, operation.path);
-        let route = routes.iter().find(is_it).expect("a route that is there");
-        let described = components.operation(&operation, route.need);
+        let matches_operation = |route: &&Route| route.is(operation.method, operation.path);
+        let route = routes
+            .iter()
+            .find(matches_operation)
+            .expect("a route that is there");
+        let described = components.operation(&operation, route.permission);
         let of_path = document.paths.entry(operation.path.to_owned());
         let method = method(&operation).to_owned();
         of_path.or_default().insert(method, described);
     }
-    document.components.extend(components.written());
+    document.components.extend(components.into_sections());
     let text = serde_json::to_string_pretty(&document).unwrap() + "\n";
     // Comments of the source have a width.
     text.replace("\\n", " ")
@@ -61,7 +64,9 @@ fn document() -> String {
 /// All that programs ask for. What browsers get is no part of it.
 fn routes() -> Vec<Route> {
     let routes = routes::all().into_iter();
-    routes.filter(|route| route.need != Need::Page).collect()
+    routes
+        .filter(|route| route.permission != Permission::Page)
+        .collect()
 }
 
 fn method(operation: &Operation) -> &'static str {
@@ -88,54 +93,64 @@ impl Components {
                 .with(|settings| settings.definitions_path = place)
                 .into_generator()
         };
-        let mut answers = schemas(SchemaSettings::draft2020_12().for_serialize());
-        answers.subschema_for::<Problem>();
+        let mut response_schemas = schemas(SchemaSettings::draft2020_12().for_serialize());
+        response_schemas.subschema_for::<Problem>();
         Self {
-            answers,
-            requests: schemas(SchemaSettings::draft2020_12().for_deserialize()),
+            response_schemas,
+            request_schemas: schemas(SchemaSettings::draft2020_12().for_deserialize()),
             responses: Map::new(),
         }
     }
 
-    fn operation(&mut self, operation: &Operation, need: Need) -> Value {
+    fn operation(&mut self, operation: &Operation, permission: Permission) -> Value {
         let path = path_parameter(operation.path).map(|(parameter, _)| parameter);
         let parameters = path.iter().chain(operation.options);
         let parameters = parameters.map(|name| reference("parameters", name));
         let mut text = json!({
             "operationId": operation.id,
             "summary": operation.summary,
-            "description": needed(need),
+            "description": permission_description(permission),
             "parameters": parameters.collect::<Vec<_>>(),
-            "responses": self.responses(operation, need),
+            "responses": self.responses(operation, permission),
         });
-        if need == Need::Nothing {
+        if permission == Permission::Nothing {
             text["security"] = json!([]);
         }
         let schema = match operation.body {
-            Content::Nothing => return text,
-            Content::Maybe(typed) | Content::Object(typed) => json!(typed(&mut self.requests)),
-            Content::List(typed, length) => json!({
+            RequestBody::Nothing => return text,
+            RequestBody::Optional(schema_fn) | RequestBody::Object(schema_fn) => {
+                json!(schema_fn(&mut self.request_schemas))
+            }
+            RequestBody::List(schema_fn, length) => json!({
                 "type": "array",
                 "minItems": 1,
                 "maxItems": length,
-                "items": typed(&mut self.requests),
+                "items": schema_fn(&mut self.request_schemas),
             }),
         };
         text["requestBody"] = json!({
-            "required": !matches!(operation.body, Content::Maybe(_)),
+            "required": !matches!(operation.body, RequestBody::Optional(_)),
             "content": {"application/json": {"schema": schema}},
         });
         text
     }
 
-    fn responses(&mut self, operation: &Operation, need: Need) -> BTreeMap<String, Value> {
+    fn responses(
+        &mut self,
+        operation: &Operation,
+        permission: Permission,
+    ) -> BTreeMap<String, Value> {
         let mut responses: BTreeMap<String, Value> = BTreeMap::new();
-        for (status, answer) in &operation.answers {
-            let (media, schema) = match answer {
-                Answer::Json(typed) => ("application/json", json!(typed(&mut self.answers))),
-                Answer::Other(media, words) => {
-                    (*media, json!({"type": "string", "description": words}))
-                }
+        for (status, body) in &operation.responses {
+            let (media, schema) = match body {
+                ResponseBody::Json(schema_fn) => (
+                    "application/json",
+                    json!(schema_fn(&mut self.response_schemas)),
+                ),
+                ResponseBody::Other(media, description) => (
+                    *media,
+                    json!({"type": "string", "description": description}),
+                ),
             };
             let response = responses.entry(status.to_string()).or_insert_with(|| {
                 json!({
@@ -146,14 +161,14 @@ impl Components {
             });
             response["content"][media] = json!({"schema": schema});
         }
-        for (status, codes) in refusals(operation, need) {
+        for (status, codes) in error_codes(operation, permission) {
             let codes: Vec<_> = codes.into_iter().collect();
-            let said = json!({"schema": {
+            let content = json!({"schema": {
                 "$ref": "#/components/schemas/Problem",
                 "properties": {"code": {"enum": codes}},
             }});
             if let Some(response) = responses.get_mut(&status.to_string()) {
-                response["content"][PROBLEM] = said;
+                response["content"][PROBLEM] = content;
                 continue;
             }
             // The same in many operations.
@@ -162,16 +177,16 @@ impl Components {
             let response = json!({
                 "description": codes.join(", "),
                 "headers": headers(status, &[]),
-                "content": {PROBLEM: said},
+                "content": {PROBLEM: content},
             });
             self.responses.insert(name, response);
         }
         responses
     }
 
-    fn written(mut self) -> [(String, Value); 2] {
-        let mut schemas = self.answers.take_definitions(true);
-        for (name, mut schema) in self.requests.take_definitions(true) {
+    fn into_sections(mut self) -> [(String, Value); 2] {
+        let mut schemas = self.response_schemas.take_definitions(true);
+        for (name, mut schema) in self.request_schemas.take_definitions(true) {
             without_null(&mut schema);
             schemas.insert(name, schema);
         }
@@ -217,17 +232,19 @@ fn without_null(schema: &mut Value) {
     }
 }
 
-fn needed(need: Need) -> &'static str {
-    match need {
-        Need::Nothing | Need::Page => "Needs no token.",
-        Need::Token => "Needs any token, where the cluster asks for tokens.",
-        Need::Read => "Needs the scope read, where the cluster asks for tokens.",
-        Need::ReadSequence => {
+fn permission_description(permission: Permission) -> &'static str {
+    match permission {
+        Permission::Nothing | Permission::Page => "Needs no token.",
+        Permission::Token => "Needs any token, where the cluster asks for tokens.",
+        Permission::Read => "Needs the scope read, where the cluster asks for tokens.",
+        Permission::ReadSequence => {
             "Needs the scope read, or the lease of the sequence, where the cluster asks for tokens."
         }
-        Need::Lease => "Needs the lease of the sequence, where the cluster asks for tokens.",
-        Need::Leases => "Needs the lease of all the sequences, where the cluster asks for tokens.",
-        Need::Admin => "Needs the scope admin, where the cluster asks for tokens.",
+        Permission::Lease => "Needs the lease of the sequence, where the cluster asks for tokens.",
+        Permission::Leases => {
+            "Needs the lease of all the sequences, where the cluster asks for tokens."
+        }
+        Permission::Admin => "Needs the scope admin, where the cluster asks for tokens.",
     }
 }
 
@@ -252,14 +269,17 @@ fn path_parameter(path: &str) -> Option<(&'static str, &'static [ProblemCode])> 
 }
 
 /// All codes of each status.
-fn refusals(operation: &Operation, need: Need) -> BTreeMap<u16, BTreeSet<&'static str>> {
+fn error_codes(
+    operation: &Operation,
+    permission: Permission,
+) -> BTreeMap<u16, BTreeSet<&'static str>> {
     // Of whatever comes over the connection.
     let mut codes = vec![InvalidRequest, TlsRequired, CrossSite, Overloaded];
-    codes.extend(&operation.refusals);
-    if need != Need::Nothing {
+    codes.extend(&operation.errors);
+    if permission != Permission::Nothing {
         codes.extend([Unauthenticated, Quota, Starting]);
     }
-    if !matches!(need, Need::Nothing | Need::Token) {
+    if !matches!(permission, Permission::Nothing | Permission::Token) {
         codes.push(Denied);
     }
     if let Some((_, wrong)) = path_parameter(operation.path) {
@@ -272,25 +292,25 @@ fn refusals(operation: &Operation, need: Need) -> BTreeMap<u16, BTreeSet<&'stati
     if operation.method != GET {
         codes.extend([InvalidKey, InvalidBody, UnsupportedMediaType, BodyTooLarge]);
     }
-    if !matches!(operation.body, Content::Nothing) {
+    if !matches!(operation.body, RequestBody::Nothing) {
         codes.push(UnknownField);
     }
-    let mut refusals: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    let mut error_codes: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for code in codes {
         let status = code.status().as_u16();
-        refusals.entry(status).or_default().insert(code.name());
+        error_codes.entry(status).or_default().insert(code.name());
     }
-    refusals
+    error_codes
 }
 
 #[test]
-fn every_route_is_described_once_and_nothing_else_is() {
+fn routes_and_operations_match_one_to_one() {
     let described = operations::all();
     let is_described = |route: &Route| {
-        let of_it = described
+        let matching = described
             .iter()
             .filter(|operation| route.is(operation.method, operation.path));
-        of_it.count() == 1
+        matching.count() == 1
     };
 
     let routes = routes();
@@ -304,7 +324,7 @@ fn every_route_is_described_once_and_nothing_else_is() {
 }
 
 #[test]
-fn what_is_served_is_what_the_routes_and_bodies_say() {
+fn checked_in_document_is_up_to_date() {
     let document = document();
 
     if std::env::var_os("HIGHWATER_TEST_GOLDEN").is_some_and(|value| value == "write") {

@@ -10,24 +10,24 @@ use crate::wire::ProblemCode::*;
 use crate::wire::*;
 
 /// A type's schema.
-pub(super) type Typed = fn(&mut SchemaGenerator) -> Schema;
+pub(super) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
 /// What a request's body is.
 #[derive(Clone, Copy)]
-pub(super) enum Content {
+pub(super) enum RequestBody {
     /// There is none.
     Nothing,
     /// It may be left out.
-    Maybe(Typed),
-    Object(Typed),
+    Optional(SchemaFn),
+    Object(SchemaFn),
     /// From one up to so many of them.
-    List(Typed, usize),
+    List(SchemaFn, usize),
 }
 
 /// What an answer's body is.
 #[derive(Clone, Copy)]
-pub(super) enum Answer {
-    Json(Typed),
+pub(super) enum ResponseBody {
+    Json(SchemaFn),
     /// Of this media type, in these words.
     Other(&'static str, &'static str),
 }
@@ -39,10 +39,10 @@ pub(super) struct Operation {
     pub(super) summary: &'static str,
     /// Names of the document's parameters, but for those in the path.
     pub(super) options: &'static [&'static str],
-    pub(super) body: Content,
-    pub(super) answers: Vec<(u16, Answer)>,
+    pub(super) body: RequestBody,
+    pub(super) responses: Vec<(u16, ResponseBody)>,
     /// Why it may be refused, beside what is so of every route that needs the same.
-    pub(super) refusals: Vec<ProblemCode>,
+    pub(super) errors: Vec<ProblemCode>,
 }
 
 impl Operation {
@@ -53,9 +53,9 @@ impl Operation {
             id,
             summary: "",
             options: &[],
-            body: Content::Nothing,
-            answers: Vec::new(),
-            refusals: Vec::new(),
+            body: RequestBody::Nothing,
+            responses: Vec::new(),
+            errors: Vec::new(),
         }
     }
 
@@ -67,17 +67,17 @@ impl Operation {
         Self { options, ..self }
     }
 
-    fn takes(self, body: Content) -> Self {
+    fn request_body(self, body: RequestBody) -> Self {
         Self { body, ..self }
     }
 
-    fn answers(mut self, status: u16, answer: Answer) -> Self {
-        self.answers.push((status, answer));
+    fn responses(mut self, status: u16, body: ResponseBody) -> Self {
+        self.responses.push((status, body));
         self
     }
 
-    fn refuses(mut self, codes: &[ProblemCode]) -> Self {
-        self.refusals.extend(codes);
+    fn errors(mut self, codes: &[ProblemCode]) -> Self {
+        self.errors.extend(codes);
         self
     }
 }
@@ -90,9 +90,9 @@ macro_rules! typed {
 }
 
 /// What goes through the log.
-const COMMITTED: &[ProblemCode] = &[DiskFull, DiskStuck, Draining, TimedOut, LeaderLost];
+const COMMIT_ERRORS: &[ProblemCode] = &[DiskFull, DiskStuck, Draining, TimedOut, LeaderLost];
 /// What a change of the members is refused for.
-const MEMBERS: &[ProblemCode] = &[
+const MEMBERSHIP_ERRORS: &[ProblemCode] = &[
     UnknownMember,
     NotCaughtUp,
     QuorumAtRisk,
@@ -100,7 +100,7 @@ const MEMBERS: &[ProblemCode] = &[
     TimedOut,
 ];
 /// What a lease is refused for.
-const LEASE: &[ProblemCode] = &[
+const LEASE_ERRORS: &[ProblemCode] = &[
     InvalidCount,
     UnknownSequence,
     Retired,
@@ -110,11 +110,11 @@ const LEASE: &[ProblemCode] = &[
     Quota,
 ];
 
-const RANGE: Answer = Answer::Other(
+const RANGE: ResponseBody = ResponseBody::Other(
     "text/plain",
     "The first and the last value, on a line for each lease.",
 );
-const WORD: Answer = Answer::Other("text/plain", "In a word or two.");
+const SHORT_TEXT: ResponseBody = ResponseBody::Other("text/plain", "In a word or two.");
 
 pub(super) fn all() -> Vec<Operation> {
     [
@@ -139,8 +139,8 @@ fn sequences() -> Vec<Operation> {
         Operation::new((GET, SEQUENCE), "showSequence")
             .summary("A sequence's settings, and how far it has come")
             .options(&["timeout", "consistency"])
-            .answers(200, Answer::Json(typed!(SequenceBody)))
-            .refuses(&[UnknownSequence]),
+            .responses(200, ResponseBody::Json(typed!(SequenceBody)))
+            .errors(&[UnknownSequence]),
         Operation::new((GET, ALL), "listSequences")
             .summary("A page of the sequences, in the order of their names")
             .options(&[
@@ -151,35 +151,35 @@ fn sequences() -> Vec<Operation> {
                 "timeout",
                 "consistency",
             ])
-            .answers(200, Answer::Json(typed!(SequencesBody))),
+            .responses(200, ResponseBody::Json(typed!(SequencesBody))),
         Operation::new((POST, ALL), "importSequences")
             .summary("Creates what is not there, and raises all marks, each by itself")
             .options(&["timeout", "dry_run"])
-            .takes(Content::List(typed!(ImportBody), IMPORT_PARTS_MAX))
-            .answers(200, Answer::Json(typed!(ImportsBody)))
-            .refuses(COMMITTED)
-            .refuses(&[InvalidName, UpgradeUnfinished]),
+            .request_body(RequestBody::List(typed!(ImportBody), IMPORT_PARTS_MAX))
+            .responses(200, ResponseBody::Json(typed!(ImportsBody)))
+            .errors(COMMIT_ERRORS)
+            .errors(&[InvalidName, UpgradeUnfinished]),
         Operation::new((POST, "/v1/sequences/{name}/advance"), "advanceSequence")
             .summary("Raises a sequence's mark: no value up to it is granted afterwards")
             .options(&["timeout", "dry_run", "idempotency_key"])
-            .takes(Content::Object(typed!(AdvanceBody)))
-            .answers(200, Answer::Json(typed!(AdvancedBody)))
-            .refuses(COMMITTED)
-            .refuses(&[UnknownSequence, Retired, AboveMaxValue, KeyReused]),
+            .request_body(RequestBody::Object(typed!(AdvanceBody)))
+            .responses(200, ResponseBody::Json(typed!(AdvancedBody)))
+            .errors(COMMIT_ERRORS)
+            .errors(&[UnknownSequence, Retired, AboveMaxValue, KeyReused]),
     ]
 }
 
 fn settings() -> Vec<Operation> {
-    let sequence = Answer::Json(typed!(SequenceBody));
+    let sequence = ResponseBody::Json(typed!(SequenceBody));
     vec![
         Operation::new((PUT, SEQUENCE), "createSequence")
             .summary("Creates a sequence. 200 where it is there with these settings")
             .options(&["timeout", "dry_run"])
-            .takes(Content::Maybe(typed!(CreateBody)))
-            .answers(201, sequence)
-            .answers(200, sequence)
-            .refuses(COMMITTED)
-            .refuses(&[
+            .request_body(RequestBody::Optional(typed!(CreateBody)))
+            .responses(201, sequence)
+            .responses(200, sequence)
+            .errors(COMMIT_ERRORS)
+            .errors(&[
                 SequenceExists,
                 BelowGranted,
                 Exhausted,
@@ -189,10 +189,10 @@ fn settings() -> Vec<Operation> {
         Operation::new((PATCH, SEQUENCE), "alterSequence")
             .summary("Changes a sequence's settings, never below what is granted")
             .options(&["timeout", "dry_run"])
-            .takes(Content::Object(typed!(AlterBody)))
-            .answers(200, sequence)
-            .refuses(COMMITTED)
-            .refuses(&[
+            .request_body(RequestBody::Object(typed!(AlterBody)))
+            .responses(200, sequence)
+            .errors(COMMIT_ERRORS)
+            .errors(&[
                 UnknownSequence,
                 Retired,
                 ImmutableSetting,
@@ -202,9 +202,9 @@ fn settings() -> Vec<Operation> {
         Operation::new((DELETE, SEQUENCE), "retireSequence")
             .summary("Ends a sequence. Its name keeps its mark for ever")
             .options(&["timeout", "dry_run"])
-            .answers(200, sequence)
-            .refuses(COMMITTED)
-            .refuses(&[UnknownSequence]),
+            .responses(200, sequence)
+            .errors(COMMIT_ERRORS)
+            .errors(&[UnknownSequence]),
     ]
 }
 
@@ -213,20 +213,20 @@ fn leases() -> Vec<Operation> {
         Operation::new((POST, "/v1/sequences/{name}/leases"), "lease")
             .summary("Leases the next values of a sequence")
             .options(&["count", "timeout", "idempotency_key"])
-            .takes(Content::Maybe(typed!(LeaseBody)))
-            .answers(201, Answer::Json(typed!(GrantBody)))
-            .answers(201, RANGE)
-            .refuses(COMMITTED)
-            .refuses(LEASE),
+            .request_body(RequestBody::Optional(typed!(LeaseBody)))
+            .responses(201, ResponseBody::Json(typed!(GrantBody)))
+            .responses(201, RANGE)
+            .errors(COMMIT_ERRORS)
+            .errors(LEASE_ERRORS),
         Operation::new((POST, "/v1/leases"), "leaseAll")
             .summary("Leases of several sequences in one commit, all or none")
             .options(&["timeout", "idempotency_key"])
-            .takes(Content::List(typed!(LeasePartBody), GRANT_PARTS_MAX))
-            .answers(201, Answer::Json(typed!(GrantsBody)))
-            .answers(201, RANGE)
-            .refuses(COMMITTED)
-            .refuses(LEASE)
-            .refuses(&[InvalidName]),
+            .request_body(RequestBody::List(typed!(LeasePartBody), GRANT_PARTS_MAX))
+            .responses(201, ResponseBody::Json(typed!(GrantsBody)))
+            .responses(201, RANGE)
+            .errors(COMMIT_ERRORS)
+            .errors(LEASE_ERRORS)
+            .errors(&[InvalidName]),
     ]
 }
 
@@ -235,93 +235,93 @@ fn cluster() -> Vec<Operation> {
         Operation::new((GET, "/v1/cluster"), "showCluster")
             .summary("Who leads, who the members are, and how each of them is")
             .options(&["timeout"])
-            .answers(200, Answer::Json(typed!(ClusterStatusBody))),
+            .responses(200, ResponseBody::Json(typed!(ClusterStatusBody))),
         Operation::new((POST, "/v1/cluster/transfer-leader"), "transferLeader")
             .summary("Has the leader hand over. Requests wait meanwhile, and none fails")
             .options(&["timeout"])
-            .takes(Content::Maybe(typed!(TransferBody)))
-            .answers(200, Answer::Json(typed!(TransferredBody)))
-            .refuses(&[UnknownVoter, NoSuccessor, TimedOut]),
+            .request_body(RequestBody::Optional(typed!(TransferBody)))
+            .responses(200, ResponseBody::Json(typed!(TransferredBody)))
+            .errors(&[UnknownVoter, NoSuccessor, TimedOut]),
         Operation::new((POST, "/v1/cluster/finish-restore"), "finishRestore")
             .summary("Stops applying the advance of a restore to new sequences")
             .options(&["timeout"])
-            .answers(200, Answer::Json(typed!(FinishedRestoreBody)))
-            .refuses(COMMITTED),
+            .responses(200, ResponseBody::Json(typed!(FinishedRestoreBody)))
+            .errors(COMMIT_ERRORS),
         Operation::new((GET, "/v1/backup"), "backup")
             .summary("Every sequence as it was at one moment after the request was sent")
             .options(&["timeout"])
-            .answers(
+            .responses(
                 200,
-                Answer::Other("application/octet-stream", "A file for highwater restore."),
+                ResponseBody::Other("application/octet-stream", "A file for highwater restore."),
             ),
     ]
 }
 
 fn members() -> Vec<Operation> {
     const ALL: &str = "/v1/cluster/members";
-    let changed = Answer::Json(typed!(MemberChangedBody));
+    let changed = ResponseBody::Json(typed!(MemberChangedBody));
     vec![
         Operation::new((GET, ALL), "listMembers")
             .summary("The members, by id")
             .options(&["timeout"])
-            .answers(200, Answer::Json(typed!(MembersBody))),
+            .responses(200, ResponseBody::Json(typed!(MembersBody))),
         Operation::new((POST, ALL), "admitMember")
             .summary("Gives a new node its id, as serve --join asks for it")
             .options(&["timeout"])
-            .takes(Content::Object(typed!(AdmitBody)))
-            .answers(200, Answer::Json(typed!(AdmittedBody)))
-            .refuses(COMMITTED)
-            .refuses(&[OlderNode, TooManyNodes]),
+            .request_body(RequestBody::Object(typed!(AdmitBody)))
+            .responses(200, ResponseBody::Json(typed!(AdmittedBody)))
+            .errors(COMMIT_ERRORS)
+            .errors(&[OlderNode, TooManyNodes]),
         Operation::new((DELETE, "/v1/cluster/members/{id}"), "removeMember")
             .summary("Removes a node for good: its id is never used again")
             .options(&["timeout"])
-            .answers(200, changed)
-            .refuses(MEMBERS)
-            .refuses(&[NoSuccessor]),
+            .responses(200, changed)
+            .errors(MEMBERSHIP_ERRORS)
+            .errors(&[NoSuccessor]),
         Operation::new((POST, "/v1/cluster/members/{id}/promote"), "promoteMember")
             .summary("Has a learner vote, once it has caught up")
             .options(&["timeout"])
-            .answers(200, changed)
-            .refuses(MEMBERS)
-            .refuses(&[MemberLeft]),
+            .responses(200, changed)
+            .errors(MEMBERSHIP_ERRORS)
+            .errors(&[MemberLeft]),
         Operation::new((POST, "/v1/cluster/members/{id}/demote"), "demoteMember")
             .summary("Has a voter be a learner")
             .options(&["timeout"])
-            .answers(200, changed)
-            .refuses(MEMBERS)
-            .refuses(&[MemberLeft, NoSuccessor]),
+            .responses(200, changed)
+            .errors(MEMBERSHIP_ERRORS)
+            .errors(&[MemberLeft, NoSuccessor]),
         Operation::new((POST, "/v1/cluster/members/{id}/replace"), "replaceMember")
             .summary("Has a learner vote instead of this node, which is removed for good")
             .options(&["timeout"])
-            .takes(Content::Object(typed!(ReplaceBody)))
-            .answers(200, changed)
-            .refuses(MEMBERS)
-            .refuses(&[MemberLeft, NoSuccessor]),
+            .request_body(RequestBody::Object(typed!(ReplaceBody)))
+            .responses(200, changed)
+            .errors(MEMBERSHIP_ERRORS)
+            .errors(&[MemberLeft, NoSuccessor]),
     ]
 }
 
 fn tokens() -> Vec<Operation> {
     const NAME: &str = "/v1/tokens/{name}";
     const LIMIT: &str = "/v1/tokens/{name}/sequence-limit";
-    let limit = Answer::Json(typed!(SequenceLimitBody));
-    let token = Answer::Json(typed!(TokenBody));
+    let limit = ResponseBody::Json(typed!(SequenceLimitBody));
+    let token = ResponseBody::Json(typed!(TokenBody));
     vec![
         Operation::new((GET, "/v1/tokens"), "listTokens")
             .summary("All tokens, expired ones too, without their texts")
             .options(&["timeout"])
-            .answers(200, Answer::Json(typed!(TokensBody))),
+            .responses(200, ResponseBody::Json(typed!(TokensBody))),
         Operation::new((GET, NAME), "showToken")
             .summary("What is known of a token")
             .options(&["timeout"])
-            .answers(200, token)
-            .refuses(&[UnknownToken]),
+            .responses(200, token)
+            .errors(&[UnknownToken]),
         Operation::new((PUT, NAME), "putToken")
             .summary("Makes a token, or gives it another secret, of which only the hash is sent")
             .options(&["timeout"])
-            .takes(Content::Object(typed!(PutTokenBody)))
-            .answers(200, token)
-            .refuses(COMMITTED)
-            .refuses(&[
+            .request_body(RequestBody::Object(typed!(PutTokenBody)))
+            .responses(200, token)
+            .errors(COMMIT_ERRORS)
+            .errors(&[
                 Denied,
                 UnknownToken,
                 TokenExists,
@@ -331,55 +331,55 @@ fn tokens() -> Vec<Operation> {
         Operation::new((DELETE, NAME), "revokeToken")
             .summary("Ends a token at every node at once")
             .options(&["timeout"])
-            .answers(200, Answer::Json(typed!(RevokedTokenBody)))
-            .refuses(COMMITTED)
-            .refuses(&[UnknownToken, UpgradeUnfinished]),
+            .responses(200, ResponseBody::Json(typed!(RevokedTokenBody)))
+            .errors(COMMIT_ERRORS)
+            .errors(&[UnknownToken, UpgradeUnfinished]),
         Operation::new((GET, LIMIT), "showSequenceLimit")
             .summary("How many sequences a token has created, and may create")
             .options(&["timeout"])
-            .answers(200, limit)
-            .refuses(&[UnknownToken]),
+            .responses(200, limit)
+            .errors(&[UnknownToken]),
         Operation::new((PUT, LIMIT), "setSequenceLimit")
             .summary("Sets how many sequences a token may create")
             .options(&["timeout"])
-            .takes(Content::Object(typed!(SetSequenceLimitBody)))
-            .answers(200, limit)
-            .refuses(COMMITTED)
-            .refuses(&[UnknownToken, UpgradeUnfinished]),
+            .request_body(RequestBody::Object(typed!(SetSequenceLimitBody)))
+            .responses(200, limit)
+            .errors(COMMIT_ERRORS)
+            .errors(&[UnknownToken, UpgradeUnfinished]),
     ]
 }
 
 fn node() -> Vec<Operation> {
-    let metrics = Answer::Other(
+    let metrics = ResponseBody::Other(
         "application/openmetrics-text",
         "OpenMetrics, as Prometheus reads it.",
     );
     vec![
         Operation::new((GET, "/livez"), "live")
             .summary("The process serves")
-            .answers(200, WORD),
+            .responses(200, SHORT_TEXT),
         Operation::new((GET, "/readyz"), "ready")
             .summary("A request sent now would be served")
-            .answers(200, WORD)
-            .answers(503, WORD),
+            .responses(200, SHORT_TEXT)
+            .responses(503, SHORT_TEXT),
         Operation::new((GET, "/v1/events"), "events")
             .summary("What happened lately to the node and its cluster, and what happens")
             .options(&["last_event_id"])
-            .answers(
+            .responses(
                 200,
-                Answer::Other(
+                ResponseBody::Other(
                     "text/event-stream",
                     "Server-sent events, for a minute at most.",
                 ),
             ),
         Operation::new((GET, "/metrics"), "metrics")
             .summary("What this node counted")
-            .answers(200, metrics),
+            .responses(200, metrics),
         Operation::new((GET, "/openapi.json"), "openapi")
             .summary("This description")
-            .answers(
+            .responses(
                 200,
-                Answer::Json(typed!(serde_json::Map<String, serde_json::Value>)),
+                ResponseBody::Json(typed!(serde_json::Map<String, serde_json::Value>)),
             ),
     ]
 }

@@ -13,10 +13,10 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{Append, Appended, STREAM_IN_FLIGHT_MAX};
-use crate::server::consensus::channel::{Channel, PendingAnswer, SendError};
-use crate::server::consensus::handshake::Party;
-use crate::server::consensus::promises::Promises;
+use super::{Append, AppendReply, STREAM_IN_FLIGHT_MAX};
+use crate::server::consensus::channel::{Channel, PendingReply, SendError};
+use crate::server::consensus::handshake::PeerIdentity;
+use crate::server::consensus::promises::RollbackGuard;
 use crate::server::types::{Entry, TypeConfig};
 
 /// The most bytes of entries in a stream's unanswered requests: the follower holds them in memory until they are on its disk.
@@ -33,25 +33,28 @@ pub(in crate::server::consensus) type AppendResult =
 pub(in crate::server::consensus) fn send<'a>(
     channel: Arc<Channel>,
     stream: u64,
-    (promises, party): (Promises, Party),
+    (rollback_guard, peer): (RollbackGuard, PeerIdentity),
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'a,
 ) -> impl Stream<Item = AppendResult> + Send + 'a {
-    let room = Arc::new(Semaphore::new(STREAM_BYTES_IN_FLIGHT_MAX));
-    let sent = joined(requests).then(move |request| {
-        let (channel, room) = (Arc::clone(&channel), Arc::clone(&room));
+    let byte_budget = Arc::new(Semaphore::new(STREAM_BYTES_IN_FLIGHT_MAX));
+    let sent = piggyback_commits(requests).then(move |request| {
+        let (channel, byte_budget) = (Arc::clone(&channel), Arc::clone(&byte_budget));
         async move {
             // The semaphore is never closed; without a place the request would only be unbounded.
-            let place = room.acquire_many_owned(entry_bytes(&request)).await.ok();
+            let permit = byte_budget
+                .acquire_many_owned(entry_bytes(&request))
+                .await
+                .ok();
             let sent = channel.send(&Append::new(stream, &request)).await;
-            (request.vote, sent, place)
+            (request.vote, sent, permit)
         }
     });
-    let results = sent.map(move |(vote, sent, place)| {
-        let promises = promises.clone();
+    let results = sent.map(move |(vote, sent, permit)| {
+        let rollback_guard = rollback_guard.clone();
         async move {
             let result = receive(sent).await;
-            drop(place);
-            promises.check(party, vote, result)
+            drop(permit);
+            rollback_guard.check_append_result(peer, vote, result)
         }
     });
     results
@@ -67,7 +70,7 @@ pub(in crate::server::consensus) fn send<'a>(
 
 /// The same requests, without those that only tell how far is committed where the next comes soon: it tells that too. Raft
 /// takes an answer for all requests before it.
-fn joined(
+fn piggyback_commits(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send {
     unfold(Box::pin(requests.peekable()), |mut requests| async move {
@@ -94,17 +97,17 @@ fn entry_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u32 {
 
 /// Waits for one answer.
 pub(in crate::server::consensus) async fn receive(
-    sent: Result<PendingAnswer, SendError>,
+    sent: Result<PendingReply, SendError>,
 ) -> AppendResult {
-    let answer = match sent {
-        Ok(answer) => answer.receive::<Appended>().await,
+    let reply = match sent {
+        Ok(reply) => reply.receive::<AppendReply>().await,
         Err(error) => return Err(NetworkError::new(&error).into()),
     };
-    match answer {
-        Ok(Appended::Matching(matching)) => Ok(Ok(matching.map(Into::into))),
-        Ok(Appended::Conflict(prev)) => Ok(Err(StreamAppendError::Conflict(prev.into()))),
-        Ok(Appended::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
-        Ok(Appended::Stopped) => {
+    match reply {
+        Ok(AppendReply::Matching(matching)) => Ok(Ok(matching.map(Into::into))),
+        Ok(AppendReply::Conflict(prev)) => Ok(Err(StreamAppendError::Conflict(prev.into()))),
+        Ok(AppendReply::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
+        Ok(AppendReply::Stopped) => {
             Err(NetworkError::from_string("an earlier append of the stream was refused").into())
         }
         Err(error) => Err(NetworkError::new(&error).into()),

@@ -4,23 +4,23 @@ use std::mem;
 
 use tokio::sync::watch;
 
-use crate::sequence::{EntryId, Grant, Outcome, Range, RangeCount, Refusal, Reserved};
+use crate::sequence::{EntryId, Grant, Outcome, Range, RangeCount, Refusal, Reservation};
 use crate::server::metrics::{Loss, WindowMetrics};
 
 /// What values are taken for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) enum TakenFor {
+pub(crate) enum ValueUse {
     /// They are the answer, once it is proved that the owner still leads.
-    Answer,
+    Response,
     /// They go into a command, which is applied only if the reservation is the latest one then.
     Command,
 }
 
 /// What those who wait for a window are told.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Told {
+pub(super) enum ReservationResult {
     /// Nothing yet.
-    Nothing,
+    Pending,
     /// For a lease of so many values it was refused.
     Refused(RangeCount, Refusal),
     /// The disk is full.
@@ -30,12 +30,12 @@ pub(super) enum Told {
     /// A window is open, but the leases that waited for it need this many values, which is more than it has.
     Contended(u64),
     /// The entry that the line was paused for has left its windows open.
-    Released,
+    Resumed,
 }
 
 /// What became of a reservation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Reply {
+pub(super) enum ProposalOutcome {
     /// It is applied by this entry.
     Applied(EntryId, Outcome),
     /// It is not, or nobody knows.
@@ -46,10 +46,10 @@ pub(super) enum Reply {
 
 /// One sequence's windows: the present one, the next, and the one that is being reserved.
 #[derive(Debug, Default)]
-pub(super) struct Line {
-    pub(super) present: Option<Window>,
+pub(super) struct SequenceWindows {
+    pub(super) current: Option<Window>,
     next: Option<Window>,
-    pub(super) reserving: Option<Reserving>,
+    pub(super) pending: Option<PendingReservation>,
     /// The last was reserved: nothing is left for a next one.
     is_last: bool,
     /// Whether a command has requested values. See [`Line::is_low`].
@@ -57,33 +57,33 @@ pub(super) struct Line {
     /// The table may have no record of windows reserved up to this log index. They serve answers, but no commands.
     unrecorded_through: u64,
     /// Set while an entry that could end the windows is in flight. No values are taken until its outcome is known.
-    pub(super) paused: Option<watch::Sender<Told>>,
+    pub(super) paused: Option<watch::Sender<ReservationResult>>,
 }
 
 /// A reservation on its way.
 #[derive(Debug)]
-pub(super) struct Reserving {
-    pub(super) ticket: u64,
+pub(super) struct PendingReservation {
+    pub(super) request_id: u64,
     pub(super) count: RangeCount,
     /// The values of all leases that wait for it.
     pub(super) demand: u64,
-    pub(super) told: watch::Sender<Told>,
+    pub(super) result: watch::Sender<ReservationResult>,
 }
 
 /// Values that one entry reserved.
 #[derive(Debug)]
 pub(super) struct Window {
     entry: EntryId,
-    reserved: Reserved,
+    reserved: Reservation,
     /// From here on they are free; `None`: none is.
     pub(super) free: Option<u64>,
 }
 
-impl Reply {
+impl ProposalOutcome {
     /// How many values were reserved.
     pub(super) fn reserved(&self) -> u64 {
         match self {
-            Self::Applied(_, Outcome::Reserved(Reserved { range, .. })) => {
+            Self::Applied(_, Outcome::Reserved(Reservation { range, .. })) => {
                 values_from(range.first(), *range)
             }
             _ => 0,
@@ -91,30 +91,30 @@ impl Reply {
     }
 }
 
-impl Line {
+impl SequenceWindows {
     /// Values that nobody else is given, and the entry that reserved them.
     pub(super) fn take(
         &mut self,
         count: RangeCount,
-        taken_for: TakenFor,
+        value_use: ValueUse,
         metrics: &WindowMetrics,
     ) -> Option<(Grant, EntryId)> {
         // The log accepts a command's values only if they are from the latest reservation.
-        let needs_latest = taken_for == TakenFor::Command;
+        let needs_latest = value_use == ValueUse::Command;
         self.serves_commands |= needs_latest;
         if needs_latest
-            && (self.reserving.is_some() || self.latest_index() <= self.unrecorded_through)
+            && (self.pending.is_some() || self.latest_index() <= self.unrecorded_through)
         {
             return None;
         }
         if (!needs_latest || self.next.is_none())
-            && let Some(given) = self.present.as_mut().and_then(|window| window.take(count))
+            && let Some(granted) = self.current.as_mut().and_then(|window| window.take(count))
         {
-            return Some(given);
+            return Some(granted);
         }
-        let given = self.next.as_mut()?.take(count)?;
-        self.pass_on(metrics);
-        Some(given)
+        let granted = self.next.as_mut()?.take(count)?;
+        self.switch_to_next(metrics);
+        Some(granted)
     }
 
     /// The entry at this index has removed the table's record of the sequence's window.
@@ -124,29 +124,29 @@ impl Line {
 
     /// The log index of the latest window; 0 if there is none.
     fn latest_index(&self) -> u64 {
-        let latest = self.next.as_ref().or(self.present.as_ref());
+        let latest = self.next.as_ref().or(self.current.as_ref());
         latest.map_or(0, |window| window.entry.index)
     }
 
     /// Goes on with the next window. What is left of the present one is lost, because what comes after has to be higher.
-    fn pass_on(&mut self, metrics: &WindowMetrics) {
-        let passed = mem::replace(&mut self.present, self.next.take());
-        metrics.lost(Loss::Remainder, passed.map_or(0, |window| window.free()));
+    fn switch_to_next(&mut self, metrics: &WindowMetrics) {
+        let discarded = mem::replace(&mut self.current, self.next.take());
+        metrics.lost(Loss::Remainder, discarded.map_or(0, |window| window.free()));
     }
 
     /// How many values are free in both windows.
     pub(super) fn free(&self) -> u64 {
-        let windows = self.present.iter().chain(&self.next);
+        let windows = self.current.iter().chain(&self.next);
         windows.map(Window::free).fold(0, u64::saturating_add)
     }
 
     /// Whether every value that this line can still grant is above `floor`.
     pub(super) fn is_above(&self, floor: u64) -> bool {
-        let mut windows = self.present.iter().chain(&self.next);
+        let mut windows = self.current.iter().chain(&self.next);
         match windows.find_map(|window| window.free) {
             Some(lowest) => floor < lowest,
             // The values of a reservation in flight are not known yet.
-            None => self.reserving.is_none(),
+            None => self.pending.is_none(),
         }
     }
 
@@ -154,54 +154,54 @@ impl Line {
     /// rest of the present window once the next one exists, so a line that serves commands waits until 1/16 is free.
     pub(super) fn is_low(&self) -> bool {
         let parts = if self.serves_commands { 16 } else { 2 };
-        let present = self.present.as_ref();
-        let is_low = present.is_none_or(|window| window.is_low(parts));
+        let current = self.current.as_ref();
+        let is_low = current.is_none_or(|window| window.is_low(parts));
         is_low && self.next.is_none() && !self.is_last
     }
 
     /// The reservation that was on its way has come to its end.
-    pub(super) fn settle(&mut self, reply: Reply, metrics: &WindowMetrics) {
-        let count = self.reserving.as_ref().map(|reserving| reserving.count);
-        let told = match reply {
-            Reply::Applied(entry, Outcome::Reserved(reserved)) => {
+    pub(super) fn finish_reservation(&mut self, reply: ProposalOutcome, metrics: &WindowMetrics) {
+        let count = self.pending.as_ref().map(|pending| pending.count);
+        let result = match reply {
+            ProposalOutcome::Applied(entry, Outcome::Reserved(reserved)) => {
                 let window = Window {
                     entry,
                     reserved,
                     free: Some(reserved.range.first()),
                 };
-                let place = match &self.present {
+                let slot = match &self.current {
                     Some(_) => &mut self.next,
-                    None => &mut self.present,
+                    None => &mut self.current,
                 };
                 // There is one already where somebody did not fit into it.
-                let passed = place.replace(window);
-                metrics.lost(Loss::Remainder, passed.map_or(0, |window| window.free()));
+                let discarded = slot.replace(window);
+                metrics.lost(Loss::Remainder, discarded.map_or(0, |window| window.free()));
                 let values = values_from(reserved.range.first(), reserved.range);
-                let demand = self.reserving.as_ref().map(|reserving| reserving.demand);
+                let demand = self.pending.as_ref().map(|pending| pending.demand);
                 let excessive = demand.filter(|demand| values < *demand);
-                Some(excessive.map_or(Told::Opened, Told::Contended))
+                Some(excessive.map_or(ReservationResult::Opened, ReservationResult::Contended))
             }
-            Reply::Applied(_, Outcome::Refused(refusal)) => {
+            ProposalOutcome::Applied(_, Outcome::Refused(refusal)) => {
                 self.is_last |= matches!(refusal, Refusal::Exhausted { .. });
-                count.map(|count| Told::Refused(count, refusal))
+                count.map(|count| ReservationResult::Refused(count, refusal))
             }
-            Reply::Applied(..) | Reply::Lost => {
+            ProposalOutcome::Applied(..) | ProposalOutcome::Lost => {
                 // It may have replaced the table's record.
                 self.mark_unusable_for_commands(self.latest_index());
                 None
             }
-            Reply::DiskFull => Some(Told::DiskFull),
+            ProposalOutcome::DiskFull => Some(ReservationResult::DiskFull),
         };
         // Without a word its end tells all who wait to ask again.
-        if let (Some(reserving), Some(told)) = (self.reserving.take(), told) {
-            reserving.told.send_replace(told);
+        if let (Some(pending), Some(result)) = (self.pending.take(), result) {
+            pending.result.send_replace(result);
         }
     }
 }
 
 impl Window {
     fn take(&mut self, count: RangeCount) -> Option<(Grant, EntryId)> {
-        let Reserved {
+        let Reservation {
             range: whole,
             id_form,
             max_lease,

@@ -1,9 +1,9 @@
 //! The proposer pauses windows while an entry that could end them is in flight.
 
-use super::Cached;
+use super::WindowCache;
 use crate::sequence::{Batch, BatchOutcome};
 
-impl Cached {
+impl WindowCache {
     /// Pauses the windows that these batches could end, before the batches are proposed. If it returns true, call
     /// [`Cached::release`] before the next entry is proposed.
     pub(in crate::server::consensus) fn pause<'a>(
@@ -16,7 +16,7 @@ impl Cached {
 
     /// Ends the paused windows that these batches have made unusable, and resumes the others. It needs every batch that may
     /// have been applied, with its outcome if that is known.
-    pub(in crate::server::consensus) fn release<'a>(
+    pub(in crate::server::consensus) fn resume<'a>(
         &self,
         batches: impl Iterator<Item = (&'a Batch, Option<&'a BatchOutcome>)>,
     ) {
@@ -30,12 +30,12 @@ impl Cached {
                 None => (0, [].as_slice()),
             };
             for (position, command) in batch.commands.iter().enumerate() {
-                windows.conclude(
+                windows.apply_outcome(
                     command,
                     outcomes.get(position).map(|outcome| (index, outcome)),
                 );
             }
         }
-        windows.release();
+        windows.resume();
     }
 }

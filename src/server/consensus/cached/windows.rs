@@ -10,30 +10,32 @@ use std::mem;
 
 use tokio::sync::watch;
 
-use super::line::{Line, Reply, Reserving, TakenFor, Told};
+use super::line::{
+    PendingReservation, ProposalOutcome, ReservationResult, SequenceWindows, ValueUse,
+};
 #[cfg(test)]
 use super::{CachedLease, CachedReply};
 #[cfg(test)]
 use crate::planted::Bug;
 use crate::sequence::{
-    Command, EntryId, Grant, GrantPart, Imported, Outcome, RangeCount, Refusal, Reservable,
+    Command, EntryId, Grant, GrantPart, ImportOutcome, Outcome, RangeCount, Refusal, Reservable,
     SequenceName,
 };
 use crate::server::metrics::{Loss, WindowMetrics};
 use crate::server::types::Leadership;
 
 /// The most sequences that have windows here. Where there are more, those that were not used for longest lose theirs.
-pub(super) const LINES_MAX: usize = 65_536;
+pub(super) const CACHED_SEQUENCES_MAX: usize = 65_536;
 
 /// What became of the wish for values.
 #[derive(Debug)]
-pub(super) enum Taking {
+pub(super) enum TakeResult {
     /// These, of the window that this entry reserved. Nobody else gets them.
-    Given(Grant, EntryId),
+    Granted(Grant, EntryId),
     /// The sequence has no windows.
     NotCached,
     /// Nothing is free: this tells when to ask again, by its end, or why that is no use.
-    Waits(watch::Receiver<Told>),
+    Wait(watch::Receiver<ReservationResult>),
     /// This node's table rejects the lease. The table may be stale.
     Refused(Refusal),
     /// Another leadership owns the windows.
@@ -42,8 +44,8 @@ pub(super) enum Taking {
 
 /// A reservation to be proposed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wish {
-    ticket: u64,
+pub(super) struct ReservationRequest {
+    request_id: u64,
     pub(super) sequence: SequenceName,
     pub(super) count: RangeCount,
 }
@@ -54,20 +56,20 @@ pub(super) struct Windows {
     metrics: WindowMetrics,
     owner: Option<Leadership>,
     /// Used lately.
-    lines: BTreeMap<SequenceName, Line>,
+    active: BTreeMap<SequenceName, SequenceWindows>,
     /// Not used since there were half as many as may be.
-    older: BTreeMap<SequenceName, Line>,
-    wishes: Wishes,
+    older: BTreeMap<SequenceName, SequenceWindows>,
+    requests: ReservationQueue,
     /// The sequences whose lines are paused for the entry in flight.
     paused: Vec<SequenceName>,
 }
 
 /// Reservations that were not proposed yet.
 #[derive(Debug, Default)]
-struct Wishes {
-    waiting: Vec<Wish>,
+struct ReservationQueue {
+    waiting: Vec<ReservationRequest>,
     /// Of the last one. No two have the same.
-    ticket: u64,
+    request_id: u64,
 }
 
 impl Windows {
@@ -84,65 +86,71 @@ impl Windows {
         &mut self,
         owner: Leadership,
         GrantPart { sequence, count }: &GrantPart,
-        taken_for: TakenFor,
+        value_use: ValueUse,
         reservable: impl Fn() -> Reservable,
-    ) -> Taking {
+    ) -> TakeResult {
         if self.owner != Some(owner) {
             if Some(owner) < self.owner {
-                return Taking::NotOwner;
+                return TakeResult::NotOwner;
             }
-            self.begin(owner);
+            self.reset(owner);
         }
-        if !self.lines.contains_key(sequence) {
+        if !self.active.contains_key(sequence) {
             match self.older.remove(sequence) {
-                Some(line) => self.insert(sequence, line),
-                None if reservable() == Reservable::NotCached => return Taking::NotCached,
-                None => self.insert(sequence, Line::default()),
+                Some(sequence_windows) => self.insert(sequence, sequence_windows),
+                None if reservable() == Reservable::NotCached => return TakeResult::NotCached,
+                None => self.insert(sequence, SequenceWindows::default()),
             }
         }
-        let Some(line) = self.lines.get_mut(sequence) else {
-            return Taking::NotCached;
+        let Some(sequence_windows) = self.active.get_mut(sequence) else {
+            return TakeResult::NotCached;
         };
-        if let Some(paused) = &line.paused {
-            return Taking::Waits(paused.subscribe());
+        if let Some(paused) = &sequence_windows.paused {
+            return TakeResult::Wait(paused.subscribe());
         }
-        if let Some((grant, entry)) = line.take(*count, taken_for, &self.metrics) {
+        if let Some((grant, entry)) = sequence_windows.take(*count, value_use, &self.metrics) {
             // Not for a command: the next reservation would end the window that it is of.
-            if taken_for == TakenFor::Answer && line.reserving.is_none() && line.is_low() {
-                line.reserving = Some(self.wishes.add(sequence, RangeCount::ONE));
+            if value_use == ValueUse::Response
+                && sequence_windows.pending.is_none()
+                && sequence_windows.is_low()
+            {
+                sequence_windows.pending = Some(self.requests.add(sequence, RangeCount::ONE));
             }
-            return Taking::Given(grant, entry);
+            return TakeResult::Granted(grant, entry);
         }
         // A reservation that is bound to fail would delay those of other leases.
         match reservable() {
             // The reservation in flight may have the last values.
-            Reservable::No(Refusal::Exhausted { .. }) if line.reserving.is_some() => {}
-            Reservable::No(refusal) => return Taking::Refused(refusal),
-            Reservable::NotCached => return Taking::NotCached,
+            Reservable::No(Refusal::Exhausted { .. }) if sequence_windows.pending.is_some() => {}
+            Reservable::No(refusal) => return TakeResult::Refused(refusal),
+            Reservable::NotCached => return TakeResult::NotCached,
             Reservable::Yes => {}
         }
-        let wish = || self.wishes.add(sequence, *count);
-        let reserving = line.reserving.get_or_insert_with(wish);
-        reserving.demand = reserving.demand.saturating_add(count.get().into());
-        Taking::Waits(reserving.told.subscribe())
+        let request = || self.requests.add(sequence, *count);
+        let pending = sequence_windows.pending.get_or_insert_with(request);
+        pending.demand = pending.demand.saturating_add(count.get().into());
+        TakeResult::Wait(pending.result.subscribe())
     }
 
     /// Pauses the lines that these commands could end, and returns whether any line is paused. Call it before the commands are
     /// proposed. Then call [`Windows::conclude`] for each command that may have been applied, and [`Windows::release`].
     pub(super) fn pause<'a>(&mut self, commands: impl Iterator<Item = &'a Command>) -> bool {
-        if self.lines.is_empty() && self.older.is_empty() {
+        if self.active.is_empty() && self.older.is_empty() {
             return false;
         }
         for command in commands {
             #[cfg(test)]
-            if Bug::WindowOpenAfterAdvance.is_planted()
+            if Bug::WindowOpenAfterAdvance.is_injected()
                 && matches!(command, Command::Advance { .. })
             {
                 continue;
             }
-            command.each_closed(|sequence| {
-                if let Some(line) = self.line_mut(sequence).filter(|line| line.paused.is_none()) {
-                    line.paused = Some(watch::Sender::new(Told::Nothing));
+            command.for_each_closed_window(|sequence| {
+                if let Some(sequence_windows) = self
+                    .sequence_windows_mut(sequence)
+                    .filter(|sequence_windows| sequence_windows.paused.is_none())
+                {
+                    sequence_windows.paused = Some(watch::Sender::new(ReservationResult::Pending));
                     self.paused.push(sequence.clone());
                 }
             });
@@ -152,7 +160,7 @@ impl Windows {
 
     /// Ends the paused lines whose free values this command has made unusable. `applied` is the index of its entry and its
     /// outcome, if these are known.
-    pub(super) fn conclude(&mut self, command: &Command, applied: Option<(u64, &Outcome)>) {
+    pub(super) fn apply_outcome(&mut self, command: &Command, applied: Option<(u64, &Outcome)>) {
         match (command, applied) {
             (_, Some((_, outcome))) if outcome.is_unchanged() => {}
             (
@@ -164,153 +172,175 @@ impl Windows {
             (
                 Command::Advance { sequence, to } | Command::AdvanceKeyed { sequence, to, .. },
                 Some((index, Outcome::Advanced { .. })),
-            ) => self.advanced(sequence, *to, index),
+            ) => self.apply_advance(sequence, *to, index),
             (Command::Import { parts }, Some((index, Outcome::Imported { parts: outcomes }))) => {
                 for (part, outcome) in parts.iter().zip(outcomes) {
-                    if let Imported::Done { .. } = outcome {
-                        self.advanced(&part.sequence, part.at_least, index);
+                    if let ImportOutcome::Done { .. } = outcome {
+                        self.apply_advance(&part.sequence, part.at_least, index);
                     }
                 }
             }
-            _ => command.each_closed(|sequence| self.end(sequence)),
+            _ => command.for_each_closed_window(|sequence| self.close_if_paused(sequence)),
         }
     }
 
     /// Lets the paused lines that have not ended grant again.
-    pub(super) fn release(&mut self) {
+    pub(super) fn resume(&mut self) {
         for sequence in mem::take(&mut self.paused) {
-            if let Some(paused) = self.line_mut(&sequence).and_then(|line| line.paused.take()) {
-                paused.send_replace(Told::Released);
+            if let Some(paused) = self
+                .sequence_windows_mut(&sequence)
+                .and_then(|sequence_windows| sequence_windows.paused.take())
+            {
+                paused.send_replace(ReservationResult::Resumed);
             }
         }
     }
 
     /// Whether every value that the present windows of this sequence can still grant is above `floor`.
     pub(super) fn is_above(&self, sequence: &SequenceName, floor: u64) -> bool {
-        self.line(sequence).is_none_or(|line| line.is_above(floor))
+        self.sequence_windows(sequence)
+            .is_none_or(|sequence_windows| sequence_windows.is_above(floor))
     }
 
-    fn advanced(&mut self, sequence: &SequenceName, to: u64, index: u64) {
+    fn apply_advance(&mut self, sequence: &SequenceName, to: u64, index: u64) {
         if self.is_above(sequence, to) {
             self.mark_unusable_for_commands(sequence, index);
         } else {
-            self.end(sequence);
+            self.close_if_paused(sequence);
         }
     }
 
     fn mark_unusable_for_commands(&mut self, sequence: &SequenceName, index: u64) {
-        if let Some(line) = self.line_mut(sequence) {
-            line.mark_unusable_for_commands(index);
+        if let Some(sequence_windows) = self.sequence_windows_mut(sequence) {
+            sequence_windows.mark_unusable_for_commands(index);
         }
     }
 
     /// Ends a paused line. Any other line was created after the pause, so its reservations follow the entry in the log.
-    fn end(&mut self, sequence: &SequenceName) {
-        if let Some(line) = self.line(sequence).filter(|line| line.paused.is_some()) {
-            self.metrics.lost(Loss::Command, line.free());
-            self.lines.remove(sequence);
+    fn close_if_paused(&mut self, sequence: &SequenceName) {
+        if let Some(sequence_windows) = self
+            .sequence_windows(sequence)
+            .filter(|sequence_windows| sequence_windows.paused.is_some())
+        {
+            self.metrics.lost(Loss::Command, sequence_windows.free());
+            self.active.remove(sequence);
             self.older.remove(sequence);
         }
     }
 
-    fn line(&self, sequence: &SequenceName) -> Option<&Line> {
-        let recent = self.lines.get(sequence);
+    fn sequence_windows(&self, sequence: &SequenceName) -> Option<&SequenceWindows> {
+        let recent = self.active.get(sequence);
         recent.or_else(|| self.older.get(sequence))
     }
 
-    fn line_mut(&mut self, sequence: &SequenceName) -> Option<&mut Line> {
-        let recent = self.lines.get_mut(sequence);
+    fn sequence_windows_mut(&mut self, sequence: &SequenceName) -> Option<&mut SequenceWindows> {
+        let recent = self.active.get_mut(sequence);
         recent.or_else(|| self.older.get_mut(sequence))
     }
 
     /// Ends all windows but those of the present leadership.
-    pub(super) fn end_former(&mut self, present: Option<Leadership>) {
-        if let Some(owner) = self.owner.filter(|owner| Some(*owner) != present) {
-            self.begin(owner);
+    pub(super) fn close_stale(&mut self, current: Option<Leadership>) {
+        if let Some(owner) = self.owner.filter(|owner| Some(*owner) != current) {
+            self.reset(owner);
         }
     }
 
     /// Whether there is something to propose.
-    pub(super) fn has_wishes(&self) -> bool {
-        !self.wishes.waiting.is_empty()
+    pub(super) fn has_requests(&self) -> bool {
+        !self.requests.waiting.is_empty()
     }
 
     /// Reservations that are still wanted, so many at most, and under which leadership.
-    pub(super) fn wishes(&mut self, most: usize) -> Option<(Leadership, Vec<Wish>)> {
+    pub(super) fn requests(
+        &mut self,
+        limit: usize,
+    ) -> Option<(Leadership, Vec<ReservationRequest>)> {
         let owner = self.owner?;
-        let wishes = mem::take(&mut self.wishes.waiting);
-        let mut wanted: Vec<Wish> = wishes.into_iter().filter(|wish| self.wants(wish)).collect();
-        self.wishes.waiting = wanted.split_off(most.min(wanted.len()));
-        (!wanted.is_empty()).then_some((owner, wanted))
+        let requests = mem::take(&mut self.requests.waiting);
+        let mut needed: Vec<ReservationRequest> = requests
+            .into_iter()
+            .filter(|request| self.is_needed(request))
+            .collect();
+        self.requests.waiting = needed.split_off(limit.min(needed.len()));
+        (!needed.is_empty()).then_some((owner, needed))
     }
 
     /// A reservation that was proposed under this leadership has come to its end.
-    pub(super) fn settle(&mut self, owner: Leadership, wish: &Wish, reply: Reply) {
-        let is_wanted = self.owner == Some(owner) && self.wants(wish);
+    pub(super) fn finish_reservation(
+        &mut self,
+        owner: Leadership,
+        request: &ReservationRequest,
+        reply: ProposalOutcome,
+    ) {
+        let still_needed = self.owner == Some(owner) && self.is_needed(request);
         let reserved = reply.reserved();
         self.metrics.reserved(reserved);
         #[cfg(test)]
-        let is_wanted = is_wanted || Bug::LateReservation.is_planted();
-        let lines = [&mut self.lines, &mut self.older].into_iter();
-        let line = lines
-            .filter_map(|lines| lines.get_mut(&wish.sequence))
+        let still_needed = still_needed || Bug::LateReservation.is_injected();
+        let active = [&mut self.active, &mut self.older].into_iter();
+        let sequence_windows = active
+            .filter_map(|active| active.get_mut(&request.sequence))
             .next();
-        let Some(line) = line.filter(|_| is_wanted) else {
+        let Some(sequence_windows) = sequence_windows.filter(|_| still_needed) else {
             // Whatever it came to, somebody may have been given higher values since.
-            tracing::debug!(sequence = %wish.sequence, ?reply, "a reservation came too late");
+            tracing::debug!(sequence = %request.sequence, ?reply, "a reservation came too late");
             self.metrics.lost(Loss::Late, reserved);
             return;
         };
-        line.settle(reply, &self.metrics);
+        sequence_windows.finish_reservation(reply, &self.metrics);
     }
 
     /// A leadership begins with nothing.
-    fn begin(&mut self, owner: Leadership) {
+    fn reset(&mut self, owner: Leadership) {
         #[cfg(test)]
-        if Bug::WindowsKept.is_planted() {
+        if Bug::WindowsKept.is_injected() {
             self.owner = Some(owner);
             return;
         }
-        let lines = mem::take(&mut self.lines).into_values();
-        let ended = lines.chain(mem::take(&mut self.older).into_values());
-        self.lose(Loss::Leadership, ended);
-        self.wishes.waiting.clear();
+        let active = mem::take(&mut self.active).into_values();
+        let closed = active.chain(mem::take(&mut self.older).into_values());
+        self.record_loss(Loss::Leadership, closed);
+        self.requests.waiting.clear();
         self.owner = Some(owner);
     }
 
     /// Of two halves the one that was not used for longer goes.
-    fn insert(&mut self, sequence: &SequenceName, line: Line) {
-        if LINES_MAX / 2 <= self.lines.len() {
-            let unused = mem::replace(&mut self.older, mem::take(&mut self.lines));
-            self.lose(Loss::Unused, unused.into_values());
+    fn insert(&mut self, sequence: &SequenceName, sequence_windows: SequenceWindows) {
+        if CACHED_SEQUENCES_MAX / 2 <= self.active.len() {
+            let unused = mem::replace(&mut self.older, mem::take(&mut self.active));
+            self.record_loss(Loss::Unused, unused.into_values());
         }
-        self.lines.insert(sequence.clone(), line);
+        self.active.insert(sequence.clone(), sequence_windows);
     }
 
-    fn lose(&self, loss: Loss, ended: impl Iterator<Item = Line>) {
-        let free = ended.map(|line| line.free()).fold(0, u64::saturating_add);
+    fn record_loss(&self, loss: Loss, closed: impl Iterator<Item = SequenceWindows>) {
+        let free = closed
+            .map(|sequence_windows| sequence_windows.free())
+            .fold(0, u64::saturating_add);
         self.metrics.lost(loss, free);
     }
 
-    fn wants(&self, wish: &Wish) -> bool {
-        let line = self.line(&wish.sequence);
-        let reserving = line.and_then(|line| line.reserving.as_ref());
-        reserving.is_some_and(|reserving| reserving.ticket == wish.ticket)
+    fn is_needed(&self, request: &ReservationRequest) -> bool {
+        let sequence_windows = self.sequence_windows(&request.sequence);
+        let pending =
+            sequence_windows.and_then(|sequence_windows| sequence_windows.pending.as_ref());
+        pending.is_some_and(|pending| pending.request_id == request.request_id)
     }
 
     /// How many sequences have a line.
     #[cfg(test)]
     fn len(&self) -> usize {
-        self.lines.len() + self.older.len()
+        self.active.len() + self.older.len()
     }
 
     /// Has the values of these leases given again.
     #[cfg(test)]
-    pub(super) fn give_again(&mut self, leases: &[CachedLease], replies: &[CachedReply]) {
+    pub(super) fn reissue(&mut self, leases: &[CachedLease], replies: &[CachedReply]) {
         for (lease, reply) in leases.iter().zip(replies) {
-            let line = self.lines.get_mut(&lease.part.sequence);
-            if let CachedReply::Given(grant, _) = reply
-                && let Some(window) = line.and_then(|line| line.present.as_mut())
+            let sequence_windows = self.active.get_mut(&lease.part.sequence);
+            if let CachedReply::Granted(grant, _) = reply
+                && let Some(window) =
+                    sequence_windows.and_then(|sequence_windows| sequence_windows.current.as_mut())
             {
                 window.free = window.free.map(|free| free.min(grant.range.first()));
             }
@@ -318,20 +348,20 @@ impl Windows {
     }
 }
 
-impl Wishes {
-    fn add(&mut self, sequence: &SequenceName, count: RangeCount) -> Reserving {
-        self.ticket += 1;
-        let ticket = self.ticket;
-        self.waiting.push(Wish {
-            ticket,
+impl ReservationQueue {
+    fn add(&mut self, sequence: &SequenceName, count: RangeCount) -> PendingReservation {
+        self.request_id += 1;
+        let request_id = self.request_id;
+        self.waiting.push(ReservationRequest {
+            request_id,
             sequence: sequence.clone(),
             count,
         });
-        Reserving {
-            ticket,
+        PendingReservation {
+            request_id,
             count,
             demand: 0,
-            told: watch::Sender::new(Told::Nothing),
+            result: watch::Sender::new(ReservationResult::Pending),
         }
     }
 }
@@ -342,16 +372,16 @@ mod tests {
 
     use super::super::line::values_from;
     use super::*;
-    use crate::sequence::{Changes, GrantParts, IdForm, Range, RequestKey, Reserved};
+    use crate::sequence::{Changes, GrantParts, IdForm, Range, RequestKey, Reservation};
 
     impl Windows {
         /// An entry with these commands, whose outcome is unknown.
         fn close(&mut self, commands: &[Command]) {
             self.pause(commands.iter());
             for command in commands {
-                self.conclude(command, None);
+                self.apply_outcome(command, None);
             }
-            self.release();
+            self.resume();
         }
     }
 
@@ -367,121 +397,129 @@ mod tests {
         Leadership::new(term, node.into())
     }
 
-    fn part(of: u32) -> GrantPart {
+    fn part(size: u32) -> GrantPart {
         GrantPart {
             sequence: name("p"),
-            count: count(of),
+            count: count(size),
         }
     }
 
     /// The entry at this index, which reserved these values.
-    fn reserved(index: u64, first: u64, last: u64) -> Reply {
+    fn reserved(index: u64, first: u64, last: u64) -> ProposalOutcome {
         let entry = EntryId { term: 1, index };
-        let reserved = Reserved {
+        let reserved = Reservation {
             range: Range::from_bounds(first, last, 1.try_into().unwrap()).unwrap(),
             id_form: IdForm::Number,
             max_lease: count(50),
         };
-        Reply::Applied(entry, Outcome::Reserved(reserved))
+        ProposalOutcome::Applied(entry, Outcome::Reserved(reserved))
     }
 
     /// Windows of node 1 in term 1, which takes from `p`. All that they reserve is given, lost or free.
-    struct World(Windows, u64);
+    struct Fixture(Windows, u64);
 
-    impl Drop for World {
+    impl Drop for Fixture {
         fn drop(&mut self) {
             if !std::thread::panicking() {
                 let Self(
                     Windows {
                         metrics,
-                        lines,
+                        active,
                         older,
                         ..
                     },
-                    given,
+                    granted,
                 ) = self;
-                let free: u64 = lines.values().chain(older.values()).map(Line::free).sum();
+                let free: u64 = active
+                    .values()
+                    .chain(older.values())
+                    .map(SequenceWindows::free)
+                    .sum();
                 let lost = metrics.count_lost(&Loss::ALL);
-                assert_eq!(metrics.count_reserved(), *given + lost + free);
+                assert_eq!(metrics.count_reserved(), *granted + lost + free);
             }
         }
     }
 
-    impl World {
+    impl Fixture {
         fn new() -> Self {
             Self(Windows::default(), 0)
         }
 
         /// With a window of these values, of the entry 5.
         fn with(first: u64, last: u64) -> Self {
-            let mut world = Self::new();
-            world.waits(1);
-            world.reserve(reserved(5, first, last));
-            world
+            let mut fixture = Self::new();
+            fixture.expect_wait(1);
+            fixture.reserve(reserved(5, first, last));
+            fixture
         }
 
-        fn take_by(&mut self, owner: Leadership, of: u32, taken_for: TakenFor) -> Taking {
-            let taking = self.0.take(owner, &part(of), taken_for, || Reservable::Yes);
-            if let Taking::Given(grant, _) = &taking {
+        fn take_by(&mut self, owner: Leadership, size: u32, value_use: ValueUse) -> TakeResult {
+            let attempt = self
+                .0
+                .take(owner, &part(size), value_use, || Reservable::Yes);
+            if let TakeResult::Granted(grant, _) = &attempt {
                 self.1 += values_from(grant.range.first(), grant.range);
             }
-            taking
+            attempt
         }
 
         #[track_caller]
-        fn has_lost(&self, loss: Loss, values: u64) {
+        fn assert_lost(&self, loss: Loss, values: u64) {
             assert_eq!(self.0.metrics.count_lost(&[loss]), values);
             assert_eq!(self.0.metrics.count_lost(&Loss::ALL), values, "{loss:?}");
         }
 
-        fn take(&mut self, of: u32, taken_for: TakenFor) -> Taking {
-            self.take_by(leadership(1, 1), of, taken_for)
+        fn take(&mut self, size: u32, value_use: ValueUse) -> TakeResult {
+            self.take_by(leadership(1, 1), size, value_use)
         }
 
         #[track_caller]
-        fn given(&mut self, of: u32) -> (u64, u64, u64) {
-            given(self.take(of, TakenFor::Answer))
+        fn granted(&mut self, size: u32) -> (u64, u64, u64) {
+            granted(self.take(size, ValueUse::Response))
         }
 
         #[track_caller]
-        fn waits(&mut self, of: u32) -> watch::Receiver<Told> {
-            waits(self.take(of, TakenFor::Answer))
+        fn expect_wait(&mut self, size: u32) -> watch::Receiver<ReservationResult> {
+            expect_wait(self.take(size, ValueUse::Response))
         }
 
-        fn wishes(&mut self) -> Vec<Wish> {
+        fn requests(&mut self) -> Vec<ReservationRequest> {
             self.0
-                .wishes(100)
-                .map(|(_, wishes)| wishes)
+                .requests(100)
+                .map(|(_, requests)| requests)
                 .unwrap_or_default()
         }
 
         #[track_caller]
-        fn wish(&mut self) -> Wish {
-            let mut wishes = self.wishes();
-            assert_eq!(wishes.len(), 1, "{wishes:?}");
-            wishes.remove(0)
+        fn request(&mut self) -> ReservationRequest {
+            let mut requests = self.requests();
+            assert_eq!(requests.len(), 1, "{requests:?}");
+            requests.remove(0)
         }
 
         /// The only wish comes to this.
         #[track_caller]
-        fn reserve(&mut self, reply: Reply) {
-            let wish = self.wish();
-            self.0.settle(leadership(1, 1), &wish, reply);
+        fn reserve(&mut self, reply: ProposalOutcome) {
+            let request = self.request();
+            self.0.finish_reservation(leadership(1, 1), &request, reply);
         }
     }
 
     #[track_caller]
-    fn given(taking: Taking) -> (u64, u64, u64) {
-        match taking {
-            Taking::Given(grant, entry) => (grant.range.first(), grant.range.last(), entry.index),
+    fn granted(attempt: TakeResult) -> (u64, u64, u64) {
+        match attempt {
+            TakeResult::Granted(grant, entry) => {
+                (grant.range.first(), grant.range.last(), entry.index)
+            }
             other => panic!("{other:?}"),
         }
     }
 
     #[track_caller]
-    fn waits(taking: Taking) -> watch::Receiver<Told> {
-        match taking {
-            Taking::Waits(told) => told,
+    fn expect_wait(attempt: TakeResult) -> watch::Receiver<ReservationResult> {
+        match attempt {
+            TakeResult::Wait(result) => result,
             other => panic!("{other:?}"),
         }
     }
@@ -494,117 +532,122 @@ mod tests {
     }
 
     #[test]
-    fn values_of_a_window_are_given_once_and_upwards() {
-        let mut world = World::with(1, 100);
+    fn window_grants_each_value_once_in_ascending_order() {
+        let mut fixture = Fixture::with(1, 100);
 
-        assert_eq!(world.given(3), (1, 3, 5));
-        assert_eq!(world.given(1), (4, 4, 5));
-        assert_eq!(world.given(40), (5, 44, 5));
-        assert!(world.wishes().is_empty(), "half of it is left");
+        assert_eq!(fixture.granted(3), (1, 3, 5));
+        assert_eq!(fixture.granted(1), (4, 4, 5));
+        assert_eq!(fixture.granted(40), (5, 44, 5));
+        assert!(fixture.requests().is_empty(), "half of it is left");
     }
 
     #[test]
-    fn a_sequence_without_a_cache_has_no_line() {
+    fn uncached_sequence_is_not_tracked() {
         let mut windows = Windows::default();
 
-        let taking = windows.take(leadership(1, 1), &part(1), TakenFor::Answer, || {
+        let attempt = windows.take(leadership(1, 1), &part(1), ValueUse::Response, || {
             Reservable::NotCached
         });
 
-        assert!(matches!(taking, Taking::NotCached), "{taking:?}");
+        assert!(matches!(attempt, TakeResult::NotCached), "{attempt:?}");
         assert_eq!(windows.len(), 0);
     }
 
     #[test]
-    fn the_next_window_is_reserved_while_half_of_the_present_one_is_left() {
-        let mut world = World::with(1, 10);
-        world.given(5);
-        assert!(world.wishes().is_empty());
+    fn next_window_is_reserved_when_less_than_half_is_free() {
+        let mut fixture = Fixture::with(1, 10);
+        fixture.granted(5);
+        assert!(fixture.requests().is_empty());
 
-        assert_eq!(world.given(1), (6, 6, 5));
-        world.reserve(reserved(6, 11, 20));
+        assert_eq!(fixture.granted(1), (6, 6, 5));
+        fixture.reserve(reserved(6, 11, 20));
 
-        assert_eq!(world.given(4), (7, 10, 5));
-        assert_eq!(world.given(2), (11, 12, 6));
-        assert!(world.wishes().is_empty());
+        assert_eq!(fixture.granted(4), (7, 10, 5));
+        assert_eq!(fixture.granted(2), (11, 12, 6));
+        assert!(fixture.requests().is_empty());
     }
 
     #[test]
-    fn what_is_left_of_a_window_is_lost_once_a_higher_value_was_given() {
-        let mut world = World::with(1, 10);
-        world.given(8);
-        world.reserve(reserved(6, 11, 20));
+    fn window_remainder_is_lost_once_a_higher_value_is_granted() {
+        let mut fixture = Fixture::with(1, 10);
+        fixture.granted(8);
+        fixture.reserve(reserved(6, 11, 20));
 
-        assert_eq!(world.given(3), (11, 13, 6));
-        assert_eq!(world.given(2), (14, 15, 6), "I2: 9 and 10 are below");
-        world.has_lost(Loss::Remainder, 2);
+        assert_eq!(fixture.granted(3), (11, 13, 6));
+        assert_eq!(fixture.granted(2), (14, 15, 6), "I2: 9 and 10 are below");
+        fixture.assert_lost(Loss::Remainder, 2);
     }
 
     #[test]
-    fn who_does_not_fit_waits_for_a_reservation_and_those_who_come_meanwhile_share_it() {
-        let mut world = World::with(1, 4);
-        world.given(2);
-        let mut first = world.waits(20);
-        let mut second = world.waits(7);
-        assert_eq!(world.wish().count, count(20));
-        assert_eq!(world.given(2), (3, 4, 5), "what fits goes on");
-        assert!(first.has_changed().is_ok_and(|told| !told));
+    fn leases_that_do_not_fit_share_one_reservation() {
+        let mut fixture = Fixture::with(1, 4);
+        fixture.granted(2);
+        let mut first = fixture.expect_wait(20);
+        let mut second = fixture.expect_wait(7);
+        assert_eq!(fixture.request().count, count(20));
+        assert_eq!(fixture.granted(2), (3, 4, 5), "what fits goes on");
+        assert!(first.has_changed().is_ok_and(|result| !result));
 
-        let ticket = world.0.wishes.ticket;
-        let wish = Wish {
-            ticket,
+        let request_id = fixture.0.requests.request_id;
+        let request = ReservationRequest {
+            request_id,
             sequence: name("p"),
             count: count(20),
         };
-        world.0.settle(leadership(1, 1), &wish, reserved(6, 5, 31));
+        fixture
+            .0
+            .finish_reservation(leadership(1, 1), &request, reserved(6, 5, 31));
 
         assert!(first.has_changed().is_err() && second.has_changed().is_err());
-        assert_eq!(*first.borrow_and_update(), Told::Opened);
-        assert_eq!(*second.borrow_and_update(), Told::Opened);
-        assert_eq!(world.given(20), (5, 24, 6));
+        assert_eq!(*first.borrow_and_update(), ReservationResult::Opened);
+        assert_eq!(*second.borrow_and_update(), ReservationResult::Opened);
+        assert_eq!(fixture.granted(20), (5, 24, 6));
     }
 
     #[test]
-    fn a_lease_above_the_largest_is_refused_by_the_log_and_not_by_a_window() {
-        let mut world = World::with(1, 100);
-        let told = world.waits(51);
+    fn lease_above_max_lease_is_rejected_by_the_log() {
+        let mut fixture = Fixture::with(1, 100);
+        let result = fixture.expect_wait(51);
         let refusal = Refusal::LeaseTooLarge {
-            asked: count(51),
+            requested: count(51),
             limit: count(50),
         };
 
-        world.reserve(Reply::Applied(
+        fixture.reserve(ProposalOutcome::Applied(
             EntryId { term: 1, index: 6 },
             Outcome::Refused(refusal.clone()),
         ));
 
-        assert_eq!(*told.borrow(), Told::Refused(count(51), refusal));
-        assert_eq!(world.given(1), (1, 1, 5), "the window stays");
+        assert_eq!(
+            *result.borrow(),
+            ReservationResult::Refused(count(51), refusal)
+        );
+        assert_eq!(fixture.granted(1), (1, 1, 5), "the window stays");
     }
 
     #[test]
-    fn where_no_value_is_left_none_is_reserved_ahead_again() {
-        let mut world = World::with(1, 10);
-        world.given(6);
+    fn exhausted_sequence_stops_reserving_ahead() {
+        let mut fixture = Fixture::with(1, 10);
+        fixture.granted(6);
         let refusal = Refusal::Exhausted {
-            asked: RangeCount::ONE,
+            requested: RangeCount::ONE,
             left: 0,
         };
         let refused = || {
             let entry = EntryId { term: 1, index: 6 };
-            Reply::Applied(entry, Outcome::Refused(refusal.clone()))
+            ProposalOutcome::Applied(entry, Outcome::Refused(refusal.clone()))
         };
-        world.reserve(refused());
+        fixture.reserve(refused());
 
-        assert_eq!(world.given(3), (7, 9, 5));
-        assert!(world.wishes().is_empty());
-        let told = world.waits(2);
-        assert_eq!(world.wish().count, count(2), "the log tells");
-        drop(told);
+        assert_eq!(fixture.granted(3), (7, 9, 5));
+        assert!(fixture.requests().is_empty());
+        let result = fixture.expect_wait(2);
+        assert_eq!(fixture.request().count, count(2), "the log tells");
+        drop(result);
     }
 
     #[test]
-    fn command_with_unknown_outcome_ends_the_windows_of_its_sequence() {
+    fn command_with_unknown_outcome_closes_the_windows_of_its_sequence() {
         let sequence = name("p");
         let parts = GrantParts::from(part(1));
         let key = RequestKey { id: 1, request: 2 };
@@ -626,104 +669,112 @@ mod tests {
             },
             Command::Retire { sequence },
         ] {
-            let mut world = World::with(1, 100);
+            let mut fixture = Fixture::with(1, 100);
 
-            world.0.close(&[advance_of("q"), command.clone()]);
+            fixture.0.close(&[advance_of("q"), command.clone()]);
 
-            let told = world.waits(1);
-            drop(told);
-            assert_eq!(world.wish().count, count(1), "{command:?}");
-            world.has_lost(Loss::Command, 100);
+            let result = fixture.expect_wait(1);
+            drop(result);
+            assert_eq!(fixture.request().count, count(1), "{command:?}");
+            fixture.assert_lost(Loss::Command, 100);
         }
     }
 
     #[test]
     fn window_is_contended_if_its_waiters_need_more_values_than_it_has() {
-        for (second, expected) in [(4, Told::Opened), (5, Told::Contended(11))] {
-            let mut world = World::new();
-            let told = world.waits(6);
-            let _second = world.waits(second);
+        for (second, expected) in [
+            (4, ReservationResult::Opened),
+            (5, ReservationResult::Contended(11)),
+        ] {
+            let mut fixture = Fixture::new();
+            let result = fixture.expect_wait(6);
+            let _second = fixture.expect_wait(second);
 
-            world.reserve(reserved(5, 1, 10));
+            fixture.reserve(reserved(5, 1, 10));
 
-            assert_eq!(*told.borrow(), expected);
+            assert_eq!(*result.borrow(), expected);
         }
     }
 
     #[test]
-    fn paused_line_grants_nothing_and_survives_a_rejected_command() {
-        let mut world = World::with(1, 100);
-        assert!(world.0.pause([advance(500)].iter()));
-        let told = world.waits(1);
-        assert!(world.wishes().is_empty());
+    fn paused_window_grants_nothing_and_survives_a_rejected_command() {
+        let mut fixture = Fixture::with(1, 100);
+        assert!(fixture.0.pause([advance(500)].iter()));
+        let result = fixture.expect_wait(1);
+        assert!(fixture.requests().is_empty());
 
         let rejected = Outcome::Refused(Refusal::KeyReused);
-        world.0.conclude(&advance(500), Some((6, &rejected)));
-        world.0.release();
+        fixture.0.apply_outcome(&advance(500), Some((6, &rejected)));
+        fixture.0.resume();
 
-        assert_eq!(*told.borrow(), Told::Released);
-        assert_eq!(world.given(1), (1, 1, 5));
+        assert_eq!(*result.borrow(), ReservationResult::Resumed);
+        assert_eq!(fixture.granted(1), (1, 1, 5));
     }
 
     #[test]
-    fn advance_ends_the_window_only_if_it_reaches_a_free_value() {
+    fn advance_closes_the_window_only_if_it_reaches_a_free_value() {
         let advanced = Outcome::Advanced {
             previous: Some(100),
             high: Some(100),
             id_form: IdForm::Number,
         };
         for (to, lost) in [(10, 0), (11, 90)] {
-            let mut world = World::with(1, 100);
-            world.given(10);
+            let mut fixture = Fixture::with(1, 100);
+            fixture.granted(10);
 
-            world.0.pause([advance(to)].iter());
-            world.0.conclude(&advance(to), Some((6, &advanced)));
-            world.0.release();
+            fixture.0.pause([advance(to)].iter());
+            fixture.0.apply_outcome(&advance(to), Some((6, &advanced)));
+            fixture.0.resume();
 
-            world.has_lost(Loss::Command, lost);
-            drop(waits(world.take(1, TakenFor::Command)));
+            fixture.assert_lost(Loss::Command, lost);
+            drop(expect_wait(fixture.take(1, ValueUse::Command)));
         }
     }
 
     #[test]
-    fn line_with_only_a_reservation_in_flight_is_not_above_any_value() {
-        let mut world = World::new();
-        assert!(world.0.is_above(&name("p"), 5));
+    fn is_above_is_false_with_only_a_pending_reservation() {
+        let mut fixture = Fixture::new();
+        assert!(fixture.0.is_above(&name("p"), 5));
 
-        let _told = world.waits(1);
+        let _result = fixture.expect_wait(1);
 
-        assert!(!world.0.is_above(&name("p"), 5));
+        assert!(!fixture.0.is_above(&name("p"), 5));
     }
 
     #[test]
     fn lease_that_the_table_rejects_reserves_nothing_and_keeps_both_windows() {
-        let mut world = World::with(1, 10);
-        world.given(6);
-        world.reserve(reserved(6, 11, 20));
+        let mut fixture = Fixture::with(1, 10);
+        fixture.granted(6);
+        fixture.reserve(reserved(6, 11, 20));
         let asked = count(11);
-        let exhausted = || Reservable::No(Refusal::Exhausted { asked, left: 0 });
+        let exhausted = || {
+            Reservable::No(Refusal::Exhausted {
+                requested: asked,
+                left: 0,
+            })
+        };
 
-        for taken_for in [TakenFor::Answer, TakenFor::Command] {
-            let taking = world
+        for value_use in [ValueUse::Response, ValueUse::Command] {
+            let attempt = fixture
                 .0
-                .take(leadership(1, 1), &part(11), taken_for, exhausted);
-            assert!(matches!(taking, Taking::Refused(_)), "{taking:?}");
+                .take(leadership(1, 1), &part(11), value_use, exhausted);
+            assert!(matches!(attempt, TakeResult::Refused(_)), "{attempt:?}");
         }
 
-        assert!(world.wishes().is_empty());
-        assert_eq!(world.given(1), (7, 7, 5));
+        assert!(fixture.requests().is_empty());
+        assert_eq!(fixture.granted(1), (7, 7, 5));
     }
 
     #[test]
-    fn line_that_serves_commands_reserves_ahead_when_a_sixteenth_is_left() {
-        let mut world = World::with(1, 32);
-        given(world.take(1, TakenFor::Command));
+    fn sequence_that_serves_commands_reserves_ahead_below_one_sixteenth() {
+        let mut fixture = Fixture::with(1, 32);
+        granted(fixture.take(1, ValueUse::Command));
 
-        world.given(29);
-        assert!(world.wishes().is_empty());
-        world.given(1);
+        fixture.granted(29);
+        assert!(fixture.requests().is_empty());
+        fixture.granted(1);
 
-        assert_eq!(world.wish().count, count(1));
+        assert_eq!(fixture.request().count, count(1));
     }
 
     fn advance_of(text: &str) -> Command {
@@ -734,173 +785,187 @@ mod tests {
     }
 
     #[test]
-    fn a_reservation_that_was_proposed_before_another_command_opens_nothing() {
-        let mut world = World::new();
-        let told = world.waits(1);
-        let wish = world.wish();
-        world.0.close(&[advance(1_000)]);
-        assert!(told.has_changed().is_err(), "who waits asks again");
-        let _again = world.waits(1);
+    fn reservation_proposed_before_another_command_opens_no_window() {
+        let mut fixture = Fixture::new();
+        let result = fixture.expect_wait(1);
+        let request = fixture.request();
+        fixture.0.close(&[advance(1_000)]);
+        assert!(result.has_changed().is_err(), "who waits asks again");
+        let _again = fixture.expect_wait(1);
 
-        world.0.settle(leadership(1, 1), &wish, reserved(5, 1, 100));
+        fixture
+            .0
+            .finish_reservation(leadership(1, 1), &request, reserved(5, 1, 100));
 
-        let _waits = world.waits(1);
-        world.reserve(reserved(7, 1_001, 1_100));
-        assert_eq!(world.given(1), (1_001, 1_001, 7));
-        world.has_lost(Loss::Late, 100);
+        let _waits = fixture.expect_wait(1);
+        fixture.reserve(reserved(7, 1_001, 1_100));
+        assert_eq!(fixture.granted(1), (1_001, 1_001, 7));
+        fixture.assert_lost(Loss::Late, 100);
     }
 
     #[test]
-    fn a_later_leadership_of_the_same_node_has_none_of_the_windows() {
+    fn later_leadership_of_the_same_node_inherits_no_windows() {
         for later in [leadership(3, 1), leadership(2, 1)] {
-            let mut world = World::with(1, 100);
-            world.given(1);
+            let mut fixture = Fixture::with(1, 100);
+            fixture.granted(1);
 
-            let taking = world.take_by(later, 1, TakenFor::Answer);
+            let attempt = fixture.take_by(later, 1, ValueUse::Response);
 
-            drop(waits(taking));
+            drop(expect_wait(attempt));
             // And who still believes in the earlier one gets nothing.
-            let taking = world.take(1, TakenFor::Answer);
-            assert!(matches!(taking, Taking::NotOwner), "{taking:?}");
-            world.has_lost(Loss::Leadership, 99);
+            let attempt = fixture.take(1, ValueUse::Response);
+            assert!(matches!(attempt, TakeResult::NotOwner), "{attempt:?}");
+            fixture.assert_lost(Loss::Leadership, 99);
         }
     }
 
     #[test]
-    fn the_windows_of_a_leadership_that_is_over_end_without_a_lease() {
-        for present in [None, Some(leadership(2, 2)), Some(leadership(3, 1))] {
-            let mut world = World::with(1, 100);
-            world.0.end_former(Some(leadership(1, 1)));
-            assert_eq!(world.given(1), (1, 1, 5));
+    fn close_stale_discards_windows_of_a_former_leadership() {
+        for current in [None, Some(leadership(2, 2)), Some(leadership(3, 1))] {
+            let mut fixture = Fixture::with(1, 100);
+            fixture.0.close_stale(Some(leadership(1, 1)));
+            assert_eq!(fixture.granted(1), (1, 1, 5));
 
-            world.0.end_former(present);
+            fixture.0.close_stale(current);
 
-            world.has_lost(Loss::Leadership, 99);
-            drop(world.waits(1));
+            fixture.assert_lost(Loss::Leadership, 99);
+            drop(fixture.expect_wait(1));
         }
     }
 
     #[test]
-    fn who_fits_into_neither_window_has_the_second_one_lost() {
-        let mut world = World::with(1, 10);
-        world.given(8);
-        world.reserve(reserved(6, 11, 20));
-        drop(world.waits(12));
+    fn lease_that_fits_neither_window_replaces_the_next_one() {
+        let mut fixture = Fixture::with(1, 10);
+        fixture.granted(8);
+        fixture.reserve(reserved(6, 11, 20));
+        drop(fixture.expect_wait(12));
 
-        world.reserve(reserved(7, 21, 40));
+        fixture.reserve(reserved(7, 21, 40));
 
-        world.has_lost(Loss::Remainder, 10);
-        assert_eq!(world.given(2), (9, 10, 5));
-        assert_eq!(world.given(12), (21, 32, 7));
+        fixture.assert_lost(Loss::Remainder, 10);
+        assert_eq!(fixture.granted(2), (9, 10, 5));
+        assert_eq!(fixture.granted(12), (21, 32, 7));
     }
 
     #[test]
-    fn windows_of_the_most_values_are_counted_and_not_overflown() {
-        let mut world = World::with(0, u64::MAX);
+    fn counting_the_largest_window_does_not_overflow() {
+        let mut fixture = Fixture::with(0, u64::MAX);
 
-        world.0.close(&[advance(1)]);
+        fixture.0.close(&[advance(1)]);
 
-        world.has_lost(Loss::Command, u64::MAX);
+        fixture.assert_lost(Loss::Command, u64::MAX);
     }
 
     #[test]
-    fn another_leader_of_the_same_term_is_another_leadership() {
-        let mut world = World::with(1, 100);
+    fn other_leader_in_the_same_term_inherits_no_windows() {
+        let mut fixture = Fixture::with(1, 100);
 
-        drop(waits(world.take_by(leadership(1, 2), 1, TakenFor::Answer)));
+        drop(expect_wait(fixture.take_by(
+            leadership(1, 2),
+            1,
+            ValueUse::Response,
+        )));
     }
 
     #[test]
-    fn a_late_reservation_of_an_earlier_leadership_opens_nothing() {
-        let mut world = World::new();
-        let _told = world.waits(1);
-        let wish = world.wish();
+    fn late_reservation_of_an_earlier_leadership_opens_no_window() {
+        let mut fixture = Fixture::new();
+        let _result = fixture.expect_wait(1);
+        let request = fixture.request();
         let later = leadership(3, 1);
-        let _told = waits(world.take_by(later, 1, TakenFor::Answer));
+        let _result = expect_wait(fixture.take_by(later, 1, ValueUse::Response));
 
-        world.0.settle(leadership(1, 1), &wish, reserved(5, 1, 100));
+        fixture
+            .0
+            .finish_reservation(leadership(1, 1), &request, reserved(5, 1, 100));
 
-        drop(waits(world.take_by(later, 1, TakenFor::Answer)));
+        drop(expect_wait(fixture.take_by(later, 1, ValueUse::Response)));
     }
 
     #[test]
-    fn for_a_command_only_the_latest_window_will_do() {
-        let mut world = World::with(1, 10);
-        world.given(6);
-        let wish = world.wish();
-        drop(waits(world.take(1, TakenFor::Command)));
+    fn command_takes_values_only_from_the_latest_window() {
+        let mut fixture = Fixture::with(1, 10);
+        fixture.granted(6);
+        let request = fixture.request();
+        drop(expect_wait(fixture.take(1, ValueUse::Command)));
 
-        world.0.settle(leadership(1, 1), &wish, reserved(6, 11, 20));
+        fixture
+            .0
+            .finish_reservation(leadership(1, 1), &request, reserved(6, 11, 20));
 
-        assert_eq!(given(world.take(9, TakenFor::Command)), (11, 19, 6));
-        assert!(world.wishes().is_empty(), "another would end this one");
-        assert_eq!(world.given(1), (20, 20, 6), "I2: 7 is below");
+        assert_eq!(granted(fixture.take(9, ValueUse::Command)), (11, 19, 6));
+        assert!(fixture.requests().is_empty(), "another would end this one");
+        assert_eq!(fixture.granted(1), (20, 20, 6), "I2: 7 is below");
     }
 
     #[test]
-    fn what_no_reservation_came_of_is_asked_for_again_and_a_full_disk_is_told() {
-        let mut world = World::new();
-        let told = world.waits(1);
-        world.reserve(Reply::Lost);
-        assert!(told.has_changed().is_err());
+    fn waiters_retry_a_lost_reservation_and_learn_of_a_full_disk() {
+        let mut fixture = Fixture::new();
+        let result = fixture.expect_wait(1);
+        fixture.reserve(ProposalOutcome::Lost);
+        assert!(result.has_changed().is_err());
 
-        let told = world.waits(1);
-        world.reserve(Reply::DiskFull);
-        assert_eq!(*told.borrow(), Told::DiskFull);
+        let result = fixture.expect_wait(1);
+        fixture.reserve(ProposalOutcome::DiskFull);
+        assert_eq!(*result.borrow(), ReservationResult::DiskFull);
     }
 
     #[test]
-    fn so_many_sequences_have_windows_and_those_that_were_used_last_keep_theirs() {
-        let mut world = World::with(1, 100);
+    fn least_recently_used_sequences_are_evicted_at_the_limit() {
+        let mut fixture = Fixture::with(1, 100);
         let owner = leadership(1, 1);
         let mut take = |number: usize| {
             let sequence = name(&format!("s{number}"));
             let count = RangeCount::ONE;
             let part = GrantPart { sequence, count };
             drop(
-                world
+                fixture
                     .0
-                    .take(owner, &part, TakenFor::Answer, || Reservable::Yes),
+                    .take(owner, &part, ValueUse::Response, || Reservable::Yes),
             );
-            assert!(world.0.len() <= LINES_MAX);
+            assert!(fixture.0.len() <= CACHED_SEQUENCES_MAX);
         };
-        (0..LINES_MAX / 2).for_each(&mut take);
-        assert_eq!(world.given(1), (1, 1, 5), "it was used in the older half");
+        (0..CACHED_SEQUENCES_MAX / 2).for_each(&mut take);
+        assert_eq!(
+            fixture.granted(1),
+            (1, 1, 5),
+            "it was used in the older half"
+        );
 
         let mut take = |number: usize| {
             let sequence = name(&format!("s{number}"));
             let count = RangeCount::ONE;
             let part = GrantPart { sequence, count };
             drop(
-                world
+                fixture
                     .0
-                    .take(owner, &part, TakenFor::Answer, || Reservable::Yes),
+                    .take(owner, &part, ValueUse::Response, || Reservable::Yes),
             );
-            assert!(world.0.len() <= LINES_MAX);
+            assert!(fixture.0.len() <= CACHED_SEQUENCES_MAX);
         };
-        (LINES_MAX / 2..2 * LINES_MAX).for_each(&mut take);
+        (CACHED_SEQUENCES_MAX / 2..2 * CACHED_SEQUENCES_MAX).for_each(&mut take);
 
-        world.has_lost(Loss::Unused, 99);
-        drop(world.waits(1));
+        fixture.assert_lost(Loss::Unused, 99);
+        drop(fixture.expect_wait(1));
     }
 
     #[test]
-    fn wishes_are_proposed_so_many_at_once_and_none_that_nobody_has_any_more() {
+    fn reservations_are_dequeued_in_limited_batches_without_stale_ones() {
         let mut windows = Windows::default();
         let owner = leadership(1, 1);
         for number in 0..5 {
             let sequence = name(&format!("s{number}"));
             let count = RangeCount::ONE;
             let part = GrantPart { sequence, count };
-            drop(windows.take(owner, &part, TakenFor::Answer, || Reservable::Yes));
+            drop(windows.take(owner, &part, ValueUse::Response, || Reservable::Yes));
         }
         windows.close(&[advance_of("s1")]);
 
         let mut names = || {
-            let wishes = windows.wishes(3).map(|(_, wishes)| wishes);
-            let wishes = wishes.unwrap_or_default().into_iter();
-            wishes
-                .map(|wish| wish.sequence.to_string())
+            let requests = windows.requests(3).map(|(_, requests)| requests);
+            let requests = requests.unwrap_or_default().into_iter();
+            requests
+                .map(|request| request.sequence.to_string())
                 .collect::<Vec<_>>()
         };
         assert_eq!(names(), ["s0", "s2", "s3"]);

@@ -19,10 +19,10 @@ const TIMEOUT_MARGIN: Duration = Duration::from_millis(2);
 
 /// Remembers the fastest quorum between rounds.
 #[derive(Debug, Default)]
-pub(super) struct QuorumPoll(Option<Preferred>);
+pub(super) struct QuorumPoll(Option<PreferredQuorum>);
 
 #[derive(Debug)]
-struct Preferred {
+struct PreferredQuorum {
     nodes: BTreeSet<NodeId>,
     timeout: Duration,
     expires: Instant,
@@ -35,19 +35,19 @@ impl QuorumPoll {
         &mut self,
         own: Leadership,
         voters: &[BTreeSet<NodeId>],
-        ask: impl Fn(NodeId) -> A,
+        query: impl Fn(NodeId) -> A,
     ) -> bool {
         if let Some(preferred) = &self.0
             && Instant::now() < preferred.expires
-            && let quorum = collect(own, voters, &preferred.nodes, &ask)
+            && let quorum = collect(own, voters, &preferred.nodes, &query)
             && let Ok(Some(_)) = timeout(preferred.timeout, quorum).await
         {
             return true;
         }
         let start = Instant::now();
         let all = voters.iter().flatten().copied().collect();
-        let quorum = collect(own, voters, &all, &ask).await;
-        self.0 = quorum.map(|nodes| Preferred {
+        let quorum = collect(own, voters, &all, &query).await;
+        self.0 = quorum.map(|nodes| PreferredQuorum {
             nodes,
             timeout: 2 * start.elapsed() + TIMEOUT_MARGIN,
             expires: Instant::now() + PREFERENCE_LIFETIME,
@@ -62,11 +62,11 @@ async fn collect<A: Future<Output = Option<Leadership>>>(
     own: Leadership,
     voters: &[BTreeSet<NodeId>],
     nodes: &BTreeSet<NodeId>,
-    ask: &impl Fn(NodeId) -> A,
+    query: &impl Fn(NodeId) -> A,
 ) -> Option<BTreeSet<NodeId>> {
     let mut replies = FuturesUnordered::new();
     for node in nodes.iter().copied().filter(|node| *node != own.node_id) {
-        let seen = ask(node);
+        let seen = query(node);
         replies.push(async move { (node, seen.await) });
     }
     let mut confirmed = BTreeSet::from([own.node_id]);
@@ -107,9 +107,9 @@ mod tests {
 
     /// Runs a round for node 1 in term 5 on a paused clock. Returns the result and the peers asked.
     async fn wait_for_round(poll: &mut QuorumPoll, peers: &[Peer]) -> (bool, Vec<u64>) {
-        let asked = RefCell::new(Vec::new());
-        let ask = |node: NodeId| {
-            asked.borrow_mut().push(node.get());
+        let queried = RefCell::new(Vec::new());
+        let query = |node: NodeId| {
+            queried.borrow_mut().push(node.get());
             let peer = peers.iter().find(|peer| peer.0 == node.get());
             // A former voter confirms immediately.
             let (_, delay, seen) = peer.copied().unwrap_or((0, 0, OWN));
@@ -120,8 +120,8 @@ mod tests {
         };
         let voters = peers.iter().map(|peer| peer.0).chain([1]);
         let voters = [voters.map(NodeId::from).collect()];
-        let confirmed = poll.confirms(Leadership::new(5, 1.into()), &voters, ask);
-        (confirmed.await, asked.take())
+        let confirmed = poll.confirms(Leadership::new(5, 1.into()), &voters, query);
+        (confirmed.await, queried.take())
     }
 
     async fn preferring_node_3() -> QuorumPoll {
@@ -133,18 +133,18 @@ mod tests {
 
     #[test]
     fn quorum_is_a_majority_of_every_voter_set() {
-        let decides = |voters: &[&[u64]]| {
+        let has_quorum = |voters: &[&[u64]]| {
             let voters: Vec<_> = voters.iter().map(|ids| set(ids)).collect();
             is_quorum(&set(&[1, 2]), &voters)
         };
 
-        assert!(decides(&[&[1]]));
-        assert!(decides(&[&[1, 2]]));
-        assert!(decides(&[&[1, 2, 3]]));
-        assert!(!decides(&[&[1, 2, 3, 4]]));
-        assert!(!decides(&[&[1, 3, 4]]));
-        assert!(decides(&[&[1, 2, 3], &[1, 2]]));
-        assert!(!decides(&[&[1, 2, 3], &[1, 3, 4]]));
+        assert!(has_quorum(&[&[1]]));
+        assert!(has_quorum(&[&[1, 2]]));
+        assert!(has_quorum(&[&[1, 2, 3]]));
+        assert!(!has_quorum(&[&[1, 2, 3, 4]]));
+        assert!(!has_quorum(&[&[1, 3, 4]]));
+        assert!(has_quorum(&[&[1, 2, 3], &[1, 2]]));
+        assert!(!has_quorum(&[&[1, 2, 3], &[1, 3, 4]]));
     }
 
     #[tokio::test(start_paused = true)]

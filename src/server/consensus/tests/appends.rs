@@ -5,14 +5,14 @@ use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkV2};
 
 use super::*;
-use crate::server::consensus::append::{Append, Appended};
+use crate::server::consensus::append::{Append, AppendReply};
 use crate::server::consensus::frame::{FRAME_BYTES_MAX, PING, tagged, untag};
 use crate::server::consensus::handshake::{self, Purpose};
 use crate::server::consensus::network::PeerClient;
 use crate::server::types::{Entry, Payload, Proposal};
 
 /// An append of one entry behind this index.
-pub(super) fn append_behind(prev: u64) -> AppendEntriesRequest<TypeConfig> {
+pub(super) fn append_after(prev: u64) -> AppendEntriesRequest<TypeConfig> {
     append_of(prev, 100)
 }
 
@@ -40,12 +40,12 @@ async fn append(
     prevs: impl Iterator<Item = u64> + Send + Unpin + 'static,
     results_max: usize,
 ) -> Results {
-    let requests = stream::iter(prevs.map(append_behind));
+    let requests = stream::iter(prevs.map(append_after));
     let option = RPCOption::new(Duration::from_millis(40));
-    let results = within(client.stream_append(requests, option))
+    let results = with_timeout(client.stream_append(requests, option))
         .await
         .unwrap();
-    within(results.take(results_max).collect()).await
+    with_timeout(results.take(results_max).collect()).await
 }
 
 fn matching(indexes: impl Iterator<Item = u64>) -> Results {
@@ -55,7 +55,7 @@ fn matching(indexes: impl Iterator<Item = u64>) -> Results {
 }
 
 #[tokio::test]
-async fn appends_reach_raft_in_their_order_and_are_answered_in_it() {
+async fn appends_and_their_replies_keep_their_order() {
     let node = Node::start().await;
     let mut client = Caller::new().client_to(&node.member()).await;
 
@@ -64,26 +64,26 @@ async fn appends_reach_raft_in_their_order_and_are_answered_in_it() {
     assert_eq!(results, matching(1..301));
     assert_eq!(node.service.shared.appended(), (0..300).collect::<Vec<_>>());
     let received = node.service.shared.appends.lock().unwrap();
-    let (sent, received) = (append_behind(7), &received[7]);
+    let (sent, received) = (append_after(7), &received[7]);
     assert_eq!(received.vote, sent.vote);
     assert_eq!(received.entries, sent.entries);
     assert_eq!(received.leader_commit, sent.leader_commit);
 }
 
 #[tokio::test]
-async fn what_is_committed_is_told_with_the_next_entries_or_soon_without_them() {
+async fn commit_index_is_piggybacked_or_sent_alone_after_a_delay() {
     let node = Node::start().await;
     let mut client = Caller::new().client_to(&node.member()).await;
     let commit = |index| AppendEntriesRequest {
         entries: Vec::new(),
-        ..append_behind(index)
+        ..append_after(index)
     };
-    let requests = [append_behind(0), commit(1), append_behind(1), commit(2)];
+    let requests = [append_after(0), commit(1), append_after(1), commit(2)];
     let requests = stream::iter(requests).chain(stream::pending());
     let option = RPCOption::new(Duration::from_millis(40));
 
-    let results = within(client.stream_append(requests, option)).await;
-    let results: Results = within(results.unwrap().take(3).collect()).await;
+    let results = with_timeout(client.stream_append(requests, option)).await;
+    let results: Results = with_timeout(results.unwrap().take(3).collect()).await;
 
     assert_eq!(results, matching([1, 2, 2].into_iter()));
     let received = node.service.shared.appends.lock().unwrap();
@@ -92,7 +92,7 @@ async fn what_is_committed_is_told_with_the_next_entries_or_soon_without_them() 
 }
 
 /// Sends appends of this size while none is answered, and then answers them all.
-async fn most_in_flight(size: usize, expected: usize) -> usize {
+async fn peak_in_flight(size: usize, expected: usize) -> usize {
     let node = Node::start().await;
     let shared = &node.service.shared;
     shared.append_permits.forget_permits(usize::MAX);
@@ -100,7 +100,7 @@ async fn most_in_flight(size: usize, expected: usize) -> usize {
     let requests = stream::iter((0..100).map(move |prev| append_of(prev, size)));
     let option = RPCOption::new(Duration::from_millis(40));
 
-    let results = within(client.stream_append(requests, option))
+    let results = with_timeout(client.stream_append(requests, option))
         .await
         .unwrap();
     let mut results = Box::pin(results.collect::<Results>());
@@ -109,22 +109,22 @@ async fn most_in_flight(size: usize, expected: usize) -> usize {
         () = wait_until(|| shared.append_count.load(Ordering::Relaxed) == expected) => {}
     }
     shared.append_permits.add_permits(100);
-    assert_eq!(within(results).await, matching(1..101));
+    assert_eq!(with_timeout(results).await, matching(1..101));
     shared.append_count_peak.load(Ordering::Relaxed)
 }
 
 #[tokio::test]
-async fn many_appends_are_sent_before_the_first_answer() {
-    assert_eq!(most_in_flight(100, 64).await, 64);
+async fn appends_are_pipelined_up_to_the_limit() {
+    assert_eq!(peak_in_flight(100, 64).await, 64);
 }
 
 #[tokio::test]
 async fn large_appends_in_flight_are_bounded_in_bytes() {
-    assert_eq!(most_in_flight(1024 * 1024, 16).await, 16);
+    assert_eq!(peak_in_flight(1024 * 1024, 16).await, 16);
 }
 
 #[tokio::test]
-async fn a_stream_that_is_dropped_midway_leaves_the_next_one_clean() {
+async fn dropped_stream_does_not_affect_the_next_one() {
     let node = Node::start().await;
     node.service
         .shared
@@ -149,7 +149,7 @@ async fn a_stream_that_is_dropped_midway_leaves_the_next_one_clean() {
 }
 
 #[tokio::test]
-async fn a_stream_ends_where_raft_refuses_and_the_next_one_goes_on() {
+async fn conflict_ends_the_stream_but_not_the_next_one() {
     let node = Node::start().await;
     *node.service.shared.conflict_at.lock().unwrap() = Some(9);
     let mut client = Caller::new().client_to(&node.member()).await;
@@ -170,38 +170,38 @@ async fn a_stream_ends_where_raft_refuses_and_the_next_one_goes_on() {
 }
 
 #[tokio::test]
-async fn what_follows_a_refusal_in_its_stream_is_not_handed_to_raft() {
+async fn appends_after_a_conflict_in_the_same_stream_do_not_reach_raft() {
     let node = Node::start().await;
     *node.service.shared.conflict_at.lock().unwrap() = Some(5);
     let hello = Caller::new()
         .peers
         .hello(id(NODE), &node.member(), Purpose::Append);
-    let dialed = handshake::dial(&Gate::default(), &node.address.into(), hello).await;
+    let dialed = handshake::dial(&PeerAuth::default(), &node.address.into(), hello).await;
     let mut connection = dialed.unwrap();
-    let mut ask = async |message_id: u64, stream: u64, prev: u64| {
-        let append = Append::new(stream, &append_behind(prev));
+    let mut exchange = async |message_id: u64, stream: u64, prev: u64| {
+        let append = Append::new(stream, &append_after(prev));
         let frame = tagged(message_id, &append).unwrap();
         connection.send(frame).await.unwrap();
-        let (answered, body) = untag(within(connection.receive()).await.unwrap()).unwrap();
+        let (answered, body) = untag(with_timeout(connection.receive()).await.unwrap()).unwrap();
         assert_eq!(answered, message_id);
-        crate::server::codec::decode::<Appended, FRAME_BYTES_MAX>(&body).unwrap()
+        crate::server::codec::decode::<AppendReply, FRAME_BYTES_MAX>(&body).unwrap()
     };
 
-    let refused = ask(1, 1, 5).await;
-    let after = ask(2, 1, 6).await;
-    let next_stream = ask(3, 2, 7).await;
+    let refused = exchange(1, 1, 5).await;
+    let after = exchange(2, 1, 6).await;
+    let next_stream = exchange(3, 2, 7).await;
 
-    assert_eq!(refused, Appended::Conflict(log_id(1, 1, 5).into()));
-    assert_eq!(after, Appended::Stopped);
+    assert_eq!(refused, AppendReply::Conflict(log_id(1, 1, 5).into()));
+    assert_eq!(after, AppendReply::Stopped);
     assert_eq!(
         next_stream,
-        Appended::Matching(Some(log_id(1, 1, 8).into()))
+        AppendReply::Matching(Some(log_id(1, 1, 8).into()))
     );
     assert_eq!(node.service.shared.appended(), [5, 7]);
 }
 
 #[tokio::test]
-async fn a_lost_connection_is_an_error_in_the_stream() {
+async fn lost_connection_ends_the_stream_with_an_error() {
     let node = Node::start().await;
     node.service
         .shared
@@ -224,14 +224,14 @@ async fn a_lost_connection_is_an_error_in_the_stream() {
 }
 
 #[tokio::test]
-async fn a_stream_to_a_dead_peer_is_unreachable() {
+async fn stream_to_a_dead_peer_fails_as_unreachable() {
     let (socket, address) = free_socket().await;
     drop(socket);
     let mut client = Caller::new().client_to(&member(NODE, address)).await;
 
     let option = RPCOption::new(Duration::from_millis(40));
-    let requests = stream::iter([append_behind(1)]);
-    let opened = within(client.stream_append(requests, option)).await;
+    let requests = stream::iter([append_after(1)]);
+    let opened = with_timeout(client.stream_append(requests, option)).await;
 
     let error = opened.err().unwrap();
     assert!(matches!(error, RPCError::Unreachable(_)), "{error:?}");
@@ -242,7 +242,7 @@ async fn a_stream_to_a_dead_peer_is_unreachable() {
 
 // openraft pauses only between the requests of a stream, and of a peer that is away it asks for stream after stream.
 #[tokio::test]
-async fn streams_to_a_peer_that_is_away_are_refused_no_faster_than_it_is_dialed() {
+async fn streams_to_a_dead_peer_fail_only_after_the_retry_delay() {
     let (socket, address) = free_socket().await;
     drop(socket);
     let caller = Caller::new();
@@ -250,46 +250,46 @@ async fn streams_to_a_peer_that_is_away_are_refused_no_faster_than_it_is_dialed(
     tokio::time::pause();
 
     for _ in 0..3 {
-        let asked = Instant::now();
-        let requests = stream::iter([append_behind(1)]);
+        let start = Instant::now();
+        let requests = stream::iter([append_after(1)]);
         let opened = client.stream_append(requests, RPCOption::new(Duration::from_millis(40)));
         let refused = opened.await.err().unwrap();
         assert!(matches!(refused, RPCError::Unreachable(_)), "{refused:?}");
-        assert!(caller.peers.limits().retry_max <= asked.elapsed());
+        assert!(caller.peers.limits().retry_max <= start.elapsed());
     }
 }
 
 #[tokio::test]
-async fn a_stream_begins_as_soon_as_its_peer_is_there() {
+async fn stream_opens_once_the_peer_is_reachable() {
     let (socket, address) = free_socket().await;
     drop(socket);
     let mut client = Caller::new().client_to(&member(NODE, address)).await;
     let option = || RPCOption::new(Duration::from_millis(40));
-    let requests = || stream::iter([append_behind(1)]);
+    let requests = || stream::iter([append_after(1)]);
     assert!(client.stream_append(requests(), option()).await.is_err());
 
     let socket = TcpListener::bind(address).await.unwrap();
     let _node = Node::start_with(socket, Timing::default());
 
     let begins = async { while client.stream_append(requests(), option()).await.is_err() {} };
-    within(begins).await;
+    with_timeout(begins).await;
 }
 
 #[tokio::test]
-async fn an_append_with_a_gap_ends_the_connection_and_not_the_process() {
+async fn append_with_a_gap_closes_only_the_connection() {
     let node = Node::start().await;
     let mut client = Caller::new().client_to(&node.member()).await;
-    let mut request = append_behind(1);
+    let mut request = append_after(1);
     request.entries[0].log_id = log_id(1, 1, 3);
 
     let option = RPCOption::new(Duration::from_millis(40));
-    let sent = within(client.append_entries(request, option.clone())).await;
+    let sent = with_timeout(client.append_entries(request, option.clone())).await;
 
     assert!(matches!(sent, Err(RPCError::Network(_))), "{sent:?}");
     assert!(node.service.shared.appended().is_empty());
     wait_until_async(async || {
         client
-            .append_entries(append_behind(1), option.clone())
+            .append_entries(append_after(1), option.clone())
             .await
             .is_ok()
     })
@@ -297,7 +297,7 @@ async fn an_append_with_a_gap_ends_the_connection_and_not_the_process() {
 }
 
 #[tokio::test]
-async fn answers_that_come_in_another_order_are_results_in_the_requests_order() {
+async fn reordered_replies_are_yielded_in_request_order() {
     let (socket, address) = free_socket().await;
     let mut client = Caller::new().client_to(&member(NODE, address)).await;
     // Raft answers in order; what a peer sends is not for its caller to trust.
@@ -309,19 +309,19 @@ async fn answers_that_come_in_another_order_are_results_in_the_requests_order() 
             ids.extend(Some(id).filter(|id| *id != PING));
         }
         for (id, index) in ids.into_iter().zip([1, 2, 3]).rev() {
-            let matching = Appended::Matching(Some(log_id(1, 1, index).into()));
+            let matching = AppendReply::Matching(Some(log_id(1, 1, index).into()));
             peer.send(tagged(id, &matching).unwrap()).await.unwrap();
         }
         peer
     };
 
-    let (results, _peer) = tokio::join!(append(&mut client, 0..3, 3), within(peer));
+    let (results, _peer) = tokio::join!(append(&mut client, 0..3, 3), with_timeout(peer));
 
     assert_eq!(results, matching(1..4));
 }
 
 #[tokio::test]
-async fn a_new_stream_is_not_taken_once_its_leader_is_known_with_other_disks() {
+async fn new_stream_is_rejected_after_the_leader_incarnation_changes() {
     let node = Node::start().await;
     node.service.shared.roster.lock().unwrap().clear();
     let mut client = Caller::new().client_to(&node.member()).await;

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::server::consensus::append::Append;
 use crate::server::consensus::frame::{IN_FLIGHT_MAX, tagged};
-use crate::server::consensus::handshake::{ANSWER_BYTES_MAX, PeerHello};
+use crate::server::consensus::handshake::{HELLO_REPLY_BYTES_MAX, PeerHello};
 use crate::server::consensus::protocol::Call;
 use crate::server::consensus::{append, calls, channel, snapshot};
 use crate::server::types::{Entry, Payload, Proposal, SnapshotMeta};
@@ -17,19 +17,19 @@ const READ: Call = Call::ReadIndex { left_ms: 60_000 };
 /// A node that is in no hurry to find anyone silent, and node 1's connection to it.
 async fn dialed(purpose: Purpose) -> (Node, Connection) {
     let (socket, _) = free_socket().await;
-    let node = Node::start_with(socket, patient());
+    let node = Node::start_with(socket, slow_timing());
     let hello = Caller::new().peers.hello(id(NODE), &node.member(), purpose);
-    let connection = handshake::dial(&Gate::default(), &node.address.into(), hello)
+    let connection = handshake::dial(&PeerAuth::default(), &node.address.into(), hello)
         .await
         .unwrap();
     (node, connection)
 }
 
 #[tokio::test]
-async fn calls_of_a_peer_beyond_the_bound_are_not_even_read() {
+async fn calls_beyond_the_limit_are_not_read() {
     let (node, mut connection) = dialed(Purpose::Calls).await;
-    let asked = || node.service.shared.roster_asked.load(Ordering::Relaxed);
-    let before = asked();
+    let lookups = || node.service.shared.roster_lookups.load(Ordering::Relaxed);
+    let before = lookups();
     for number in 1..=2 * calls::SERVED_MAX as u64 {
         connection
             .send(tagged(number, &READ).unwrap())
@@ -38,17 +38,17 @@ async fn calls_of_a_peer_beyond_the_bound_are_not_even_read() {
     }
 
     // Each call that is carried out asks first who it is from.
-    wait_until(|| asked() == before + calls::SERVED_MAX).await;
+    wait_until(|| lookups() == before + calls::SERVED_MAX).await;
     node.service.shared.read_permits.add_permits(1);
-    within(connection.receive()).await.unwrap();
-    wait_until(|| before + calls::SERVED_MAX < asked()).await;
+    with_timeout(connection.receive()).await.unwrap();
+    wait_until(|| before + calls::SERVED_MAX < lookups()).await;
 
-    assert_eq!(asked(), before + calls::SERVED_MAX + 1);
+    assert_eq!(lookups(), before + calls::SERVED_MAX + 1);
     const { assert!(IN_FLIGHT_MAX < calls::SERVED_MAX) };
 }
 
 /// How many appends of this size reach Raft while it answers none.
-async fn appends_taken(size: usize, expected: usize) -> usize {
+async fn appends_accepted(size: usize, expected: usize) -> usize {
     let (node, mut connection) = dialed(Purpose::Append).await;
     let shared = &node.service.shared;
     shared.append_permits.forget_permits(usize::MAX);
@@ -83,25 +83,25 @@ async fn appends_taken(size: usize, expected: usize) -> usize {
 }
 
 #[tokio::test]
-async fn appends_of_a_peer_beyond_the_bound_are_not_even_read() {
-    let most = append::SERVED_MAX;
-    assert_eq!(appends_taken(10, most).await, most);
+async fn appends_beyond_the_count_limit_are_not_read() {
+    let limit = append::SERVED_MAX;
+    assert_eq!(appends_accepted(10, limit).await, limit);
 }
 
 #[tokio::test]
-async fn appends_of_a_peer_beyond_their_bytes_are_not_even_read() {
+async fn appends_beyond_the_byte_limit_are_not_read() {
     let size = 1024 * 1024;
-    let most = append::SERVED_BYTES_MAX / size;
-    assert_eq!(appends_taken(size, most).await, most);
+    let limit = append::SERVED_BYTES_MAX / size;
+    assert_eq!(appends_accepted(size, limit).await, limit);
 }
 
 #[tokio::test]
-async fn what_a_slow_peer_does_not_take_makes_its_senders_wait() {
+async fn slow_peer_applies_backpressure_to_senders() {
     let (socket, address) = free_socket().await;
     let caller = Caller::new();
     let link = caller.peers.link(id(NODE), &member(NODE, address));
     let _peer = silent_peer(&socket, Purpose::Calls).await;
-    let open = within(link.channel()).await.unwrap();
+    let open = with_timeout(link.channel()).await.unwrap();
 
     let call = Call::Forward {
         batch: Bytes::from(vec![0; 1024 * 1024]),
@@ -119,7 +119,7 @@ async fn what_a_slow_peer_does_not_take_makes_its_senders_wait() {
 }
 
 #[tokio::test]
-async fn an_answer_to_a_handshake_above_its_limit_is_not_read() {
+async fn oversized_handshake_reply_is_rejected() {
     let (socket, address) = free_socket().await;
     let hello: PeerHello =
         Caller::new()
@@ -127,7 +127,7 @@ async fn an_answer_to_a_handshake_above_its_limit_is_not_read() {
             .hello(id(NODE), &member(NODE, address), Purpose::Calls);
     let answer = async {
         let (mut stream, _) = socket.accept().await.unwrap();
-        let length = u32::try_from(ANSWER_BYTES_MAX + 1).unwrap();
+        let length = u32::try_from(HELLO_REPLY_BYTES_MAX + 1).unwrap();
         let length = length.to_be_bytes();
         tokio::io::AsyncWriteExt::write_all(&mut stream, &length)
             .await
@@ -135,8 +135,11 @@ async fn an_answer_to_a_handshake_above_its_limit_is_not_read() {
         stream
     };
 
-    let (open, address) = (Gate::default(), address.into());
-    let (dialed, _stream) = tokio::join!(within(handshake::dial(&open, &address, hello)), answer);
+    let (open, address) = (PeerAuth::default(), address.into());
+    let (dialed, _stream) = tokio::join!(
+        with_timeout(handshake::dial(&open, &address, hello)),
+        answer
+    );
 
     let error = dialed.map(drop).unwrap_err();
     assert!(
@@ -145,41 +148,41 @@ async fn an_answer_to_a_handshake_above_its_limit_is_not_read() {
     );
 }
 
-fn a_snapshot(directory: &tempfile::TempDir) -> Snapshot {
+fn test_snapshot(directory: &tempfile::TempDir) -> Snapshot {
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(1, 1, 9)),
         ..SnapshotMeta::default()
     };
-    let snapshot = testing::snapshot(directory.path(), &meta, 3 * snapshot::PIECE_BYTES_MAX);
+    let snapshot = testing::snapshot(directory.path(), &meta, 3 * snapshot::CHUNK_BYTES_MAX);
     Snapshot { meta, snapshot }
 }
 
 #[tokio::test]
-async fn a_snapshot_goes_in_pieces_and_one_whose_sender_falls_silent_leaves_its_place() {
+async fn stalled_snapshot_sender_is_disconnected_and_its_permit_released() {
     let (node, mut connection) = dialed(Purpose::Snapshot).await;
-    let places_left = || testing::places_left(&node.service.shared.inbox);
-    let before = places_left();
+    let permits_left = || testing::permits_left(&node.service.shared.inbox);
+    let before = permits_left();
     let directory = tempfile::tempdir().unwrap();
-    let header = snapshot::SnapshotHeader::new(vote(5, 1), &a_snapshot(&directory));
+    let header = snapshot::SnapshotHeader::new(vote(5, 1), &test_snapshot(&directory));
     let header = crate::server::codec::encode(&header);
     connection.send(header.into()).await.unwrap();
-    let piece = Bytes::from(vec![0; snapshot::PIECE_BYTES_MAX]);
-    connection.send(piece).await.unwrap();
-    wait_until(|| places_left() == before - 1).await;
+    let chunk = Bytes::from(vec![0; snapshot::CHUNK_BYTES_MAX]);
+    connection.send(chunk).await.unwrap();
+    wait_until(|| permits_left() == before - 1).await;
 
     tokio::time::pause();
-    let ended = within(connection.receive()).await;
+    let ended = with_timeout(connection.receive()).await;
 
     assert_eq!(ended.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
-    wait_until(|| places_left() == before).await;
+    wait_until(|| permits_left() == before).await;
 }
 
 #[tokio::test]
-async fn no_piece_of_a_snapshot_is_larger_than_its_bound() {
+async fn snapshot_chunks_respect_the_size_limit() {
     let (socket, address) = free_socket().await;
     let mut client = Caller::new().client_to(&member(NODE, address)).await;
     let directory = tempfile::tempdir().unwrap();
-    let sent = a_snapshot(&directory);
+    let sent = test_snapshot(&directory);
     let length = usize::try_from(sent.snapshot.length()).unwrap();
     let received = async {
         let mut peer = silent_peer(&socket, Purpose::Snapshot).await;
@@ -192,21 +195,21 @@ async fn no_piece_of_a_snapshot_is_larger_than_its_bound() {
     };
 
     let never = futures::future::pending();
-    let option = RPCOption::new(AT_MOST);
+    let option = RPCOption::new(TEST_TIMEOUT);
     let sending = client.full_snapshot(vote(5, 1), sent, never, option);
     let pieces = tokio::select! {
         ended = sending => panic!("it has no answer: {ended:?}"),
-        pieces = within(received) => pieces,
+        pieces = with_timeout(received) => pieces,
     };
 
     let (last, others) = pieces.split_last().unwrap();
-    let largest = snapshot::PIECE_BYTES_MAX;
+    let largest = snapshot::CHUNK_BYTES_MAX;
     assert!(!others.is_empty() && *last <= largest, "{pieces:?}");
-    assert!(others.iter().all(|piece| *piece == largest), "{pieces:?}");
+    assert!(others.iter().all(|chunk| *chunk == largest), "{pieces:?}");
 }
 
 #[tokio::test]
-async fn a_snapshot_whose_receiver_falls_silent_is_given_up_after_a_step() {
+async fn snapshot_transfer_times_out_on_a_stalled_receiver() {
     let (socket, address) = free_socket().await;
     let caller = Caller::new();
     let mut client = caller.client_to(&member(NODE, address)).await;
@@ -214,8 +217,8 @@ async fn a_snapshot_whose_receiver_falls_silent_is_given_up_after_a_step() {
     let option = RPCOption::new(Duration::from_millis(100));
 
     let never = futures::future::pending();
-    let sent = client.full_snapshot(vote(5, 1), a_snapshot(&directory), never, option);
-    let (sent, _peer) = tokio::join!(within(sent), silent_peer(&socket, Purpose::Snapshot));
+    let sent = client.full_snapshot(vote(5, 1), test_snapshot(&directory), never, option);
+    let (sent, _peer) = tokio::join!(with_timeout(sent), silent_peer(&socket, Purpose::Snapshot));
 
     let error = sent.unwrap_err().to_string();
     assert!(
@@ -225,7 +228,7 @@ async fn a_snapshot_whose_receiver_falls_silent_is_given_up_after_a_step() {
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_no_replies_is_not_read_any_more() {
+async fn server_stops_reading_from_a_peer_that_reads_no_replies() {
     let (_node, mut connection) = dialed(Purpose::Calls).await;
     let mut sent = 0_u64;
     let stalls = async {
@@ -240,7 +243,7 @@ async fn a_peer_that_takes_no_replies_is_not_read_any_more() {
         }
     };
 
-    within(stalls).await;
+    with_timeout(stalls).await;
 
     assert!(64 < sent);
 }

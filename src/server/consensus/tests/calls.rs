@@ -32,12 +32,12 @@ fn status_reply() -> Reply {
 
 impl Caller {
     async fn call(&self, node: &Node, call: Call) -> Result<Reply, CallError> {
-        within(self.peers.call(id(NODE), &node.member(), call, deadline())).await
+        with_timeout(self.peers.call(id(NODE), &node.member(), call, deadline())).await
     }
 }
 
 #[tokio::test]
-async fn calls_of_one_connection_are_answered_as_they_are_done() {
+async fn replies_are_sent_in_completion_order() {
     let node = Node::start().await;
     let caller = Caller::new();
     let mut slow = Box::pin(caller.call(&node, READ));
@@ -52,22 +52,22 @@ async fn calls_of_one_connection_are_answered_as_they_are_done() {
     let read = log_id(1, 2, 3).into();
     assert_eq!(
         slow.await,
-        Ok(Reply::ReadIndex(ReadIndexReply::Leads { read }))
+        Ok(Reply::ReadIndex(ReadIndexReply::Confirmed { read }))
     );
 }
 
 #[tokio::test]
-async fn a_proof_that_takes_too_long_is_no_proof() {
+async fn read_index_is_unconfirmed_after_its_timeout() {
     let node = Node::start().await;
     let caller = Caller::new();
 
     let reply = caller.call(&node, Call::ReadIndex { left_ms: 1 }).await;
 
-    assert_eq!(reply, Ok(Reply::ReadIndex(ReadIndexReply::Unproved)));
+    assert_eq!(reply, Ok(Reply::ReadIndex(ReadIndexReply::Unconfirmed)));
 }
 
 #[tokio::test]
-async fn a_forwarded_batch_reaches_the_dispatcher_byte_for_byte() {
+async fn forwarded_batch_reaches_the_proposer_queue_unchanged() {
     let mut node = Node::start().await;
     let caller = Caller::new();
     let batch = Bytes::from_static(b"frozen");
@@ -90,7 +90,7 @@ async fn a_forwarded_batch_reaches_the_dispatcher_byte_for_byte() {
     };
     let peer = member(NODE, node.address);
     let call = caller.peers.call(id(NODE), &peer, call, deadline());
-    let (reply, ()) = tokio::join!(call, within(dispatch));
+    let (reply, ()) = tokio::join!(call, with_timeout(dispatch));
 
     let leader = Some(id(3));
     assert_eq!(
@@ -100,7 +100,7 @@ async fn a_forwarded_batch_reaches_the_dispatcher_byte_for_byte() {
 }
 
 #[tokio::test]
-async fn a_full_dispatcher_is_overloaded_and_a_dropped_reply_unknown() {
+async fn full_queue_replies_overloaded_and_dropped_reply_is_unknown() {
     let mut node = Node::start().await;
     let member = node.member();
     let caller = Caller::new();
@@ -134,7 +134,7 @@ async fn a_full_dispatcher_is_overloaded_and_a_dropped_reply_unknown() {
 }
 
 #[tokio::test]
-async fn a_caller_that_is_gone_is_not_answered_any_more() {
+async fn call_is_cancelled_when_its_caller_disconnects() {
     let mut node = Node::start().await;
     let caller = Caller::new();
     let member = node.member();
@@ -152,11 +152,11 @@ async fn a_caller_that_is_gone_is_not_answered_any_more() {
     caller.tasks.stop().await;
 
     // The connection's place is free for others long before the deadline.
-    within(forwarded.reply.closed()).await;
+    with_timeout(forwarded.reply.closed()).await;
 }
 
 #[tokio::test]
-async fn a_vote_keeps_all_its_fields() {
+async fn vote_round_trip_preserves_all_fields() {
     let node = Node::start().await;
     let caller = Caller::new();
     let mut client = caller.client_to(&node.member()).await;
@@ -166,7 +166,7 @@ async fn a_vote_keeps_all_its_fields() {
         leadership_transfer: true,
     };
 
-    let option = RPCOption::new(AT_MOST);
+    let option = RPCOption::new(TEST_TIMEOUT);
     let response = client.vote(request.clone(), option.clone()).await.unwrap();
     let pre_vote = client.pre_vote(request.clone(), option).await.unwrap();
 
@@ -180,7 +180,7 @@ async fn a_vote_keeps_all_its_fields() {
 }
 
 #[tokio::test]
-async fn a_refused_transfer_keeps_its_reason() {
+async fn transfer_response_round_trip_preserves_the_error() {
     let refusals = [
         Ok(()),
         Err(TransferLeaderError::VoteChanged {
@@ -200,7 +200,7 @@ async fn a_refused_transfer_keeps_its_reason() {
 }
 
 #[tokio::test]
-async fn a_dead_peer_is_not_called_and_that_is_known_at_once() {
+async fn call_to_a_dead_peer_fails_fast_as_not_sent() {
     let (socket, address) = free_socket().await;
     drop(socket);
     let caller = Caller::new();
@@ -209,7 +209,7 @@ async fn a_dead_peer_is_not_called_and_that_is_known_at_once() {
     let call = caller
         .peers
         .call(id(NODE), &member, Call::Status, deadline());
-    let error = within(call).await.unwrap_err();
+    let error = with_timeout(call).await.unwrap_err();
 
     let CallError::NotSent { to, reason } = &error else {
         panic!("{error:?}");
@@ -229,7 +229,7 @@ async fn a_dead_peer_is_not_called_and_that_is_known_at_once() {
 }
 
 #[tokio::test]
-async fn a_call_that_a_peer_never_answers_is_lost_by_its_deadline() {
+async fn call_without_a_reply_is_lost_at_its_deadline() {
     let (socket, address) = free_socket().await;
     let caller = Caller::new();
     let member = member(NODE, address);
@@ -238,7 +238,7 @@ async fn a_call_that_a_peer_never_answers_is_lost_by_its_deadline() {
 
     let soon = Instant::now() + Duration::from_millis(50);
     let call = caller.peers.call(id(NODE), &member, Call::Status, soon);
-    let error = within(call).await.unwrap_err();
+    let error = with_timeout(call).await.unwrap_err();
 
     assert_eq!(
         error,
@@ -254,14 +254,14 @@ async fn a_call_that_a_peer_never_answers_is_lost_by_its_deadline() {
 }
 
 #[tokio::test]
-async fn a_call_to_a_peer_that_does_not_shake_hands_was_not_sent() {
+async fn call_is_not_sent_if_the_handshake_stalls() {
     let (_socket, address) = free_socket().await;
     let caller = Caller::new();
     let member = member(NODE, address);
 
     let soon = Instant::now() + Duration::from_millis(50);
     let call = caller.peers.call(id(NODE), &member, Call::Status, soon);
-    let error = within(call).await.unwrap_err();
+    let error = with_timeout(call).await.unwrap_err();
 
     assert!(matches!(error, CallError::NotSent { .. }), "{error:?}");
 }
@@ -287,7 +287,7 @@ async fn calls_in_flight_are_lost_with_their_connection() {
 }
 
 #[tokio::test]
-async fn a_peer_that_restarts_is_called_again_by_itself() {
+async fn link_reconnects_after_the_peer_restarts() {
     let first = Node::start().await;
     let caller = Caller::new();
     let member = first.member();
@@ -306,7 +306,7 @@ async fn a_peer_that_restarts_is_called_again_by_itself() {
 }
 
 #[tokio::test]
-async fn a_silent_connection_is_given_up_and_made_again() {
+async fn silent_connection_is_closed_and_reopened() {
     let (socket, address) = free_socket().await;
     let limits = Limits {
         ping: Duration::from_millis(5),
@@ -326,7 +326,7 @@ async fn a_silent_connection_is_given_up_and_made_again() {
         .unwrap();
 
     let _second = silent_peer(&socket, Purpose::Calls).await;
-    let error = within(call.receive::<Reply>()).await.unwrap_err();
+    let error = with_timeout(call.receive::<Reply>()).await.unwrap_err();
     assert_eq!(
         error.to_string(),
         "the connection was lost before the answer"
@@ -337,7 +337,7 @@ async fn a_silent_connection_is_given_up_and_made_again() {
 }
 
 #[tokio::test]
-async fn a_connection_with_signs_of_life_is_kept_however_late_its_answers() {
+async fn pings_keep_a_connection_open_for_a_late_reply() {
     let (socket, address) = free_socket().await;
     let limits = Limits {
         ping: Duration::from_millis(2),
@@ -347,33 +347,33 @@ async fn a_connection_with_signs_of_life_is_kept_however_late_its_answers() {
     let caller = Caller::new();
     let link = caller.link_to(address, limits);
     let mut peer = silent_peer(&socket, Purpose::Calls).await;
-    let channel = within(link.channel()).await.unwrap();
+    let channel = with_timeout(link.channel()).await.unwrap();
     let call = channel.send(&Call::Status).await.unwrap();
 
-    let asked = within(peer.receive()).await.unwrap();
+    let request_frame = with_timeout(peer.receive()).await.unwrap();
     // One sign of life more than the silence allows to be without.
     for _ in 0..=limits.silence.as_millis() / limits.ping.as_millis() {
-        assert_eq!(within(peer.receive()).await.unwrap(), ping());
+        assert_eq!(with_timeout(peer.receive()).await.unwrap(), ping());
         peer.send(ping()).await.unwrap();
     }
-    let (call_id, _) = untag(asked).unwrap();
+    let (call_id, _) = untag(request_frame).unwrap();
     peer.send(tagged(call_id, &status_reply()).unwrap())
         .await
         .unwrap();
 
     assert_eq!(
-        within(call.receive::<Reply>()).await.unwrap(),
+        with_timeout(call.receive::<Reply>()).await.unwrap(),
         status_reply()
     );
 }
 
 #[tokio::test]
-async fn a_sign_of_life_is_answered_while_calls_wait() {
+async fn ping_is_served_while_a_call_is_pending() {
     let node = Node::start().await;
     let caller = Caller::new();
     for purpose in [Purpose::Calls, Purpose::Append] {
         let hello = caller.peers.hello(id(NODE), &node.member(), purpose);
-        let dialed = handshake::dial(&Gate::default(), &node.address.into(), hello).await;
+        let dialed = handshake::dial(&PeerAuth::default(), &node.address.into(), hello).await;
         let mut connection = dialed.unwrap();
         if purpose == Purpose::Calls {
             connection.send(tagged(1, &READ).unwrap()).await.unwrap();
@@ -381,16 +381,16 @@ async fn a_sign_of_life_is_answered_while_calls_wait() {
 
         connection.send(ping()).await.unwrap();
 
-        assert_eq!(within(connection.receive()).await.unwrap(), ping());
+        assert_eq!(with_timeout(connection.receive()).await.unwrap(), ping());
     }
 }
 
 #[tokio::test]
-async fn a_caller_that_stops_waiting_leaves_nothing_behind() {
+async fn abandoned_calls_release_their_in_flight_slots() {
     let node = Node::start().await;
     let caller = Caller::new();
     let link = caller.peers.link(id(NODE), &node.member());
-    let channel = within(link.channel()).await.unwrap();
+    let channel = with_timeout(link.channel()).await.unwrap();
 
     for _ in 0..IN_FLIGHT_MAX + 1 {
         drop(channel.send(&READ).await.unwrap());
@@ -409,7 +409,7 @@ async fn calls_in_flight_are_bounded() {
     let node = Node::start().await;
     let caller = Caller::new();
     let link = caller.peers.link(id(NODE), &node.member());
-    let channel = within(link.channel()).await.unwrap();
+    let channel = with_timeout(link.channel()).await.unwrap();
     let mut waiting = Vec::new();
     for _ in 0..IN_FLIGHT_MAX {
         waiting.push(channel.send(&READ).await.unwrap());
@@ -426,7 +426,7 @@ async fn calls_in_flight_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_call_above_the_frame_limit_is_not_sent() {
+async fn call_above_the_frame_limit_is_not_sent() {
     let node = Node::start().await;
     let caller = Caller::new();
     let batch = Bytes::from(vec![0; FRAME_BYTES_MAX]);
@@ -443,16 +443,16 @@ async fn a_call_above_the_frame_limit_is_not_sent() {
 }
 
 #[tokio::test]
-async fn members_are_kept_connected_and_others_let_go() {
+async fn pool_connects_to_members_and_drops_former_members() {
     let node = Node::start().await;
     let caller = Caller::new();
     let members = BTreeMap::from([(id(NODE), node.member()), (id(1), Member::default())]);
 
-    caller.peers.keep(&members);
+    caller.peers.set_members(&members);
     let link = caller.peers.link(id(NODE), &node.member());
-    within(link.channel()).await.unwrap();
+    with_timeout(link.channel()).await.unwrap();
     drop(link);
-    caller.peers.keep(&BTreeMap::new());
+    caller.peers.set_members(&BTreeMap::new());
 
     let renewed = caller.peers.link(id(NODE), &node.member());
     // A link that starts again is not known to be up.
@@ -460,7 +460,7 @@ async fn members_are_kept_connected_and_others_let_go() {
 }
 
 #[tokio::test]
-async fn a_member_with_another_address_gets_another_connection() {
+async fn address_change_opens_a_new_connection() {
     let node = Node::start().await;
     let caller = Caller::new();
     let (socket, elsewhere) = free_socket().await;
@@ -470,21 +470,21 @@ async fn a_member_with_another_address_gets_another_connection() {
     let call = caller
         .peers
         .call(id(NODE), &moved, Call::Status, deadline());
-    assert!(within(call).await.is_err());
+    assert!(with_timeout(call).await.is_err());
 
     assert_eq!(caller.call(&node, Call::Status).await, Ok(status_reply()));
 }
 
 #[tokio::test]
-async fn who_waits_for_a_connection_that_nobody_opens_any_more_does_not_spin() {
+async fn channel_within_waits_its_full_timeout_after_shutdown() {
     let (_socket, address) = free_socket().await;
     let caller = Caller::new();
     let link = caller.link_to(address, Timing::default().into());
     caller.tasks.stop().await;
     let within = Duration::from_millis(50);
 
-    let begun = Instant::now();
+    let start = Instant::now();
     link.channel_within(within).await.unwrap_err();
 
-    assert!(within <= begun.elapsed());
+    assert!(within <= start.elapsed());
 }

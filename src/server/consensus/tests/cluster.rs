@@ -8,7 +8,7 @@ use super::memory::{MemoryLog, MemoryMachine, Snapshots};
 use super::*;
 use crate::server::consensus::ClusterView;
 use crate::server::consensus::protocol::{Call, Reply};
-use crate::server::consensus::transfer::HandOverReply;
+use crate::server::consensus::transfer::LeaderTransferReply;
 use crate::server::types::Proposal;
 
 /// Slow enough for a busy machine.
@@ -25,16 +25,21 @@ struct Peer {
 struct RaftService {
     raft: Raft<TypeConfig, MemoryMachine>,
     inbox: SnapshotInbox,
-    forwards: mpsc::Sender<Forwarded>,
+    forwards: mpsc::Sender<ForwardedBatch>,
 }
 
 impl PeerService for RaftService {
-    fn beginning(&self) -> Beginning {
-        Beginning::default()
+    fn boot_info(&self) -> BootInfo {
+        BootInfo::default()
     }
 
-    fn meet(&self, peer: Party, beginning: Beginning, at: SocketAddr) -> Result<Meeting, Refusal> {
-        Promises::default().meet(peer, beginning, at)
+    fn register_process(
+        &self,
+        peer: PeerIdentity,
+        boot_info: BootInfo,
+        at: SocketAddr,
+    ) -> Result<PeerProcessGuard, PeerRefusal> {
+        RollbackGuard::default().register_process(peer, boot_info, at)
     }
 
     fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
@@ -85,12 +90,12 @@ impl PeerService for RaftService {
         self.raft.install_full_snapshot(vote, snapshot).await
     }
 
-    fn forwards(&self) -> &mpsc::Sender<Forwarded> {
+    fn forwards(&self) -> &mpsc::Sender<ForwardedBatch> {
         &self.forwards
     }
 
     async fn read_index(&self, _within: Duration) -> ReadIndexReply {
-        ReadIndexReply::Unproved
+        ReadIndexReply::Unconfirmed
     }
 
     fn status(&self) -> NodeStatus {
@@ -113,7 +118,7 @@ impl PeerService for RaftService {
     }
 
     async fn serve_as_leader(&self, _from: NodeId, _call: Call) -> Reply {
-        Reply::HandOver(HandOverReply::NotLeader)
+        Reply::RequestLeaderTransfer(LeaderTransferReply::NotLeader)
     }
 
     fn has_removed(&self, _node: NodeId) -> bool {
@@ -153,7 +158,7 @@ impl Peer {
         let machine = MemoryMachine::new(&directory, snapshots);
         let tasks = Tasks::default();
         let timing = Timing::from_heartbeat_ms(HEARTBEAT_MS).unwrap();
-        let peers = Peers::new(local(node), timing, tasks.clone(), Gate::default());
+        let peers = Peers::new(local(node), timing, tasks.clone(), PeerAuth::default());
         let raft = Raft::new(
             id(node),
             config(),
@@ -172,10 +177,10 @@ impl Peer {
         let listener = Listener {
             foreign_dials: ForeignDials::default(),
             node: id(node),
-            file: FILE,
+            file_hash: FILE,
             identity: watch::channel(identity(node)).1,
             service: watch::channel(Some(service)).1,
-            gate: Gate::default(),
+            peer_auth: PeerAuth::default(),
             timing,
             tasks: tasks.clone(),
             audit: Audit::default(),
@@ -194,7 +199,7 @@ impl Peer {
         self.tasks.stop().await;
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.raft.metrics().borrow_watched().state == ServerState::Leader
     }
 
@@ -208,7 +213,7 @@ impl Peer {
 }
 
 /// Nodes 1, 2, 3, and their members' description.
-async fn three() -> (Vec<Peer>, BTreeMap<NodeId, Member>) {
+async fn start_three_nodes() -> (Vec<Peer>, BTreeMap<NodeId, Member>) {
     let mut sockets = Vec::new();
     let mut members = BTreeMap::new();
     for node in 1..=3 {
@@ -225,13 +230,13 @@ async fn three() -> (Vec<Peer>, BTreeMap<NodeId, Member>) {
 }
 
 async fn leader(nodes: &[Peer]) -> usize {
-    wait_until(|| nodes.iter().any(Peer::leads)).await;
-    nodes.iter().position(Peer::leads).unwrap()
+    wait_until(|| nodes.iter().any(Peer::is_leader)).await;
+    nodes.iter().position(Peer::is_leader).unwrap()
 }
 
 #[tokio::test]
-async fn three_nodes_elect_and_replicate_and_go_on_without_their_leader() {
-    let (mut nodes, members) = three().await;
+async fn three_nodes_elect_replicate_and_survive_leader_loss() {
+    let (mut nodes, members) = start_three_nodes().await;
     nodes[0].raft.initialize(members).await.unwrap();
     let first = leader(&nodes).await;
 
@@ -248,8 +253,8 @@ async fn three_nodes_elect_and_replicate_and_go_on_without_their_leader() {
 }
 
 #[tokio::test]
-async fn a_node_behind_the_log_gets_a_snapshot() {
-    let (nodes, mut members) = three().await;
+async fn node_behind_the_purged_log_receives_a_snapshot() {
+    let (nodes, mut members) = start_three_nodes().await;
     let late = members.remove(&id(3)).unwrap();
     nodes[0].raft.initialize(members).await.unwrap();
     let first = leader(&nodes).await;
@@ -271,8 +276,8 @@ async fn a_node_behind_the_log_gets_a_snapshot() {
 }
 
 #[tokio::test]
-async fn leadership_moves_to_the_node_it_is_handed_to() {
-    let (nodes, members) = three().await;
+async fn leadership_transfers_to_the_chosen_node() {
+    let (nodes, members) = start_three_nodes().await;
     nodes[0].raft.initialize(members).await.unwrap();
     let first = leader(&nodes).await;
     wait_until_async(async || nodes[first].propose(b"one").await).await;
@@ -287,12 +292,12 @@ async fn leadership_moves_to_the_node_it_is_handed_to() {
         .await
         .unwrap();
 
-    wait_until(|| nodes[next].leads()).await;
+    wait_until(|| nodes[next].is_leader()).await;
 }
 
 #[tokio::test]
-async fn a_stranger_does_not_raise_the_term() {
-    let (nodes, members) = three().await;
+async fn vote_request_from_a_wiped_node_does_not_raise_the_term() {
+    let (nodes, members) = start_three_nodes().await;
     nodes[0].raft.initialize(members.clone()).await.unwrap();
     let first = leader(&nodes).await;
     let term = || nodes[first].raft.metrics().borrow_watched().current_term;
@@ -301,7 +306,12 @@ async fn a_stranger_does_not_raise_the_term() {
         incarnation: fixed(0xbad),
         ..local(u64::try_from((first + 1) % 3).unwrap() + 1)
     };
-    let peers = Peers::new(wiped, Timing::default(), Tasks::default(), Gate::default());
+    let peers = Peers::new(
+        wiped,
+        Timing::default(),
+        Tasks::default(),
+        PeerAuth::default(),
+    );
 
     let request = VoteRequest {
         vote: vote(before + 100, wiped.node.get()),
@@ -310,7 +320,7 @@ async fn a_stranger_does_not_raise_the_term() {
     };
     let to = id(u64::try_from(first).unwrap() + 1);
     let call = Call::Vote(request.into());
-    let reply = within(peers.call(to, &members[&to], call, deadline())).await;
+    let reply = with_timeout(peers.call(to, &members[&to], call, deadline())).await;
 
     assert!(!matches!(reply, Ok(Reply::Vote(_))), "{reply:?}");
     assert!(term() < before + 100, "I12: its vote was counted");

@@ -8,35 +8,37 @@ use tokio::net::TcpStream;
 use super::*;
 use crate::server::consensus::handshake::{self, Purpose};
 use crate::server::consensus::protocol::{Call, PROTOCOL_VERSION, Reply};
-use crate::server::host::{Reads, Socket, Writes};
+use crate::server::host::{ReadStream, Socket, WriteStream};
 
 /// Says this, closes, and waits until the node has closed too; what it answered.
-pub(super) async fn say(mut socket: Socket, bytes: &[u8]) -> Vec<u8> {
+pub(super) async fn send_and_drain(mut socket: Socket, bytes: &[u8]) -> Vec<u8> {
     // The node may close before it has read everything.
     socket.writes.write_all(bytes).await.ok();
     socket.writes.shutdown().await.ok();
     let mut answer = Vec::new();
-    within(socket.reads.read_to_end(&mut answer)).await.ok();
+    with_timeout(socket.reads.read_to_end(&mut answer))
+        .await
+        .ok();
     answer
 }
 
 /// Sends these bytes, waits until the node closes, and asks it how it is.
-async fn survives(
+async fn assert_survives(
     node: &Node,
-    halves: (impl Reads + 'static, impl Writes + 'static),
+    halves: (impl ReadStream + 'static, impl WriteStream + 'static),
     bytes: &[u8],
 ) {
-    say(Socket::new(halves, node.address), bytes).await;
-    is_well(node).await;
+    send_and_drain(Socket::new(halves, node.address), bytes).await;
+    assert_healthy(node).await;
 }
 
-async fn is_well(node: &Node) {
+async fn assert_healthy(node: &Node) {
     let caller = Caller::new();
     let member = node.member();
     let call = caller
         .peers
         .call(id(NODE), &member, Call::Status, deadline());
-    let reply = within(call).await;
+    let reply = with_timeout(call).await;
     assert!(matches!(reply, Ok(Reply::Status(_))), "{reply:?}");
     assert_eq!(node.service.shared.votes(), 0);
     assert!(node.service.shared.appended().is_empty());
@@ -89,44 +91,44 @@ fn run<S: Strategy>(cases: u32, inputs: S, test: impl AsyncFn(&Node, S::Value)) 
 }
 
 #[test]
-fn no_first_bytes_hurt_a_node() {
+fn node_survives_random_handshake_bytes() {
     run(300, first_bytes(), async |node, bytes| {
         let stream = TcpStream::connect(node.address).await.unwrap();
-        survives(node, stream.into_split(), &bytes).await;
+        assert_survives(node, stream.into_split(), &bytes).await;
     });
 }
 
 #[test]
-fn no_frames_of_a_peer_hurt_a_node() {
+fn node_survives_random_frames_from_a_peer() {
     let purposes = prop::sample::select(vec![Purpose::Calls, Purpose::Append, Purpose::Snapshot]);
     run(300, (purposes, frames()), async |node, (purpose, bytes)| {
         let hello = Caller::new().peers.hello(id(NODE), &node.member(), purpose);
-        let connection = handshake::dial(&Gate::default(), &node.address.into(), hello)
+        let connection = handshake::dial(&PeerAuth::default(), &node.address.into(), hello)
             .await
             .unwrap();
         let socket = (
             connection.reader.into_inner(),
             connection.writer.into_inner(),
         );
-        survives(node, socket, &bytes).await;
+        assert_survives(node, socket, &bytes).await;
     });
 }
 
 #[tokio::test]
-async fn a_frame_above_the_limit_ends_its_connection_only() {
+async fn oversized_frame_closes_only_its_connection() {
     let (socket, _) = free_socket().await;
-    let node = Node::start_with(socket, patient());
+    let node = Node::start_with(socket, slow_timing());
     let too_long = 4097_u32.to_be_bytes();
 
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     stream.write_all(&too_long).await.unwrap();
-    assert_eq!(within(stream.read(&mut [0])).await.unwrap(), 0);
-    is_well(&node).await;
+    assert_eq!(with_timeout(stream.read(&mut [0])).await.unwrap(), 0);
+    assert_healthy(&node).await;
 
     let hello = Caller::new()
         .peers
         .hello(id(NODE), &node.member(), Purpose::Calls);
-    let mut connection = handshake::dial(&Gate::default(), &node.address.into(), hello)
+    let mut connection = handshake::dial(&PeerAuth::default(), &node.address.into(), hello)
         .await
         .unwrap();
     let too_long = (2 * 1024 * 1024 + 1_u32).to_be_bytes();
@@ -136,7 +138,7 @@ async fn a_frame_above_the_limit_ends_its_connection_only() {
         .write_all(&too_long)
         .await
         .unwrap();
-    let end = within(connection.receive()).await.unwrap_err();
+    let end = with_timeout(connection.receive()).await.unwrap_err();
     assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof);
-    is_well(&node).await;
+    assert_healthy(&node).await;
 }

@@ -5,14 +5,14 @@ use openraft::entry::RaftEntry;
 
 use tokio::task::JoinSet;
 
-use super::stored::{Cluster, Reader, StoredNode, cluster};
+use super::stored::{BlockingReader, Cluster, StoredNode, cluster};
 use super::*;
 use crate::server::consensus::Retention;
 use crate::server::consensus::append::Append;
 use crate::server::types::{Entry, Membership, Proposal, SnapshotMeta, StoredMembership};
 
 /// Node 2 leads.
-fn led_in(term: u64) -> Vote {
+fn leader_vote(term: u64) -> Vote {
     Vote::from_leader_id(Leadership::new(term, id(2)), true)
 }
 
@@ -24,7 +24,7 @@ fn membership(members: &BTreeMap<NodeId, Member>) -> Membership {
 /// Appends these entries to an empty log, as node 2 does that leads; some of them are committed.
 async fn append(node: &StoredNode, entries: Vec<Entry>, committed: u64) {
     let request = AppendEntriesRequest {
-        vote: led_in(1),
+        vote: leader_vote(1),
         prev_log_id: None,
         entries,
         leader_commit: Some(log_id(1, 2, committed)),
@@ -36,7 +36,7 @@ async fn append(node: &StoredNode, entries: Vec<Entry>, committed: u64) {
 
 /// Starts a follower whose log holds entries 0 to 100 of term 1, committed up to 20.
 async fn follower(cluster: &Cluster) -> StoredNode {
-    let node = cluster.places[0].start(Retention::default()).await;
+    let node = cluster.slots[0].start(Retention::default()).await;
     let membership = EntryPayload::Membership(membership(&cluster.members));
     let first = RaftEntry::new(log_id(1, 2, 0), membership);
     let proposal = Proposal {
@@ -61,22 +61,22 @@ fn install(
         last_log_id: Some(log_id(1, 2, last)),
         last_membership: StoredMembership::new(Some(log_id(1, 2, 0)), membership),
     };
-    let snapshot = testing::snapshot(&cluster.places[0].path.join("snapshots"), &meta, 1000);
+    let snapshot = testing::snapshot(&cluster.slots[0].path.join("snapshots"), &meta, 1000);
     let inbound = node.inbound.clone();
     async move {
-        let installed = inbound.install(led_in(term), Snapshot { meta, snapshot });
+        let installed = inbound.install(leader_vote(term), Snapshot { meta, snapshot });
         installed.await.unwrap();
     }
 }
 
 // databendlabs/openraft#2116: the purge after each snapshot waits for its installation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_snapshot_that_comes_while_another_is_installed_is_installed_after_it() {
+async fn concurrent_snapshots_are_installed_in_order() {
     let cluster = cluster(3).await;
     let node = follower(&cluster).await;
     let mut installed = JoinSet::new();
 
-    let reader = Reader::of(&node.consensus);
+    let reader = BlockingReader::of(&node.consensus);
     installed.spawn(install(&cluster, &node, 2, 120));
     wait_until_async(async || {
         let raft = node.consensus.raft();
@@ -89,7 +89,7 @@ async fn a_snapshot_that_comes_while_another_is_installed_is_installed_after_it(
     reader.end();
 
     assert!(early.is_err(), "{early:?}");
-    while let Some(ended) = within(installed.join_next()).await {
+    while let Some(ended) = with_timeout(installed.join_next()).await {
         ended.unwrap();
     }
     assert_eq!(node.applied(), Some(log_id(1, 2, 150)));
@@ -100,7 +100,7 @@ async fn snapshot_that_ends_inside_the_log_is_applied_from_the_log() {
     let cluster = cluster(3).await;
     let node = follower(&cluster).await;
 
-    within(install(&cluster, &node, 1, 80)).await;
+    with_timeout(install(&cluster, &node, 1, 80)).await;
 
     wait_until(|| node.applied() == Some(log_id(1, 2, 80))).await;
     let raft = node.consensus.raft();
@@ -113,7 +113,7 @@ async fn follower_ignores_the_commit_index_of_a_later_leadership() {
     let cluster = cluster(3).await;
     let node = follower(&cluster).await;
     let request = |leader_commit| AppendEntriesRequest {
-        vote: led_in(1),
+        vote: leader_vote(1),
         prev_log_id: Some(log_id(1, 2, 100)),
         entries: Vec::new(),
         leader_commit: Some(leader_commit),

@@ -2,7 +2,7 @@
 
 use super::stored::{Cluster, StoredNode, cluster, stored_leader};
 use super::*;
-use crate::sequence::{Command, NodeCard};
+use crate::sequence::{Command, NodeInfo};
 use crate::server::consensus::level::LevelRefusal;
 use crate::server::consensus::{LevelError, Retention};
 
@@ -11,18 +11,20 @@ fn level(number: u32) -> FeatureLevel {
 }
 
 /// Nodes that know level 2, but for those that know level 1.
-async fn knowing_2_but_for(nodes: u64, held_back: &[u64]) -> Cluster {
+async fn level_2_cluster_except(nodes: u64, held_back: &[u64]) -> Cluster {
     let mut cluster = cluster(nodes).await;
-    for place in &mut cluster.places {
-        let held_back = held_back.contains(&place.node.get());
-        place.level_max = level(if held_back { 1 } else { 2 });
+    for slot in &mut cluster.slots {
+        let held_back = held_back.contains(&slot.node.get());
+        slot.level_max = level(if held_back { 1 } else { 2 });
     }
     cluster
 }
 
 /// What this node is told of level 2.
-async fn asked(node: &StoredNode) -> Result<(), LevelError> {
-    node.consensus.all_know(level(2), deadline()).await
+async fn check_level_2(node: &StoredNode) -> Result<(), LevelError> {
+    node.consensus
+        .check_level_supported(level(2), deadline())
+        .await
 }
 
 fn refused(
@@ -35,8 +37,8 @@ fn refused(
     }))
 }
 
-fn card(peer: SocketAddr) -> NodeCard {
-    NodeCard {
+fn node_info(peer: SocketAddr) -> NodeInfo {
+    NodeInfo {
         incarnation: 9,
         api: "127.0.0.1:1".to_owned(),
         peer: peer.to_string(),
@@ -44,74 +46,74 @@ fn card(peer: SocketAddr) -> NodeCard {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_level_is_known_to_all_once_every_node_says_so() {
-    let mut cluster = knowing_2_but_for(3, &[2]).await;
+async fn level_check_passes_once_every_node_supports_the_level() {
+    let mut cluster = level_2_cluster_except(3, &[2]).await;
     let mut nodes = cluster.start(Retention::default()).await;
     stored_leader(&nodes).await;
 
     for node in &nodes {
-        assert_eq!(asked(node).await, refused([(2, Some(level(1)))]));
+        assert_eq!(check_level_2(node).await, refused([(2, Some(level(1)))]));
     }
     nodes.remove(1).stop().await;
     for node in &nodes {
-        let silent = asked(node).await;
+        let silent = check_level_2(node).await;
         assert_eq!(silent, refused([(2, None)]));
         assert_eq!(
             silent.unwrap_err().to_string(),
             "feature level 2 is needed, and node 2 does not answer"
         );
     }
-    cluster.places[1].level_max = level(2);
-    let again = cluster.places[1].start(Retention::default()).await;
+    cluster.slots[1].level_max = level(2);
+    let again = cluster.slots[1].start(Retention::default()).await;
     nodes.push(again);
     for node in &nodes {
-        wait_until_async(async || asked(node).await == Ok(())).await;
+        wait_until_async(async || check_level_2(node).await == Ok(())).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_only_learns_or_waits_for_that_is_asked_as_well() {
-    let cluster = knowing_2_but_for(2, &[2]).await;
+async fn level_check_includes_learners_and_admitted_nodes() {
+    let cluster = level_2_cluster_except(2, &[2]).await;
     let nodes = cluster.start_with_learners().await;
     let leader = stored_leader(&nodes).await;
 
-    assert_eq!(asked(leader).await, refused([(2, Some(level(1)))]));
+    assert_eq!(check_level_2(leader).await, refused([(2, Some(level(1)))]));
 
     let (silent, at) = free_socket().await;
-    let node = card(at);
+    let node = node_info(at);
     assert!(leader.propose(vec![Command::Admit { node }]).await);
-    let told = asked(leader).await;
-    assert_eq!(told, refused([(2, Some(level(1))), (3, None)]));
+    let result = check_level_2(leader).await;
+    assert_eq!(result, refused([(2, Some(level(1))), (3, None)]));
     assert_eq!(
-        told.unwrap_err().to_string(),
+        result.unwrap_err().to_string(),
         "feature level 2 is needed, and node 2 knows levels up to 1, node 3 does not answer"
     );
     drop(silent);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_lost_with_the_question_changes_nothing_and_the_next_one_is_asked() {
-    let cluster = knowing_2_but_for(3, &[]).await;
+async fn level_check_is_retried_at_the_next_leader() {
+    let cluster = level_2_cluster_except(3, &[]).await;
     let mut nodes = cluster.start(Retention::default()).await;
     let (silent, at) = free_socket().await;
-    let node = card(at);
+    let node = node_info(at);
     let admit = vec![Command::Admit { node }];
     while !stored_leader(&nodes).await.propose(admit.clone()).await {}
-    let leader = nodes.iter().position(StoredNode::leads).unwrap();
+    let leader = nodes.iter().position(StoredNode::is_leader).unwrap();
     let leader = nodes.remove(leader);
-    let mut asking = Box::pin(asked(&nodes[0]));
+    let mut check = Box::pin(check_level_2(&nodes[0]));
 
     // The leader asks the new node, which never answers.
     tokio::select! {
-        told = &mut asking => panic!("{told:?}"),
+        result = &mut check => panic!("{result:?}"),
         dialed = silent.accept() => drop(dialed.unwrap()),
     }
     leader.stop().await;
 
     // The lost leader is a member that does not answer, too.
-    let lost = cluster.places.iter().map(|place| place.node);
+    let lost = cluster.slots.iter().map(|slot| slot.node);
     let lost = lost
         .filter(|lost| nodes.iter().all(|node| node.consensus.node() != *lost))
         .map(|lost| (lost.get(), None));
-    assert_eq!(asking.await, refused(lost.chain([(4, None)])));
+    assert_eq!(check.await, refused(lost.chain([(4, None)])));
 }

@@ -13,7 +13,7 @@ use openraft::storage::{
 use openraft::{EntryPayload, OptionalSend};
 
 use super::*;
-use crate::sequence::Applied;
+use crate::sequence::EntryOutcome;
 use crate::server::store::SnapshotFile;
 use crate::server::types::{Entry, SnapshotMeta, StoredMembership};
 
@@ -177,7 +177,7 @@ impl RaftStateMachine<TypeConfig> for MemoryMachine {
             }
             drop(state);
             if let Some(responder) = responder {
-                responder.send(Applied::default());
+                responder.send(EntryOutcome::default());
             }
         }
         Ok(())

@@ -37,22 +37,24 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use super::frame::{Connection, Limits};
-use super::handshake::{self, Answer, HELLO_BYTES_MAX, Hello, Party, Purpose, Refusal};
+use super::handshake::{
+    self, HELLO_BYTES_MAX, Hello, HelloReply, PeerIdentity, PeerRefusal, Purpose,
+};
 use super::link::Link;
 use super::listener::Listener;
 use super::peers::{LocalNode, Peers};
-use super::promises::{Beginning, Meeting, Promises};
+use super::promises::{BootInfo, PeerProcessGuard, RollbackGuard};
 use super::protocol::{Call, LogStatus, NodeStatus, ReadIndexReply, Reply};
-use super::service::{Forwarded, PeerService, Snapshot};
+use super::service::{ForwardedBatch, PeerService, Snapshot};
 use super::status::ClusterView;
-use super::transfer::HandOverReply;
+use super::transfer::LeaderTransferReply;
 use crate::sequence::{FeatureLevel, StateHash};
 use crate::server::audit::Audit;
 use crate::server::config::{Exposure, Timing};
 use crate::server::consensus::ForeignDials;
 use crate::server::formats::LogIdFormat;
 use crate::server::metrics::Load;
-use crate::server::protection::Gate;
+use crate::server::protection::PeerAuth;
 use crate::server::store::{DiskState, FormationRecord, Identity, SnapshotInbox, testing};
 use crate::server::tasks::Tasks;
 use crate::server::types::{
@@ -60,33 +62,33 @@ use crate::server::types::{
 };
 
 /// Long enough for any machine: a test that reaches it has failed.
-const AT_MOST: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn deadline() -> Instant {
-    Instant::now() + AT_MOST
+    Instant::now() + TEST_TIMEOUT
 }
 
 /// With which no time limit ends a connection before the test gives up.
-fn patient() -> Timing {
+fn slow_timing() -> Timing {
     Timing::from_heartbeat_ms(10_000).unwrap()
 }
 
 /// The value, or the end of the test.
-async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(AT_MOST, future)
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, future)
         .await
         .expect("it should have happened by now")
 }
 
 /// Waits until it holds.
-async fn wait_until(mut holds: impl FnMut() -> bool) {
-    wait_until_async(async || holds()).await;
+async fn wait_until(mut condition: impl FnMut() -> bool) {
+    wait_until_async(async || condition()).await;
 }
 
 /// Waits until it holds.
-async fn wait_until_async(mut holds: impl AsyncFnMut() -> bool) {
-    within(async {
-        while !holds().await {
+async fn wait_until_async(mut condition: impl AsyncFnMut() -> bool) {
+    with_timeout(async {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     })
@@ -123,8 +125,8 @@ fn local(node: u64) -> LocalNode {
         cluster: cluster_id(),
         node: id(node),
         incarnation: incarnation(node),
-        beginning: Beginning::default(),
-        exposure: Exposure::Protected,
+        boot_info: BootInfo::default(),
+        exposure: Exposure::Secure,
     }
 }
 
@@ -160,14 +162,14 @@ async fn free_socket() -> (TcpListener, SocketAddr) {
 /// A peer that shakes hands with who comes for this, and then does nothing.
 async fn silent_peer(socket: &TcpListener, purpose: Purpose) -> Connection {
     loop {
-        let (stream, _) = within(socket.accept()).await.unwrap();
+        let (stream, _) = with_timeout(socket.accept()).await.unwrap();
         let mut connection = Connection::new(stream.try_into().unwrap(), HELLO_BYTES_MAX);
         let Ok(Hello::Peer(hello)) = handshake::receive(&mut connection).await else {
             panic!("who is this?");
         };
         if hello.purpose == purpose {
-            let welcome = Answer::Welcome(Beginning::default());
-            handshake::answer(&mut connection, &welcome).await.unwrap();
+            let welcome = HelloReply::Accepted(BootInfo::default());
+            handshake::reply(&mut connection, &welcome).await.unwrap();
             return connection.admit();
         }
     }
@@ -179,7 +181,7 @@ struct Node {
     service: Recorder,
     identity: watch::Sender<Identity>,
     running: watch::Sender<Option<Recorder>>,
-    forwarded: mpsc::Receiver<Forwarded>,
+    forwarded: mpsc::Receiver<ForwardedBatch>,
     tasks: Tasks,
     _directory: tempfile::TempDir,
 }
@@ -199,14 +201,14 @@ impl Node {
     }
 
     fn start_with(socket: TcpListener, timing: Timing) -> Self {
-        Self::start_behind(Gate::default(), socket, timing)
+        Self::start_with_auth(PeerAuth::default(), socket, timing)
     }
 
-    fn start_behind(gate: Gate, socket: TcpListener, timing: Timing) -> Self {
+    fn start_with_auth(peer_auth: PeerAuth, socket: TcpListener, timing: Timing) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let (forwards, forwarded) = mpsc::channel(2);
         let service = Recorder {
-            shared: Arc::new(Recorded::new(forwards, &directory)),
+            shared: Arc::new(RecorderState::new(forwards, &directory)),
         };
         let (running, service_seen) = watch::channel(Some(service.clone()));
         let (identity, identity_seen) = watch::channel(identity(NODE));
@@ -215,10 +217,10 @@ impl Node {
         let listener = Listener {
             foreign_dials: ForeignDials::default(),
             node: id(NODE),
-            file: FILE,
+            file_hash: FILE,
             identity: identity_seen,
             service: service_seen,
-            gate,
+            peer_auth,
             timing,
             tasks: tasks.clone(),
             audit: Audit::default(),
@@ -248,13 +250,13 @@ struct Caller {
 
 impl Caller {
     fn new() -> Self {
-        Self::behind(Gate::default(), Timing::default())
+        Self::with_auth(PeerAuth::default(), Timing::default())
     }
 
-    fn behind(gate: Gate, timing: Timing) -> Self {
+    fn with_auth(peer_auth: PeerAuth, timing: Timing) -> Self {
         let tasks = Tasks::default();
         Self {
-            peers: Peers::new(local(1), timing, tasks.clone(), gate),
+            peers: Peers::new(local(1), timing, tasks.clone(), peer_auth),
             tasks,
         }
     }
@@ -265,11 +267,11 @@ impl Caller {
             .peers
             .hello(id(NODE), &member(NODE, address), Purpose::Calls);
         Link::start(
-            (Gate::default(), address.into()),
+            (PeerAuth::default(), address.into()),
             hello,
             limits,
             &self.tasks,
-            &Promises::default(),
+            &RollbackGuard::default(),
         )
     }
 
@@ -281,12 +283,12 @@ impl Caller {
 
 #[derive(Clone)]
 struct Recorder {
-    shared: Arc<Recorded>,
+    shared: Arc<RecorderState>,
 }
 
-struct Recorded {
+struct RecorderState {
     roster: Mutex<BTreeMap<NodeId, Incarnation>>,
-    roster_asked: AtomicUsize,
+    roster_lookups: AtomicUsize,
     votes: Mutex<Vec<VoteRequest<TypeConfig>>>,
     appends: Mutex<Vec<AppendEntriesRequest<TypeConfig>>>,
     /// The request with this previous index is refused, once.
@@ -298,17 +300,17 @@ struct Recorded {
     append_count_peak: AtomicUsize,
     /// ReadIndex waits for a permit.
     read_permits: Semaphore,
-    forwards: mpsc::Sender<Forwarded>,
-    promises: Promises,
+    forwards: mpsc::Sender<ForwardedBatch>,
+    rollback_guard: RollbackGuard,
     inbox: SnapshotInbox,
     installed: Mutex<Vec<Snapshot>>,
 }
 
-impl Recorded {
-    fn new(forwards: mpsc::Sender<Forwarded>, directory: &tempfile::TempDir) -> Self {
+impl RecorderState {
+    fn new(forwards: mpsc::Sender<ForwardedBatch>, directory: &tempfile::TempDir) -> Self {
         Self {
             roster: Mutex::new((1..=3).map(|n| (id(n), incarnation(n))).collect()),
-            roster_asked: AtomicUsize::new(0),
+            roster_lookups: AtomicUsize::new(0),
             votes: Mutex::default(),
             appends: Mutex::default(),
             conflict_at: Mutex::default(),
@@ -317,7 +319,7 @@ impl Recorded {
             append_count_peak: AtomicUsize::new(0),
             read_permits: Semaphore::new(0),
             forwards,
-            promises: Promises::default(),
+            rollback_guard: RollbackGuard::default(),
             inbox: testing::inbox(directory.path()),
             installed: Mutex::default(),
         }
@@ -336,16 +338,23 @@ impl Recorded {
 }
 
 impl PeerService for Recorder {
-    fn beginning(&self) -> Beginning {
-        Beginning::default()
+    fn boot_info(&self) -> BootInfo {
+        BootInfo::default()
     }
 
-    fn meet(&self, peer: Party, beginning: Beginning, at: SocketAddr) -> Result<Meeting, Refusal> {
-        self.shared.promises.meet(peer, beginning, at)
+    fn register_process(
+        &self,
+        peer: PeerIdentity,
+        boot_info: BootInfo,
+        at: SocketAddr,
+    ) -> Result<PeerProcessGuard, PeerRefusal> {
+        self.shared
+            .rollback_guard
+            .register_process(peer, boot_info, at)
     }
 
     fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
-        self.shared.roster_asked.fetch_add(1, Ordering::Relaxed);
+        self.shared.roster_lookups.fetch_add(1, Ordering::Relaxed);
         self.shared.roster.lock().unwrap().get(&node).copied()
     }
 
@@ -423,13 +432,13 @@ impl PeerService for Recorder {
         Ok(SnapshotResponse::new(vote))
     }
 
-    fn forwards(&self) -> &mpsc::Sender<Forwarded> {
+    fn forwards(&self) -> &mpsc::Sender<ForwardedBatch> {
         &self.shared.forwards
     }
 
     async fn read_index(&self, _within: Duration) -> ReadIndexReply {
         self.shared.read_permits.acquire().await.unwrap().forget();
-        ReadIndexReply::Leads {
+        ReadIndexReply::Confirmed {
             read: log_id(1, 2, 3).into(),
         }
     }
@@ -454,7 +463,7 @@ impl PeerService for Recorder {
     }
 
     async fn serve_as_leader(&self, _from: NodeId, _call: Call) -> Reply {
-        Reply::HandOver(HandOverReply::NotLeader)
+        Reply::RequestLeaderTransfer(LeaderTransferReply::NotLeader)
     }
 
     fn has_removed(&self, _node: NodeId) -> bool {

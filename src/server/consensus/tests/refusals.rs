@@ -5,7 +5,7 @@ use tokio::net::TcpStream;
 
 use super::*;
 use crate::server::consensus::handshake::{
-    self, Answer, HandshakeError, Party, PeerHello, Purpose, Refusal,
+    self, HandshakeError, HelloReply, PeerHello, PeerIdentity, PeerRefusal, Purpose,
 };
 use crate::server::consensus::listener::{CONNECTIONS_MAX, HANDSHAKES_MAX};
 use crate::server::consensus::probe::{Probe, ProbeError, ProbeReply, probe};
@@ -15,21 +15,21 @@ fn hello() -> PeerHello {
     PeerHello {
         purpose: Purpose::Calls,
         cluster: cluster_id(),
-        from: Party {
+        from: PeerIdentity {
             node: id(1),
             incarnation: incarnation(1),
         },
-        to: Party {
+        to: PeerIdentity {
             node: id(NODE),
             incarnation: incarnation(NODE),
         },
-        beginning: Beginning::default(),
+        boot_info: BootInfo::default(),
     }
 }
 
-async fn refusal(node: &Node, hello: PeerHello) -> Refusal {
-    let dialed = within(handshake::dial(
-        &Gate::default(),
+async fn refusal(node: &Node, hello: PeerHello) -> PeerRefusal {
+    let dialed = with_timeout(handshake::dial(
+        &PeerAuth::default(),
         &node.address.into(),
         hello,
     ))
@@ -41,12 +41,12 @@ async fn refusal(node: &Node, hello: PeerHello) -> Refusal {
     }
 }
 
-fn a_vote() -> Call {
+fn vote_call() -> Call {
     Call::Vote(VoteCall::from(VoteRequest::new(vote(9, 1), None)))
 }
 
 #[tokio::test]
-async fn who_is_of_another_cluster_is_refused() {
+async fn peer_of_another_cluster_is_rejected() {
     let node = Node::start().await;
 
     let hello = PeerHello {
@@ -57,9 +57,9 @@ async fn who_is_of_another_cluster_is_refused() {
 
     assert_eq!(
         refusal,
-        Refusal::OtherCluster {
-            theirs: fixed(0xc1),
-            yours: fixed(0xc2)
+        PeerRefusal::OtherCluster {
+            remote: fixed(0xc1),
+            local: fixed(0xc2)
         }
     );
     assert_eq!(
@@ -70,15 +70,15 @@ async fn who_is_of_another_cluster_is_refused() {
 }
 
 #[tokio::test]
-async fn who_asks_for_another_node_is_refused() {
+async fn handshake_for_another_node_is_rejected() {
     let node = Node::start().await;
 
     let mut hello = hello();
     hello.to.node = id(3);
     let refusal = refusal(&node, hello).await;
 
-    let (theirs, asked) = (id(2), id(3));
-    assert_eq!(refusal, Refusal::OtherNode { theirs, asked });
+    let (remote, requested) = (id(2), id(3));
+    assert_eq!(refusal, PeerRefusal::OtherNode { remote, requested });
     assert_eq!(
         refusal.to_string(),
         "node 2 answers where node 3 was asked for: check the peer addresses"
@@ -86,14 +86,14 @@ async fn who_asks_for_another_node_is_refused() {
 }
 
 #[tokio::test]
-async fn who_has_the_nodes_own_id_is_refused() {
+async fn peer_with_the_same_node_id_is_rejected() {
     let node = Node::start().await;
 
     let mut hello = hello();
     hello.from.node = id(NODE);
     let refusal = refusal(&node, hello).await;
 
-    assert_eq!(refusal, Refusal::SameNode { node: id(2) });
+    assert_eq!(refusal, PeerRefusal::SameNode { node: id(2) });
     assert_eq!(
         refusal.to_string(),
         "it is node 2 too: two nodes run with one id, or a peer address leads to the node itself"
@@ -101,7 +101,7 @@ async fn who_has_the_nodes_own_id_is_refused() {
 }
 
 #[tokio::test]
-async fn who_lost_its_data_is_refused() {
+async fn peer_with_a_wrong_incarnation_is_rejected() {
     let node = Node::start().await;
 
     let mut hello = hello();
@@ -110,7 +110,7 @@ async fn who_lost_its_data_is_refused() {
 
     assert_eq!(
         refusal,
-        Refusal::OtherIncarnation {
+        PeerRefusal::OtherIncarnation {
             node: id(1),
             known: fixed(0xa1),
             given: fixed(0xbad)
@@ -124,7 +124,7 @@ async fn who_lost_its_data_is_refused() {
 }
 
 #[tokio::test]
-async fn who_takes_the_node_for_one_that_lost_its_data_is_refused() {
+async fn handshake_for_another_incarnation_is_rejected() {
     let node = Node::start().await;
 
     let mut hello = hello();
@@ -133,7 +133,7 @@ async fn who_takes_the_node_for_one_that_lost_its_data_is_refused() {
 
     assert_eq!(
         refusal,
-        Refusal::OtherIncarnation {
+        PeerRefusal::OtherIncarnation {
             node: id(2),
             known: fixed(0xa2),
             given: fixed(0xbad)
@@ -142,7 +142,7 @@ async fn who_takes_the_node_for_one_that_lost_its_data_is_refused() {
 }
 
 #[tokio::test]
-async fn who_speaks_another_version_is_told_both() {
+async fn version_mismatch_reply_contains_both_versions() {
     let node = Node::start().await;
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     // What a later version says behind its version is not known here.
@@ -150,15 +150,15 @@ async fn who_speaks_another_version_is_told_both() {
 
     stream.write_all(from_the_future).await.unwrap();
     let mut answer = Vec::new();
-    within(stream.read_to_end(&mut answer)).await.unwrap();
+    with_timeout(stream.read_to_end(&mut answer)).await.unwrap();
 
     assert_eq!(answer[4..14], *b"highwatr\x0b\0");
-    let told = crate::server::codec::decode::<Answer, 64>(&answer[14..]).unwrap();
-    let refusal = Refusal::OtherVersion {
-        theirs: 11,
-        yours: 12,
+    let reply = crate::server::codec::decode::<HelloReply, 64>(&answer[14..]).unwrap();
+    let refusal = PeerRefusal::OtherVersion {
+        remote: 11,
+        local: 12,
     };
-    assert_eq!(told, Answer::Refused(refusal));
+    assert_eq!(reply, HelloReply::Refused(refusal));
     assert_eq!(
         refusal.to_string(),
         "it speaks peer protocol 11, this node 12: run the same version of highwater on both"
@@ -166,7 +166,7 @@ async fn who_speaks_another_version_is_told_both() {
 }
 
 #[tokio::test]
-async fn a_peer_of_another_version_is_not_understood() {
+async fn dial_fails_on_a_reply_of_another_version() {
     let (socket, address) = free_socket().await;
     let answer = async {
         let (mut stream, _) = socket.accept().await.unwrap();
@@ -177,23 +177,26 @@ async fn a_peer_of_another_version_is_not_understood() {
         stream
     };
 
-    let (open, address) = (Gate::default(), address.into());
-    let (dialed, _stream) = tokio::join!(within(handshake::dial(&open, &address, hello())), answer);
+    let (open, address) = (PeerAuth::default(), address.into());
+    let (dialed, _stream) = tokio::join!(
+        with_timeout(handshake::dial(&open, &address, hello())),
+        answer
+    );
 
     let Err(HandshakeError::Refused(refusal)) = dialed else {
         panic!("it was understood");
     };
     assert_eq!(
         refusal,
-        Refusal::OtherVersion {
-            theirs: 12,
-            yours: 11
+        PeerRefusal::OtherVersion {
+            remote: 12,
+            local: 11
         }
     );
 }
 
 #[tokio::test]
-async fn a_peer_that_is_no_node_is_named_so() {
+async fn dial_reports_a_foreign_protocol() {
     let (socket, address) = free_socket().await;
     let answer = async {
         let (mut stream, _) = socket.accept().await.unwrap();
@@ -201,8 +204,11 @@ async fn a_peer_that_is_no_node_is_named_so() {
         stream
     };
 
-    let (open, address) = (Gate::default(), address.into());
-    let (dialed, _stream) = tokio::join!(within(handshake::dial(&open, &address, hello())), answer);
+    let (open, address) = (PeerAuth::default(), address.into());
+    let (dialed, _stream) = tokio::join!(
+        with_timeout(handshake::dial(&open, &address, hello())),
+        answer
+    );
 
     assert_eq!(
         dialed.unwrap_err().to_string(),
@@ -211,7 +217,7 @@ async fn a_peer_that_is_no_node_is_named_so() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_cluster_or_without_raft_says_so() {
+async fn listener_reports_starting_and_not_formed() {
     let node = Node::start().await;
 
     node.running.send(None).unwrap();
@@ -220,24 +226,24 @@ async fn a_node_without_a_cluster_or_without_raft_says_so() {
         .send_modify(|identity| identity.formation = None);
     let not_formed = refusal(&node, hello()).await;
 
-    assert_eq!(starting, Refusal::Starting);
+    assert_eq!(starting, PeerRefusal::Starting);
     assert_eq!(starting.to_string(), "it is starting");
-    assert_eq!(not_formed, Refusal::NotFormed);
+    assert_eq!(not_formed, PeerRefusal::NotFormed);
     assert_eq!(not_formed.to_string(), "it is not part of a cluster yet");
 }
 
 #[tokio::test]
-async fn an_id_that_the_log_does_not_name_yet_is_let_in() {
+async fn unknown_node_id_is_accepted() {
     let node = Node::start().await;
 
     let mut hello = hello();
-    hello.from = Party {
+    hello.from = PeerIdentity {
         node: id(9),
         incarnation: fixed(0x99),
     };
 
-    within(handshake::dial(
-        &Gate::default(),
+    with_timeout(handshake::dial(
+        &PeerAuth::default(),
         &node.address.into(),
         hello,
     ))
@@ -246,35 +252,39 @@ async fn an_id_that_the_log_does_not_name_yet_is_let_in() {
 }
 
 #[tokio::test]
-async fn the_refused_node_learns_the_reason_from_its_call() {
+async fn call_error_contains_the_rejection_reason() {
     let node = Node::start().await;
     let tasks = Tasks::default();
     let wiped = LocalNode {
         incarnation: fixed(0xbad),
         ..local(1)
     };
-    let peers = Peers::new(wiped, Timing::default(), tasks, Gate::default());
+    let peers = Peers::new(wiped, Timing::default(), tasks, PeerAuth::default());
 
     let member = node.member();
-    let call = peers.call(id(NODE), &member, a_vote(), deadline());
-    let error = within(call).await.unwrap_err().to_string();
+    let call = peers.call(id(NODE), &member, vote_call(), deadline());
+    let error = with_timeout(call).await.unwrap_err().to_string();
 
     assert!(error.starts_with("node 2 was not called: no connection: node 1 is known with"));
     assert_eq!(node.service.shared.votes(), 0, "I12: raft heard of it");
 }
 
 #[tokio::test]
-async fn a_vote_does_not_reach_raft_once_its_id_is_known_with_other_disks() {
+async fn vote_does_not_reach_raft_after_the_sender_incarnation_changes() {
     let node = Node::start().await;
     node.service.shared.roster.lock().unwrap().clear();
     let caller = Caller::new();
     let member = node.member();
-    let call = || caller.peers.call(id(NODE), &member, a_vote(), deadline());
-    assert!(matches!(within(call()).await, Ok(Reply::Vote(_))));
+    let call = || {
+        caller
+            .peers
+            .call(id(NODE), &member, vote_call(), deadline())
+    };
+    assert!(matches!(with_timeout(call()).await, Ok(Reply::Vote(_))));
 
     let roster = || node.service.shared.roster.lock().unwrap();
     roster().insert(id(1), fixed(0xbad));
-    let reply = within(call()).await.unwrap();
+    let reply = with_timeout(call()).await.unwrap();
 
     let reason = "node 1 is another data directory now".to_owned();
     assert_eq!(reply, Reply::Failed { reason });
@@ -282,21 +292,21 @@ async fn a_vote_does_not_reach_raft_once_its_id_is_known_with_other_disks() {
 }
 
 /// A node that waits for minutes before it gives up on anyone.
-async fn patient_node() -> Node {
+async fn node_with_long_timeouts() -> Node {
     let (socket, _) = free_socket().await;
-    Node::start_with(socket, patient())
+    Node::start_with(socket, slow_timing())
 }
 
 #[tokio::test]
-async fn those_who_say_nothing_do_not_keep_peers_out() {
-    let node = patient_node().await;
+async fn idle_connections_do_not_block_peers() {
+    let node = node_with_long_timeouts().await;
     let mut idle = Vec::new();
     for _ in 0..5 * HANDSHAKES_MAX {
         idle.push(TcpStream::connect(node.address).await.unwrap());
     }
 
-    let dialed = within(handshake::dial(
-        &Gate::default(),
+    let dialed = with_timeout(handshake::dial(
+        &PeerAuth::default(),
         &node.address.into(),
         hello(),
     ))
@@ -304,31 +314,33 @@ async fn those_who_say_nothing_do_not_keep_peers_out() {
 
     dialed.unwrap();
     // The oldest lost their places, the newest wait for their time-out.
-    within(idle[0].read_to_end(&mut Vec::new())).await.unwrap();
+    with_timeout(idle[0].read_to_end(&mut Vec::new()))
+        .await
+        .unwrap();
     let newest = idle.last_mut().unwrap();
     assert!(newest.try_read(&mut [0]).is_err(), "it was closed as well");
 }
 
 #[tokio::test]
-async fn peers_have_a_bounded_number_of_connections_and_a_further_one_is_refused() {
-    let node = patient_node().await;
+async fn connection_beyond_the_limit_is_rejected() {
+    let node = node_with_long_timeouts().await;
     let address = Address::from(node.address);
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS_MAX {
         connections.push(
-            handshake::dial(&Gate::default(), &address, hello())
+            handshake::dial(&PeerAuth::default(), &address, hello())
                 .await
                 .unwrap(),
         );
     }
 
-    let error = handshake::dial(&Gate::default(), &address, hello())
+    let error = handshake::dial(&PeerAuth::default(), &address, hello())
         .await
         .unwrap_err();
 
     assert!(matches!(
         error,
-        HandshakeError::Refused(Refusal::TooManyConnections)
+        HandshakeError::Refused(PeerRefusal::TooManyConnections)
     ));
     assert_eq!(
         error.to_string(),
@@ -336,7 +348,7 @@ async fn peers_have_a_bounded_number_of_connections_and_a_further_one_is_refused
     );
     connections.pop();
     wait_until_async(async || {
-        handshake::dial(&Gate::default(), &address, hello())
+        handshake::dial(&PeerAuth::default(), &address, hello())
             .await
             .is_ok()
     })
@@ -362,7 +374,7 @@ impl std::io::Write for Log {
 
 #[cfg(feature = "cli")]
 #[tokio::test]
-async fn a_refusal_is_logged_when_it_changes_and_not_at_each_attempt() {
+async fn rejection_is_logged_only_when_it_changes() {
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt()
@@ -375,9 +387,9 @@ async fn a_refusal_is_logged_when_it_changes_and_not_at_each_attempt() {
     let roster = || node.service.shared.roster.lock().unwrap();
     let logged = || String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
     let attempts = async |count: usize| {
-        let asked = || node.service.shared.roster_asked.load(Ordering::Relaxed);
-        let before = asked();
-        wait_until(|| before + count <= asked()).await;
+        let requested = || node.service.shared.roster_lookups.load(Ordering::Relaxed);
+        let before = requested();
+        wait_until(|| before + count <= requested()).await;
     };
 
     roster().insert(id(1), fixed(0xb1));
@@ -404,78 +416,88 @@ async fn a_refusal_is_logged_when_it_changes_and_not_at_each_attempt() {
 }
 
 #[tokio::test]
-async fn a_half_open_connection_is_closed_in_time() {
+async fn incomplete_handshake_times_out() {
     let node = Node::start().await;
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     stream.write_all(b"\0\0\0\x0ehighw").await.unwrap();
 
     let mut answer = Vec::new();
-    within(stream.read_to_end(&mut answer)).await.unwrap();
+    with_timeout(stream.read_to_end(&mut answer)).await.unwrap();
 
     assert!(answer.is_empty());
 }
 
 #[tokio::test]
-async fn a_connection_that_was_let_in_and_falls_silent_is_closed() {
+async fn idle_accepted_connection_is_closed() {
     let node = Node::start().await;
     for purpose in [Purpose::Calls, Purpose::Append] {
         let hello = PeerHello { purpose, ..hello() };
-        let dialed = handshake::dial(&Gate::default(), &node.address.into(), hello).await;
+        let dialed = handshake::dial(&PeerAuth::default(), &node.address.into(), hello).await;
 
-        let end = within(dialed.unwrap().receive()).await.unwrap_err();
+        let end = with_timeout(dialed.unwrap().receive()).await.unwrap_err();
 
         assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof);
     }
 }
 
 #[tokio::test]
-async fn a_probe_is_answered_before_raft_runs() {
+async fn probe_is_served_before_raft_runs() {
     let node = Node::start().await;
     node.running.send(None).unwrap();
     node.identity
         .send_modify(|identity| identity.formation = None);
-    let question = Probe {
+    let request = Probe {
         from: id(1),
         to: id(2),
         incarnation: incarnation(1),
-        file: FILE,
+        file_hash: FILE,
     };
 
-    let reply = probe(&Gate::default(), &node.address.into(), question, AT_MOST)
-        .await
-        .unwrap();
+    let reply = probe(
+        &PeerAuth::default(),
+        &node.address.into(),
+        request,
+        TEST_TIMEOUT,
+    )
+    .await
+    .unwrap();
 
     let mut expected = ProbeReply {
         node: id(2),
         incarnation: incarnation(2),
-        file: FILE,
+        file_hash: FILE,
         record: None,
     };
     assert_eq!(reply, expected);
 
     node.identity.send(identity(2)).unwrap();
-    let reply = probe(&Gate::default(), &node.address.into(), question, AT_MOST)
-        .await
-        .unwrap();
+    let reply = probe(
+        &PeerAuth::default(),
+        &node.address.into(),
+        request,
+        TEST_TIMEOUT,
+    )
+    .await
+    .unwrap();
     expected.record = identity(2).formation;
     assert_eq!(reply, expected);
 }
 
 #[tokio::test]
-async fn a_probe_to_the_wrong_node_is_refused() {
+async fn probe_to_the_wrong_node_is_rejected() {
     let node = Node::start().await;
     let peer = Address::from(node.address);
-    let question = |from, to| Probe {
+    let request = |from, to| Probe {
         from: id(from),
         to: id(to),
         incarnation: incarnation(1),
-        file: FILE,
+        file_hash: FILE,
     };
 
-    let other = probe(&Gate::default(), &peer, question(1, 3), AT_MOST)
+    let other = probe(&PeerAuth::default(), &peer, request(1, 3), TEST_TIMEOUT)
         .await
         .unwrap_err();
-    let same = probe(&Gate::default(), &peer, question(2, 2), AT_MOST)
+    let same = probe(&PeerAuth::default(), &peer, request(2, 2), TEST_TIMEOUT)
         .await
         .unwrap_err();
 
@@ -488,22 +510,22 @@ async fn a_probe_to_the_wrong_node_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_probe_ends_by_its_deadline() {
+async fn probe_times_out() {
     let (_socket, address) = free_socket().await;
-    let question = Probe {
+    let request = Probe {
         from: id(1),
         to: id(2),
         incarnation: incarnation(1),
-        file: FILE,
+        file_hash: FILE,
     };
 
     let within = Duration::from_millis(30);
-    let begun = Instant::now();
-    let error = probe(&Gate::default(), &address.into(), question, within)
+    let start = Instant::now();
+    let error = probe(&PeerAuth::default(), &address.into(), request, within)
         .await
         .unwrap_err();
 
-    assert_eq!(begun.elapsed(), within);
+    assert_eq!(start.elapsed(), within);
     assert_eq!(
         error.to_string(),
         format!("no answer from {address} within 30ms")

@@ -42,9 +42,9 @@ async fn send(
         leader(),
         snapshot.clone(),
         pending(),
-        RPCOption::new(AT_MOST),
+        RPCOption::new(TEST_TIMEOUT),
     );
-    within(sent).await
+    with_timeout(sent).await
 }
 
 async fn content(snapshot: &Snapshot) -> Vec<u8> {
@@ -60,7 +60,7 @@ fn installed(node: &Node) -> Vec<Snapshot> {
 }
 
 /// It was installed once, as it was sent.
-async fn is_installed(node: &Node, sent: &Snapshot) {
+async fn assert_installed(node: &Node, sent: &Snapshot) {
     let installed = installed(node);
     let [received] = installed.as_slice() else {
         panic!("{installed:?}");
@@ -70,16 +70,16 @@ async fn is_installed(node: &Node, sent: &Snapshot) {
 }
 
 /// Passes bytes on to the node, but flips one bit of the byte at this place of the first connection that has so many.
-async fn damage_once(socket: TcpListener, node: SocketAddr, place: u64, tasks: Tasks) {
-    let place = Arc::new(AtomicU64::new(place));
+async fn corrupt_once(socket: TcpListener, node: SocketAddr, offset: u64, tasks: Tasks) {
+    let offset = Arc::new(AtomicU64::new(offset));
     loop {
         let (from, _) = socket.accept().await.unwrap();
         let to = TcpStream::connect(node).await.unwrap();
-        let place = Arc::clone(&place);
+        let offset = Arc::clone(&offset);
         tasks.spawn(async move {
             let (from_read, mut from_write) = from.into_split();
             let (mut to_read, to_write) = to.into_split();
-            let there = pass_on(from_read, to_write, &place);
+            let there = relay(from_read, to_write, &offset);
             let back = tokio::io::copy(&mut to_read, &mut from_write);
             // Whichever end closes first, both are closed.
             tokio::select! {
@@ -90,15 +90,15 @@ async fn damage_once(socket: TcpListener, node: SocketAddr, place: u64, tasks: T
     }
 }
 
-async fn pass_on(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, place: &AtomicU64) {
+async fn relay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, offset: &AtomicU64) {
     let mut seen = 0_u64;
     let mut bytes = vec![0; 8192];
     while let Ok(read @ 1..) = from.read(&mut bytes).await {
         let next = seen + u64::try_from(read).unwrap();
-        let at = place.load(Ordering::Relaxed);
+        let at = offset.load(Ordering::Relaxed);
         if seen <= at && at < next {
             bytes[usize::try_from(at - seen).unwrap()] ^= 1;
-            place.store(u64::MAX, Ordering::Relaxed);
+            offset.store(u64::MAX, Ordering::Relaxed);
         }
         seen = next;
         if to.write_all(&bytes[..read]).await.is_err() {
@@ -108,7 +108,7 @@ async fn pass_on(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, place: &Atomic
 }
 
 #[tokio::test]
-async fn a_snapshot_arrives_as_it_was_sent() {
+async fn snapshot_arrives_intact() {
     let node = Node::start().await;
     let mut client = Caller::new().client_to(&node.member()).await;
     let directory = tempfile::tempdir().unwrap();
@@ -117,15 +117,15 @@ async fn a_snapshot_arrives_as_it_was_sent() {
     let response = send(&mut client, &snapshot).await.unwrap();
 
     assert_eq!(response.vote, leader());
-    is_installed(&node, &snapshot).await;
+    assert_installed(&node, &snapshot).await;
 }
 
 #[tokio::test]
-async fn one_flipped_bit_is_refused_and_sent_again() {
+async fn corrupt_snapshot_is_rejected_and_retry_succeeds() {
     let node = Node::start().await;
     let (socket, proxy) = free_socket().await;
     let caller = Caller::new();
-    caller.tasks.spawn(damage_once(
+    caller.tasks.spawn(corrupt_once(
         socket,
         node.address,
         2 * 1024 * 1024,
@@ -142,11 +142,11 @@ async fn one_flipped_bit_is_refused_and_sent_again() {
     assert!(installed(&node).is_empty());
 
     send(&mut client, &snapshot).await.unwrap();
-    is_installed(&node, &snapshot).await;
+    assert_installed(&node, &snapshot).await;
 }
 
 #[tokio::test]
-async fn a_snapshot_is_let_go_when_openraft_cancels_it() {
+async fn transfer_stops_when_openraft_cancels_it() {
     let (socket, address) = free_socket().await;
     let mut client = Caller::new().client_to(&member(NODE, address)).await;
     let directory = tempfile::tempdir().unwrap();
@@ -156,9 +156,9 @@ async fn a_snapshot_is_let_go_when_openraft_cancels_it() {
         socket.accept().await.unwrap();
         ReplicationClosed::new("the leader is gone")
     };
-    let sent = client.full_snapshot(leader(), snapshot, cancel, RPCOption::new(AT_MOST));
+    let sent = client.full_snapshot(leader(), snapshot, cancel, RPCOption::new(TEST_TIMEOUT));
 
-    let error = within(sent).await.unwrap_err();
+    let error = with_timeout(sent).await.unwrap_err();
     assert_eq!(
         error,
         StreamingError::Closed(ReplicationClosed::new("the leader is gone"))
@@ -166,7 +166,7 @@ async fn a_snapshot_is_let_go_when_openraft_cancels_it() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_a_newer_one_replaced_is_asked_for_again() {
+async fn missing_snapshot_file_is_a_retryable_error() {
     let node = Node::start().await;
     let mut client = Caller::new().client_to(&node.member()).await;
     let directory = tempfile::tempdir().unwrap();
@@ -179,7 +179,7 @@ async fn a_snapshot_that_a_newer_one_replaced_is_asked_for_again() {
 }
 
 #[tokio::test]
-async fn a_snapshot_above_its_leaders_vote_never_reaches_raft() {
+async fn snapshot_newer_than_the_sender_vote_does_not_reach_raft() {
     let node = Node::start().await;
     let mut client = Caller::new().client_to(&node.member()).await;
     let directory = tempfile::tempdir().unwrap();
@@ -196,14 +196,14 @@ async fn a_snapshot_above_its_leaders_vote_never_reaches_raft() {
 }
 
 #[tokio::test]
-async fn a_snapshot_longer_than_announced_is_refused() {
+async fn snapshot_longer_than_announced_is_rejected() {
     let node = Node::start().await;
     let directory = tempfile::tempdir().unwrap();
     let snapshot = snapshot_in(&directory, log_id(4, 3, 1000)).await;
     let hello = Caller::new()
         .peers
         .hello(id(NODE), &node.member(), Purpose::Snapshot);
-    let mut connection = handshake::dial(&Gate::default(), &node.address.into(), hello)
+    let mut connection = handshake::dial(&PeerAuth::default(), &node.address.into(), hello)
         .await
         .unwrap();
     let header = SnapshotHeader::new(leader(), &snapshot);
@@ -216,7 +216,7 @@ async fn a_snapshot_longer_than_announced_is_refused() {
         connection.send(piece).await.unwrap();
     }
 
-    let reply = within(snapshot::read_reply(connection.reader))
+    let reply = with_timeout(snapshot::read_reply(connection.reader))
         .await
         .unwrap();
     assert_eq!(

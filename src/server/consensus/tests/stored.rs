@@ -18,7 +18,7 @@ use crate::server::consensus::protocol::ForwardReply;
 use crate::server::consensus::{Consensus, Inbound, Leader, Proposer, Retention};
 use crate::server::metrics::Metrics;
 use crate::server::store::{
-    self, DataDir, LogSize, Probe, Pulse, Space, Store, StoreClosed, Stretch,
+    self, DataDir, DiskSpace, IoHook, IoTimer, LogSize, LogSpan, Store, StoreClosed,
 };
 use crate::server::types::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, Entry, PROPOSAL_BYTES_MAX, Payload, Proposal,
@@ -29,9 +29,9 @@ use crate::server::types::{
 pub(super) struct Disk(Arc<(Mutex<bool>, Condvar)>);
 
 impl Disk {
-    pub(super) fn probe(&self) -> Probe {
+    pub(super) fn io_hook(&self) -> IoHook {
         let disk = Arc::clone(&self.0);
-        Probe::new(move |_| {
+        IoHook::new(move |_| {
             let (hangs, changed) = &*disk;
             drop(changed.wait_while(hangs.lock().unwrap(), |hangs| *hangs));
             Ok(())
@@ -42,7 +42,7 @@ impl Disk {
         *self.0.0.lock().unwrap() = true;
     }
 
-    pub(super) fn go_on(&self) {
+    pub(super) fn resume(&self) {
         *self.0.0.lock().unwrap() = false;
         self.0.1.notify_all();
     }
@@ -50,19 +50,19 @@ impl Disk {
 
 /// A cluster's nodes, whether they run or not.
 pub(super) struct Cluster {
-    pub(super) places: Vec<Place>,
+    pub(super) slots: Vec<NodeSlot>,
     pub(super) members: BTreeMap<NodeId, Member>,
     _directory: tempfile::TempDir,
 }
 
 /// Where a node is.
-pub(super) struct Place {
+pub(super) struct NodeSlot {
     pub(super) node: NodeId,
     pub(super) path: PathBuf,
     address: SocketAddr,
     pub(super) disk: Disk,
     /// Below so many bytes its disk counts as full.
-    pub(super) floor: u64,
+    pub(super) free_bytes_min: u64,
     /// The latest feature level that it knows.
     pub(super) level_max: FeatureLevel,
 }
@@ -72,7 +72,7 @@ pub(super) struct StoredNode {
     pub(super) consensus: Consensus,
     log_size: LogSize,
     pub(super) inbound: Inbound,
-    proposals: mpsc::Sender<Forwarded>,
+    proposals: mpsc::Sender<ForwardedBatch>,
     started_with: Option<LogId>,
     tasks: Tasks,
     closed: StoreClosed,
@@ -82,7 +82,7 @@ pub(super) struct StoredNode {
 pub(super) async fn cluster(nodes: u64) -> Cluster {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster {
-        places: Vec::new(),
+        slots: Vec::new(),
         members: BTreeMap::new(),
         _directory: directory,
     };
@@ -96,12 +96,12 @@ pub(super) async fn cluster(nodes: u64) -> Cluster {
             ..member(node, address)
         };
         cluster.members.insert(id(node), member);
-        cluster.places.push(Place {
+        cluster.slots.push(NodeSlot {
             node: id(node),
             path,
             address,
             disk: Disk::default(),
-            floor: 0,
+            free_bytes_min: 0,
             level_max: FeatureLevel::LATEST,
         });
         dirs.push(dir);
@@ -121,8 +121,8 @@ impl Cluster {
     /// Starts all nodes and makes them a cluster.
     pub(super) async fn start(&self, retention: Retention) -> Vec<StoredNode> {
         let mut nodes = Vec::new();
-        for place in &self.places {
-            nodes.push(place.start(retention).await);
+        for slot in &self.slots {
+            nodes.push(slot.start(retention).await);
         }
         let members = self.members.clone();
         nodes[0].consensus.raft().initialize(members).await.unwrap();
@@ -132,8 +132,8 @@ impl Cluster {
     /// Starts all nodes and makes them a cluster in which the first votes and the others learn.
     pub(super) async fn start_with_learners(&self) -> Vec<StoredNode> {
         let mut nodes = Vec::new();
-        for place in &self.places {
-            nodes.push(place.start(Retention::default()).await);
+        for slot in &self.slots {
+            nodes.push(slot.start(Retention::default()).await);
         }
         let raft = nodes[0].consensus.raft();
         let members = self.members.clone();
@@ -152,23 +152,27 @@ impl Cluster {
     }
 }
 
-impl Place {
+impl NodeSlot {
     pub(super) async fn start(&self, retention: Retention) -> StoredNode {
         let dir = DataDir::open(&self.path).unwrap();
-        let store = Store::open_with(&dir, self.level_max, self.disk.probe()).unwrap();
+        let store = Store::open_with(&dir, self.level_max, self.disk.io_hook()).unwrap();
         let identity = dir.identity().clone();
         let record = identity.formation.clone().unwrap();
         let local = LocalNode {
             cluster: record.cluster,
             node: record.node,
             incarnation: identity.incarnation,
-            beginning: Beginning::default(),
-            exposure: Exposure::Protected,
+            boot_info: BootInfo::default(),
+            exposure: Exposure::Secure,
         };
         let (tasks, timing) = (Tasks::default(), Timing::from_heartbeat_ms(100).unwrap());
-        let peers = Peers::new(local, timing, tasks.clone(), Gate::default());
+        let peers = Peers::new(local, timing, tasks.clone(), PeerAuth::default());
         let log_size = store.log_size.clone();
-        let disk = store::Disk::new(Space::of(&dir).unwrap(), self.floor, Pulse::default());
+        let disk = store::Disk::new(
+            DiskSpace::of(&dir).unwrap(),
+            self.free_bytes_min,
+            IoTimer::default(),
+        );
         let parts = (store.log, store.machine, store.tables, store.log_size, disk);
         let built = Consensus::build(parts, peers, timing, retention, Metrics::default());
         let consensus = built.await.unwrap();
@@ -179,10 +183,10 @@ impl Place {
         let listener = Listener {
             foreign_dials: ForeignDials::default(),
             node: self.node,
-            file: FILE,
+            file_hash: FILE,
             identity: watch::channel(identity).1,
             service: watch::channel(Some(inbound.clone())).1,
-            gate: Gate::default(),
+            peer_auth: PeerAuth::default(),
             timing,
             tasks: tasks.clone(),
             audit: Audit::default(),
@@ -190,8 +194,8 @@ impl Place {
         tasks.spawn(listener.serve(TcpListener::bind(self.address).await.unwrap()));
         consensus.run();
         tasks.spawn(consensus.clone().run_leader_checks());
-        tasks.spawn(consensus.clone().keep_peers());
-        tasks.spawn(consensus.clone().keep_log_short());
+        tasks.spawn(consensus.clone().maintain_peer_connections());
+        tasks.spawn(consensus.clone().trigger_snapshots_by_size());
         StoredNode {
             consensus,
             inbound,
@@ -229,21 +233,21 @@ impl Place {
 }
 
 impl StoredNode {
-    pub(super) fn leads(&self) -> bool {
-        matches!(self.consensus.leader(), Leader::Here(_)) && self.consensus.in_touch()
+    pub(super) fn is_leader(&self) -> bool {
+        matches!(self.consensus.leader(), Leader::Local(_)) && self.consensus.has_leader_contact()
     }
 
     pub(super) async fn stop(self) {
         self.tasks.stop().await;
         self.consensus.shutdown().await;
         drop((self.consensus, self.inbound, self.proposals));
-        within(self.closed.wait()).await;
+        with_timeout(self.closed.wait()).await;
     }
 
     /// Proposes a batch of these commands, and says whether it was applied.
     pub(super) async fn propose(&self, commands: Vec<Command>) -> bool {
         let (reply, answer) = oneshot::channel();
-        let forwarded = Forwarded {
+        let forwarded = ForwardedBatch {
             batch: codec::encode(&batch(commands)).into(),
             deadline: deadline(),
             required: None,
@@ -251,7 +255,10 @@ impl StoredNode {
             reply,
         };
         self.proposals.send(forwarded).await.unwrap();
-        matches!(within(answer).await.unwrap(), ForwardReply::Applied { .. })
+        matches!(
+            with_timeout(answer).await.unwrap(),
+            ForwardReply::Applied { .. }
+        )
     }
 
     fn purged(&self) -> Option<LogId> {
@@ -264,8 +271,8 @@ impl StoredNode {
 }
 
 pub(super) async fn stored_leader(nodes: &[StoredNode]) -> &StoredNode {
-    wait_until(|| nodes.iter().any(StoredNode::leads)).await;
-    nodes.iter().find(|node| node.leads()).unwrap()
+    wait_until(|| nodes.iter().any(StoredNode::is_leader)).await;
+    nodes.iter().find(|node| node.is_leader()).unwrap()
 }
 
 /// Has a batch of these commands applied by whoever leads.
@@ -301,7 +308,7 @@ async fn stopped_at_one_entry() -> (Cluster, Option<LogId>) {
 }
 
 /// A proposal of no batch, so long after the one before.
-fn nothing_after(elapsed_ms: u32) -> Proposal {
+fn empty_proposal(elapsed_ms: u32) -> Proposal {
     Proposal {
         elapsed_ms,
         batches: Vec::new(),
@@ -316,20 +323,20 @@ fn large_batch(command: Command) -> Vec<Command> {
 
 // openraft#1511: recovered means by whole log ids; the log that replaced the lost tail is shorter, and nobody writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_tail_was_replaced_by_a_shorter_log_recovers_in_an_idle_cluster() {
+async fn node_recovers_in_an_idle_cluster_after_a_shorter_log_replaces_its_tail() {
     let (cluster, applied) = stopped_at_one_entry().await;
-    let (lonely, others) = cluster.places.split_last().unwrap();
-    lonely.append_tail(vec![nothing_after(0); 20]).await;
+    let (partitioned, others) = cluster.slots.split_last().unwrap();
+    partitioned.append_tail(vec![empty_proposal(0); 20]).await;
     let mut nodes = Vec::new();
-    for place in others {
-        nodes.push(place.start(Retention::default()).await);
+    for slot in others {
+        nodes.push(slot.start(Retention::default()).await);
     }
     let led = stored_leader(&nodes).await;
     wait_until(|| applied < led.applied()).await;
 
-    let node = lonely.start(Retention::default()).await;
+    let node = partitioned.start(Retention::default()).await;
     let started_with = node.started_with.unwrap();
-    within(node.consensus.recovered(node.started_with))
+    with_timeout(node.consensus.wait_for_recovery(node.started_with))
         .await
         .unwrap();
 
@@ -340,28 +347,32 @@ async fn a_node_whose_tail_was_replaced_by_a_shorter_log_recovers_in_an_idle_clu
 
 // Two logs that Raft takes for one: the same log id, and another entry. No node can see it but by its state.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_state_is_not_the_majoritys_is_told_so_and_the_others_are_not() {
+async fn only_the_diverged_node_reports_divergence() {
     let (cluster, applied) = stopped_at_one_entry().await;
-    for (place, elapsed_ms) in cluster.places.iter().zip([0, 0, 5]) {
-        place.append_tail(vec![nothing_after(elapsed_ms)]).await;
+    for (slot, elapsed_ms) in cluster.slots.iter().zip([0, 0, 5]) {
+        slot.append_tail(vec![empty_proposal(elapsed_ms)]).await;
     }
 
     let mut nodes = Vec::new();
-    for place in &cluster.places {
-        nodes.push(place.start(Retention::default()).await);
+    for slot in &cluster.slots {
+        nodes.push(slot.start(Retention::default()).await);
     }
-    let diverged = within(nodes[2].consensus.diverged()).await;
+    let diverged = with_timeout(nodes[2].consensus.wait_for_divergence()).await;
 
     assert_eq!(diverged.node, id(3));
     assert!(applied.unwrap().index() < diverged.index, "{diverged}");
     for node in &nodes[..2] {
-        assert_eq!(node.consensus.compare().await, None, "it is the majority");
+        assert_eq!(
+            node.consensus.check_divergence().await,
+            None,
+            "it is the majority"
+        );
     }
 }
 
 // sebadob/hiqlite v0.11.0: entries alone do not bound a log.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_of_large_batches_is_purged_long_before_it_has_ten_thousand_entries() {
+async fn log_of_large_batches_is_purged_by_size() {
     let cluster = cluster(1).await;
     let mut retention = Retention::default();
     retention.snapshot.bytes /= 8;
@@ -386,18 +397,18 @@ async fn a_log_of_large_batches_is_purged_long_before_it_has_ten_thousand_entrie
 }
 
 /// Somebody who reads a node's table: as long as that lasts, the next one cannot be published there.
-pub(super) struct Reader {
+pub(super) struct BlockingReader {
     release: std::sync::mpsc::Sender<()>,
     reading: std::thread::JoinHandle<()>,
 }
 
-impl Reader {
+impl BlockingReader {
     pub(super) fn of(consensus: &Consensus) -> Self {
         let tables = consensus.tables().clone();
         let (holding, is_held) = std::sync::mpsc::channel();
         let (release, released) = std::sync::mpsc::channel::<()>();
         let reading = std::thread::spawn(move || {
-            tables.while_read(|_| {
+            tables.with_table(|_| {
                 holding.send(()).unwrap();
                 released.recv().unwrap();
             });
@@ -414,12 +425,12 @@ impl Reader {
 
 // I6: whoever is answered may read at once, and finds what was answered.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_answered_before_the_table_with_the_answer_can_be_read() {
+async fn write_completes_only_after_its_table_is_published() {
     let cluster = cluster(1).await;
     let nodes = cluster.start(Retention::default()).await;
     let consensus = &stored_leader(&nodes).await.consensus;
 
-    let reader = Reader::of(consensus);
+    let reader = BlockingReader::of(consensus);
     let proposal = Proposal {
         elapsed_ms: 0,
         batches: Vec::new(),
@@ -429,21 +440,21 @@ async fn nobody_is_answered_before_the_table_with_the_answer_can_be_read() {
     reader.end();
 
     assert!(answered.is_err(), "answered before it was published");
-    let answered = within(write).await.unwrap().log_id;
+    let answered = with_timeout(write).await.unwrap().log_id;
     assert!(Some(answered) <= consensus.tables().applied());
 }
 
 // I6: a proof says how far a table has to be, and not that the asked node's is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_read_at_a_follower_waits_until_its_own_table_holds_what_was_proved() {
+async fn follower_read_waits_until_the_read_index_is_applied() {
     let cluster = cluster(3).await;
     let nodes = cluster.start(Retention::default()).await;
     let grant = sequence(&nodes, "s").await;
     let created = stored_leader(&nodes).await.applied();
     wait_until(|| nodes.iter().all(|node| created <= node.applied())).await;
-    let follower = nodes.iter().find(|node| !node.leads()).unwrap();
+    let follower = nodes.iter().find(|node| !node.is_leader()).unwrap();
 
-    let reader = Reader::of(&follower.consensus);
+    let reader = BlockingReader::of(&follower.consensus);
     propose(&nodes, &[grant]).await;
     let granted = stored_leader(&nodes).await.applied();
     let soon = Instant::now() + Duration::from_millis(500);
@@ -454,14 +465,14 @@ async fn a_read_at_a_follower_waits_until_its_own_table_holds_what_was_proved() 
         early.is_err(),
         "I6: read before the table had what was granted"
     );
-    within(follower.consensus.linearize(deadline()))
+    with_timeout(follower.consensus.linearize(deadline()))
         .await
         .unwrap();
     assert!(granted <= follower.applied());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_waits_for_the_leader_is_bounded_and_goes_into_entries_that_fit() {
+async fn proposer_queue_and_entry_size_are_bounded() {
     let cluster = cluster(1).await;
     let nodes = cluster.start(Retention::default()).await;
     let grant = sequence(&nodes, &"n".repeat(32)).await;
@@ -471,12 +482,12 @@ async fn what_waits_for_the_leader_is_bounded_and_goes_into_entries_that_fit() {
     let encoded: bytes::Bytes = codec::encode(&commands).into();
     assert!(2 * encoded.len() < PROPOSAL_BYTES_MAX && PROPOSAL_BYTES_MAX < 3 * encoded.len());
     let before = nodes[0].log_size.above(None);
-    cluster.places[0].disk.hang();
+    cluster.slots[0].disk.hang();
 
     let mut answers = Vec::new();
     loop {
         let (reply, answer) = oneshot::channel();
-        let forwarded = Forwarded {
+        let forwarded = ForwardedBatch {
             batch: encoded.clone(),
             deadline: deadline(),
             required: None,
@@ -492,10 +503,10 @@ async fn what_waits_for_the_leader_is_bounded_and_goes_into_entries_that_fit() {
     }
     let taken = answers.len();
     assert!((256..270).contains(&taken), "{taken}");
-    cluster.places[0].disk.go_on();
+    cluster.slots[0].disk.resume();
 
     for answer in answers {
-        let answer = within(answer).await.unwrap();
+        let answer = with_timeout(answer).await.unwrap();
         assert!(matches!(answer, ForwardReply::Applied { .. }), "{answer:?}");
     }
     let after = nodes[0].log_size.above(None);
@@ -504,7 +515,7 @@ async fn what_waits_for_the_leader_is_bounded_and_goes_into_entries_that_fit() {
 }
 
 /// A follower's disk stands still while its leader's log grows by twice this lag; its process is well.
-async fn a_hanging_follower_gets_a_snapshot(
+async fn assert_stalled_follower_gets_a_snapshot(
     retention: Retention,
     batch_of: impl Fn(Command) -> Vec<Command>,
 ) {
@@ -513,13 +524,13 @@ async fn a_hanging_follower_gets_a_snapshot(
     let commands = batch_of(sequence(&nodes, &"n".repeat(32)).await);
     let created = stored_leader(&nodes).await.applied();
     wait_until(|| nodes.iter().all(|node| created <= node.applied())).await;
-    let (slow, place) = nodes
+    let (slow, slot) = nodes
         .iter()
-        .zip(&cluster.places)
-        .find(|(node, _)| !node.leads())
+        .zip(&cluster.slots)
+        .find(|(node, _)| !node.is_leader())
         .unwrap();
 
-    place.disk.hang();
+    slot.disk.hang();
     let log_end = |node: &StoredNode| node.consensus.status().last_log_index;
     let behind = log_end(slow);
     let lag = retention.lag;
@@ -538,7 +549,7 @@ async fn a_hanging_follower_gets_a_snapshot(
     let most = (lag.entries.saturating_mul(2), lag.bytes.saturating_mul(2));
     assert!(kept.entries <= most.0 && kept.bytes <= most.1, "{kept:?}");
 
-    place.disk.go_on();
+    slot.disk.resume();
     wait_until(|| slow.applied() == leader.applied()).await;
     assert!(
         behind < slow.purged().map(|purged| purged.index()),
@@ -551,31 +562,31 @@ async fn a_hanging_follower_gets_a_snapshot(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_with_a_hanging_disk_does_not_hold_back_its_leaders_purge_and_gets_a_snapshot() {
-    let stretch = |entries| Stretch {
+async fn follower_beyond_the_entry_lag_limit_does_not_block_a_purge() {
+    let log_span = |entries| LogSpan {
         entries,
         bytes: u64::MAX,
     };
     let retention = Retention {
-        snapshot: stretch(100),
+        snapshot: log_span(100),
         kept: 10,
-        lag: stretch(200),
+        lag: log_span(200),
     };
-    a_hanging_follower_gets_a_snapshot(retention, |grant| vec![grant]).await;
+    assert_stalled_follower_gets_a_snapshot(retention, |grant| vec![grant]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_is_too_many_bytes_behind_does_not_hold_back_a_purge_either() {
+async fn follower_beyond_the_byte_lag_limit_does_not_block_a_purge() {
     let retention = Retention {
-        snapshot: Stretch {
+        snapshot: LogSpan {
             entries: 1_000_000,
             bytes: 512 * 1024,
         },
         kept: 1,
-        lag: Stretch {
+        lag: LogSpan {
             entries: 1_000_000,
             bytes: 2 * 1024 * 1024,
         },
     };
-    a_hanging_follower_gets_a_snapshot(retention, large_batch).await;
+    assert_stalled_follower_gets_a_snapshot(retention, large_batch).await;
 }

@@ -1,52 +1,57 @@
 //! A peer port that something protects: strangers get nothing there, and Raft hears nothing of them.
 
 use super::*;
-use crate::server::protection::testing::secret_gate;
+use crate::server::protection::testing::secret_peer_auth;
 
-pub(super) async fn start(gate: &Gate) -> Node {
+pub(super) async fn start(peer_auth: &PeerAuth) -> Node {
     let (socket, _) = free_socket().await;
-    Node::start_behind(gate.clone(), socket, patient())
+    Node::start_with_auth(peer_auth.clone(), socket, slow_timing())
 }
 
-async fn dial(gate: &Gate, at: SocketAddr) -> Result<Connection, handshake::HandshakeError> {
+async fn dial(
+    peer_auth: &PeerAuth,
+    at: SocketAddr,
+) -> Result<Connection, handshake::HandshakeError> {
     let hello = Caller::new()
         .peers
         .hello(id(NODE), &member(NODE, at), Purpose::Calls);
-    within(handshake::dial(gate, &at.into(), hello)).await
+    with_timeout(handshake::dial(peer_auth, &at.into(), hello)).await
 }
 
 /// Raft was asked nothing, and peers are let in.
-async fn is_well(node: &Node, gate: &Gate) {
-    dial(gate, node.address).await.unwrap();
+async fn assert_healthy(node: &Node, peer_auth: &PeerAuth) {
+    dial(peer_auth, node.address).await.unwrap();
     assert_eq!(node.service.shared.votes(), 0);
     assert!(node.service.shared.appended().is_empty());
     assert!(node.service.shared.installed.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn who_does_not_have_the_secret_is_refused_whatever_it_calls_itself() {
-    let ours = secret_gate("a");
+async fn client_without_the_secret_is_rejected_despite_a_valid_identity() {
+    let ours = secret_peer_auth("a");
     let node = start(&ours).await;
 
-    for (stranger, reason) in [
-        (secret_gate("b"), "it ends the connection unheard: "),
-        (Gate::default(), "the other end is not a highwater node"),
+    for (client_auth, reason) in [
+        (secret_peer_auth("b"), "it ends the connection unheard: "),
+        (PeerAuth::default(), "the other end is not a highwater node"),
     ] {
-        let error = dial(&stranger, node.address).await.unwrap_err();
+        let error = dial(&client_auth, node.address).await.unwrap_err();
         assert!(error.to_string().starts_with(reason), "{error}");
     }
 
-    is_well(&node, &ours).await;
+    assert_healthy(&node, &ours).await;
 }
 
 #[tokio::test]
-async fn a_protected_node_calls_nobody_who_is_not() {
-    let node = start(&Gate::default()).await;
+async fn secured_node_does_not_connect_to_an_unsecured_peer() {
+    let node = start(&PeerAuth::default()).await;
 
-    let error = dial(&secret_gate("a"), node.address).await.unwrap_err();
+    let error = dial(&secret_peer_auth("a"), node.address)
+        .await
+        .unwrap_err();
 
     assert!(
-        matches!(&error, handshake::HandshakeError::Gate(_)),
+        matches!(&error, handshake::HandshakeError::Auth(_)),
         "{error:?}"
     );
 }

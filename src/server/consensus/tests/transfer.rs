@@ -25,11 +25,11 @@ impl Roles {
         let mut nodes = cluster.start(Retention::default()).await;
         let grant = sequence(&nodes, "s").await;
         stored_leader(&nodes).await;
-        let leader = nodes.iter().position(StoredNode::leads).unwrap();
+        let leader = nodes.iter().position(StoredNode::is_leader).unwrap();
         let (follower, full) = ((leader + 1) % 3, (leader + 2) % 3);
         nodes.remove(full).stop().await;
-        cluster.places[full].floor = u64::MAX;
-        let again = cluster.places[full].start(Retention::default()).await;
+        cluster.slots[full].free_bytes_min = u64::MAX;
+        let again = cluster.slots[full].start(Retention::default()).await;
         nodes.insert(full, again);
         let roles = Self {
             cluster,
@@ -40,7 +40,7 @@ impl Roles {
             grant,
         };
         roles.wait_until_all_have_the_log().await;
-        assert!(roles.leader().leads(), "the leader never changed");
+        assert!(roles.leader().is_leader(), "the leader never changed");
         roles
     }
 
@@ -49,13 +49,18 @@ impl Roles {
     }
 
     fn id(&self, at: usize) -> NodeId {
-        self.cluster.places[at].node
+        self.cluster.slots[at].node
     }
 
     async fn wait_until_all_have_the_log(&self) {
         let applied = |node: &StoredNode| node.applied();
-        let leads = || applied(self.leader());
-        wait_until(|| self.nodes.iter().all(|node| applied(node) == leads())).await;
+        let leader_applied = || applied(self.leader());
+        wait_until(|| {
+            self.nodes
+                .iter()
+                .all(|node| applied(node) == leader_applied())
+        })
+        .await;
     }
 
     async fn grants(&self) -> bool {
@@ -64,60 +69,60 @@ impl Roles {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_handed_to_a_voter_with_room_and_never_to_one_whose_disk_is_full() {
+async fn transfer_skips_a_voter_with_a_full_disk() {
     let roles = Roles::new().await;
     let leader = &roles.leader().consensus;
     let (follower, full) = (roles.id(roles.follower), roles.id(roles.full));
 
-    let refused = within(leader.transfer_leader(Some(full))).await;
-    let handed = within(leader.transfer_leader(None)).await;
+    let refused = with_timeout(leader.transfer_leader(Some(full))).await;
+    let result = with_timeout(leader.transfer_leader(None)).await;
 
     assert_eq!(
         refused.unwrap_err().to_string(),
         format!("no other voter is fit to lead: node {full} has a full disk")
     );
-    assert_eq!(handed, Ok(follower));
+    assert_eq!(result, Ok(follower));
     let next = &roles.nodes[roles.follower];
-    wait_until(|| next.leads()).await;
+    wait_until(|| next.is_leader()).await;
     assert!(next.propose(vec![roles.grant.clone()]).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn while_leadership_is_handed_over_nothing_is_proposed_and_while_something_is_it_waits() {
+async fn proposal_lock_blocks_both_proposals_and_transfers() {
     let roles = Roles::new().await;
     let leader = &roles.leader().consensus;
 
-    let turn = leader.turn.try_take().unwrap();
+    let permit = leader.proposal_lock.try_acquire().unwrap();
     assert!(!roles.grants().await, "proposed beside a transfer");
-    let handed = within(leader.transfer_leader(None)).await;
+    let result = with_timeout(leader.transfer_leader(None)).await;
 
     let within = leader.timing().election_max();
-    assert_eq!(handed, Err(TransferError::InFlight { within }));
-    drop(turn);
+    assert_eq!(result, Err(TransferError::InFlight { within }));
+    drop(permit);
     assert!(roles.grants().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_could_not_hand_over_proposes_again() {
+async fn leader_resumes_proposing_after_a_failed_transfer() {
     let roles = Roles::new().await;
     let leader = &roles.leader().consensus;
-    let place = &roles.cluster.places[roles.follower];
+    let slot = &roles.cluster.slots[roles.follower];
 
     // The only one with room lacks the last entry.
-    place.disk.hang();
+    slot.disk.hang();
     assert!(roles.grants().await);
-    let handed = within(leader.transfer_leader(None)).await;
+    let result = with_timeout(leader.transfer_leader(None)).await;
     let granted = roles.grants().await;
-    place.disk.go_on();
+    slot.disk.resume();
 
     let within = leader.timing().election_max();
-    assert_eq!(handed, Err(TransferError::Behind { within }));
+    assert_eq!(result, Err(TransferError::Behind { within }));
     assert!(granted, "it has the turn for ever");
 }
 
 // Whoever obeyed these would depose a leader that is well.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_does_not_lead_by_the_present_vote_hands_nothing_over() {
+async fn transfer_request_without_the_current_vote_is_rejected() {
     let roles = Roles::new().await;
     let leader = roles.leader();
     let (follower, other) = (roles.id(roles.follower), roles.id(roles.full));
@@ -137,7 +142,7 @@ async fn who_does_not_lead_by_the_present_vote_hands_nothing_over() {
         let request = TransferLeaderRequest::new(asks, follower, leader.applied());
         let call = Call::TransferLeader(request.into());
         let called = leader.consensus.call(follower, &to, call, deadline());
-        let reply = within(called).await.unwrap();
+        let reply = with_timeout(called).await.unwrap();
 
         // Which of the two is a matter of how the votes compare.
         let refused = matches!(

@@ -11,24 +11,28 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::sequence::{
-    Answered, Batch, BatchHash, Changes, Command, EntryId, FeatureLevel, Grant, GrantPart, IdForm,
-    Imported, KeyedAnswer, Origin, Outcome, Range, RangeCount, Refusal as TableRefusal, Reserved,
-    SequenceName, SessionId, Settings, Table, TokenChange, TokenId, testing,
+    Batch, BatchHash, BatchResult, Changes, Command, EntryId, FeatureLevel, Grant, GrantPart,
+    IdForm, ImportOutcome, KeyedReply, Origin, Outcome, Range, RangeCount, Refusal as TableRefusal,
+    Reservation, SequenceName, SessionId, Settings, Table, TokenChange, TokenId, testing,
 };
 use crate::server::codec;
-use crate::server::consensus::append::{Append, Appended};
-use crate::server::consensus::cached::{CachedLease, CachedReplies, CachedReply, TakenFor};
-use crate::server::consensus::handshake::{Answer, Hello, Party, PeerHello, Purpose, Refusal};
+use crate::server::consensus::append::{Append, AppendReply};
+use crate::server::consensus::cached::{CachedLease, CachedReplies, CachedReply, ValueUse};
+use crate::server::consensus::handshake::{
+    Hello, HelloReply, PeerHello, PeerIdentity, PeerRefusal, Purpose,
+};
 use crate::server::consensus::level::{LevelRefusal, LevelReply};
 use crate::server::consensus::membership::MemberReply;
 use crate::server::consensus::probe::{Probe, ProbeReply};
-use crate::server::consensus::promises::Promise;
+use crate::server::consensus::promises::DurablePosition;
 use crate::server::consensus::protocol::{
-    Call, ForwardReply, HandOverRefusal, PROTOCOL_VERSION, Reply,
+    Call, ForwardReply, LeaderTransferRefusal, PROTOCOL_VERSION, Reply,
 };
 use crate::server::consensus::snapshot::{SnapshotHeader, SnapshotReply};
-use crate::server::consensus::transfer::HandOverReply;
-use crate::server::consensus::{ClusterView, MemberChange, MemberDone, MemberRefusal, MemberView};
+use crate::server::consensus::transfer::LeaderTransferReply;
+use crate::server::consensus::{
+    ClusterView, MemberChange, MemberChangeOutcome, MemberRefusal, MemberView,
+};
 use crate::server::types::{Entry, Leadership, Membership, Payload, Proposal, StoredMembership};
 
 fn hex(bytes: &[u8]) -> String {
@@ -37,7 +41,7 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Its bytes are these, and they are it. Blanks are for the reader.
 #[track_caller]
-fn keeps<T: Serialize + DeserializeOwned + PartialEq + Debug>(message: &T, bytes: &str) {
+fn assert_encoding<T: Serialize + DeserializeOwned + PartialEq + Debug>(message: &T, bytes: &str) {
     let encoded = codec::encode(message);
 
     assert_eq!(hex(&encoded), bytes.replace([' ', '\n'], ""), "{message:?}");
@@ -55,13 +59,13 @@ fn two_members() -> Membership {
 }
 
 #[test]
-fn the_protocol_version_is_11() {
+fn protocol_version_is_11() {
     assert_eq!(PROTOCOL_VERSION, 11);
 }
 
 #[test]
-fn handshakes_keep_their_bytes() {
-    let party = |node| Party {
+fn handshake_encoding_is_stable() {
+    let peer = |node| PeerIdentity {
         node: id(node),
         incarnation: incarnation(node),
     };
@@ -69,15 +73,15 @@ fn handshakes_keep_their_bytes() {
         Hello::Peer(PeerHello {
             purpose,
             cluster: cluster_id(),
-            from: party(1),
-            to: party(2),
-            beginning: Beginning {
+            from: peer(1),
+            to: peer(2),
+            boot_info: BootInfo {
                 process: 0xb1,
-                holds: Promise::new(Some(vote(3, 2)), Some(log_id(2, 1, 90))),
+                position: DurablePosition::new(Some(vote(3, 2)), Some(log_id(2, 1, 90))),
             },
         })
     };
-    keeps(
+    assert_encoding(
         &hello(Purpose::Calls),
         "\
         00000000 00000000c1000000 0000000000000000 0000000001000000 00000000a1000000 \
@@ -85,7 +89,7 @@ fn handshakes_keep_their_bytes() {
         0000000001030000 0000000000020000 0000000000010200 0000000000000100 000000000000\
         5a000000 00000000",
     );
-    keeps(
+    assert_encoding(
         &hello(Purpose::Append),
         "\
         00000000 01000000c1000000 0000000000000000 0000000001000000 00000000a1000000 \
@@ -93,7 +97,7 @@ fn handshakes_keep_their_bytes() {
         0000000001030000 0000000000020000 0000000000010200 0000000000000100 000000000000\
         5a000000 00000000",
     );
-    keeps(
+    assert_encoding(
         &hello(Purpose::Snapshot),
         "\
         00000000 02000000c1000000 0000000000000000 0000000001000000 00000000a1000000 \
@@ -101,21 +105,21 @@ fn handshakes_keep_their_bytes() {
         0000000001030000 0000000000020000 0000000000010200 0000000000000100 000000000000\
         5a000000 00000000",
     );
-    keeps(
-        &Answer::Welcome(Beginning::default()),
+    assert_encoding(
+        &HelloReply::Accepted(BootInfo::default()),
         "00000000 0000000000000000 0000",
     );
 }
 
 #[test]
-fn probes_keep_their_bytes() {
+fn probe_encoding_is_stable() {
     let probe = Probe {
         from: id(1),
         to: id(2),
         incarnation: incarnation(1),
-        file: [7; 32],
+        file_hash: [7; 32],
     };
-    keeps(
+    assert_encoding(
         &Hello::Probe(probe),
         "\
         01000000 0100000000000000 0200000000000000 a100000000000000 0000000000000000 \
@@ -129,11 +133,11 @@ fn probes_keep_their_bytes() {
     let reply = ProbeReply {
         node: id(2),
         incarnation: incarnation(2),
-        file: [7; 32],
+        file_hash: [7; 32],
         record: Some(record),
     };
-    keeps(
-        &Answer::Probed(reply),
+    assert_encoding(
+        &HelloReply::Probed(reply),
         "\
         02000000 0200000000000000 a200000000000000 0000000000000000 0707070707070707 \
         0707070707070707 0707070707070707 0707070707070707 01c1000000000000 0000000000000000 \
@@ -143,37 +147,37 @@ fn probes_keep_their_bytes() {
 }
 
 #[test]
-fn refusals_keep_their_bytes() {
-    let refused = |refusal, bytes| keeps(&Answer::Refused(refusal), bytes);
+fn refusal_encoding_is_stable() {
+    let refused = |refusal, bytes| assert_encoding(&HelloReply::Refused(refusal), bytes);
     refused(
-        Refusal::OtherVersion {
-            theirs: 1,
-            yours: 2,
+        PeerRefusal::OtherVersion {
+            remote: 1,
+            local: 2,
         },
         "01000000 0000000001000200",
     );
-    refused(Refusal::NotFormed, "01000000 01000000");
-    refused(Refusal::Starting, "01000000 02000000");
+    refused(PeerRefusal::NotFormed, "01000000 01000000");
+    refused(PeerRefusal::Starting, "01000000 02000000");
     refused(
-        Refusal::OtherCluster {
-            theirs: fixed(0xc1),
-            yours: fixed(0xc2),
+        PeerRefusal::OtherCluster {
+            remote: fixed(0xc1),
+            local: fixed(0xc2),
         },
         "01000000 03000000c1000000 0000000000000000 00000000c2000000 0000000000000000 00000000",
     );
     refused(
-        Refusal::OtherNode {
-            theirs: id(1),
-            asked: id(2),
+        PeerRefusal::OtherNode {
+            remote: id(1),
+            requested: id(2),
         },
         "01000000 0400000001000000 0000000002000000 00000000",
     );
     refused(
-        Refusal::SameNode { node: id(1) },
+        PeerRefusal::SameNode { node: id(1) },
         "01000000 0500000001000000 00000000",
     );
     refused(
-        Refusal::OtherIncarnation {
+        PeerRefusal::OtherIncarnation {
             node: id(1),
             known: fixed(0xa1),
             given: fixed(0xb1),
@@ -182,21 +186,21 @@ fn refusals_keep_their_bytes() {
         01000000 0600000001000000 00000000a1000000 0000000000000000 00000000b1000000 \
         0000000000000000 00000000",
     );
-    let promised = Promise::new(Some(vote(3, 2)), None);
+    let promised = DurablePosition::new(Some(vote(3, 2)), None);
     refused(
-        Refusal::RolledBack {
+        PeerRefusal::RolledBack {
             node: id(1),
             promised,
         },
         "01000000 0800000001000000 0000000001030000 0000000000020000 000000000000",
     );
-    refused(Refusal::TooManyConnections, "01000000 07000000");
+    refused(PeerRefusal::TooManyConnections, "01000000 07000000");
     refused(
-        Refusal::Removed { node: id(4) },
+        PeerRefusal::Removed { node: id(4) },
         "01000000 09000000 0400000000000000",
     );
     refused(
-        Refusal::Twice {
+        PeerRefusal::DuplicateProcess {
             node: id(1),
             running: SocketAddr::from(([127, 0, 0, 1], 0x0102)),
             given: SocketAddr::from(([127, 0, 0, 2], 0x0304)),
@@ -206,33 +210,33 @@ fn refusals_keep_their_bytes() {
 }
 
 #[test]
-fn calls_keep_their_bytes() {
+fn call_encoding_is_stable() {
     let request = VoteRequest {
         vote: vote(4, 1),
         last_log_id: Some(log_id(3, 2, 8)),
         leadership_transfer: true,
     };
-    keeps(
+    assert_encoding(
         &Call::Vote(request.clone().into()),
         "\
         00000000 0400000000000000 0100000000000000 0001030000000000 0000020000000000 \
         0000080000000000 000001",
     );
-    keeps(
+    assert_encoding(
         &Call::PreVote(request.into()),
         "\
         01000000 0400000000000000 0100000000000000 0001030000000000 0000020000000000 \
         0000080000000000 000001",
     );
     let transfer = TransferLeaderRequest::new(vote(4, 1), id(2), None);
-    keeps(
+    assert_encoding(
         &Call::TransferLeader(transfer.into()),
         "02000000 0400000000000000 0100000000000000 0002000000000000 0000",
     );
     let batch = Bytes::from_static(b"abc");
     let span = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".parse();
     let span = span.unwrap();
-    keeps(
+    assert_encoding(
         &Call::Forward {
             batch,
             left_ms: 500,
@@ -241,23 +245,23 @@ fn calls_keep_their_bytes() {
         "03000000 0300000000000000 616263f4010000 \
          0100000000000000 36470e0e9d92cea3a64db377352ff94b b702a90baa67f000",
     );
-    keeps(&Call::ReadIndex { left_ms: 500 }, "04000000 f4010000");
-    keeps(&Call::Status, "05000000");
+    assert_encoding(&Call::ReadIndex { left_ms: 500 }, "04000000 f4010000");
+    assert_encoding(&Call::Status, "05000000");
 }
 
 #[test]
-fn replies_keep_their_bytes() {
+fn reply_encoding_is_stable() {
     let response = VoteResponse::new(vote(4, 1), None, true);
-    keeps(
+    assert_encoding(
         &Reply::Vote(response.clone().into()),
         "00000000 0400000000000000 0100000000000000 000001",
     );
-    keeps(
+    assert_encoding(
         &Reply::PreVote(response.into()),
         "01000000 0400000000000000 0100000000000000 000001",
     );
     let transfer = |response: TransferLeaderResponse<TypeConfig>, bytes| {
-        keeps(&Reply::TransferLeader(response.into()), bytes);
+        assert_encoding(&Reply::TransferLeader(response.into()), bytes);
     };
     transfer(Ok(()), "02000000 00000000");
     transfer(
@@ -277,24 +281,24 @@ fn replies_keep_their_bytes() {
         "02000000 0200000001010000 0000000000010000 0000000000080000 000000000000",
     );
     let read = LogIdFormat::from(log_id(1, 2, 3));
-    keeps(
-        &Reply::ReadIndex(ReadIndexReply::Leads { read }),
+    assert_encoding(
+        &Reply::ReadIndex(ReadIndexReply::Confirmed { read }),
         "04000000 0000000001000000 0000000002000000 0000000003000000 00000000",
     );
-    keeps(
+    assert_encoding(
         &Reply::ReadIndex(ReadIndexReply::NotLeader { leader: None }),
         "04000000 0100000000",
     );
-    keeps(
-        &Reply::ReadIndex(ReadIndexReply::Unproved),
+    assert_encoding(
+        &Reply::ReadIndex(ReadIndexReply::Unconfirmed),
         "04000000 02000000",
     );
     let reason = "no".to_owned();
-    keeps(&Reply::Failed { reason }, "07000000 0200000000000000 6e6f");
+    assert_encoding(&Reply::Failed { reason }, "07000000 0200000000000000 6e6f");
 }
 
 #[test]
-fn what_a_node_says_of_itself_keeps_its_bytes() {
+fn node_status_encoding_is_stable() {
     let read = LogIdFormat::from(log_id(1, 2, 3));
     let status = NodeStatus {
         version: "1.2.3".to_owned(),
@@ -321,7 +325,7 @@ fn what_a_node_says_of_itself_keeps_its_bytes() {
             sync_us: Some(6),
         },
     };
-    keeps(
+    assert_encoding(
         &Reply::Status(status),
         "\
         05000000 0500000000000000 312e322e33010100 0000000000000200 0000000000000300 \
@@ -334,36 +338,41 @@ fn what_a_node_says_of_itself_keeps_its_bytes() {
 }
 
 #[test]
-fn wishes_for_another_leader_keep_their_bytes() {
-    keeps(&Call::HandOver { to: None }, "07000000 00");
+fn leader_transfer_encoding_is_stable() {
+    assert_encoding(&Call::RequestLeaderTransfer { to: None }, "07000000 00");
     let to = Some(id(3));
-    keeps(&Call::HandOver { to }, "07000000 01 0300000000000000");
+    assert_encoding(
+        &Call::RequestLeaderTransfer { to },
+        "07000000 01 0300000000000000",
+    );
     let reason = || "r".to_owned();
     for (reply, bytes) in [
         (
-            HandOverReply::Done(id(3)),
+            LeaderTransferReply::Done(id(3)),
             "08000000 00000000 0300000000000000",
         ),
-        (HandOverReply::NotLeader, "08000000 01000000"),
+        (LeaderTransferReply::NotLeader, "08000000 01000000"),
         (
-            HandOverReply::Refused(HandOverRefusal::NoVoter { to: id(9) }),
+            LeaderTransferReply::Refused(LeaderTransferRefusal::NotVoter { to: id(9) }),
             "08000000 02000000 00000000 0900000000000000",
         ),
         (
-            HandOverReply::Refused(HandOverRefusal::NobodyFit { reason: reason() }),
+            LeaderTransferReply::Refused(LeaderTransferRefusal::NoEligibleVoter {
+                reason: reason(),
+            }),
             "08000000 02000000 01000000 0100000000000000 72",
         ),
         (
-            HandOverReply::Unknown { reason: reason() },
+            LeaderTransferReply::Unknown { reason: reason() },
             "08000000 03000000 0100000000000000 72",
         ),
     ] {
-        keeps(&Reply::HandOver(reply), bytes);
+        assert_encoding(&Reply::RequestLeaderTransfer(reply), bytes);
     }
 }
 
 #[test]
-fn changes_of_members_keep_their_bytes() {
+fn member_change_encoding_is_stable() {
     let call = |change| Call::ChangeMember { change, left_ms: 5 };
     let member = two_members().get_node(&id(1)).unwrap().clone();
     let node = id(4);
@@ -374,8 +383,8 @@ fn changes_of_members_keep_their_bytes() {
     };
     let bytes = "09000000 0400000000000000 0b00000000000000 31302e302e302e313a3732 \
                  0b00000000000000 31302e302e302e313a3732 a1000000000000000000000000000000 05000000";
-    keeps(&announce, bytes);
-    keeps(&Reply::Announce { done: true }, "0a000000 01");
+    assert_encoding(&announce, bytes);
+    assert_encoding(&Reply::Announce { done: true }, "0a000000 01");
     for (change, bytes) in [
         (MemberChange::Promote { node }, "00000000 0400000000000000"),
         (MemberChange::Demote { node }, "01000000 0400000000000000"),
@@ -393,23 +402,26 @@ fn changes_of_members_keep_their_bytes() {
              0b00000000000000 31302e302e302e313a3732 a1000000000000000000000000000000",
         ),
     ] {
-        keeps(&call(change), &format!("08000000 {bytes} 05000000"));
+        assert_encoding(&call(change), &format!("08000000 {bytes} 05000000"));
     }
 }
 
 #[test]
-fn answers_to_changes_of_members_keep_their_bytes() {
+fn member_change_reply_encoding_is_stable() {
     let node = id(4);
     let refused = MemberReply::Refused;
     for (reply, bytes) in [
         (
-            MemberReply::Done(MemberDone::Unchanged),
+            MemberReply::Done(MemberChangeOutcome::Unchanged),
             "00000000 00000000",
         ),
-        (MemberReply::Done(MemberDone::Changed), "00000000 01000000"),
+        (
+            MemberReply::Done(MemberChangeOutcome::Changed),
+            "00000000 01000000",
+        ),
         (MemberReply::NotLeader, "01000000"),
         (
-            refused(MemberRefusal::NoMember { node }),
+            refused(MemberRefusal::NotMember { node }),
             "02000000 00000000 0400000000000000",
         ),
         (
@@ -435,7 +447,7 @@ fn answers_to_changes_of_members_keep_their_bytes() {
              0300000000000000 0100000000000000 0400000000000000",
         ),
         (
-            refused(MemberRefusal::Leads {
+            refused(MemberRefusal::LeaderTransferFailed {
                 node,
                 reason: "r".to_owned(),
             }),
@@ -448,17 +460,17 @@ fn answers_to_changes_of_members_keep_their_bytes() {
             },
             "03000000 0100000000000000 72",
         ),
-        (MemberReply::Begun, "04000000"),
+        (MemberReply::Started, "04000000"),
     ] {
-        keeps(&Reply::ChangeMember(reply), &format!("09000000 {bytes}"));
+        assert_encoding(&Reply::ChangeMember(reply), &format!("09000000 {bytes}"));
     }
 }
 
 #[test]
-fn questions_for_a_feature_level_keep_their_bytes() {
+fn level_check_encoding_is_stable() {
     let level = FeatureLevel::from_number(2).unwrap();
-    let call = Call::AllKnow { level, left_ms: 5 };
-    keeps(&call, "0a000000 02000000 05000000");
+    let call = Call::CheckLevel { level, left_ms: 5 };
+    assert_encoding(&call, "0a000000 02000000 05000000");
     let lacking = [(id(2), Some(FeatureLevel::FIRST)), (id(3), None)].into();
     for (reply, bytes) in [
         (LevelReply::Done(()), "00000000"),
@@ -468,21 +480,21 @@ fn questions_for_a_feature_level_keep_their_bytes() {
             "02000000 02000000 0200000000000000 0200000000000000 01 01000000 0300000000000000 00",
         ),
     ] {
-        keeps(&Reply::AllKnow(reply), &format!("0b000000 {bytes}"));
+        assert_encoding(&Reply::CheckLevel(reply), &format!("0b000000 {bytes}"));
     }
 }
 
 #[test]
-fn leases_of_cached_sequences_keep_their_bytes() {
-    let leases = [TakenFor::Answer, TakenFor::Command].map(|taken_for| CachedLease {
+fn cached_lease_encoding_is_stable() {
+    let leases = [ValueUse::Response, ValueUse::Command].map(|value_use| CachedLease {
         part: GrantPart {
             sequence: "ab".parse().unwrap(),
             count: RangeCount::constant(3),
         },
-        taken_for,
+        value_use,
         token: None,
     });
-    keeps(
+    assert_encoding(
         &Call::LeaseCached {
             leases: leases.into(),
             left_ms: 5,
@@ -493,18 +505,18 @@ fn leases_of_cached_sequences_keep_their_bytes() {
     let range = Range::from_bounds(4, 6, 1.try_into().unwrap()).unwrap();
     let id_form = IdForm::Number;
     let entry = EntryId { term: 1, index: 2 };
-    let each = vec![
-        CachedReply::Given(Grant { range, id_form }, entry),
+    let per_lease = vec![
+        CachedReply::Granted(Grant { range, id_form }, entry),
         CachedReply::NotCached,
         CachedReply::Refused(TableRefusal::WindowClosed),
         CachedReply::NotTaken,
         CachedReply::DiskFull,
-        CachedReply::Unproved,
+        CachedReply::Unconfirmed,
     ];
-    keeps(
+    assert_encoding(
         &Reply::LeaseCached(CachedReplies {
-            each,
-            unless_after: Some(Leadership::new(3, 4.into()).into()),
+            per_lease,
+            leadership_to_confirm: Some(Leadership::new(3, 4.into()).into()),
         }),
         "0c000000 0600000000000000 \
          00000000 0400000000000000 0600000000000000 0100000000000000 00000000 0100000000000000 0200000000000000 \
@@ -512,27 +524,27 @@ fn leases_of_cached_sequences_keep_their_bytes() {
          01 0300000000000000 0400000000000000",
     );
     let max_lease = RangeCount::constant(7);
-    let reserved = Reserved {
+    let reserved = Reservation {
         range,
         id_form,
         max_lease,
     };
-    keeps(
+    assert_encoding(
         &Outcome::Reserved(reserved),
         "0d000000 0400000000000000 0600000000000000 0100000000000000 00000000 07000000",
     );
 }
 
 #[test]
-fn leadership_query_keeps_its_bytes() {
-    keeps(&Call::Heard, "0c000000");
-    let heard = Reply::Heard(Leadership::new(3, 4.into()).into());
-    keeps(&heard, "0d000000 0300000000000000 0400000000000000");
+fn leadership_query_encoding_is_stable() {
+    assert_encoding(&Call::LatestLeadership, "0c000000");
+    let reply = Reply::LatestLeadership(Leadership::new(3, 4.into()).into());
+    assert_encoding(&reply, "0d000000 0300000000000000 0400000000000000");
 }
 
 #[test]
-fn surveys_keep_their_bytes() {
-    keeps(&Call::Cluster { left_ms: 5 }, "06000000 05000000");
+fn cluster_status_encoding_is_stable() {
+    assert_encoding(&Call::Cluster { left_ms: 5 }, "06000000 05000000");
     let member = MemberView {
         member: Member::default(),
         votes: true,
@@ -546,7 +558,7 @@ fn surveys_keep_their_bytes() {
         term: 2,
         members: BTreeMap::from([(id(1), member)]),
     };
-    keeps(
+    assert_encoding(
         &Reply::Cluster(view),
         "\
         06000000 0101000000000000 0002000000000000 0001000000000000 0001000000000000 \
@@ -556,10 +568,10 @@ fn surveys_keep_their_bytes() {
 }
 
 #[test]
-fn replies_to_forwarded_batches_keep_their_bytes() {
-    let forward = |reply, bytes| keeps(&Reply::Forward(reply), bytes);
+fn forward_reply_encoding_is_stable() {
+    let forward = |reply, bytes| assert_encoding(&Reply::Forward(reply), bytes);
     forward(
-        ForwardReply::Applied(Answered {
+        ForwardReply::Applied(BatchResult {
             entry: EntryId { term: 1, index: 3 },
             outcomes: vec![Outcome::Refused(TableRefusal::UnknownSequence)],
         }),
@@ -580,7 +592,7 @@ fn replies_to_forwarded_batches_keep_their_bytes() {
 }
 
 #[test]
-fn outcomes_keep_their_bytes() {
+fn outcome_encoding_is_stable() {
     let sequence: SequenceName = "ab".parse().unwrap();
     let settings = Settings::new(1, 1, 100, RangeCount::constant(50)).unwrap();
     let create = |settings: &Settings| Command::Create {
@@ -625,7 +637,7 @@ fn outcomes_keep_their_bytes() {
     let outcomes = testing::outcomes(applied).concat();
     assert_eq!(outcomes.len(), golden.len());
     for (outcome, bytes) in outcomes.into_iter().zip(golden) {
-        keeps(&outcome, bytes);
+        assert_encoding(&outcome, bytes);
     }
 }
 
@@ -680,7 +692,7 @@ fn later_commands() -> Vec<Command> {
 }
 
 #[test]
-fn outcomes_of_later_commands_keep_their_bytes() {
+fn later_command_outcome_encoding_is_stable() {
     let applied = Table::default().apply(testing::at(9), &[testing::batch(later_commands())]);
 
     let golden = [
@@ -701,10 +713,10 @@ fn outcomes_of_later_commands_keep_their_bytes() {
     let outcomes = testing::outcomes(applied).concat();
     assert_eq!(outcomes.len(), 2 + golden.len());
     for (outcome, bytes) in outcomes.into_iter().skip(2).zip(golden) {
-        keeps(&outcome, bytes);
+        assert_encoding(&outcome, bytes);
     }
     let full = TableRefusal::TooManySequences { limit: 1_000_000 };
-    keeps(
+    assert_encoding(
         &Outcome::Refused(full),
         "03000000 0a000000 40420f0000000000",
     );
@@ -713,28 +725,28 @@ fn outcomes_of_later_commands_keep_their_bytes() {
     };
     let applied = Table::default().apply(testing::at(9), &[testing::batch(vec![opened; 2])]);
     for outcome in testing::outcomes(applied).concat() {
-        keeps(&outcome, "09000000 01 0900000000000000");
+        assert_encoding(&outcome, "09000000 01 0900000000000000");
     }
     let other = Outcome::Opened { session: None };
-    keeps(&other, "09000000 00");
+    assert_encoding(&other, "09000000 00");
     let replayed = |answer| Outcome::Replayed {
         entry: EntryId { term: 1, index: 3 },
-        answer,
+        reply: answer,
     };
-    keeps(
-        &replayed(KeyedAnswer::Granted(Vec::new())),
+    assert_encoding(
+        &replayed(KeyedReply::Granted(Vec::new())),
         "08000000 0100000000000000 0300000000000000 00000000 0000000000000000",
     );
-    let advanced = KeyedAnswer::Advanced {
+    let advanced = KeyedReply::Advanced {
         previous: None,
         high: Some(7),
         id_form: IdForm::Text,
     };
-    keeps(
+    assert_encoding(
         &replayed(advanced),
         "08000000 0100000000000000 0300000000000000 01000000 00 01 0700000000000000 01000000",
     );
-    keeps(
+    assert_encoding(
         &Outcome::Refused(TableRefusal::KeyReused),
         "03000000 0b000000",
     );
@@ -742,42 +754,42 @@ fn outcomes_of_later_commands_keep_their_bytes() {
         limit: 1,
         seconds: 2,
     };
-    keeps(
+    assert_encoding(
         &Outcome::Refused(keys),
         "03000000 0c000000 0100000000000000 0200000000000000",
     );
-    keeps(
+    assert_encoding(
         &Outcome::Refused(TableRefusal::TooManyNodes { limit: 16 }),
         "03000000 0d000000 1000000000000000",
     );
-    keeps(&Outcome::Admitted { id: 4 }, "0a000000 0400000000000000");
+    assert_encoding(&Outcome::Admitted { id: 4 }, "0a000000 0400000000000000");
 }
 
 #[test]
-fn the_outcome_of_an_import_keeps_its_bytes() {
-    let done = Imported::Done {
+fn import_outcome_encoding_is_stable() {
+    let done = ImportOutcome::Done {
         fresh: true,
         previous: None,
         high: Some(7),
         id_form: IdForm::Text,
     };
-    keeps(
+    assert_encoding(
         &Outcome::Imported {
-            parts: vec![done, Imported::Refused(TableRefusal::Retired)],
+            parts: vec![done, ImportOutcome::Refused(TableRefusal::Retired)],
         },
         "0b000000 0200000000000000 00000000 01 00 01 0700000000000000 01000000 01000000 05000000",
     );
 }
 
 #[test]
-fn what_raises_the_feature_level_keeps_its_bytes() {
+fn raise_level_encoding_is_stable() {
     let level = FeatureLevel::from_number(2).unwrap();
-    keeps(&Command::RaiseLevel { to: level }, "0b000000 02000000");
-    keeps(&Outcome::LevelRaised { level }, "0c000000 02000000");
+    assert_encoding(&Command::RaiseLevel { to: level }, "0b000000 02000000");
+    assert_encoding(&Outcome::LevelRaised { level }, "0c000000 02000000");
 }
 
 #[test]
-fn what_is_done_by_tokens_keeps_its_bytes() {
+fn token_command_encoding_is_stable() {
     let token = codec::decode::<TokenId, 8>(&7_u64.to_le_bytes()).unwrap();
     let sequence: SequenceName = "ab".parse().unwrap();
     let count = RangeCount::constant(3);
@@ -791,11 +803,11 @@ fn what_is_done_by_tokens_keeps_its_bytes() {
     };
     for (command, bytes) in [
         (
-            lease.entitled(Some(token)),
+            lease.with_token(Some(token)),
             "0f000000 0700000000000000 0200000000000000 6162 03000000",
         ),
         (
-            several.entitled(Some(token)),
+            several.with_token(Some(token)),
             "10000000 0700000000000000 00 0100000000000000 0200000000000000 6162 03000000 00 00",
         ),
         (
@@ -805,27 +817,27 @@ fn what_is_done_by_tokens_keeps_its_bytes() {
             "0e000000 02000000 0100000000000000 77",
         ),
         (
-            Command::Token(TokenChange::Note {
+            Command::Token(TokenChange::RecordUses {
                 uses: vec![(token, 5)],
             }),
             "0e000000 03000000 0100000000000000 0700000000000000 0500000000000000",
         ),
     ] {
-        keeps(&command, bytes);
+        assert_encoding(&command, bytes);
     }
-    keeps(&Outcome::TokensChanged, "0e000000");
-    keeps(
+    assert_encoding(&Outcome::TokensChanged, "0e000000");
+    assert_encoding(
         &Outcome::Refused(TableRefusal::Revoked),
         "03000000 0f000000",
     );
-    keeps(
+    assert_encoding(
         &Outcome::Refused(TableRefusal::TooManyTokens { limit: 9 }),
         "03000000 13000000 0900000000000000",
     );
 }
 
 #[test]
-fn appends_keep_their_bytes() {
+fn append_encoding_is_stable() {
     let proposal = Proposal {
         elapsed_ms: 5,
         batches: vec![Bytes::from_static(b"abc"), Bytes::from_static(b"de")],
@@ -840,7 +852,7 @@ fn appends_keep_their_bytes() {
         ],
         leader_commit: None,
     };
-    keeps(
+    assert_encoding(
         &Append::new(6, &request),
         "\
         06000000 0000000004000000 0000000001000000 0000000001010300 0000000000000200 \
@@ -853,25 +865,25 @@ fn appends_keep_their_bytes() {
         0000020000000000 00000b0000000000 000031302e302e30 2e313a37320b0000 000000000031302e \
         302e302e313a3732 a200000000000000 0000000000000000",
     );
-    keeps(
-        &Appended::Matching(Some(log_id(4, 1, 11).into())),
+    assert_encoding(
+        &AppendReply::Matching(Some(log_id(4, 1, 11).into())),
         "00000000 0104000000000000 0001000000000000 000b000000000000 00",
     );
-    keeps(
-        &Appended::Conflict(log_id(3, 2, 8).into()),
+    assert_encoding(
+        &AppendReply::Conflict(log_id(3, 2, 8).into()),
         "01000000 0300000000000000 0200000000000000 0800000000000000",
     );
-    keeps(
-        &Appended::HigherVote(vote(5, 3).into()),
+    assert_encoding(
+        &AppendReply::HigherVote(vote(5, 3).into()),
         "02000000 0500000000000000 0300000000000000 00",
     );
-    keeps(&Appended::Stopped, "03000000");
+    assert_encoding(&AppendReply::Stopped, "03000000");
 }
 
 #[test]
-fn snapshots_keep_their_bytes() {
+fn snapshot_encoding_is_stable() {
     let membership = StoredMembership::new(Some(log_id(4, 1, 2)), two_members());
-    keeps(
+    assert_encoding(
         &SnapshotHeader {
             vote: vote(5, 1).into(),
             last_log_id: Some(log_id(4, 1, 11).into()),
@@ -889,12 +901,12 @@ fn snapshots_keep_their_bytes() {
         0000000909090909 0909090909090909 0909090909090909 0909090909090909 090909",
     );
     let vote = vote(5, 1).into();
-    keeps(
+    assert_encoding(
         &SnapshotReply::Installed { vote },
         "00000000 0500000000000000 0100000000000000 00",
     );
     let reason = "no".to_owned();
-    keeps(
+    assert_encoding(
         &SnapshotReply::Refused { reason },
         "01000000 0200000000000000 6e6f",
     );

@@ -6,16 +6,16 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 
-use super::{Backup, HeaderFormat, MAGIC, PIECE_RISES_MAX, Rises};
+use super::{Backup, HeaderFormat, MAGIC, MarkGrowth, PIECE_GROWTH_ENTRIES_MAX};
 use crate::sequence::SequenceName;
-use crate::server::store::hashing::Hashing;
+use crate::server::store::hashing::HashingStream;
 use crate::server::store::snapshot_format::{self, SnapshotError, read_piece};
 
 /// What stands at the end.
 pub(in crate::server::store) const CHECKSUM_BYTES: usize = 32;
 const HEADER_BYTES_MAX: usize = 256;
 /// A rise takes at most 144 bytes: the longest name, its length, and the number.
-const PIECE_BYTES_MAX: usize = PIECE_RISES_MAX * 144 + 8;
+const PIECE_BYTES_MAX: usize = PIECE_GROWTH_ENTRIES_MAX * 144 + 8;
 
 /// A file that is not restored from.
 #[derive(Debug, thiserror::Error)]
@@ -32,16 +32,16 @@ enum Fault {
     #[error("it cannot be read")]
     Read(#[source] io::Error),
     #[error("it is no backup of Highwater's, or damaged where it begins")]
-    NoBackup,
+    NotBackup,
     #[error("it was written by a later version: use that one")]
-    Later,
+    NewerVersion,
     #[error("it is damaged or cut off, its checksum does not match: use another backup")]
-    Damaged,
+    Corrupt,
     #[error("it is whole, and yet not understood")]
     Content(#[source] SnapshotError),
 }
 
-type RisesFormat = Vec<(SequenceName, u64)>;
+type GrowthFormat = Vec<(SequenceName, u64)>;
 
 impl Backup {
     /// Reads a backup whose checksum holds.
@@ -50,12 +50,12 @@ impl Backup {
     /// [`BackupError`] where it is none, damaged, cut off, or of a later version.
     pub(crate) fn read(mut file: File, path: &Path) -> Result<Self, BackupError> {
         let read = || {
-            let body_bytes = check(&mut file)?;
+            let body_bytes = verify(&mut file)?;
             file.rewind().map_err(Fault::Read)?;
             let mut body = BufReader::new(file).take(body_bytes);
             Self::read_body(&mut body).map_err(|error| match error {
                 // It is what was written, so only a later version has written it.
-                SnapshotError::Format | SnapshotError::Level(_) => Fault::Later,
+                SnapshotError::Format | SnapshotError::Level(_) => Fault::NewerVersion,
                 error => Fault::Content(error),
             })
         };
@@ -75,9 +75,9 @@ impl Backup {
         let header: HeaderFormat =
             read_piece::<_, HEADER_BYTES_MAX>(body)?.ok_or(SnapshotError::Length)?;
         let mut by_name = BTreeMap::new();
-        while (by_name.len() as u64) < header.rises {
+        while (by_name.len() as u64) < header.growth_entries {
             let before = by_name.len();
-            let piece: RisesFormat =
+            let piece: GrowthFormat =
                 read_piece::<_, PIECE_BYTES_MAX>(body)?.ok_or(SnapshotError::Length)?;
             by_name.extend(piece);
             if by_name.len() == before {
@@ -88,7 +88,7 @@ impl Backup {
         Ok(Self {
             cluster: header.cluster,
             taken_ms: header.taken_ms,
-            rises: Rises {
+            growth: MarkGrowth {
                 window_ms: header.window_ms,
                 by_name,
             },
@@ -99,21 +99,21 @@ impl Backup {
 }
 
 /// Whether the file is a whole backup of this version. Tells how many bytes come before its checksum.
-fn check(file: &mut File) -> Result<u64, Fault> {
+fn verify(file: &mut File) -> Result<u64, Fault> {
     let length = file.metadata().map_err(Fault::Read)?.len();
-    let least = (MAGIC.len() + CHECKSUM_BYTES) as u64;
-    if length < least {
-        return Err(Fault::Damaged);
+    let length_min = (MAGIC.len() + CHECKSUM_BYTES) as u64;
+    if length < length_min {
+        return Err(Fault::Corrupt);
     }
     let mut magic = [0; MAGIC.len()];
     file.read_exact(&mut magic).map_err(Fault::Read)?;
     let ([kind @ .., known], [found_kind @ .., version]) = (*MAGIC, magic);
     if found_kind != kind {
-        return Err(Fault::NoBackup);
+        return Err(Fault::NotBackup);
     }
     let body_bytes = length - CHECKSUM_BYTES as u64;
     file.rewind().map_err(Fault::Read)?;
-    let mut body = Hashing::new(BufReader::new(&mut *file).take(body_bytes));
+    let mut body = HashingStream::new(BufReader::new(&mut *file).take(body_bytes));
     io::copy(&mut body, &mut io::sink()).map_err(Fault::Read)?;
     let computed = body.digest().checksum;
     let mut stored = [0; CHECKSUM_BYTES];
@@ -121,12 +121,12 @@ fn check(file: &mut File) -> Result<u64, Fault> {
     file.seek(at).map_err(Fault::Read)?;
     file.read_exact(&mut stored).map_err(Fault::Read)?;
     if computed != stored {
-        return Err(Fault::Damaged);
+        return Err(Fault::Corrupt);
     }
     match version.cmp(&known) {
         Ordering::Equal => Ok(body_bytes),
-        Ordering::Greater => Err(Fault::Later),
-        Ordering::Less => Err(Fault::NoBackup),
+        Ordering::Greater => Err(Fault::NewerVersion),
+        Ordering::Less => Err(Fault::NotBackup),
     }
 }
 
@@ -163,7 +163,7 @@ mod tests {
         Backup {
             cluster: codec::decode::<_, 16>(&1_u128.to_le_bytes()).unwrap(),
             taken_ms: 5,
-            rises: Rises {
+            growth: MarkGrowth {
                 window_ms: 6,
                 by_name: BTreeMap::from([(name("ab"), 3)]),
             },
@@ -179,7 +179,7 @@ mod tests {
     }
 
     /// The error and its cause, without the path in front.
-    fn refusal(bytes: &[u8]) -> String {
+    fn read_error(bytes: &[u8]) -> String {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), bytes).unwrap();
         let error = Backup::read(file.reopen().unwrap(), file.path()).unwrap_err();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     /// Gives it the checksum that it should have.
-    fn sealed(mut body: Vec<u8>) -> Vec<u8> {
+    fn with_checksum(mut body: Vec<u8>) -> Vec<u8> {
         let checksum = *blake3::hash(&body).as_bytes();
         body.extend(checksum);
         body
@@ -201,7 +201,7 @@ mod tests {
         1a000000 0100000000000000 0200000000000000 6162 0300000000000000";
 
     #[test]
-    fn a_backup_keeps_its_bytes() {
+    fn backup_format_is_stable() {
         let bytes = written(&backup());
 
         // The snapshot keeps its own bytes.
@@ -218,7 +218,7 @@ mod tests {
             .map(|byte| format!("{byte:02x}"))
             .collect();
         assert_eq!(hex, GOLDEN.replace(' ', ""));
-        assert_eq!(bytes, sealed([&bytes[..before], &snapshot].concat()));
+        assert_eq!(bytes, with_checksum([&bytes[..before], &snapshot].concat()));
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), bytes).unwrap();
         assert_eq!(
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_and_any_missing_byte_is_found() {
+    fn bit_flips_and_truncation_are_detected() {
         let bytes = written(&backup());
         let damaged = "it is damaged or cut off, its checksum does not match: use another backup";
         let foreign = "it is no backup of Highwater's, or damaged where it begins";
@@ -241,23 +241,23 @@ mod tests {
             } else {
                 damaged
             };
-            assert_eq!(refusal(&flipped), expected, "bit {bit}");
+            assert_eq!(read_error(&flipped), expected, "bit {bit}");
         }
         for length in 0..bytes.len() {
-            assert_eq!(refusal(&bytes[..length]), damaged, "length {length}");
+            assert_eq!(read_error(&bytes[..length]), damaged, "length {length}");
         }
         let longer = [&bytes[..], &[0]].concat();
-        assert_eq!(refusal(&longer), damaged);
+        assert_eq!(read_error(&longer), damaged);
     }
 
     #[test]
-    fn a_later_version_is_told_from_damage() {
+    fn newer_version_is_distinguished_from_corruption() {
         let mut body = written(&backup());
         body.truncate(body.len() - CHECKSUM_BYTES);
         body[MAGIC.len() - 1] = 2;
 
         assert_eq!(
-            refusal(&sealed(body)),
+            read_error(&with_checksum(body)),
             "it was written by a later version: use that one"
         );
         // The snapshot in it has a version of its own, in the byte after its name.
@@ -266,29 +266,29 @@ mod tests {
         let snapshot = body.windows(6).position(|bytes| bytes == b"HWsnap");
         body[snapshot.unwrap() + MAGIC.len() - 1] = u8::MAX;
         assert_eq!(
-            refusal(&sealed(body)),
+            read_error(&with_checksum(body)),
             "it was written by a later version: use that one"
         );
         assert_eq!(
-            refusal(&sealed(b"-- a dump".to_vec())),
+            read_error(&with_checksum(b"-- a dump".to_vec())),
             "it is no backup of Highwater's, or damaged where it begins"
         );
     }
 
     #[test]
-    fn what_goes_on_after_its_snapshot_is_not_understood() {
+    fn trailing_bytes_are_rejected() {
         let mut body = written(&backup());
         body.truncate(body.len() - CHECKSUM_BYTES);
         body.push(0);
 
         assert_eq!(
-            refusal(&sealed(body)),
+            read_error(&with_checksum(body)),
             "it is whole, and yet not understood"
         );
     }
 
     #[test]
-    fn a_header_or_piece_of_rises_beyond_its_bound_is_not_read() {
+    fn oversized_header_or_growth_piece_is_rejected() {
         let length = |bytes: usize| u32::try_from(bytes).unwrap().to_le_bytes();
         let mut header = MAGIC.to_vec();
         header.extend(length(HEADER_BYTES_MAX + 1));
@@ -297,18 +297,21 @@ mod tests {
         piece.truncate(8 + 4 + 40);
         piece.extend(length(PIECE_BYTES_MAX + 1));
 
-        let told = |bytes: &[u8]| Backup::read_body(&mut &*bytes).unwrap_err().to_string();
-        assert_eq!(told(&header), "a piece of 257 bytes is longer than 256");
-        assert_eq!(told(&piece), "a piece of 36873 bytes is longer than 36872");
+        let error_of = |bytes: &[u8]| Backup::read_body(&mut &*bytes).unwrap_err().to_string();
+        assert_eq!(error_of(&header), "a piece of 257 bytes is longer than 256");
+        assert_eq!(
+            error_of(&piece),
+            "a piece of 36873 bytes is longer than 36872"
+        );
     }
 
     #[test]
-    fn a_piece_of_the_longest_names_fits() {
+    fn growth_piece_with_longest_names_round_trips() {
         let longest = |number: usize| (name(&format!("{number:0>128}")), u64::MAX);
         let backup = Backup {
-            rises: Rises {
+            growth: MarkGrowth {
                 window_ms: 1,
-                by_name: (0..2 * PIECE_RISES_MAX + 1).map(longest).collect(),
+                by_name: (0..2 * PIECE_GROWTH_ENTRIES_MAX + 1).map(longest).collect(),
             },
             ..backup()
         };

@@ -19,7 +19,7 @@ use crate::sequence::{
     Batch, BatchHash, Command, FeatureLevel, RangeCount, SequenceName, SessionId, Settings,
 };
 use crate::server::codec;
-use crate::server::store::probe::{Probe, Step};
+use crate::server::store::probe::{IoHook, IoStep};
 use crate::server::store::{DataDir, FormationRecord, SnapshotFile, Store, StoreError};
 use crate::server::types::{
     ClusterId, Entry, Leadership, LogId, Member, NodeId, Payload, Proposal, TypeConfig, Vote,
@@ -53,21 +53,21 @@ pub(super) fn formation_of(dir: &DataDir) -> FormationRecord {
 
 /// A new store. Its directory lives as long as the guard.
 pub(super) fn new_store() -> (TempDir, Store) {
-    new_store_with(Probe::default())
+    new_store_with(IoHook::default())
 }
 
-pub(super) fn new_store_with(probe: Probe) -> (TempDir, Store) {
+pub(super) fn new_store_with(io_hook: IoHook) -> (TempDir, Store) {
     let (guard, dir) = new_directory();
-    let store = Store::open_with(&dir, FeatureLevel::LATEST, probe).unwrap();
+    let store = Store::open_with(&dir, FeatureLevel::LATEST, io_hook).unwrap();
     (guard, store)
 }
 
 pub(super) fn open(path: &Path) -> Result<Store, StoreError> {
-    open_with(path, Probe::default())
+    open_with(path, IoHook::default())
 }
 
-pub(super) fn open_with(path: &Path, probe: Probe) -> Result<Store, StoreError> {
-    Store::open_with(&DataDir::open(path)?, FeatureLevel::LATEST, probe)
+pub(super) fn open_with(path: &Path, io_hook: IoHook) -> Result<Store, StoreError> {
+    Store::open_with(&DataDir::open(path)?, FeatureLevel::LATEST, io_hook)
 }
 
 /// What the disk holds at this moment: what a process that is killed now leaves behind.
@@ -78,7 +78,7 @@ pub(super) fn copy_of(path: &Path) -> TempDir {
 }
 
 /// A copy whose journal has nothing that the database has not.
-pub(super) async fn settled(path: &Path) -> TempDir {
+pub(super) async fn checkpointed_copy(path: &Path) -> TempDir {
     let copy = copy_of(path);
     close(open(copy.path()).unwrap()).await;
     copy
@@ -167,13 +167,13 @@ pub(super) async fn start_append(
     store: &mut Store,
     entries: impl IntoIterator<Item = Entry, IntoIter: Send> + Send,
 ) -> OneshotReceiverOf<TypeConfig, io::Result<()>> {
-    let (done, answer) = TypeConfig::oneshot();
+    let (done, flushed) = TypeConfig::oneshot();
     store
         .log
         .append(entries, IOFlushed::signal(done))
         .await
         .unwrap();
-    answer
+    flushed
 }
 
 /// Appends durably.
@@ -247,7 +247,7 @@ pub(super) async fn receive(store: &Store, sent: &SnapshotFile) -> SnapshotFile 
 }
 
 /// Waits until a condition holds, at most ten seconds.
-pub(super) async fn until(what: &str, condition: impl Fn() -> bool) {
+pub(super) async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
     while !condition() {
         assert!(std::time::Instant::now() < deadline, "in vain: {what}");
@@ -256,11 +256,11 @@ pub(super) async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 /// Waits until the writer has nothing left to do, purged records included.
-pub(super) async fn settle(store: &mut Store) {
+pub(super) async fn wait_for_writer(store: &mut Store) {
     let shared = store.log.shared();
     let purged = store.log.get_log_state().await.unwrap().last_purged_log_id;
     if let Some(purged) = purged {
-        until("purged records are removed", || {
+        wait_until("purged records are removed", || {
             !shared.database.has_records(..=purged.index())
         })
         .await;
@@ -270,7 +270,7 @@ pub(super) async fn settle(store: &mut Store) {
 }
 
 /// Which steps are meant.
-type Which = fn(Step) -> bool;
+type StepFilter = fn(IoStep) -> bool;
 
 /// A disk that counts what it is asked, and that a test can hold or break.
 #[derive(Clone, Default)]
@@ -286,30 +286,30 @@ struct DiskInner {
 
 #[derive(Default)]
 struct DiskState {
-    steps: Vec<Step>,
+    steps: Vec<IoStep>,
     /// How many steps may still be taken before one waits.
-    free: Option<usize>,
+    allowed: Option<usize>,
     waiting: bool,
-    broken: Option<(Which, u32)>,
+    failing: Option<(StepFilter, u32)>,
 }
 
 impl Disk {
-    pub(super) fn probe(&self) -> Probe {
+    pub(super) fn io_hook(&self) -> IoHook {
         let inner = Arc::clone(&self.inner);
-        Probe::new(move |step| {
+        IoHook::new(move |step| {
             let mut state = inner.state.lock().unwrap();
             state.steps.push(step);
             state.waiting = true;
             state = inner
                 .changed
-                .wait_while(state, |state| state.free == Some(0))
+                .wait_while(state, |state| state.allowed == Some(0))
                 .unwrap();
             state.waiting = false;
-            state.free = state.free.map(|free| free - 1);
-            let Some((which, times)) = &mut state.broken else {
+            state.allowed = state.allowed.map(|allowed| allowed - 1);
+            let Some((filter, times)) = &mut state.failing else {
                 return Ok(());
             };
-            if *times == 0 || !which(step) {
+            if *times == 0 || !filter(step) {
                 return Ok(());
             }
             *times -= 1;
@@ -324,40 +324,40 @@ impl Disk {
 
     /// So many steps may be taken before one waits.
     pub(super) fn hold_after(&self, steps: usize) {
-        self.inner.state.lock().unwrap().free = Some(steps);
+        self.inner.state.lock().unwrap().allowed = Some(steps);
         self.inner.changed.notify_all();
     }
 
     pub(super) fn release(&self) {
-        self.inner.state.lock().unwrap().free = None;
+        self.inner.state.lock().unwrap().allowed = None;
         self.inner.changed.notify_all();
     }
 
     /// Whether a step waits.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(super) fn is_blocked(&self) -> bool {
         let state = self.inner.state.lock().unwrap();
-        state.waiting && state.free == Some(0)
+        state.waiting && state.allowed == Some(0)
     }
 
     /// The next `times` steps of a kind fail, and later ones succeed.
-    pub(super) fn break_next(&self, times: u32, which: Which) {
-        self.inner.state.lock().unwrap().broken = Some((which, times));
+    pub(super) fn fail_next(&self, times: u32, filter: StepFilter) {
+        self.inner.state.lock().unwrap().failing = Some((filter, times));
     }
 
     /// What was asked since the last call.
-    pub(super) fn steps(&self) -> Vec<Step> {
+    pub(super) fn steps(&self) -> Vec<IoStep> {
         std::mem::take(&mut self.inner.state.lock().unwrap().steps)
     }
 }
 
-pub(super) fn is_database(step: Step) -> bool {
-    matches!(step, Step::Database { .. })
+pub(super) fn is_database(step: IoStep) -> bool {
+    matches!(step, IoStep::Database { .. })
 }
 
-pub(super) fn is_superblock(step: Step) -> bool {
-    step == Step::Superblock
+pub(super) fn is_superblock(step: IoStep) -> bool {
+    step == IoStep::Superblock
 }
 
-pub(super) fn is_group(step: Step) -> bool {
-    matches!(step, Step::Group { .. })
+pub(super) fn is_group(step: IoStep) -> bool {
+    matches!(step, IoStep::Group { .. })
 }

@@ -10,17 +10,17 @@ use openraft::vote::RaftLeaderId;
 use super::fixture::*;
 use crate::sequence::testing::{at as at_entry, batch};
 use crate::sequence::{
-    Answer, Answered, BatchHash, Command, EntryId, FeatureLevel, Kept, KeyedAnswer, NodeCard,
-    Origin, Outcome, RangeCount, Refusal, RequestKey, Sequence, Session, SessionId, Settings,
-    Table, TableHeader, TokenChange, TokenHash,
+    BatchHash, BatchResult, Command, EntryId, FeatureLevel, KeyedReply, NodeInfo, Origin, Outcome,
+    RangeCount, Refusal, RequestKey, Sequence, Session, SessionId, Settings, StoredReply,
+    StoredResult, Table, TableHeader, TokenChange, TokenHash,
 };
 use crate::server::codec;
 use crate::server::store::database::{Changes, MetaKey};
 use crate::server::store::identity::{self, StoreState};
-use crate::server::store::journal::Place;
+use crate::server::store::journal::JournalPosition;
 use crate::server::store::snapshot_format::{self, State};
-use crate::server::store::state_machine::cards;
-use crate::server::store::superblock::{self, Owner, Promised};
+use crate::server::store::state_machine::node_infos;
+use crate::server::store::superblock::{self, HardState, Owner};
 use crate::server::store::{FormationRecord, Identity, record};
 use crate::server::types::{
     ClusterId, Entry, Incarnation, Leadership, LogId, Member, Membership, NodeId, Payload,
@@ -31,7 +31,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn same(bytes: &[u8], golden: &str) {
+fn assert_golden(bytes: &[u8], golden: &str) {
     let golden = golden.replace([' ', '\n'], "");
     assert_eq!(
         hex(bytes),
@@ -73,7 +73,7 @@ const MEMBERSHIP: &str = "
     0300000000000000 613a31 0300000000000000 703a32 09000000000000000000000000000000";
 
 #[test]
-fn a_record_keeps_its_bytes() {
+fn record_format_is_stable() {
     let blank = Entry::new(at(1, 2, 0), Payload::Blank);
     let proposal = Proposal {
         elapsed_ms: 5,
@@ -108,23 +108,25 @@ fn a_record_keeps_its_bytes() {
     ] {
         let bytes = record::encode(&entry, previous).unwrap();
 
-        same(&bytes, &golden);
+        assert_golden(&bytes, &golden);
         let read = record::decode(&bytes).unwrap();
         assert_eq!((read.entry, read.previous), (entry, previous));
     }
 }
 
 #[test]
-fn a_group_keeps_its_bytes() {
+fn journal_group_format_is_stable() {
     let mut changes = Changes::default();
     changes.put_record(7, vec![0xaa, 0xbb].into());
     changes.put_meta(MetaKey::Vote, &3_u8);
-    let promised = Promised {
+    let hard_state = HardState {
         last: Some(at(5, 6, 7)),
-        ..Promised::default()
+        ..HardState::default()
     };
 
-    let bytes = Place::first(8).after(4096).group(&promised, &changes);
+    let bytes = JournalPosition::first(8)
+        .after(4096)
+        .encode_group(&hard_state, &changes);
 
     let golden = "485767726f757001 9f8299e3 01000000 5d000000
         0800000000000000 0100000000000000
@@ -132,26 +134,26 @@ fn a_group_keeps_its_bytes() {
         0100000000000000 0700000000000000 0200000000000000 aabb
         0100000000000000 00 0600000000000000 01 511c93f1 03";
     let (used, rest) = bytes.split_at(golden.replace([' ', '\n'], "").len() / 2);
-    same(used, golden);
+    assert_golden(used, golden);
     assert_eq!(bytes.len(), 4096);
     assert!(rest.iter().all(|byte| *byte == 0));
 }
 
 #[test]
-fn a_slot_keeps_its_bytes() {
+fn slot_format_is_stable() {
     let owner = Owner {
         cluster: fixed(1),
         node: NodeId::from(2),
         incarnation: fixed(3),
     };
-    let promised = Promised {
+    let hard_state = HardState {
         vote: Some(vote(4)),
         last: Some(at(5, 6, 7)),
         purged: Some(at(1, 1, 2)),
         snapshot: Some(fixed_name()),
     };
 
-    let bytes = superblock::slot(8, owner, &promised);
+    let bytes = superblock::slot(8, owner, &hard_state);
 
     let golden = "4857736c6f740002 b91050cf b600
         0800000000000000
@@ -162,7 +164,7 @@ fn a_slot_keeps_its_bytes() {
         01 01 0300000000000000 0400000000000000 0500000000000000 0600000000000000
         0707070707070707070707070707070707070707070707070707070707070707";
     let (used, rest) = bytes.split_at(golden.replace([' ', '\n'], "").len() / 2);
-    same(used, golden);
+    assert_golden(used, golden);
     assert_eq!(bytes.len(), 4096);
     assert!(rest.iter().all(|byte| *byte == 0));
 }
@@ -177,7 +179,7 @@ fn fixed_name() -> crate::server::store::snapshot::SnapshotName {
 }
 
 #[test]
-fn an_identity_keeps_its_bytes() {
+fn identity_format_is_stable() {
     let incarnation: Incarnation = fixed(9);
     let cluster: ClusterId = fixed(8);
     let member = Member {
@@ -198,12 +200,12 @@ fn an_identity_keeps_its_bytes() {
         }),
     };
 
-    same(
-        &identity::encode(&alone, StoreState::Never),
+    assert_golden(
+        &identity::encode(&alone, StoreState::NeverCreated),
         "48576964656e7401 3b38264c 09000000000000000000000000000000 00 00",
     );
-    same(
-        &identity::encode(&adopted, StoreState::Made),
+    assert_golden(
+        &identity::encode(&adopted, StoreState::Created),
         "48576964656e7401 6d5814a5 09000000000000000000000000000000
          01 08000000000000000000000000000000 0100000000000000
          0100000000000000 0100000000000000
@@ -213,7 +215,7 @@ fn an_identity_keeps_its_bytes() {
 }
 
 #[tokio::test]
-async fn a_snapshot_keeps_its_bytes() {
+async fn snapshot_format_is_stable() {
     let (_guard, mut store) = new_store();
     apply(&mut store, [grant(1, 0), grant(1, 1)]).await;
     let state = State {
@@ -245,7 +247,7 @@ async fn a_snapshot_keeps_its_bytes() {
     };
     let nothing = "0000000000000000 0000000000000000";
     let no_nodes = "0100000000000000 0000000000000000";
-    same(
+    assert_golden(
         &bytes,
         &golden("4857736e61700004 bc000000 01000000", no_nodes, nothing),
     );
@@ -259,7 +261,7 @@ async fn a_snapshot_keeps_its_bytes() {
     assert_eq!(read, state);
     // Before nodes were admitted, those of the membership were all that had an id.
     let mut older = state;
-    older.table.set_members(cards(&membership()));
+    older.table.set_members(node_infos(&membership()));
     for (begin, sessions) in [
         ("4857736e61700002 a8000000", nothing),
         ("4857736e61700001 98000000", ""),
@@ -271,7 +273,7 @@ async fn a_snapshot_keeps_its_bytes() {
 }
 
 /// A snapshot of this table has these bytes, and is read back as it was.
-fn a_snapshot_is(table: Table, golden: &str) {
+fn assert_snapshot_golden(table: Table, golden: &str) {
     let state = State {
         meta: SnapshotMeta::default(),
         table,
@@ -280,14 +282,14 @@ fn a_snapshot_is(table: Table, golden: &str) {
     let mut bytes = Vec::new();
     snapshot_format::write(&state, &mut bytes).unwrap();
 
-    same(&bytes, golden);
+    assert_golden(&bytes, golden);
     let (read, _) = snapshot_format::read(&bytes[..]).unwrap();
     assert_eq!(read, state);
     assert_eq!(read.table.state_hash(), state.table.state_hash());
 }
 
 #[test]
-fn a_retired_sequence_keeps_its_bytes_in_a_snapshot() {
+fn snapshot_retired_sequence_format_is_stable() {
     let name: crate::SequenceName = "ab".parse().unwrap();
     let sequence = Sequence {
         settings: Settings::new(0, 2, u64::MAX, RangeCount::constant(7)).unwrap(),
@@ -301,7 +303,7 @@ fn a_retired_sequence_keeps_its_bytes_in_a_snapshot() {
         ..TableHeader::default()
     });
     table.restore(name, sequence);
-    a_snapshot_is(
+    assert_snapshot_golden(
         table,
         "4857736e61700004
          4e000000 01000000
@@ -318,8 +320,8 @@ fn a_retired_sequence_keeps_its_bytes_in_a_snapshot() {
 }
 
 #[test]
-fn a_session_keeps_its_bytes_in_a_snapshot() {
-    let answered = Answered {
+fn snapshot_session_format_is_stable() {
+    let answered = BatchResult {
         entry: EntryId { term: 4, index: 5 },
         outcomes: vec![Outcome::Refused(Refusal::UnknownSequence)],
     };
@@ -327,11 +329,19 @@ fn a_session_keeps_its_bytes_in_a_snapshot() {
     let session = Session {
         origin: Origin { node: 1, nonce: 2 },
         ack: 3,
-        answers: [(7_u64, Answer { hash, answered })].into_iter().collect(),
+        results: [(
+            7_u64,
+            StoredResult {
+                hash,
+                result: answered,
+            },
+        )]
+        .into_iter()
+        .collect(),
     };
     let mut table = Table::default();
     table.restore_session(SessionId::opened_at(8), session);
-    a_snapshot_is(
+    assert_snapshot_golden(
         table,
         "4857736e61700004
          4e000000 01000000
@@ -349,8 +359,8 @@ fn a_session_keeps_its_bytes_in_a_snapshot() {
 }
 
 #[test]
-fn a_request_key_keeps_its_bytes_in_a_snapshot() {
-    let kept = |order, answer| Kept {
+fn snapshot_idempotency_key_format_is_stable() {
+    let stored_reply = |order, answer| StoredReply {
         key: RequestKey {
             id: order,
             request: 2,
@@ -358,19 +368,19 @@ fn a_request_key_keeps_its_bytes_in_a_snapshot() {
         order: 3 + u64::try_from(order).unwrap(),
         at_ms: 4,
         entry: EntryId { term: 5, index: 6 },
-        answer,
+        reply: answer,
     };
     let mut table = Table::default();
-    table.restore_key(kept(0, KeyedAnswer::Granted(Vec::new())));
-    table.restore_key(kept(
+    table.restore_key(stored_reply(0, KeyedReply::Granted(Vec::new())));
+    table.restore_key(stored_reply(
         1,
-        KeyedAnswer::Advanced {
+        KeyedReply::Advanced {
             previous: None,
             high: Some(7),
             id_form: crate::IdForm::Number,
         },
     ));
-    a_snapshot_is(
+    assert_snapshot_golden(
         table,
         "4857736e61700004
          4e000000 01000000
@@ -389,17 +399,17 @@ fn a_request_key_keeps_its_bytes_in_a_snapshot() {
 }
 
 #[test]
-fn nodes_keep_their_bytes_in_a_snapshot() {
-    let card = |incarnation, api: &str| NodeCard {
+fn snapshot_node_format_is_stable() {
+    let node_info = |incarnation, api: &str| NodeInfo {
         incarnation,
         api: api.to_owned(),
         peer: "p".to_owned(),
     };
     let mut table = Table::default();
-    table.set_members([(1, card(5, "a"))].into());
-    let node = card(6, "bc");
+    table.set_members([(1, node_info(5, "a"))].into());
+    let node = node_info(6, "bc");
     table.apply(at_entry(1), &[batch(vec![Command::Admit { node }])]);
-    a_snapshot_is(
+    assert_snapshot_golden(
         table,
         "4857736e61700004
          a5000000 01000000
@@ -415,11 +425,11 @@ fn nodes_keep_their_bytes_in_a_snapshot() {
 }
 
 #[test]
-fn a_feature_level_keeps_its_bytes_in_a_snapshot() {
+fn snapshot_feature_level_format_is_stable() {
     let mut table = Table::default();
     let to = FeatureLevel::IMPORTS;
     table.apply(at_entry(1), &[batch(vec![Command::RaiseLevel { to }])]);
-    a_snapshot_is(
+    assert_snapshot_golden(
         table,
         "4857736e61700004
          4e000000 02000000
@@ -431,7 +441,7 @@ fn a_feature_level_keeps_its_bytes_in_a_snapshot() {
 }
 
 #[test]
-fn windows_keep_their_bytes_at_the_end_of_a_snapshot() {
+fn snapshot_window_format_is_stable() {
     let mut table = Table::default();
     let sequence: crate::SequenceName = "ab".parse().unwrap();
     let settings = Settings::new(0, 2, 9, RangeCount::constant(7)).unwrap();
@@ -449,7 +459,7 @@ fn windows_keep_their_bytes_at_the_end_of_a_snapshot() {
         },
     ];
     table.apply(at_entry(5), &[batch(commands)]);
-    a_snapshot_is(
+    assert_snapshot_golden(
         table,
         "4857736e61700004
          4e000000 02000000
@@ -467,7 +477,7 @@ fn windows_keep_their_bytes_at_the_end_of_a_snapshot() {
 }
 
 #[test]
-fn tokens_keep_their_bytes_in_a_snapshot() {
+fn snapshot_token_format_is_stable() {
     let name: crate::TokenName = "w".parse().unwrap();
     let scopes = ["read", "lease:a*"].map(|scope| scope.parse().unwrap());
     let commands = vec![
@@ -492,7 +502,7 @@ fn tokens_keep_their_bytes_in_a_snapshot() {
     ];
     let mut table = Table::default();
     table.apply(at_entry(5), &[batch(commands)]);
-    a_snapshot_is(
+    assert_snapshot_golden(
         table,
         "4857736e61700005
          5e000000 01000000
@@ -515,7 +525,7 @@ fn tokens_keep_their_bytes_in_a_snapshot() {
 }
 
 #[test]
-fn restore_steps_and_name_shares_keep_their_bytes_in_a_snapshot() {
+fn snapshot_restore_step_and_name_share_format_is_stable() {
     use crate::sequence::{NameShare, RestoreStep, Skip};
     let mut table = Table::default();
     let step = |skip, floor| RestoreStep { skip, floor };
@@ -527,7 +537,7 @@ fn restore_steps_and_name_shares_keep_their_bytes_in_a_snapshot() {
         limit: 8,
     };
     table.set_name_share(&"w".parse().unwrap(), Some(share));
-    a_snapshot_is(
+    assert_snapshot_golden(
         table,
         "4857736e61700006
          5e000000 03000000
@@ -547,19 +557,19 @@ fn restore_steps_and_name_shares_keep_their_bytes_in_a_snapshot() {
 }
 
 #[tokio::test]
-async fn the_values_beside_the_log_keep_their_bytes() {
+async fn log_metadata_format_is_stable() {
     let (guard, mut store) = new_store();
     use openraft::storage::RaftLogStorage;
     store.log.save_vote(&vote(4)).await.unwrap();
     store.log.purge(at(1, 1, 2)).await.unwrap();
-    settle(&mut store).await;
+    wait_for_writer(&mut store).await;
     let database = &store.log.shared().database;
 
-    same(
+    assert_golden(
         &database.raw_meta(MetaKey::Vote).unwrap(),
         "01 c99d66ba 0400000000000000 0100000000000000 01",
     );
-    same(
+    assert_golden(
         &database.raw_meta(MetaKey::Purged).unwrap(),
         "01 2341bee9 0100000000000000 0100000000000000 0200000000000000",
     );

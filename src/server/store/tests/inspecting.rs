@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use super::damage::{bits_of, flip, raised, snapshot_of, template, with_tree};
+use super::damage::{
+    first_snapshot_path, flip, sample_bits, template, with_next_version, with_tree,
+};
 use super::fixture::*;
 use crate::sequence::FeatureLevel;
-use crate::server::store::error::whole_line;
+use crate::server::store::error::error_chain;
 use crate::server::store::{
     DataDir, InspectError, Inspection, Store, StoreError, Verdict, inspect,
 };
@@ -36,7 +38,7 @@ fn tree(path: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 }
 
 /// Inspects, and asserts that nothing has changed, and that a start agrees.
-async fn inspected(path: &Path, damage: &str) -> Inspection {
+async fn inspect_and_verify(path: &Path, damage: &str) -> Inspection {
     let before = tree(path);
     let inspection = inspect(path).unwrap();
     assert!(
@@ -53,7 +55,7 @@ async fn inspected(path: &Path, damage: &str) -> Inspection {
         }
         Err(refused) => {
             assert_eq!(inspection.verdict, Verdict::Refused, "{damage}");
-            assert_eq!(inspection.reason, Some(whole_line(&refused)), "{damage}");
+            assert_eq!(inspection.reason, Some(error_chain(&refused)), "{damage}");
         }
     }
     inspection
@@ -64,38 +66,41 @@ fn json(inspection: &Inspection) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn every_part_of_a_whole_directory_is_told() {
+async fn reports_every_part_of_intact_directory() {
     let (template, _) = template().await;
-    let file = snapshot_of(template.path());
+    let file = first_snapshot_path(template.path());
 
-    let inspection = inspected(template.path(), "none").await;
+    let inspection = inspect_and_verify(template.path(), "none").await;
 
     let at = |term: u64, index: u64| serde_json::json!({"index": index, "term": term, "node": 1});
-    let told = json(&inspection);
-    assert_eq!(told["verdict"], "starts");
-    assert_eq!(told["identity"]["node"], 1);
-    assert_eq!(told["identity"]["cluster"], told["superblock"]["cluster"]);
+    let report = json(&inspection);
+    assert_eq!(report["verdict"], "starts");
+    assert_eq!(report["identity"]["node"], 1);
     assert_eq!(
-        told["vote"],
+        report["identity"]["cluster"],
+        report["superblock"]["cluster"]
+    );
+    assert_eq!(
+        report["vote"],
         serde_json::json!({"term": 21, "node": 1, "committed": true})
     );
-    assert_eq!(told["log"]["first"], at(8, 70));
-    assert_eq!(told["log"]["last"], at(21, 195));
-    assert_eq!(told["log"]["purged"], at(7, 69));
-    assert_eq!(told["log"]["records"], 126);
+    assert_eq!(report["log"]["first"], at(8, 70));
+    assert_eq!(report["log"]["last"], at(21, 195));
+    assert_eq!(report["log"]["purged"], at(7, 69));
+    assert_eq!(report["log"]["records"], 126);
     let name = file.file_name().unwrap().to_str().unwrap();
     assert_eq!(
-        told["snapshot"],
+        report["snapshot"],
         serde_json::json!({"file": name, "index": 99, "term": 10, "node": 1})
     );
-    assert_eq!(told["superblock"]["snapshot"], name);
-    assert_eq!(told["superblock"]["last"], at(21, 195));
-    assert_eq!(told["superblock"]["purged"], at(7, 69));
+    assert_eq!(report["superblock"]["snapshot"], name);
+    assert_eq!(report["superblock"]["last"], at(21, 195));
+    assert_eq!(report["superblock"]["purged"], at(7, 69));
     assert_eq!(
-        told["table"],
+        report["table"],
         serde_json::json!({"sequences": 1, "epoch": 1, "state_time_ms": 100})
     );
-    assert_eq!(told["unreadable"], serde_json::json!([]));
+    assert_eq!(report["unreadable"], serde_json::json!([]));
     let [mark] = &inspection.sequences[..] else {
         panic!("one sequence: {:?}", inspection.sequences)
     };
@@ -114,9 +119,9 @@ fn unreadable(inspection: &Inspection) -> Vec<&'static str> {
 }
 
 #[tokio::test]
-async fn what_is_still_whole_of_a_damaged_directory_is_told() {
+async fn reports_intact_parts_of_corrupt_directory() {
     let (template, _) = template().await;
-    let snapshot = snapshot_of(template.path());
+    let snapshot = first_snapshot_path(template.path());
     let snapshot = snapshot.strip_prefix(template.path()).unwrap();
 
     for (file, parts) in [
@@ -128,7 +133,7 @@ async fn what_is_still_whole_of_a_damaged_directory_is_told() {
         let copy = copy_of(template.path());
         fs::write(copy.path().join(file), [7; 8192]).unwrap();
 
-        let found = inspected(copy.path(), &format!("{file:?} overwritten")).await;
+        let found = inspect_and_verify(copy.path(), &format!("{file:?} overwritten")).await;
 
         assert_eq!(found.verdict, Verdict::Refused);
         assert_eq!(unreadable(&found), parts, "{file:?}");
@@ -144,9 +149,9 @@ async fn what_is_still_whole_of_a_damaged_directory_is_told() {
 }
 
 #[tokio::test]
-async fn a_damaged_record_and_a_damaged_vote_hide_nothing_else() {
+async fn corrupt_record_or_vote_does_not_hide_other_parts() {
     let (template, _) = template().await;
-    let template = settled(template.path()).await;
+    let template = checkpointed_copy(template.path()).await;
     for (tree, key, part) in [
         ("log", &100_u64.to_be_bytes()[..], "log"),
         ("meta", b"vote", "vote"),
@@ -156,7 +161,7 @@ async fn a_damaged_record_and_a_damaged_vote_hide_nothing_else() {
             tree.insert(key, "damaged").unwrap();
         });
 
-        let found = inspected(copy.path(), part).await;
+        let found = inspect_and_verify(copy.path(), part).await;
 
         assert_eq!(unreadable(&found), [part]);
         assert_eq!(Some(&found.unreadable[0].reason), found.reason.as_ref());
@@ -168,9 +173,9 @@ async fn a_damaged_record_and_a_damaged_vote_hide_nothing_else() {
 }
 
 #[tokio::test]
-async fn the_verdict_on_whatever_is_missing_or_later_is_the_starts() {
+async fn verdict_matches_startup_for_missing_or_newer_files() {
     let (template, _) = template().await;
-    let snapshot = snapshot_of(template.path());
+    let snapshot = first_snapshot_path(template.path());
     let snapshot = snapshot.strip_prefix(template.path()).unwrap();
     let files = ["identity", "superblock", "sled/db", "sled/conf", "sled"];
     for file in files.map(Path::new).into_iter().chain([snapshot]) {
@@ -182,7 +187,7 @@ async fn the_verdict_on_whatever_is_missing_or_later_is_the_starts() {
             fs::remove_file(path).unwrap();
         }
 
-        let found = inspected(copy.path(), &format!("{file:?} removed")).await;
+        let found = inspect_and_verify(copy.path(), &format!("{file:?} removed")).await;
 
         assert_eq!(found.verdict, Verdict::Refused);
     }
@@ -191,16 +196,16 @@ async fn the_verdict_on_whatever_is_missing_or_later_is_the_starts() {
         let path = copy.path().join(file);
         let bytes = fs::read(&path).unwrap();
         let (frame, rest) = bytes.split_at(bytes.len().min(4096));
-        fs::write(&path, [&raised(frame, 8), rest].concat()).unwrap();
+        fs::write(&path, [&with_next_version(frame, 8), rest].concat()).unwrap();
 
-        let found = inspected(copy.path(), &format!("{file} later")).await;
+        let found = inspect_and_verify(copy.path(), &format!("{file} later")).await;
 
         assert!(found.reason.unwrap().contains("written by a later version"));
     }
 }
 
 #[tokio::test]
-async fn the_verdict_on_a_superblock_of_another_directory_is_the_starts() {
+async fn verdict_matches_startup_for_foreign_superblock() {
     let (template, _) = template().await;
     let (other, store) = new_store();
     close(store).await;
@@ -208,7 +213,7 @@ async fn the_verdict_on_a_superblock_of_another_directory_is_the_starts() {
     let superblock = copy.path().join("superblock");
     fs::copy(other.path().join("superblock"), &superblock).unwrap();
 
-    let found = inspected(copy.path(), "another directory's superblock").await;
+    let found = inspect_and_verify(copy.path(), "another directory's superblock").await;
 
     let text = format!("{} belongs to another cluster (", superblock.display());
     let reason = found.reason.unwrap();
@@ -216,7 +221,7 @@ async fn the_verdict_on_a_superblock_of_another_directory_is_the_starts() {
 }
 
 #[tokio::test]
-async fn a_store_of_other_disks_would_be_refused_before_formation() {
+async fn store_of_another_incarnation_is_rejected_before_formation() {
     let (template, _) = template().await;
     let unformed = tempfile::tempdir().unwrap();
     drop(DataDir::open(unformed.path()).unwrap());
@@ -227,16 +232,16 @@ async fn a_store_of_other_disks_would_be_refused_before_formation() {
 
     let found = inspect(unformed.path()).unwrap();
     let dir = DataDir::open(unformed.path()).unwrap();
-    let refused = Store::refuse_orphan(&dir).unwrap_err();
+    let refused = Store::check_no_orphan(&dir).unwrap_err();
 
     assert!(matches!(
         refused,
-        StoreError::Foreign {
+        StoreError::OwnerMismatch {
             what: "incarnation",
             ..
         }
     ));
-    assert_eq!(found.reason, Some(whole_line(&refused)));
+    assert_eq!(found.reason, Some(error_chain(&refused)));
     assert!(
         tree(unformed.path()) == before,
         "a refusal changed the directory"
@@ -244,15 +249,15 @@ async fn a_store_of_other_disks_would_be_refused_before_formation() {
 }
 
 #[tokio::test]
-async fn the_verdict_on_flipped_bits_is_the_starts() {
+async fn verdict_matches_startup_for_bit_flips() {
     let (template, _) = template().await;
     let mut refused = 0;
     for (file, count) in [("sled/db", 24), ("sled/conf", 6), ("superblock", 4)] {
-        for bit in bits_of(&template.path().join(file), count) {
+        for bit in sample_bits(&template.path().join(file), count) {
             let copy = copy_of(template.path());
             flip(&copy.path().join(file), bit);
 
-            let found = inspected(copy.path(), &format!("bit {bit} of {file}")).await;
+            let found = inspect_and_verify(copy.path(), &format!("bit {bit} of {file}")).await;
 
             refused += u32::from(found.verdict == Verdict::Refused);
         }
@@ -261,7 +266,7 @@ async fn the_verdict_on_flipped_bits_is_the_starts() {
 }
 
 #[tokio::test]
-async fn a_directory_before_its_first_promise_would_start() {
+async fn directory_without_store_would_start() {
     let empty = tempfile::tempdir().unwrap();
     assert_eq!(inspect(empty.path()).unwrap().identity, None);
     assert_eq!(tree(empty.path()).len(), 1);
@@ -292,9 +297,9 @@ async fn a_directory_before_its_first_promise_would_start() {
 }
 
 #[tokio::test]
-async fn a_database_without_its_superblock_would_be_refused_before_and_after_formation() {
+async fn orphaned_database_is_rejected_before_and_after_formation() {
     let (template, _) = template().await;
-    let template = settled(template.path()).await;
+    let template = checkpointed_copy(template.path()).await;
     let (formed, dir) = new_directory();
     drop(dir);
     let unformed = tempfile::tempdir().unwrap();
@@ -311,19 +316,19 @@ async fn a_database_without_its_superblock_would_be_refused_before_and_after_for
             format!(
                 "{} holds a vote or a log, but its superblock is missing: {}",
                 path.join("sled").display(),
-                crate::server::store::error::WAY_OUT
+                crate::server::store::error::RECOVERY_ADVICE
             )
         );
         assert_eq!(found.log.unwrap().records, 126);
         let dir = DataDir::open(path).unwrap();
-        let started = Store::refuse_orphan(&dir)
+        let started = Store::check_no_orphan(&dir)
             .and_then(|()| Store::open(&dir, FeatureLevel::LATEST).map(drop));
         assert!(started.is_err());
     }
 }
 
 #[tokio::test]
-async fn what_is_no_data_directory_or_in_use_is_refused() {
+async fn rejects_non_data_directory_and_directory_in_use() {
     let guard = tempfile::tempdir().unwrap();
     let (file, missing) = (guard.path().join("file"), guard.path().join("missing"));
     fs::write(&file, "").unwrap();
@@ -355,12 +360,12 @@ async fn what_is_no_data_directory_or_in_use_is_refused() {
 }
 
 #[test]
-fn what_was_read_while_a_node_started_is_not_told() {
+fn fails_if_node_starts_during_inspection() {
     let (guard, dir) = new_directory();
     drop(dir);
     let file = guard.path().join("identity");
-    let (identity, whole) = (fs::read(&file).unwrap(), guard.path().join("whole"));
-    fs::rename(&file, &whole).unwrap();
+    let (identity, original) = (fs::read(&file).unwrap(), guard.path().join("whole"));
+    fs::rename(&file, &original).unwrap();
     // A pipe: who opens it waits for the other end, so both know how far the other is.
     let mode = Mode::RUSR | Mode::WUSR;
     mknodat(CWD, &file, FileType::Fifo, mode, 0).unwrap();
@@ -370,7 +375,7 @@ fn what_was_read_while_a_node_started_is_not_told() {
     let mut pipe = fs::File::options().write(true).open(&file).unwrap();
     let started = fs::File::open(guard.path()).unwrap();
     started.try_lock().unwrap();
-    fs::rename(&whole, &file).unwrap();
+    fs::rename(&original, &file).unwrap();
     pipe.write_all(&identity).unwrap();
     drop(pipe);
 

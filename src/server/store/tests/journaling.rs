@@ -18,7 +18,7 @@ fn copies(group: usize) -> [usize; 2] {
     [first, first + HALF_BYTES]
 }
 
-fn damage(directory: &Path, at: usize) {
+fn corrupt_at(directory: &Path, at: usize) {
     flip(&directory.join("superblock"), at as u64 * 8 + 100);
 }
 
@@ -36,24 +36,24 @@ async fn entries_in(directory: &Path) -> usize {
 }
 
 #[tokio::test]
-async fn a_group_of_which_one_copy_is_damaged_is_read_from_the_other() {
+async fn corrupt_group_is_read_from_mirror() {
     let template = five_groups().await;
     for group in 0..5 {
         for copy_at in copies(group) {
             let copy = copy_of(template.path());
-            damage(copy.path(), copy_at);
+            corrupt_at(copy.path(), copy_at);
             assert_eq!(entries_in(copy.path()).await, 5, "group {group}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_group_that_is_missing_before_another_is_refused_and_the_last_one_was_never_whole() {
+async fn gap_is_rejected_and_lost_last_group_is_treated_as_torn() {
     let template = five_groups().await;
     for group in 0..5 {
         let copy = copy_of(template.path());
         for copy_at in copies(group) {
-            damage(copy.path(), copy_at);
+            corrupt_at(copy.path(), copy_at);
         }
 
         let opened = open(copy.path());
@@ -64,37 +64,37 @@ async fn a_group_that_is_missing_before_another_is_refused_and_the_last_one_was_
             continue;
         }
         let error = opened.unwrap_err();
-        let is_damaged = matches!(error, StoreError::SuperblockDamaged { .. });
-        assert!(is_damaged, "group {group}: {error:?}");
+        let is_corrupt = matches!(error, StoreError::SuperblockCorrupt { .. });
+        assert!(is_corrupt, "group {group}: {error:?}");
     }
 }
 
 #[tokio::test]
-async fn what_follows_a_slot_that_was_spoiled_later_is_found_behind_the_one_before() {
-    for groups_behind in [0, 3] {
+async fn groups_after_corrupt_slot_are_recovered() {
+    for groups_after_slot in [0, 3] {
         let (guard, mut store) = new_store();
         append(&mut store, [grant(1, 0)]).await;
         close(store).await;
         let mut store = open(guard.path()).unwrap();
-        for index in 1..=groups_behind {
+        for index in 1..=groups_after_slot {
             append(&mut store, [grant(1, index)]).await;
         }
 
         for slot in 0..2 {
             let copy = copy_of(guard.path());
-            damage(copy.path(), slot * SLOT_BYTES);
+            corrupt_at(copy.path(), slot * SLOT_BYTES);
             let other = |path: &Path| {
                 let bytes = fs::read(path.join("superblock")).unwrap();
                 let at = (1 - slot) * SLOT_BYTES;
                 bytes[at..at + SLOT_BYTES].to_vec()
             };
-            let whole = other(copy.path());
+            let intact = other(copy.path());
             // Killed: the whole slot is there until the spoiled one is written over.
             let started = open(copy.path()).unwrap();
-            assert!(other(copy.path()) == whole, "slot {slot}");
+            assert!(other(copy.path()) == intact, "slot {slot}");
             close(started).await;
             let found = entries_in(copy.path()).await as u64;
-            assert_eq!(found, 1 + groups_behind, "slot {slot}");
+            assert_eq!(found, 1 + groups_after_slot, "slot {slot}");
             // And what is written then is behind the new slot, not between old groups.
             let mut reopened = open(copy.path()).unwrap();
             append(&mut reopened, [grant(1, found)]).await;
@@ -105,7 +105,7 @@ async fn what_follows_a_slot_that_was_spoiled_later_is_found_behind_the_one_befo
 }
 
 #[tokio::test]
-async fn what_was_truncated_does_not_come_back_from_the_journal() {
+async fn truncated_entries_are_not_replayed() {
     let (guard, mut store) = new_store();
     for index in 0..5 {
         append(&mut store, [grant(1, index)]).await;
@@ -124,8 +124,8 @@ async fn what_was_truncated_does_not_come_back_from_the_journal() {
 }
 
 #[tokio::test]
-async fn a_superblock_of_the_version_without_a_journal_is_given_one() {
-    let template = settled(five_groups().await.path()).await;
+async fn version_1_superblock_is_upgraded_with_journal() {
+    let template = checkpointed_copy(five_groups().await.path()).await;
     let path = template.path().join("superblock");
     let bytes = fs::read(&path).unwrap();
     let former = bytes[..2 * SLOT_BYTES].chunks(SLOT_BYTES);
@@ -143,7 +143,7 @@ async fn a_superblock_of_the_version_without_a_journal_is_given_one() {
 }
 
 #[tokio::test]
-async fn the_largest_group_is_read_again() {
+async fn largest_group_is_recovered() {
     let (guard, mut store) = new_store();
     append(&mut store, (0..4).map(|index| large(1, index, 65_400))).await;
 

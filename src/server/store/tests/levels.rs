@@ -6,8 +6,8 @@ use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::RaftStateMachine as _;
 
 use super::fixture::*;
-use crate::sequence::{Command, FeatureLevel, LaterLevel};
-use crate::server::store::probe::Probe;
+use crate::sequence::{Command, FeatureLevel, UnsupportedLevel};
+use crate::server::store::probe::IoHook;
 use crate::server::store::{DataDir, Store, StoreError, StoreFailure};
 use crate::server::types::Entry;
 
@@ -24,12 +24,12 @@ fn raise(index: u64, to: u32) -> Entry {
 }
 
 /// A store that knows levels up to this one.
-fn opened(dir: &DataDir, level_max: u32) -> Result<Store, StoreError> {
-    Store::open_with(dir, level(level_max), Probe::default())
+fn open_at_level(dir: &DataDir, level_max: u32) -> Result<Store, StoreError> {
+    Store::open_with(dir, level(level_max), IoHook::default())
 }
 
 /// What the store reported.
-async fn reported(store: &mut Store) -> LaterLevel {
+async fn level_failure(store: &mut Store) -> UnsupportedLevel {
     let failed = std::mem::replace(&mut store.failed, new_store().1.failed);
     match failed.wait().await {
         StoreFailure::Level(later) => later,
@@ -40,7 +40,7 @@ async fn reported(store: &mut Store) -> LaterLevel {
 /// A directory with a snapshot at level 2.
 async fn at_level_2() -> (tempfile::TempDir, Store) {
     let (guard, dir) = new_directory();
-    let mut store = opened(&dir, 2).unwrap();
+    let mut store = open_at_level(&dir, 2).unwrap();
     apply(&mut store, [grant(1, 0), grant(1, 1), raise(2, 2)]).await;
     let mut builder = store.machine.get_snapshot_builder().await;
     builder.build_snapshot().await.unwrap();
@@ -48,9 +48,9 @@ async fn at_level_2() -> (tempfile::TempDir, Store) {
 }
 
 #[tokio::test]
-async fn what_raises_the_level_above_what_a_node_knows_is_not_applied_and_ends_it() {
+async fn raise_to_unsupported_level_is_fatal_and_not_applied() {
     let (_guard, dir) = new_directory();
-    let mut store = opened(&dir, 1).unwrap();
+    let mut store = open_at_level(&dir, 1).unwrap();
     apply(&mut store, [grant(1, 0), raise(1, 1)]).await;
     assert_eq!(store.tables.level(), level(1));
 
@@ -59,27 +59,27 @@ async fn what_raises_the_level_above_what_a_node_knows_is_not_applied_and_ends_i
 
     assert_eq!(error.to_string(), LATER);
     assert_eq!(store.tables.level(), level(1), "it is seen by nobody");
-    let later = reported(&mut store).await;
+    let later = level_failure(&mut store).await;
     assert_eq!((later.found, later.known), (level(2), level(1)));
 }
 
 #[tokio::test]
-async fn a_store_at_a_later_level_is_not_opened_by_a_node_that_does_not_know_it() {
+async fn store_at_unsupported_level_does_not_open() {
     let (guard, store) = at_level_2().await;
     let before = store.tables.table();
     close(store).await;
     let dir = || DataDir::open(guard.path()).unwrap();
 
-    let error = opened(&dir(), 1).unwrap_err();
+    let error = open_at_level(&dir(), 1).unwrap_err();
 
     assert!(matches!(error, StoreError::Level(_)), "{error:?}");
     assert_eq!(error.to_string(), LATER);
-    let again = opened(&dir(), 2).unwrap();
+    let again = open_at_level(&dir(), 2).unwrap();
     assert_eq!(again.tables.table(), before);
 }
 
 #[tokio::test]
-async fn a_snapshot_of_a_later_level_is_not_received_and_ends_the_node() {
+async fn incoming_snapshot_at_unsupported_level_is_fatal() {
     let (guard, store) = at_level_2().await;
     let snapshot = fs::read_dir(guard.path().join("snapshots")).unwrap();
     let bytes = fs::read(snapshot.map(Result::unwrap).next().unwrap().path()).unwrap();
@@ -91,8 +91,8 @@ async fn a_snapshot_of_a_later_level_is_not_received_and_ends_the_node() {
 
     for bytes in [bytes, unknown] {
         let (_guard, dir) = new_directory();
-        let mut held_back = opened(&dir, 1).unwrap();
-        let mut incoming = held_back.snapshots.begin().await.unwrap();
+        let mut level_1_store = open_at_level(&dir, 1).unwrap();
+        let mut incoming = level_1_store.snapshots.begin().await.unwrap();
         incoming.write(bytes.clone().into()).await.unwrap();
         let checksum = *blake3::hash(&bytes).as_bytes();
         let length = u64::try_from(bytes.len()).unwrap();
@@ -100,6 +100,6 @@ async fn a_snapshot_of_a_later_level_is_not_received_and_ends_the_node() {
         let error = incoming.finish(length, checksum).await.unwrap_err();
 
         assert_eq!(error.to_string(), LATER);
-        assert_eq!(reported(&mut held_back).await.found, level(2));
+        assert_eq!(level_failure(&mut level_1_store).await.found, level(2));
     }
 }

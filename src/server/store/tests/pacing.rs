@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use super::fixture::*;
 use crate::sequence::{Command, ImportPart, NamedSettings, Settings};
 use crate::server::store::Store;
-use crate::server::store::backup::Rises;
-use crate::server::store::pace::{INTERVAL, Pace};
+use crate::server::store::backup::MarkGrowth;
+use crate::server::store::pace::{INTERVAL, RateTracker};
 
 /// Applies an advance, and lets whoever waits for the clock run.
 async fn advance(store: &mut Store, index: u64, to: u64) {
@@ -31,40 +31,40 @@ async fn create(store: &mut Store, index: u64, text: &str, start: u64) {
 }
 
 /// Of a node that has recovered.
-fn looking(store: &Store) -> (Pace, tokio::task::JoinSet<()>) {
-    let pace = Pace::new(store.tables.clone());
-    let (_recovered, seen) = watch::channel(true);
-    let mut looking = tokio::task::JoinSet::new();
-    looking.spawn(pace.clone().run(seen));
-    (pace, looking)
+fn tracking(store: &Store) -> (RateTracker, tokio::task::JoinSet<()>) {
+    let tracker = RateTracker::new(store.tables.clone());
+    let (_recovered, recovery) = watch::channel(true);
+    let mut tracking = tokio::task::JoinSet::new();
+    tracking.spawn(tracker.clone().run(recovery));
+    (tracker, tracking)
 }
 
 #[tokio::test(start_paused = true)]
-async fn marks_are_compared_with_those_of_5_to_10_minutes_ago() {
+async fn growth_covers_last_5_to_10_minutes() {
     let (_guard, mut store) = new_store();
     create(&mut store, 1, "s", 1).await;
     advance(&mut store, 2, 100).await;
-    let pace = Pace::new(store.tables.clone());
+    let tracker = RateTracker::new(store.tables.clone());
     assert_eq!(
-        pace.rises(&store.tables.table()),
-        Rises::default(),
+        tracker.growth(&store.tables.table()),
+        MarkGrowth::default(),
         "nothing is known yet"
     );
-    let (recovered, seen) = watch::channel(false);
-    let mut looking = tokio::task::JoinSet::new();
-    looking.spawn(pace.clone().run(seen));
+    let (recovered, recovery) = watch::channel(false);
+    let mut tracking = tokio::task::JoinSet::new();
+    tracking.spawn(tracker.clone().run(recovery));
     tokio::time::sleep(INTERVAL * 3).await;
     assert_eq!(
-        pace.rises(&store.tables.table()),
-        Rises::default(),
+        tracker.growth(&store.tables.table()),
+        MarkGrowth::default(),
         "not recovered"
     );
 
     recovered.send_replace(true);
     tokio::time::sleep(Duration::from_millis(999)).await;
     assert_eq!(
-        pace.rises(&store.tables.table()),
-        Rises::default(),
+        tracker.growth(&store.tables.table()),
+        MarkGrowth::default(),
         "no time to measure in"
     );
     tokio::time::sleep(Duration::from_millis(59_001)).await;
@@ -73,26 +73,26 @@ async fn marks_are_compared_with_those_of_5_to_10_minutes_ago() {
     create(&mut store, 5, "idle", 50).await;
     lease(&mut store, 6, "new", 2).await;
 
-    let rises = pace.rises(&store.tables.table());
-    assert_eq!(rises.window_ms, 60_000);
+    let growth = tracker.growth(&store.tables.table());
+    assert_eq!(growth.window_ms, 60_000);
     let expected = [(name("s"), 300), (name("new"), 2)];
-    assert_eq!(rises.by_name, expected.into());
+    assert_eq!(growth.by_name, expected.into());
 
     // At the third look the first is forgotten.
     tokio::time::sleep(INTERVAL * 2).await;
     lease(&mut store, 7, "s", 1).await;
-    let rises = pace.rises(&store.tables.table());
-    assert_eq!(rises.window_ms, 60_000 + 300_000);
-    assert_eq!(rises.by_name, [(name("s"), 1)].into());
+    let growth = tracker.growth(&store.tables.table());
+    assert_eq!(growth.window_ms, 60_000 + 300_000);
+    assert_eq!(growth.by_name, [(name("s"), 1)].into());
 }
 
 // An operator who takes over a counter would be told that the sequence ends within seconds.
 #[tokio::test(start_paused = true)]
-async fn an_advance_and_an_import_are_no_pace() {
+async fn advances_and_imports_do_not_count_as_usage() {
     let (_guard, mut store) = new_store();
     create(&mut store, 1, "s", 1).await;
     advance(&mut store, 2, 1000).await;
-    let (pace, _looking) = looking(&store);
+    let (tracker, _tracking) = tracking(&store);
     tokio::time::sleep(Duration::from_secs(10)).await;
 
     lease(&mut store, 3, "s", 30).await;
@@ -119,7 +119,7 @@ async fn an_advance_and_an_import_are_no_pace() {
             _ => vec![],
         };
         assert_eq!(
-            pace.rises(&table).by_name,
+            tracker.growth(&table).by_name,
             expected.into_iter().collect(),
             "{looks}"
         );
@@ -129,21 +129,21 @@ async fn an_advance_and_an_import_are_no_pace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn speeds_in_order_are_right_behind_a_name_that_is_left_out_and_one_that_is_new() {
+async fn ordered_rates_handle_skipped_and_new_names() {
     let (_guard, mut store) = new_store();
     for (index, text) in [(1, "a"), (3, "c")] {
         create(&mut store, index, text, 1).await;
         lease(&mut store, index + 1, text, 100 * index).await;
     }
-    let (pace, _looking) = looking(&store);
+    let (tracker, _tracking) = tracking(&store);
     tokio::time::sleep(Duration::from_secs(10)).await;
     create(&mut store, 5, "b", 1).await;
     lease(&mut store, 6, "b", 20).await;
     lease(&mut store, 7, "c", 50).await;
 
-    let (table, speeds) = (store.tables.table(), pace.speeds().unwrap());
-    let mut speed = speeds.in_order();
-    let found = table.iter().skip(1).map(|(name, one)| speed(name, &one));
+    let (table, rates) = (store.tables.table(), tracker.rates().unwrap());
+    let mut rate = rates.in_order();
+    let found = table.iter().skip(1).map(|(name, one)| rate(name, &one));
 
     assert_eq!(found.collect::<Vec<_>>(), [2.0, 5.0]);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use openraft::vote::RaftLeaderId;
 
-use crate::sequence::{FeatureLevel, LaterLevel};
+use crate::sequence::{FeatureLevel, UnsupportedLevel};
 use crate::server::store::StoreError;
 use crate::server::store::error::or_nothing;
 use crate::server::store::frame::FrameError;
@@ -48,7 +48,7 @@ samples! {
         io("read", "DIR/identity", 5)
     ],
     StoreError::NotDirectory { .. } => [StoreError::NotDirectory { path: path("DIR") }],
-    StoreError::Dangling { .. } => [StoreError::Dangling {
+    StoreError::DanglingSymlink { .. } => [StoreError::DanglingSymlink {
         path: path("DIR"),
         target: path("/mnt/disk"),
     }],
@@ -56,33 +56,33 @@ samples! {
     StoreError::IdentityMissing { .. } => [StoreError::IdentityMissing {
         path: path("DIR/identity"),
     }],
-    StoreError::IdentityDamaged { .. } => [StoreError::IdentityDamaged {
+    StoreError::IdentityCorrupt { .. } => [StoreError::IdentityCorrupt {
         path: path("DIR/identity"),
         source: FrameError::Checksum,
     }],
-    StoreError::AdoptedOther { .. } => [StoreError::AdoptedOther {
+    StoreError::AlreadyInCluster { .. } => [StoreError::AlreadyInCluster {
         node: NodeId::from(1),
         cluster: "CLUSTER".to_owned(),
     }],
-    StoreError::RecordOfOther { .. } => [StoreError::RecordOfOther {
+    StoreError::IncarnationMismatch { .. } => [StoreError::IncarnationMismatch {
         node: NodeId::from(1),
         path: path("DIR"),
     }],
-    StoreError::NotAdopted { .. } => [StoreError::NotAdopted { path: path("DIR") }],
+    StoreError::NotInCluster { .. } => [StoreError::NotInCluster { path: path("DIR") }],
     StoreError::SuperblockMissing { .. } => [StoreError::SuperblockMissing {
         path: path("DIR/superblock"),
     }],
-    StoreError::SuperblockDamaged { .. } => [StoreError::SuperblockDamaged {
+    StoreError::SuperblockCorrupt { .. } => [StoreError::SuperblockCorrupt {
         path: path("DIR/superblock"),
     }],
-    StoreError::Later { .. } => [StoreError::Later {
+    StoreError::NewerVersion { .. } => [StoreError::NewerVersion {
         path: path("DIR/superblock"),
     }],
-    StoreError::Level(_) => [StoreError::Level(LaterLevel {
+    StoreError::Level(_) => [StoreError::Level(UnsupportedLevel {
         found: FeatureLevel::from_number(2).unwrap(),
         known: FeatureLevel::FIRST,
     })],
-    StoreError::Foreign { .. } => [StoreError::Foreign {
+    StoreError::OwnerMismatch { .. } => [StoreError::OwnerMismatch {
         path: path("DIR/superblock"),
         what: "cluster",
         found: "CLUSTER".to_owned(),
@@ -94,22 +94,22 @@ samples! {
     StoreError::DatabaseOrphaned { .. } => [StoreError::DatabaseOrphaned {
         path: path("DIR/sled"),
     }],
-    StoreError::DatabaseDamaged { .. } => [StoreError::DatabaseDamaged {
+    StoreError::DatabaseCorrupt { .. } => [StoreError::DatabaseCorrupt {
         path: path("DIR/sled"),
         reason: "WHAT SLED SAYS".to_owned(),
     }],
-    StoreError::DatabaseHangs { .. } => [StoreError::DatabaseHangs {
+    StoreError::DatabaseTimeout { .. } => [StoreError::DatabaseTimeout {
         path: path("DIR/sled"),
         limit: Duration::from_secs(5),
     }],
     StoreError::Blobs { .. } => [StoreError::Blobs {
         path: path("DIR/sled/blobs"),
     }],
-    StoreError::ValueDamaged { .. } => [StoreError::ValueDamaged {
+    StoreError::ValueCorrupt { .. } => [StoreError::ValueCorrupt {
         what: "vote",
         source: FrameError::Checksum,
     }],
-    StoreError::RecordDamaged { .. } => [StoreError::RecordDamaged {
+    StoreError::RecordCorrupt { .. } => [StoreError::RecordCorrupt {
         index: 90,
         source: FrameError::Checksum,
     }],
@@ -128,7 +128,7 @@ samples! {
     StoreError::SnapshotMissing { .. } => [StoreError::SnapshotMissing {
         path: path("DIR/snapshots/FILE"),
     }],
-    StoreError::SnapshotDamaged { .. } => [StoreError::SnapshotDamaged {
+    StoreError::SnapshotCorrupt { .. } => [StoreError::SnapshotCorrupt {
         path: path("DIR/snapshots/FILE"),
         source: SnapshotError::Checksum,
     }],

@@ -7,7 +7,7 @@ use crate::server::store::DataDir;
 use crate::server::store::view::TAIL_BYTES_MAX;
 
 #[tokio::test]
-async fn what_was_acknowledged_is_there_after_a_kill() {
+async fn acknowledged_writes_survive_kill() {
     let (guard, mut store) = new_store();
     store.log.save_vote(&vote(3)).await.unwrap();
     append_grants(&mut store, 3, 0..100).await;
@@ -23,7 +23,7 @@ async fn what_was_acknowledged_is_there_after_a_kill() {
 }
 
 #[tokio::test]
-async fn a_store_goes_on_where_it_was_closed() {
+async fn store_resumes_after_clean_close() {
     let (guard, mut store) = new_store();
     for start in [0, 10, 20] {
         store.log.save_vote(&vote(start + 1)).await.unwrap();
@@ -40,7 +40,7 @@ async fn a_store_goes_on_where_it_was_closed() {
 }
 
 #[tokio::test]
-async fn a_truncated_tail_stays_away() {
+async fn truncation_survives_kill() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..50).await;
     store.log.truncate_after(Some(log_id(1, 19))).await.unwrap();
@@ -61,7 +61,7 @@ async fn a_truncated_tail_stays_away() {
 }
 
 #[tokio::test]
-async fn a_purge_outlives_a_later_truncation() {
+async fn purge_marker_survives_later_truncation() {
     // sebadob/hiqlite CHANGELOG v0.12.0: a log store that forgets where it was purged to does not start.
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..50).await;
@@ -75,7 +75,7 @@ async fn a_purge_outlives_a_later_truncation() {
         last_log_id: Some(log_id(1, 44)),
     };
     assert_eq!(store.log.get_log_state().await.unwrap(), state);
-    settle(&mut store).await;
+    wait_for_writer(&mut store).await;
     let killed = copy_of(guard.path());
     close(store).await;
 
@@ -89,7 +89,7 @@ async fn a_purge_outlives_a_later_truncation() {
 }
 
 #[tokio::test]
-async fn a_log_truncated_to_its_purge_marker_starts() {
+async fn log_truncated_to_purge_marker_reopens() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..20).await;
     apply(&mut store, (0..10).map(|index| grant(1, index))).await;
@@ -97,7 +97,7 @@ async fn a_log_truncated_to_its_purge_marker_starts() {
     store.log.purge(log_id(1, 9)).await.unwrap();
     store.log.truncate_after(Some(log_id(1, 9))).await.unwrap();
     append_grants(&mut store, 2, 10..12).await;
-    settle(&mut store).await;
+    wait_for_writer(&mut store).await;
 
     let copy = copy_of(guard.path());
     let mut reopened = open(copy.path()).unwrap();
@@ -107,7 +107,7 @@ async fn a_log_truncated_to_its_purge_marker_starts() {
 }
 
 #[tokio::test]
-async fn a_purge_beyond_the_last_record_leaves_room_for_what_follows_it() {
+async fn append_after_purge_beyond_log_end_survives_kill() {
     // What an installed snapshot does to a log that ends far before it.
     let (source_guard, mut source) = new_store();
     apply(&mut source, (0..500).map(|index| grant(1, index))).await;
@@ -135,7 +135,7 @@ async fn a_purge_beyond_the_last_record_leaves_room_for_what_follows_it() {
 }
 
 #[tokio::test]
-async fn what_was_committed_is_never_beyond_the_log() {
+async fn committed_index_is_clamped_to_log_end() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
     store.log.save_committed(Some(log_id(1, 8))).await.unwrap();
@@ -162,7 +162,7 @@ async fn what_was_committed_is_never_beyond_the_log() {
 }
 
 #[tokio::test]
-async fn a_log_larger_than_memory_keeps_is_read_from_disk() {
+async fn log_larger_than_cache_is_read_from_disk() {
     let (guard, mut store) = new_store();
     let all: Vec<_> = (0..900).map(|index| large(1, index, 60_000)).collect();
     for part in all.chunks(20) {
@@ -170,16 +170,16 @@ async fn a_log_larger_than_memory_keeps_is_read_from_disk() {
     }
 
     assert_eq!(entries(&mut store).await, all);
-    assert!(store.log.shared().view().tail_bytes() <= TAIL_BYTES_MAX);
+    assert!(store.log.shared().cache().tail_bytes() <= TAIL_BYTES_MAX);
     close(store).await;
 
     let mut store = open(guard.path()).unwrap();
     assert_eq!(entries(&mut store).await, all);
-    assert!(store.log.shared().view().tail_bytes() <= TAIL_BYTES_MAX);
+    assert!(store.log.shared().cache().tail_bytes() <= TAIL_BYTES_MAX);
 }
 
 #[tokio::test]
-async fn a_page_of_what_is_there_is_never_empty_and_never_above_its_bounds() {
+async fn page_of_existing_entries_is_non_empty_and_within_limits() {
     let (_guard, mut store) = new_store();
     let small = (0..100).map(|index| grant(1, index));
     let large = (100..140).map(|index| large(1, index, 60_000));
@@ -225,7 +225,7 @@ async fn a_page_of_what_is_there_is_never_empty_and_never_above_its_bounds() {
 }
 
 #[tokio::test]
-async fn a_directory_serves_one_process_at_a_time() {
+async fn data_directory_lock_is_exclusive() {
     let guard = tempfile::tempdir().unwrap();
     let path = guard.path().join("new/data");
     let first = DataDir::open(&path).unwrap();
@@ -247,14 +247,18 @@ async fn a_directory_serves_one_process_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_directory_adopts_one_cluster_for_ever() {
+async fn formation_record_is_permanent() {
     let guard = tempfile::tempdir().unwrap();
     let mut dir = DataDir::open(guard.path()).unwrap();
     let record = formation_of(&dir);
-    let mut of_other_disks = record.clone();
-    of_other_disks.members.get_mut(&node()).unwrap().incarnation = Default::default();
+    let mut other_incarnation = record.clone();
+    other_incarnation
+        .members
+        .get_mut(&node())
+        .unwrap()
+        .incarnation = Default::default();
 
-    let error = dir.adopt(of_other_disks).unwrap_err().to_string();
+    let error = dir.adopt(other_incarnation).unwrap_err().to_string();
     assert!(
         error.starts_with("the formation record expects other disks for node 1"),
         "{error}"

@@ -7,10 +7,10 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 
 use super::fixture::*;
 use crate::sequence::{Command, FeatureLevel, Origin};
-use crate::server::store::backup::{Backup, Rises};
-use crate::server::store::error::whole_line;
+use crate::server::store::backup::{Backup, MarkGrowth};
+use crate::server::store::error::error_chain;
 use crate::server::store::{
-    DataDir, InspectError, Raise, RestoreError, Restored, Store, restore, salvage,
+    DataDir, InspectError, RaisePolicy, RestoreError, RestoreSummary, Store, restore, salvage,
 };
 use crate::server::types::{Address, ClusterId, NodeId};
 
@@ -29,7 +29,7 @@ async fn backup() -> Backup {
     Backup {
         cluster: ClusterId::generate(),
         taken_ms: 1,
-        rises: Rises::default(),
+        growth: MarkGrowth::default(),
         last,
         table,
     }
@@ -40,22 +40,26 @@ fn addresses() -> (Address, Address) {
     (address("127.0.0.1:7101"), address("127.0.0.1:7201"))
 }
 
-fn restored(path: &Path, backup: &Backup, by: u64) -> Result<Restored, RestoreError> {
-    let raise = Raise {
+fn restore_with_advance(
+    path: &Path,
+    backup: &Backup,
+    by: u64,
+) -> Result<RestoreSummary, RestoreError> {
+    let raise = RaisePolicy {
         by: Some(by),
-        ..Raise::default()
+        ..RaisePolicy::default()
     };
     // As a thread of its own would: it waits for the database to close.
     tokio::task::block_in_place(|| restore(path, backup, &raise, addresses()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_directory_is_the_only_member_of_a_new_cluster_and_goes_on_above_the_old_one() {
+async fn restore_creates_single_node_cluster_with_raised_marks() {
     let guard = tempfile::tempdir().unwrap();
     let path = guard.path().join("made/for/it");
     let backup = backup().await;
 
-    let made = restored(&path, &backup, 100).unwrap();
+    let made = restore_with_advance(&path, &backup, 100).unwrap();
 
     let dir = DataDir::open(&path).unwrap();
     let record = dir.identity().formation.clone().unwrap();
@@ -84,21 +88,21 @@ async fn a_restored_directory_is_the_only_member_of_a_new_cluster_and_goes_on_ab
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_epoch_rises_also_where_the_clock_is_behind() {
+async fn epoch_increases_even_if_clock_is_behind() {
     let guard = tempfile::tempdir().unwrap();
     let mut backup = backup().await;
     backup.table = backup.table.restored(u64::MAX - 1);
 
-    let made = restored(guard.path(), &backup, 0).unwrap();
+    let made = restore_with_advance(guard.path(), &backup, 0).unwrap();
 
     assert_eq!(made.table.header().epoch, u64::MAX);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_that_was_interrupted_is_refused_by_a_start_and_by_another_restore() {
+async fn interrupted_restore_is_rejected_by_startup_and_restore() {
     let guard = tempfile::tempdir().unwrap();
     let backup = backup().await;
-    restored(guard.path(), &backup, 0).unwrap();
+    restore_with_advance(guard.path(), &backup, 0).unwrap();
 
     // In the order of their making: each is durable before the next is begun.
     let parts = ["snapshots", "sled", "superblock"];
@@ -114,13 +118,13 @@ async fn a_restore_that_was_interrupted_is_refused_by_a_start_and_by_another_res
         }
         let refused = DataDir::open(left.path()).unwrap_err();
         assert!(
-            whole_line(&refused).contains("identity is missing beside a store"),
+            error_chain(&refused).contains("identity is missing beside a store"),
             "{refused}"
         );
-        let again = restored(left.path(), &backup, 0).unwrap_err();
+        let again = restore_with_advance(left.path(), &backup, 0).unwrap_err();
         assert!(matches!(again, RestoreError::NotEmpty { .. }), "{again}");
     }
-    let complete = restored(guard.path(), &backup, 0).unwrap_err();
+    let complete = restore_with_advance(guard.path(), &backup, 0).unwrap_err();
     assert!(
         matches!(complete, RestoreError::NotEmpty { .. }),
         "{complete}"
@@ -128,14 +132,14 @@ async fn a_restore_that_was_interrupted_is_refused_by_a_start_and_by_another_res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fresh_disk_is_empty_and_any_other_content_is_somebodys() {
+async fn restore_requires_empty_directory_except_lost_and_found() {
     let guard = tempfile::tempdir().unwrap();
     let backup = backup().await;
     fs::create_dir(guard.path().join("lost+found")).unwrap();
     let other = guard.path().join("notes");
     fs::write(&other, "").unwrap();
 
-    let refused = restored(guard.path(), &backup, 0).unwrap_err();
+    let refused = restore_with_advance(guard.path(), &backup, 0).unwrap_err();
     fs::remove_file(other).unwrap();
 
     assert_eq!(
@@ -145,16 +149,16 @@ async fn a_fresh_disk_is_empty_and_any_other_content_is_somebodys() {
             guard.path().display()
         )
     );
-    restored(guard.path(), &backup, 0).unwrap();
+    restore_with_advance(guard.path(), &backup, 0).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_raised_leaves_no_directory() {
+async fn failed_raise_creates_no_directory() {
     let guard = tempfile::tempdir().unwrap();
     let path = guard.path().join("data");
     let backup = backup().await;
 
-    let refused = restore(&path, &backup, &Raise::default(), addresses());
+    let refused = restore(&path, &backup, &RaisePolicy::default(), addresses());
 
     assert!(
         matches!(refused, Err(RestoreError::Raise(_))),
@@ -165,13 +169,13 @@ async fn what_cannot_be_raised_leaves_no_directory() {
 
 // The entries after the snapshot were appended here and nowhere known to be committed.
 #[tokio::test]
-async fn a_backup_of_a_directory_has_every_entry_of_its_log_committed_or_not() {
+async fn salvage_applies_uncommitted_entries() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
     apply(&mut store, (0..5).map(|index| grant(1, index))).await;
     build(&mut store).await;
     store.log.purge(log_id(1, 3)).await.unwrap();
-    settle(&mut store).await;
+    wait_for_writer(&mut store).await;
     append_grants(&mut store, 2, 10..12).await;
     close(store).await;
     let dir = DataDir::open(guard.path()).unwrap();
@@ -184,7 +188,7 @@ async fn a_backup_of_a_directory_has_every_entry_of_its_log_committed_or_not() {
     assert_eq!(backup.cluster, cluster);
     assert_eq!(backup.last, Some(log_id(2, 11)));
     assert_eq!(backup.table.get(&name("s")).unwrap().high, Some(33));
-    assert_eq!(backup.rises, Rises::default());
+    assert_eq!(backup.growth, MarkGrowth::default());
     let written = fs::metadata(guard.path().join("superblock")).unwrap();
     let written = written.modified().unwrap().elapsed().unwrap();
     assert!(0 < backup.taken_ms && written.as_secs() < 60);
@@ -195,7 +199,7 @@ async fn a_backup_of_a_directory_has_every_entry_of_its_log_committed_or_not() {
 }
 
 #[tokio::test]
-async fn a_directory_that_no_node_could_start_from_gives_no_backup() {
+async fn salvage_rejects_empty_or_corrupt_directory() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..3).await;
     close(store).await;
@@ -207,7 +211,7 @@ async fn a_directory_that_no_node_could_start_from_gives_no_backup() {
 
     let nothing = "is not a data directory: nothing was ever stored in it";
     assert!(in_none.to_string().contains(nothing), "{in_none}");
-    assert!(matches!(refused, InspectError::Refused(_)), "{refused}");
+    assert!(matches!(refused, InspectError::Store(_)), "{refused}");
     assert!(
         refused.to_string().contains("superblock is missing"),
         "{refused}"

@@ -28,7 +28,7 @@ fn granted(table: &Table) -> Option<u64> {
 }
 
 #[tokio::test]
-async fn a_snapshot_built_installed_and_restarted_is_the_same_table() {
+async fn installed_snapshot_survives_restart() {
     let (_source_guard, mut source) = new_store();
     apply(&mut source, many_sequences(3000)).await;
     let sent = build(&mut source).await;
@@ -65,7 +65,7 @@ async fn a_snapshot_built_installed_and_restarted_is_the_same_table() {
 }
 
 #[tokio::test]
-async fn entries_are_applied_once_through_twenty_restarts() {
+async fn entries_are_applied_once_across_restarts() {
     // shaj13/raft#27: what was in the snapshot is not granted a second time.
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..20).await;
@@ -91,7 +91,7 @@ async fn entries_are_applied_once_through_twenty_restarts() {
 }
 
 #[tokio::test]
-async fn a_build_that_ends_after_an_installation_never_replaces_it() {
+async fn slow_build_does_not_replace_newer_installed_snapshot() {
     // rqlite/rqlite#2759: a snapshot is being built while a newer one is installed.
     let (_source_guard, mut source) = new_store();
     apply(&mut source, (0..50).map(|index| grant(1, index))).await;
@@ -117,7 +117,7 @@ async fn a_build_that_ends_after_an_installation_never_replaces_it() {
 }
 
 #[tokio::test]
-async fn builds_and_installations_at_once_end_with_the_newest_state() {
+async fn concurrent_build_and_install_keep_newest_state() {
     // rqlite/rqlite#2759, in many rounds and in any order.
     let (_source_guard, mut source) = new_store();
     let (guard, mut store) = new_store();
@@ -149,7 +149,7 @@ async fn builds_and_installations_at_once_end_with_the_newest_state() {
 }
 
 #[tokio::test]
-async fn a_replaced_snapshot_goes_when_nobody_reads_it_any_more() {
+async fn replaced_snapshot_is_deleted_after_last_handle_drops() {
     let (guard, mut store) = new_store();
     apply(&mut store, [grant(1, 0)]).await;
     let first = build(&mut store).await;
@@ -166,7 +166,7 @@ async fn a_replaced_snapshot_goes_when_nobody_reads_it_any_more() {
 
 // openraft#1706: the log above a snapshot is what whoever is sent it needs next.
 #[tokio::test]
-async fn while_a_snapshot_is_sent_no_other_is_built_until_the_log_above_it_is_too_large() {
+async fn transfer_postpones_builds_until_log_limit() {
     let (_guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
     apply(&mut store, (0..10).map(|index| grant(1, index))).await;
@@ -196,12 +196,12 @@ async fn while_a_snapshot_is_sent_no_other_is_built_until_the_log_above_it_is_to
 }
 
 #[tokio::test]
-async fn what_a_crash_leaves_of_a_snapshot_is_removed() {
+async fn startup_removes_leftover_snapshot_files() {
     let (guard, mut store) = new_store();
     apply(&mut store, [grant(1, 0)]).await;
     build(&mut store).await;
     let copy = copy_of(guard.path());
-    let named = snapshot_paths(copy.path());
+    let referenced = snapshot_paths(copy.path());
     let directory = copy.path().join("snapshots");
     fs::write(directory.join("0123456789abcdef.new"), "half").unwrap();
     fs::write(
@@ -215,19 +215,19 @@ async fn what_a_crash_leaves_of_a_snapshot_is_removed() {
 
     assert_eq!(
         snapshot_paths(copy.path()),
-        [named, vec![directory.join("note.txt")]].concat()
+        [referenced, vec![directory.join("note.txt")]].concat()
     );
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_not_what_was_sent_is_refused_and_leaves_nothing() {
+async fn invalid_incoming_snapshot_is_rejected_and_removed() {
     let (_source_guard, mut source) = new_store();
     apply(&mut source, many_sequences(300)).await;
     let sent = build(&mut source).await;
     let (guard, store) = new_store();
     let bytes = fs::read(&snapshot_paths(_source_guard.path())[0]).unwrap();
 
-    let refused = async |store: &Store, bytes: &[u8], checksum| {
+    let receive_error = async |store: &Store, bytes: &[u8], checksum| {
         let mut incoming = store.snapshots.begin().await.unwrap();
         let bytes = bytes::Bytes::copy_from_slice(bytes);
         incoming.write(bytes).await.unwrap();
@@ -243,13 +243,19 @@ async fn a_snapshot_that_is_not_what_was_sent_is_refused_and_leaves_nothing() {
         "the snapshot received ({0} bytes) is not the one sent ({0} bytes)",
         bytes.len()
     );
-    assert_eq!(refused(&store, &flipped, sent.checksum()).await, not_sent);
-    refused(&store, &bytes[1..], sent.checksum()).await;
+    assert_eq!(
+        receive_error(&store, &flipped, sent.checksum()).await,
+        not_sent
+    );
+    receive_error(&store, &bytes[1..], sent.checksum()).await;
     // Whole, but of a format that this version does not know.
     let mut later = bytes.clone();
     later[7] = u8::MAX;
     let checksum = blake3::hash(&later).into();
-    assert_eq!(refused(&store, &later, checksum).await, "unknown format");
+    assert_eq!(
+        receive_error(&store, &later, checksum).await,
+        "unknown format"
+    );
     // Given up midway.
     let mut incoming = store.snapshots.begin().await.unwrap();
     incoming.write(bytes[..100].to_vec().into()).await.unwrap();
@@ -259,7 +265,7 @@ async fn a_snapshot_that_is_not_what_was_sent_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn only_two_snapshots_are_received_at_once() {
+async fn concurrent_incoming_snapshots_are_limited_to_two() {
     let (_guard, store) = new_store();
     let first = store.snapshots.begin().await.unwrap();
     let _second = store.snapshots.begin().await.unwrap();
@@ -272,7 +278,7 @@ async fn only_two_snapshots_are_received_at_once() {
 }
 
 #[tokio::test]
-async fn a_snapshot_keeps_the_membership() {
+async fn snapshot_preserves_membership() {
     let (guard, mut store) = new_store();
     let membership = Membership::new_with_defaults(vec![[node()].into()], []);
     let entry = openraft::entry::RaftEntry::new(
@@ -294,7 +300,7 @@ async fn a_snapshot_keeps_the_membership() {
 }
 
 #[tokio::test]
-async fn a_node_that_leaves_the_membership_takes_its_sessions_with_it() {
+async fn membership_change_drops_sessions_of_non_members() {
     let (_guard, mut store) = new_store();
     let open = |index, node| {
         let origin = Origin { node, nonce: 1 };
@@ -321,7 +327,7 @@ async fn a_node_that_leaves_the_membership_takes_its_sessions_with_it() {
 }
 
 #[tokio::test]
-async fn an_older_snapshot_never_takes_the_state_back() {
+async fn installing_older_snapshot_is_rejected() {
     let (_source_guard, mut source) = new_store();
     apply(&mut source, [grant(1, 0)]).await;
     let sent = build(&mut source).await;
@@ -346,7 +352,7 @@ async fn an_older_snapshot_never_takes_the_state_back() {
 }
 
 #[tokio::test]
-async fn a_batch_that_does_not_decode_ends_the_state_machine() {
+async fn undecodable_batch_fails_apply() {
     let (_guard, mut store) = new_store();
 
     let entry = large(1, 0, 10);
@@ -362,7 +368,7 @@ async fn a_batch_that_does_not_decode_ends_the_state_machine() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_grows_beyond_all_bounds_is_refused_and_leaves_nothing() {
+async fn oversized_incoming_snapshot_is_rejected_and_removed() {
     let (guard, store) = new_store();
     let mut incoming = store.snapshots.begin().await.unwrap();
     incoming.length = SNAPSHOT_BYTES_MAX;

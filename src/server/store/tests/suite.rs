@@ -18,6 +18,6 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 }
 
 #[tokio::test]
-async fn the_store_passes_openrafts_suite() {
+async fn store_passes_openraft_suite() {
     Suite::test_all(Builder).await.unwrap();
 }

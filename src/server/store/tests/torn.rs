@@ -15,7 +15,7 @@ use crate::server::types::Entry;
 const BEFORE: u64 = 10;
 
 /// Where the database's bytes are others than before.
-fn written(before: &Path, after: &Path) -> Range<usize> {
+fn changed_range(before: &Path, after: &Path) -> Range<usize> {
     let read = |path: &Path| fs::read(path.join("sled/db")).unwrap();
     let (before, after) = (read(before), read(after));
     let changed = |at: &usize| before.get(*at) != after.get(*at);
@@ -69,7 +69,7 @@ fn cuts(places: Range<usize>) -> impl Iterator<Item = Cut> {
     places.map(Cut::Short).chain(zeroed)
 }
 
-async fn opened(path: &Path) -> Result<Vec<Entry>, StoreError> {
+async fn read_entries(path: &Path) -> Result<Vec<Entry>, StoreError> {
     let mut store = open(path)?;
     let found = entries(&mut store).await;
     close(store).await;
@@ -82,21 +82,21 @@ fn grants(count: u64) -> Vec<Entry> {
 
 // rabbitmq/ra#170, canonical/dqlite#190: refuses when acknowledged data is missing.
 #[tokio::test]
-async fn the_last_acknowledged_record_cut_at_any_byte_is_missed() {
+async fn loss_of_last_acknowledged_record_is_detected() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..BEFORE).await;
-    let before = settled(guard.path()).await;
+    let before = checkpointed_copy(guard.path()).await;
     let after = copy_of(before.path());
     let mut store = open(after.path()).unwrap();
     append_grants(&mut store, 1, BEFORE..BEFORE + 1).await;
     close(store).await;
-    let places = written(before.path(), after.path());
+    let places = changed_range(before.path(), after.path());
     assert!(50 < places.len(), "{places:?}");
 
     let mut refused = 0;
     for place in cuts(places.clone()) {
         let copy = cut(after.path(), place);
-        match opened(copy.path()).await {
+        match read_entries(copy.path()).await {
             // What is cut there was not needed.
             Ok(found) => assert_eq!(found, grants(BEFORE + 1), "{place:?} of {places:?}"),
             Err(StoreError::LogBehind { found, promised }) => {
@@ -112,9 +112,9 @@ async fn the_last_acknowledged_record_cut_at_any_byte_is_missed() {
 }
 
 #[tokio::test]
-async fn what_the_journal_has_may_be_cut_from_the_database_at_any_byte() {
+async fn torn_checkpoint_is_recovered_from_journal() {
     let disk = Disk::default();
-    let (guard, mut store) = new_store_with(disk.probe());
+    let (guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..BEFORE).await;
     let before = copy_of(guard.path());
     // It is on its way from the journal to the database, and the superblock does not promise yet that it is there.
@@ -122,23 +122,26 @@ async fn what_the_journal_has_may_be_cut_from_the_database_at_any_byte() {
     let truncating = store.log.truncate_after(Some(log_id(1, 0)));
     let mut truncating = std::pin::pin!(truncating);
     assert!(futures::poll!(&mut truncating).is_pending());
-    until("the superblock is about to be written", || disk.is_busy()).await;
+    wait_until("the superblock is about to be written", || {
+        disk.is_blocked()
+    })
+    .await;
     let after = copy_of(guard.path());
     disk.release();
     truncating.await.unwrap();
-    let places = written(before.path(), after.path());
+    let places = changed_range(before.path(), after.path());
     assert!(50 < places.len(), "{places:?}");
 
     for place in cuts(places.start..places.end + 1).step_by(7) {
         let copy = cut(after.path(), place);
-        let found = opened(copy.path()).await.unwrap();
+        let found = read_entries(copy.path()).await.unwrap();
         assert_eq!(found, grants(BEFORE), "{place:?} of {places:?}");
     }
 }
 
 // rabbitmq/ra#170, canonical/dqlite#190: starts when only an unacknowledged tail is cut.
 #[tokio::test]
-async fn a_group_that_was_never_acknowledged_may_be_cut_at_any_byte() {
+async fn torn_unacknowledged_group_is_tolerated() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..BEFORE).await;
     let read = || fs::read(guard.path().join("superblock")).unwrap();
@@ -158,7 +161,7 @@ async fn a_group_that_was_never_acknowledged_may_be_cut_at_any_byte() {
         }
         fs::write(template.path().join("superblock"), bytes).unwrap();
         let found = superblock::read(&template.path().join("superblock")).unwrap();
-        let last = found.promised.last.unwrap().index();
+        let last = found.hard_state.last.unwrap().index();
 
         assert!([BEFORE - 1, BEFORE].contains(&last), "{count}: {last}");
         kept += usize::from(last == BEFORE);

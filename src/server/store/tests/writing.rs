@@ -8,41 +8,41 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use super::fixture::*;
 use crate::server::store::StoreFailure;
 use crate::server::store::database::{CHANGES_BYTES_MAX, CHANGES_OPERATIONS_MAX};
-use crate::server::store::probe::Step;
+use crate::server::store::probe::IoStep;
 
 /// The database's syncs among the steps, as (operations, bytes).
-fn syncs(steps: &[Step]) -> Vec<(usize, usize)> {
-    let database = |step: &Step| match *step {
-        Step::Database { operations, cost } => Some((operations, cost)),
-        Step::Superblock | Step::Group { .. } => None,
+fn syncs(steps: &[IoStep]) -> Vec<(usize, usize)> {
+    let database = |step: &IoStep| match *step {
+        IoStep::Database { operations, cost } => Some((operations, cost)),
+        IoStep::Superblock | IoStep::Group { .. } => None,
     };
     steps.iter().filter_map(database).collect()
 }
 
 /// The groups among the steps, as how many keys each touches.
-fn groups(steps: &[Step]) -> Vec<usize> {
-    let group = |step: &Step| match *step {
-        Step::Group { operations } => Some(operations),
-        Step::Superblock | Step::Database { .. } => None,
+fn groups(steps: &[IoStep]) -> Vec<usize> {
+    let group = |step: &IoStep| match *step {
+        IoStep::Group { operations } => Some(operations),
+        IoStep::Superblock | IoStep::Database { .. } => None,
     };
     steps.iter().filter_map(group).collect()
 }
 
 #[tokio::test]
-async fn what_waits_while_the_disk_is_busy_becomes_one_group() {
+async fn appends_queued_during_fsync_form_one_group() {
     let disk = Disk::default();
-    let (_guard, mut store) = new_store_with(disk.probe());
+    let (_guard, mut store) = new_store_with(disk.io_hook());
     disk.steps();
     disk.hold();
-    let mut answers = vec![start_append(&mut store, [grant(1, 0)]).await];
-    until("the first group is at its sync", || disk.is_busy()).await;
+    let mut pending = vec![start_append(&mut store, [grant(1, 0)]).await];
+    wait_until("the first group is at its sync", || disk.is_blocked()).await;
 
     for index in 1..=10 {
-        answers.push(start_append(&mut store, [grant(1, index)]).await);
+        pending.push(start_append(&mut store, [grant(1, index)]).await);
     }
     disk.release();
-    for answer in answers {
-        answer.await.unwrap().unwrap();
+    for flushed in pending {
+        flushed.await.unwrap().unwrap();
     }
 
     let steps = disk.steps();
@@ -51,28 +51,28 @@ async fn what_waits_while_the_disk_is_busy_becomes_one_group() {
 }
 
 #[tokio::test]
-async fn nothing_is_acknowledged_before_its_group_is_durable() {
+async fn append_is_acknowledged_only_when_durable() {
     let disk = Disk::default();
-    let (guard, mut store) = new_store_with(disk.probe());
+    let (guard, mut store) = new_store_with(disk.io_hook());
     disk.steps();
     disk.hold();
-    let mut answer = start_append(&mut store, [grant(1, 0)]).await;
-    until("the group is about to be written", || disk.is_busy()).await;
+    let mut flushed = start_append(&mut store, [grant(1, 0)]).await;
+    wait_until("the group is about to be written", || disk.is_blocked()).await;
 
     // Readable at once, but not acknowledged.
     assert_eq!(entries(&mut store).await, [grant(1, 0)]);
-    assert!(futures::poll!(&mut answer).is_pending());
+    assert!(futures::poll!(&mut flushed).is_pending());
 
     disk.release();
-    answer.await.unwrap().unwrap();
-    assert_eq!(disk.steps(), [Step::Group { operations: 1 }]);
+    flushed.await.unwrap().unwrap();
+    assert_eq!(disk.steps(), [IoStep::Group { operations: 1 }]);
     drop(guard);
 }
 
 #[tokio::test]
-async fn a_group_above_the_budget_is_split_and_told_once_all_of_it_is_durable() {
+async fn oversized_append_is_split_into_groups() {
     let disk = Disk::default();
-    let (_guard, mut store) = new_store_with(disk.probe());
+    let (_guard, mut store) = new_store_with(disk.io_hook());
     disk.steps();
 
     append(
@@ -100,48 +100,56 @@ async fn a_group_above_the_budget_is_split_and_told_once_all_of_it_is_durable() 
 }
 
 #[tokio::test]
-async fn what_the_journal_has_goes_to_the_database_before_the_slot_once_there_is_no_room() {
+async fn checkpoint_writes_database_before_slot() {
     for (bytes, expected) in [(100, 256), (20_000, 13)] {
         let disk = Disk::default();
-        let (_guard, mut store) = new_store_with(disk.probe());
+        let (_guard, mut store) = new_store_with(disk.io_hook());
         disk.steps();
         let mut groups = 0;
 
-        let settled = loop {
+        let checkpoint_steps = loop {
             append(&mut store, [large(1, groups, bytes)]).await;
             groups += 1;
             let steps = disk.steps();
-            if steps != [Step::Group { operations: 1 }] {
+            if steps != [IoStep::Group { operations: 1 }] {
                 break steps;
             }
         };
 
         assert_eq!(groups, expected + 1, "with {bytes} bytes each");
         assert!(matches!(
-            settled[..],
-            [Step::Database { .. }, Step::Superblock, Step::Group { .. }]
+            checkpoint_steps[..],
+            [
+                IoStep::Database { .. },
+                IoStep::Superblock,
+                IoStep::Group { .. }
+            ]
         ));
-        assert_eq!(syncs(&settled)[0].0 as u64, expected);
+        assert_eq!(syncs(&checkpoint_steps)[0].0 as u64, expected);
     }
 }
 
 #[tokio::test]
-async fn a_truncation_lets_the_promise_fall_before_the_records() {
+async fn truncation_writes_slots_before_removing_records() {
     let disk = Disk::default();
-    let (_guard, mut store) = new_store_with(disk.probe());
+    let (_guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..1000).await;
     disk.steps();
 
     store.log.truncate_after(Some(log_id(1, 99))).await.unwrap();
 
     let steps = disk.steps();
-    let settled = [Step::Superblock; 3];
+    let checkpoint_steps = [IoStep::Superblock; 3];
     assert_eq!(
         syncs(&steps[..1]).len(),
         1,
         "nothing is left in the journal"
     );
-    assert_eq!(steps[1..4], settled, "that is told, then the promise falls");
+    assert_eq!(
+        steps[1..4],
+        checkpoint_steps,
+        "that is told, then the promise falls"
+    );
     let syncs = syncs(&steps[4..]);
     assert_eq!(syncs.len(), steps.len() - 4);
     assert_eq!(syncs.iter().map(|sync| sync.0).sum::<usize>(), 900);
@@ -151,25 +159,25 @@ async fn a_truncation_lets_the_promise_fall_before_the_records() {
 }
 
 #[tokio::test]
-async fn a_purge_never_waits_for_the_disk() {
+async fn purge_does_not_wait_for_disk() {
     let disk = Disk::default();
-    let (guard, mut store) = new_store_with(disk.probe());
+    let (guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..1000).await;
     apply(&mut store, (0..1000).map(|index| grant(1, index))).await;
     build(&mut store).await;
     disk.steps();
     disk.hold();
-    let answer = start_append(&mut store, [grant(1, 1000)]).await;
-    until("an append is at its sync", || disk.is_busy()).await;
+    let flushed = start_append(&mut store, [grant(1, 1000)]).await;
+    wait_until("an append is at its sync", || disk.is_blocked()).await;
 
     // The writer stands still, and this returns.
     store.log.purge(log_id(1, 899)).await.unwrap();
     let found = entries(&mut store).await;
     let next = start_append(&mut store, [grant(1, 1001)]).await;
     disk.release();
-    answer.await.unwrap().unwrap();
+    flushed.await.unwrap().unwrap();
     next.await.unwrap().unwrap();
-    settle(&mut store).await;
+    wait_for_writer(&mut store).await;
 
     assert_eq!(found.first(), Some(&grant(1, 900)));
     let steps = disk.steps();
@@ -182,67 +190,67 @@ async fn a_purge_never_waits_for_the_disk() {
 }
 
 #[tokio::test]
-async fn appends_go_between_the_parts_of_a_purge() {
+async fn appends_interleave_with_purge_removals() {
     let disk = Disk::default();
-    let (_guard, mut store) = new_store_with(disk.probe());
+    let (_guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..3000).await;
     disk.steps();
 
     // The marker is in a group, in the database, and in a slot; the first part of the removal waits.
     disk.hold_after(3);
     store.log.purge(log_id(1, 2999)).await.unwrap();
-    until("the first removals are at their sync", || disk.is_busy()).await;
-    let answer = start_append(&mut store, [grant(1, 3000)]).await;
+    wait_until("the first removals are at their sync", || disk.is_blocked()).await;
+    let flushed = start_append(&mut store, [grant(1, 3000)]).await;
     disk.release();
-    answer.await.unwrap().unwrap();
-    settle(&mut store).await;
+    flushed.await.unwrap().unwrap();
+    wait_for_writer(&mut store).await;
 
     let steps = disk.steps();
-    let removals = |steps: &[Step]| syncs(steps)[0].0;
-    assert_eq!(steps[0], Step::Group { operations: 1 }, "the marker");
+    let removals = |steps: &[IoStep]| syncs(steps)[0].0;
+    assert_eq!(steps[0], IoStep::Group { operations: 1 }, "the marker");
     assert!(300 < removals(&steps[3..]), "a part of the removal");
-    assert_eq!(steps[4], Step::Group { operations: 1 }, "the append");
+    assert_eq!(steps[4], IoStep::Group { operations: 1 }, "the append");
     assert!(300 < removals(&steps[5..]), "the next part");
 }
 
 #[tokio::test]
-async fn a_full_queue_does_not_hold_up_a_purge_either() {
+async fn purge_does_not_block_on_full_queue() {
     let disk = Disk::default();
-    let (_guard, mut store) = new_store_with(disk.probe());
+    let (_guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..10).await;
     disk.hold();
     let first = start_append(&mut store, [grant(1, 10)]).await;
-    until("an append is at its sync", || disk.is_busy()).await;
-    let mut answers = vec![first];
+    wait_until("an append is at its sync", || disk.is_blocked()).await;
+    let mut pending = vec![first];
     for index in 11..11 + 1024 {
-        answers.push(start_append(&mut store, [grant(1, index)]).await);
+        pending.push(start_append(&mut store, [grant(1, index)]).await);
     }
-    assert_eq!(store.log.queue_room(), 0, "the queue is full");
+    assert_eq!(store.log.queue_capacity(), 0, "the queue is full");
 
     store.log.purge(log_id(1, 5)).await.unwrap();
     store.log.save_committed(Some(log_id(1, 7))).await.unwrap();
     disk.release();
-    for answer in answers {
-        answer.await.unwrap().unwrap();
+    for flushed in pending {
+        flushed.await.unwrap().unwrap();
     }
     append(&mut store, [grant(1, 1035)]).await;
-    settle(&mut store).await;
+    wait_for_writer(&mut store).await;
 
     assert_eq!(entries(&mut store).await.len(), 1030);
 }
 
 #[tokio::test]
-async fn a_failed_sync_fails_its_group_and_all_after_it_and_is_never_tried_again() {
+async fn failed_fsync_fails_all_later_writes_without_retry() {
     // redis/redis#8111: after an EIO the kernel has dropped the pages; a second sync that succeeds means nothing.
     let disk = Disk::default();
-    let (guard, mut store) = new_store_with(disk.probe());
+    let (guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..3).await;
     store.log.save_vote(&vote(1)).await.unwrap();
     disk.hold();
     let first = start_append(&mut store, [grant(1, 3)]).await;
-    until("an append is at its sync", || disk.is_busy()).await;
+    wait_until("an append is at its sync", || disk.is_blocked()).await;
     let second = start_append(&mut store, [grant(1, 4)]).await;
-    disk.break_next(1, is_group);
+    disk.fail_next(1, is_group);
     disk.steps();
     disk.release();
 
@@ -288,19 +296,19 @@ async fn a_failed_sync_fails_its_group_and_all_after_it_and_is_never_tried_again
 }
 
 #[tokio::test]
-async fn where_the_database_or_the_slot_fails_the_journal_still_has_what_was_acknowledged() {
-    for which in [is_database, is_superblock] {
+async fn acknowledged_writes_survive_failed_checkpoint() {
+    for filter in [is_database, is_superblock] {
         let disk = Disk::default();
-        let (guard, mut store) = new_store_with(disk.probe());
+        let (guard, mut store) = new_store_with(disk.io_hook());
         store.log.save_vote(&vote(1)).await.unwrap();
         let four = |from: u64| (from..from + 4).map(|index| large(1, index, 60_000));
         append(&mut store, four(0)).await;
-        disk.break_next(1, which);
+        disk.fail_next(1, filter);
         disk.steps();
 
-        let answer = start_append(&mut store, four(4)).await;
+        let flushed = start_append(&mut store, four(4)).await;
 
-        answer.await.unwrap().unwrap_err();
+        flushed.await.unwrap().unwrap_err();
         assert!(
             groups(&disk.steps()).is_empty(),
             "it is not in the journal either"
@@ -313,19 +321,19 @@ async fn where_the_database_or_the_slot_fails_the_journal_still_has_what_was_ack
 }
 
 #[tokio::test]
-async fn a_split_append_that_fails_midway_is_told() {
+async fn split_append_reports_failure_midway() {
     let disk = Disk::default();
-    let (_guard, mut store) = new_store_with(disk.probe());
-    disk.break_next(1, is_superblock);
+    let (_guard, mut store) = new_store_with(disk.io_hook());
+    disk.fail_next(1, is_superblock);
 
     let all: Vec<_> = (0..10).map(|index| large(1, index, 60_000)).collect();
-    let answer = start_append(&mut store, all).await;
+    let flushed = start_append(&mut store, all).await;
 
-    answer.await.unwrap().unwrap_err();
+    flushed.await.unwrap().unwrap_err();
 }
 
 #[tokio::test]
-async fn an_entry_that_leaves_a_hole_is_refused() {
+async fn non_consecutive_entry_is_rejected() {
     let (_guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..3).await;
 
@@ -341,7 +349,7 @@ async fn an_entry_that_leaves_a_hole_is_refused() {
 }
 
 #[test]
-fn a_membership_of_fifty_with_the_longest_addresses_fits_a_record() {
+fn fifty_members_with_longest_addresses_fit_one_record() {
     use crate::server::store::record;
     use crate::server::types::{
         ADDRESS_BYTES_MAX, Address, Entry, Member, Membership, NodeId, Payload,
@@ -366,7 +374,7 @@ fn a_membership_of_fifty_with_the_longest_addresses_fits_a_record() {
 }
 
 #[tokio::test]
-async fn a_vote_never_falls() {
+async fn lower_vote_is_rejected() {
     let (_guard, mut store) = new_store();
     store.log.save_vote(&vote(5)).await.unwrap();
 
@@ -379,7 +387,7 @@ async fn a_vote_never_falls() {
 }
 
 #[tokio::test]
-async fn an_entry_that_fits_no_record_is_refused() {
+async fn oversized_entry_is_rejected() {
     let (_guard, mut store) = new_store();
 
     let callback = openraft::storage::IOFlushed::noop();
@@ -396,9 +404,9 @@ async fn an_entry_that_fits_no_record_is_refused() {
 }
 
 #[tokio::test]
-async fn an_append_waits_while_too_many_bytes_wait_for_the_disk() {
+async fn append_blocks_at_queue_byte_limit() {
     let disk = Disk::default();
-    let (_guard, mut store) = new_store_with(disk.probe());
+    let (_guard, mut store) = new_store_with(disk.io_hook());
     disk.hold();
     let part = |number: u64| {
         let indices = number * 100..(number + 1) * 100;
@@ -407,27 +415,27 @@ async fn an_append_waits_while_too_many_bytes_wait_for_the_disk() {
             .collect::<Vec<_>>()
     };
     // Eleven parts are 66 MB; ten of them fit into 64 MiB, beside what the writer took already.
-    let mut answers = Vec::new();
+    let mut pending = Vec::new();
     for number in 0..11 {
-        answers.push(start_append(&mut store, part(number)).await);
+        pending.push(start_append(&mut store, part(number)).await);
     }
 
     let mut further = Box::pin(start_append(&mut store, part(11)));
-    until("the writer waits for the disk", || disk.is_busy()).await;
+    wait_until("the writer waits for the disk", || disk.is_blocked()).await;
     assert!(futures::poll!(&mut further).is_pending());
 
     // Rather than write all that: a failed disk lets everybody go.
-    disk.break_next(1, is_group);
+    disk.fail_next(1, is_group);
     disk.release();
-    let answer = further.await;
-    answer.await.unwrap().unwrap_err();
-    for answer in answers {
-        answer.await.unwrap().unwrap_err();
+    let flushed = further.await;
+    flushed.await.unwrap().unwrap_err();
+    for flushed in pending {
+        flushed.await.unwrap().unwrap_err();
     }
 }
 
 #[tokio::test]
-async fn an_entry_is_seen_before_the_next_is_taken() {
+async fn applied_entry_is_visible_before_next_is_read() {
     let (_guard, mut store) = new_store();
     let tables = store.tables.clone();
     let mut applied_before = Vec::new();
@@ -443,27 +451,27 @@ async fn an_entry_is_seen_before_the_next_is_taken() {
 
 // What somebody reads is a copy only as long as he does.
 #[tokio::test]
-async fn an_entry_changes_a_sequence_where_it_stands() {
+async fn apply_updates_sequence_in_place() {
     let (_guard, mut store) = new_store();
     let tables = store.tables.clone();
     let one = |index| futures::stream::iter([Ok((grant(1, index), None))]);
-    let place = || {
-        tables.while_read(|table| {
+    let address_and_mark = || {
+        tables.with_table(|table| {
             let found = table.get(&name("s")).unwrap();
             (table.address_of_marks(), found.high)
         })
     };
     store.machine.apply(one(0)).await.unwrap();
     drop(tables.table());
-    let (created, _) = place();
+    let (created, _) = address_and_mark();
 
     store.machine.apply(one(1)).await.unwrap();
 
-    assert_eq!(place(), (created, Some(3)));
+    assert_eq!(address_and_mark(), (created, Some(3)));
 }
 
 #[tokio::test]
-async fn the_hashes_of_the_latest_states_are_remembered() {
+async fn only_recent_state_hashes_are_kept() {
     let (_guard, mut store) = new_store();
     let entries = |indexes: std::ops::RangeInclusive<u64>| {
         futures::stream::iter(indexes).map(|index| Ok((grant(1, index), None)))
@@ -478,11 +486,11 @@ async fn the_hashes_of_the_latest_states_are_remembered() {
         .await
         .unwrap();
 
-    let remembered = tables.checkpoints();
-    let indexes: Vec<u64> = remembered.iter().map(|(index, _)| *index).collect();
+    let recorded = tables.state_hashes();
+    let indexes: Vec<u64> = recorded.iter().map(|(index, _)| *index).collect();
     assert_eq!(
         indexes,
         (9..=40).map(|number| number * 64).collect::<Vec<_>>()
     );
-    assert_eq!(remembered.last(), Some(&(64 * 40, table.state_hash())));
+    assert_eq!(recorded.last(), Some(&(64 * 40, table.state_hash())));
 }

@@ -15,85 +15,85 @@ use crate::server::types::LogId;
 impl Writer {
     /// The marker rises first; the records below it go later, a part at a time.
     pub(super) fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        if Some(upto) <= self.promised.purged {
+        if Some(upto) <= self.hard_state.purged {
             return Ok(());
         }
         self.make_room(META_BYTES_MAX)?;
-        self.part
+        self.pending
             .changes
             .put_meta(MetaKey::Purged, &LogIdFormat::from(upto));
-        self.promised.purged = Some(upto);
-        self.removing = Some(upto.index());
-        let is_beyond = next_index(self.promised.last) <= upto.index();
+        self.hard_state.purged = Some(upto);
+        self.remove_upto = Some(upto.index());
+        let is_beyond = next_index(self.hard_state.last) <= upto.index();
         if is_beyond {
-            self.promised.last = Some(upto);
+            self.hard_state.last = Some(upto);
         }
-        self.settle()?;
+        self.checkpoint()?;
         if is_beyond {
             // The next record appended would leave a hole behind those below the marker.
-            self.remove_all()?;
+            self.remove_all_purged()?;
         }
         Ok(())
     }
 
     /// The promise falls first; then the records go from the end backward, so no part of it leaves a hole.
     pub(super) fn truncate(&mut self, after: Option<LogId>) -> io::Result<()> {
-        let last = after.max(self.promised.purged);
-        if self.promised.last <= last {
+        let last = after.max(self.hard_state.purged);
+        if self.hard_state.last <= last {
             return Ok(());
         }
-        self.promised.last = last;
+        self.hard_state.last = last;
         #[cfg(test)]
-        if Bug::TruncateNotSynced.is_planted() {
-            while self.remove(next_index(last).., End::Back)? == Removed::Some {}
+        if Bug::TruncateNotSynced.is_injected() {
+            while self.remove(next_index(last).., End::Back)? == RemovalResult::Some {}
             return Ok(());
         }
         self.write_both_slots()?;
-        while self.remove(next_index(last).., End::Back)? == Removed::Some {}
+        while self.remove(next_index(last).., End::Back)? == RemovalResult::Some {}
         Ok(())
     }
 
-    pub(super) fn name_snapshot(&mut self, name: SnapshotName) -> io::Result<()> {
-        self.promised.snapshot = Some(name);
+    pub(super) fn set_snapshot(&mut self, name: SnapshotName) -> io::Result<()> {
+        self.hard_state.snapshot = Some(name);
         self.write_both_slots()
     }
 
     /// What the older slot means is about to be removed. Should the newer one be damaged later, the older one
     /// must not promise what is gone on purpose.
     fn write_both_slots(&mut self) -> io::Result<()> {
-        self.unsettled.promised = self.promised;
-        self.superblock.write(&self.promised)?;
-        self.superblock.write(&self.promised)
+        self.journaled.hard_state = self.hard_state;
+        self.superblock.write(&self.hard_state)?;
+        self.superblock.write(&self.hard_state)
     }
 
-    pub(super) fn remove_some(&mut self) -> io::Result<()> {
-        if let Some(upto) = self.removing
-            && self.remove(..=upto, End::Front)? == Removed::Nothing
+    pub(super) fn remove_purged_batch(&mut self) -> io::Result<()> {
+        if let Some(upto) = self.remove_upto
+            && self.remove(..=upto, End::Front)? == RemovalResult::Nothing
         {
-            self.removing = None;
+            self.remove_upto = None;
         }
         Ok(())
     }
 
-    pub(super) fn remove_all(&mut self) -> io::Result<()> {
-        while self.removing.is_some() {
-            self.remove_some()?;
+    pub(super) fn remove_all_purged(&mut self) -> io::Result<()> {
+        while self.remove_upto.is_some() {
+            self.remove_purged_batch()?;
         }
         Ok(())
     }
 
-    fn remove(&self, range: impl RangeBounds<u64>, end: End) -> io::Result<Removed> {
+    fn remove(&self, range: impl RangeBounds<u64>, end: End) -> io::Result<RemovalResult> {
         let changes = self.shared.database.removals(range, end)?;
         if changes.is_empty() {
-            return Ok(Removed::Nothing);
+            return Ok(RemovalResult::Nothing);
         }
         self.shared.database.commit(changes)?;
-        Ok(Removed::Some)
+        Ok(RemovalResult::Some)
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Removed {
+enum RemovalResult {
     Nothing,
     Some,
 }

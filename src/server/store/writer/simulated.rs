@@ -9,8 +9,8 @@ impl Writer {
     /// that: where the power is cut before, none of it is there.
     pub(super) async fn run_simulated(mut self, mut queue: mpsc::Receiver<Command>) {
         let written = async {
-            if self.promised.last == self.promised.purged {
-                self.remove_all()?;
+            if self.hard_state.last == self.hard_state.purged {
+                self.remove_all_purged()?;
             }
             while let Some(first) = queue.recv().await {
                 tokio::time::sleep(self.shared.database.sync_time()).await;
@@ -20,7 +20,7 @@ impl Writer {
         };
         if let Err(error) = written.await {
             // Whoever waits never hears of it: the power is gone.
-            self.failed.send(&error);
+            self.failures.send(&error);
             std::future::pending::<()>().await;
         }
     }

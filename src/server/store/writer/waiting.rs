@@ -9,30 +9,30 @@ use super::{Command, Done};
 use crate::server::types::TypeConfig;
 
 /// Who is told when a part is durable.
-pub(super) enum Waiting {
-    Appended(IOFlushed<TypeConfig>, OwnedSemaphorePermit),
+pub(super) enum Waiter {
+    Append(IOFlushed<TypeConfig>, OwnedSemaphorePermit),
     Done(Done),
 }
 
 impl Command {
     /// Who waits for it.
-    pub(super) fn into_waiting(self) -> Option<Waiting> {
+    pub(super) fn into_waiter(self) -> Option<Waiter> {
         match self {
             Self::Append {
                 flushed, permit, ..
-            } => Some(Waiting::Appended(flushed, permit)),
+            } => Some(Waiter::Append(flushed, permit)),
             Self::SaveVote { done, .. }
             | Self::Truncate { done, .. }
-            | Self::NameSnapshot { done, .. } => Some(Waiting::Done(done)),
+            | Self::SetSnapshot { done, .. } => Some(Waiter::Done(done)),
             Self::SaveCommitted { .. } | Self::Purge { .. } => None,
         }
     }
 }
 
-impl Waiting {
-    pub(super) fn tell(self, result: io::Result<()>) {
+impl Waiter {
+    pub(super) fn notify(self, result: io::Result<()>) {
         match self {
-            Self::Appended(flushed, permit) => {
+            Self::Append(flushed, permit) => {
                 drop(permit);
                 flushed.io_completed(result);
             }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use openraft::storage::RaftLogStorage;
 
 use super::super::fixture::*;
-use super::{Fate, fate_of, snapshot_of, template};
+use super::{OpenOutcome, check_outcome, first_snapshot_path, template};
 use crate::server::store::StoreError;
 
 pub(in super::super) fn flip(file: &Path, bit: u64) {
@@ -17,7 +17,7 @@ pub(in super::super) fn flip(file: &Path, bit: u64) {
 }
 
 /// Places spread over a file, mostly where there is something.
-pub(in super::super) fn bits_of(file: &Path, count: usize) -> Vec<u64> {
+pub(in super::super) fn sample_bits(file: &Path, count: usize) -> Vec<u64> {
     let bytes = fs::read(file).unwrap();
     let used: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
     (0..count)
@@ -35,11 +35,13 @@ pub(in super::super) fn bits_of(file: &Path, count: usize) -> Vec<u64> {
 async fn flip_all(file: impl Fn(&Path) -> PathBuf, count: usize) -> Vec<StoreError> {
     let (template, acknowledged) = template().await;
     let mut refused = Vec::new();
-    for bit in bits_of(&file(template.path()), count) {
+    for bit in sample_bits(&file(template.path()), count) {
         let copy = copy_of(template.path());
         flip(&file(copy.path()), bit);
         let damage = format!("bit {bit}");
-        if let Fate::Refused(error) = fate_of(open(copy.path()), &acknowledged, &damage).await {
+        if let OpenOutcome::Rejected(error) =
+            check_outcome(open(copy.path()), &acknowledged, &damage).await
+        {
             refused.push(error);
         }
     }
@@ -47,17 +49,17 @@ async fn flip_all(file: impl Fn(&Path) -> PathBuf, count: usize) -> Vec<StoreErr
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_the_database_never_loses_what_was_acknowledged() {
+async fn database_bit_flip_causes_no_silent_loss() {
     let refused = flip_all(|path| path.join("sled/db"), 200).await;
 
     for error in &refused {
         assert!(
             matches!(
                 error,
-                StoreError::DatabaseDamaged { .. }
-                    | StoreError::DatabaseHangs { .. }
-                    | StoreError::ValueDamaged { .. }
-                    | StoreError::RecordDamaged { .. }
+                StoreError::DatabaseCorrupt { .. }
+                    | StoreError::DatabaseTimeout { .. }
+                    | StoreError::ValueCorrupt { .. }
+                    | StoreError::RecordCorrupt { .. }
                     | StoreError::ChainBroken { .. }
                     | StoreError::LogBehind { .. }
                     | StoreError::PurgedBehind { .. }
@@ -72,14 +74,14 @@ async fn a_flipped_bit_in_the_database_never_loses_what_was_acknowledged() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_the_superblock_leaves_a_slot_and_the_data() {
+async fn superblock_tolerates_bit_flip() {
     let refused = flip_all(|path| path.join("superblock"), 60).await;
 
     assert!(refused.is_empty(), "{refused:?}");
 }
 
 #[tokio::test]
-async fn neither_slot_promises_what_was_removed_on_purpose() {
+async fn either_slot_suffices_after_truncation_or_new_snapshot() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
     for index in 0..2 {
@@ -102,41 +104,41 @@ async fn neither_slot_promises_what_was_removed_on_purpose() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_the_snapshot_is_refused() {
-    let refused = flip_all(snapshot_of, 60).await;
+async fn snapshot_bit_flip_is_rejected() {
+    let refused = flip_all(first_snapshot_path, 60).await;
 
     assert_eq!(refused.len(), 60);
     for error in refused {
         assert!(
-            matches!(error, StoreError::SnapshotDamaged { .. }),
+            matches!(error, StoreError::SnapshotCorrupt { .. }),
             "{error:?}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_the_identity_is_refused() {
+async fn identity_bit_flip_is_rejected() {
     let refused = flip_all(|path| path.join("identity"), 40).await;
 
     assert_eq!(refused.len(), 40);
     for error in refused {
         assert!(
-            matches!(error, StoreError::IdentityDamaged { .. }),
+            matches!(error, StoreError::IdentityCorrupt { .. }),
             "{error:?}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_sleds_configuration_never_loses_what_was_acknowledged() {
+async fn sled_config_bit_flip_causes_no_silent_loss() {
     flip_all(|path| path.join("sled/conf"), 40).await;
 }
 
 #[tokio::test]
-async fn a_shortened_database_never_loses_what_was_acknowledged() {
+async fn truncated_database_causes_no_silent_loss() {
     let (template, acknowledged) = template().await;
     let length = fs::metadata(template.path().join("sled/db")).unwrap().len();
-    let used = bits_of(&template.path().join("sled/db"), 20);
+    let used = sample_bits(&template.path().join("sled/db"), 20);
     let mut refused = 0;
 
     for cut in used.into_iter().map(|bit| bit / 8).chain([0, length / 2]) {
@@ -147,7 +149,9 @@ async fn a_shortened_database_never_loses_what_was_acknowledged() {
             .unwrap();
         file.set_len(cut).unwrap();
         let damage = format!("cut to {cut}");
-        if let Fate::Refused(_) = fate_of(open(copy.path()), &acknowledged, &damage).await {
+        if let OpenOutcome::Rejected(_) =
+            check_outcome(open(copy.path()), &acknowledged, &damage).await
+        {
             refused += 1;
         }
     }
@@ -157,7 +161,7 @@ async fn a_shortened_database_never_loses_what_was_acknowledged() {
 
 // sled opens what is left of it by its own snapshot, and meets the damage where it writes what the journal has.
 #[tokio::test]
-async fn a_long_log_that_lost_its_end_is_refused_as_damaged_also_where_a_start_writes() {
+async fn truncation_found_during_journal_replay_is_corruption() {
     let (guard, mut store) = new_store();
     // More than one of sled's segments.
     for index in 0..160 {
@@ -181,14 +185,14 @@ async fn a_long_log_that_lost_its_end_is_refused_as_damaged_also_where_a_start_w
             panic!("{tenths} tenths of {length} bytes are not all");
         };
         assert!(
-            matches!(error, StoreError::DatabaseDamaged { .. }),
+            matches!(error, StoreError::DatabaseCorrupt { .. }),
             "{tenths} tenths of {length} bytes: {error}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_shortened_superblock_is_refused() {
+async fn truncated_superblock_is_rejected() {
     let (template, _) = template().await;
     for length in [0, 100, 4096, 8191, 8192, 8193, 1024 * 1024] {
         let copy = copy_of(template.path());
@@ -201,16 +205,16 @@ async fn a_shortened_superblock_is_refused() {
         let error = open(copy.path()).unwrap_err();
 
         assert!(
-            matches!(error, StoreError::SuperblockDamaged { .. }),
+            matches!(error, StoreError::SuperblockCorrupt { .. }),
             "{error:?}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_file_of_zeros_is_refused() {
+async fn zeroed_file_is_rejected() {
     let (template, _) = template().await;
-    let snapshot = snapshot_of(template.path());
+    let snapshot = first_snapshot_path(template.path());
     let snapshot = snapshot.strip_prefix(template.path()).unwrap();
     for (file, text) in [
         ("identity", "FILE is damaged: "),

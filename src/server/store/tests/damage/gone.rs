@@ -4,35 +4,35 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::super::fixture::*;
-use super::{Fate, WAY_OUT, fate_of, snapshot_of, template};
+use super::{OpenOutcome, RECOVERY_ADVICE, check_outcome, first_snapshot_path, template};
 use crate::sequence::FeatureLevel;
 use crate::server::store::{DataDir, Store, StoreError};
 
 #[tokio::test]
-async fn whatever_is_deleted_is_missed_by_name() {
+async fn deleted_file_is_named_in_error() {
     let (template, _) = template().await;
-    let snapshot = snapshot_of(template.path());
+    let snapshot = first_snapshot_path(template.path());
     let snapshot = snapshot.strip_prefix(template.path()).unwrap();
     let snapshot = snapshot.to_str().unwrap();
     for (deleted, text) in [
-        ("identity", "FILE is missing beside a store: WAY_OUT"),
+        ("identity", "FILE is missing beside a store: ADVICE"),
         (
             "superblock",
-            "FILE is missing, and with it what this node promised: WAY_OUT",
+            "FILE is missing, and with it what this node promised: ADVICE",
         ),
         (
             "sled",
-            "FILE is missing, and with it this node's log: WAY_OUT",
+            "FILE is missing, and with it this node's log: ADVICE",
         ),
         (
             "sled/db",
-            "FILE is missing, and with it this node's log: WAY_OUT",
+            "FILE is missing, and with it this node's log: ADVICE",
         ),
         (
             "sled/conf",
-            "FILE is missing, and with it this node's log: WAY_OUT",
+            "FILE is missing, and with it this node's log: ADVICE",
         ),
-        (snapshot, "the snapshot FILE is missing: WAY_OUT"),
+        (snapshot, "the snapshot FILE is missing: ADVICE"),
     ] {
         let copy = copy_of(template.path());
         let file = copy.path().join(deleted);
@@ -47,7 +47,7 @@ async fn whatever_is_deleted_is_missed_by_name() {
 
         let expected = text
             .replace("FILE", &file.display().to_string())
-            .replace("WAY_OUT", WAY_OUT);
+            .replace("ADVICE", RECOVERY_ADVICE);
         assert_eq!(error.to_string(), expected);
         assert_eq!(listing(copy.path()), before, "a refusal changes nothing");
     }
@@ -63,7 +63,7 @@ fn listing(path: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn a_store_whose_database_and_superblock_are_both_gone_is_not_made_anew() {
+async fn deleted_store_is_not_recreated() {
     let (template, _) = template().await;
     fs::remove_dir_all(template.path().join("sled")).unwrap();
     fs::remove_file(template.path().join("superblock")).unwrap();
@@ -77,7 +77,7 @@ async fn a_store_whose_database_and_superblock_are_both_gone_is_not_made_anew() 
 }
 
 #[tokio::test]
-async fn a_store_in_the_making_is_made_anew() {
+async fn unfinished_store_is_recreated() {
     // A crash before the superblock: nothing was promised, whatever is there of the database.
     for torn in ["sled/db", "sled/conf"] {
         let (guard, dir) = new_directory();
@@ -93,7 +93,7 @@ async fn a_store_in_the_making_is_made_anew() {
 }
 
 #[tokio::test]
-async fn a_database_with_a_log_is_never_taken_for_one_in_the_making() {
+async fn database_with_log_is_not_treated_as_unfinished() {
     let (template, _) = template().await;
     let (guard, dir) = new_directory();
     drop(dir);
@@ -108,7 +108,7 @@ async fn a_database_with_a_log_is_never_taken_for_one_in_the_making() {
 }
 
 #[tokio::test]
-async fn a_store_opens_only_after_adoption() {
+async fn store_opens_only_after_joining_cluster() {
     let guard = tempfile::tempdir().unwrap();
     let dir = DataDir::open(guard.path()).unwrap();
 
@@ -124,7 +124,7 @@ async fn a_store_opens_only_after_adoption() {
 }
 
 #[tokio::test]
-async fn a_directory_that_is_none_is_refused_by_name() {
+async fn file_or_dangling_symlink_is_rejected_as_data_directory() {
     // spacejam/sled#823: an operator's mistake is told, and is no panic.
     let guard = tempfile::tempdir().unwrap();
     let file = guard.path().join("file");
@@ -154,7 +154,7 @@ async fn a_directory_that_is_none_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn what_every_start_makes_anew_may_be_missing_and_what_is_left_over_goes() {
+async fn startup_tolerates_missing_blob_directory_and_removes_stale_snapshot() {
     let (template, acknowledged) = template().await;
     let stale = template
         .path()
@@ -162,14 +162,14 @@ async fn what_every_start_makes_anew_may_be_missing_and_what_is_left_over_goes()
     fs::remove_dir(template.path().join("sled/blobs")).unwrap();
     fs::write(&stale, "an older one, that a crash left").unwrap();
 
-    let fate = fate_of(open(template.path()), &acknowledged, "no blobs").await;
+    let fate = check_outcome(open(template.path()), &acknowledged, "no blobs").await;
 
-    assert!(matches!(fate, Fate::Right), "{fate:?}");
+    assert!(matches!(fate, OpenOutcome::Intact), "{fate:?}");
     assert!(!stale.exists());
 }
 
 #[tokio::test]
-async fn a_database_without_its_own_snapshot_never_loses_what_was_acknowledged() {
+async fn missing_sled_snapshot_causes_no_silent_loss() {
     // sled writes one at every open, and goes on from it at the next.
     let (killed, acknowledged) = template().await;
     close(open(killed.path()).unwrap()).await;
@@ -180,11 +180,12 @@ async fn a_database_without_its_own_snapshot_never_loses_what_was_acknowledged()
         }
     }
 
-    let fate = fate_of(open(killed.path()), &acknowledged, "no snap").await;
+    let fate = check_outcome(open(killed.path()), &acknowledged, "no snap").await;
 
     match fate {
-        Fate::Right
-        | Fate::Refused(StoreError::PurgedBehind { .. } | StoreError::LogBehind { .. }) => {}
-        Fate::Refused(other) => panic!("{other:?}"),
+        OpenOutcome::Intact
+        | OpenOutcome::Rejected(StoreError::PurgedBehind { .. } | StoreError::LogBehind { .. }) => {
+        }
+        OpenOutcome::Rejected(other) => panic!("{other:?}"),
     }
 }

@@ -16,13 +16,13 @@ const SECTOR: usize = 512;
 const DATABASE: &str = "sled/db";
 
 /// How many damages; `HIGHWATER_TEST_DAMAGES` asks for more.
-pub(crate) fn damages(otherwise: usize) -> usize {
-    let asked = std::env::var("HIGHWATER_TEST_DAMAGES");
-    asked.map_or(otherwise, |text| text.parse().unwrap())
+pub(crate) fn corruption_count(otherwise: usize) -> usize {
+    let configured = std::env::var("HIGHWATER_TEST_DAMAGES");
+    configured.map_or(otherwise, |text| text.parse().unwrap())
 }
 
 /// Another choice each time, which `HIGHWATER_TEST_SEED` repeats.
-pub(crate) fn seeded() -> StdRng {
+pub(crate) fn seeded_rng() -> StdRng {
     let seed = std::env::var("HIGHWATER_TEST_SEED");
     let seed = seed.map_or_else(|_unset| rand::random(), |text| text.parse().unwrap());
     println!("HIGHWATER_TEST_SEED={seed}");
@@ -31,7 +31,7 @@ pub(crate) fn seeded() -> StdRng {
 
 /// A kind of damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum HarmKind {
+pub(crate) enum CorruptionKind {
     FlippedBit,
     Truncated,
     ZeroedPage,
@@ -39,7 +39,7 @@ pub(crate) enum HarmKind {
     Deleted,
 }
 
-impl HarmKind {
+impl CorruptionKind {
     const ALL: [Self; 5] = [
         Self::FlippedBit,
         Self::Truncated,
@@ -51,8 +51,8 @@ impl HarmKind {
 
 /// One damage to one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Harm {
-    pub(crate) kind: HarmKind,
+pub(crate) struct Corruption {
+    pub(crate) kind: CorruptionKind,
     /// Below the directory.
     pub(crate) file: PathBuf,
     /// The byte that is hit, or the new length.
@@ -61,15 +61,15 @@ pub(crate) struct Harm {
     pub(crate) bit: u8,
 }
 
-impl Harm {
+impl Corruption {
     /// Any damage; bytes are hit where there is something other than zeros.
-    pub(crate) fn any(directory: &Path, random: &mut StdRng) -> Self {
-        let kind = *HarmKind::ALL.choose(random).unwrap();
-        let file = any_file(directory, kind, random);
+    pub(crate) fn random(directory: &Path, random: &mut StdRng) -> Self {
+        let kind = *CorruptionKind::ALL.choose(random).unwrap();
+        let file = random_file(directory, kind, random);
         let path = directory.join(&file);
         let at = match kind {
-            HarmKind::Deleted => 0,
-            _ => used_byte(&fs::read(path).unwrap(), random),
+            CorruptionKind::Deleted => 0,
+            _ => random_nonzero_byte(&fs::read(path).unwrap(), random),
         };
         Self {
             kind,
@@ -80,25 +80,25 @@ impl Harm {
     }
 
     /// Damages the file.
-    pub(crate) fn inflict(&self, directory: &Path) {
+    pub(crate) fn apply(&self, directory: &Path) {
         let path = directory.join(&self.file);
         let zero = |size: usize| {
             let start = self.at / size * size;
             change(&path, start..start + size, |byte| *byte = 0);
         };
         match self.kind {
-            HarmKind::FlippedBit => {
+            CorruptionKind::FlippedBit => {
                 change(&path, self.at..self.at + 1, |byte| *byte ^= 1 << self.bit);
             }
-            HarmKind::ZeroedPage => zero(PAGE),
-            HarmKind::ZeroedSector => zero(SECTOR),
-            HarmKind::Truncated => {
+            CorruptionKind::ZeroedPage => zero(PAGE),
+            CorruptionKind::ZeroedSector => zero(SECTOR),
+            CorruptionKind::Truncated => {
                 let mut bytes = fs::read(&path).unwrap();
                 bytes.truncate(self.at);
                 fs::write(&path, bytes).unwrap();
             }
-            HarmKind::Deleted if path.is_dir() => fs::remove_dir_all(path).unwrap(),
-            HarmKind::Deleted => fs::remove_file(path).unwrap(),
+            CorruptionKind::Deleted if path.is_dir() => fs::remove_dir_all(path).unwrap(),
+            CorruptionKind::Deleted => fs::remove_file(path).unwrap(),
         }
     }
 }
@@ -111,8 +111,8 @@ fn change(path: &Path, range: Range<usize>, change: impl FnMut(&mut u8)) {
 }
 
 /// Half of the time the database; else any. What is deleted is any file or directory.
-fn any_file(directory: &Path, kind: HarmKind, random: &mut StdRng) -> PathBuf {
-    if kind != HarmKind::Deleted && random.random_bool(0.5) {
+fn random_file(directory: &Path, kind: CorruptionKind, random: &mut StdRng) -> PathBuf {
+    if kind != CorruptionKind::Deleted && random.random_bool(0.5) {
         return DATABASE.into();
     }
     let mut found = Vec::new();
@@ -124,7 +124,7 @@ fn any_file(directory: &Path, kind: HarmKind, random: &mut StdRng) -> PathBuf {
                 open.push(path.clone());
             }
             let has_bytes = path.is_file() && 0 < path.metadata().unwrap().len();
-            if has_bytes || kind == HarmKind::Deleted {
+            if has_bytes || kind == CorruptionKind::Deleted {
                 found.push(path.strip_prefix(directory).unwrap().to_owned());
             }
         }
@@ -135,7 +135,7 @@ fn any_file(directory: &Path, kind: HarmKind, random: &mut StdRng) -> PathBuf {
 }
 
 /// A byte that is not zero, in a page of any that have one; the first where all are.
-fn used_byte(bytes: &[u8], random: &mut StdRng) -> usize {
+fn random_nonzero_byte(bytes: &[u8], random: &mut StdRng) -> usize {
     let is_used = |page: &&[u8]| page.iter().any(|byte| *byte != 0);
     let pages = bytes.chunks(PAGE).enumerate();
     let used: Vec<_> = pages.filter(|(_, page)| is_used(page)).collect();

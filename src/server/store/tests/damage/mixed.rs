@@ -8,12 +8,12 @@ use super::super::fixture::*;
 use std::path::Path;
 
 use super::records::with_tree;
-use super::{WAY_OUT, snapshot_of, template};
+use super::{RECOVERY_ADVICE, first_snapshot_path, template};
 use crate::sequence::FeatureLevel;
 use crate::server::store::{Store, StoreError};
 
 #[tokio::test]
-async fn a_store_of_another_node_is_refused() {
+async fn store_of_another_node_is_rejected() {
     let (template, _) = template().await;
     let (other, dir) = new_directory();
     drop(Store::open(&dir, FeatureLevel::LATEST).unwrap());
@@ -27,18 +27,18 @@ async fn a_store_of_another_node_is_refused() {
     let path = copy.path().join("superblock");
     let expected = format!("{} belongs to another cluster (", path.display());
     assert!(error.starts_with(&expected), "{error}");
-    let expected = format!("than the identity file beside it ({cluster}): {WAY_OUT}");
+    let expected = format!("than the identity file beside it ({cluster}): {RECOVERY_ADVICE}");
     assert!(error.ends_with(&expected), "{error}");
 }
 
 #[tokio::test]
-async fn an_older_database_beside_a_newer_superblock_is_refused() {
+async fn database_older_than_superblock_is_rejected() {
     // A directory put together from two backups: the log goes less far than what was acknowledged.
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
-    let older = settled(guard.path()).await;
+    let older = checkpointed_copy(guard.path()).await;
     append_grants(&mut store, 1, 10..12).await;
-    let newer = settled(guard.path()).await;
+    let newer = checkpointed_copy(guard.path()).await;
     fs::copy(
         newer.path().join("superblock"),
         older.path().join("superblock"),
@@ -50,7 +50,7 @@ async fn an_older_database_beside_a_newer_superblock_is_refused() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the log ends at {}, but this node acknowledged {}: {WAY_OUT}",
+            "the log ends at {}, but this node acknowledged {}: {RECOVERY_ADVICE}",
             log_id(1, 9),
             log_id(1, 11)
         )
@@ -58,14 +58,14 @@ async fn an_older_database_beside_a_newer_superblock_is_refused() {
 }
 
 #[tokio::test]
-async fn a_purge_marker_that_the_database_forgot_is_missed() {
+async fn lost_purge_marker_is_detected() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
     apply(&mut store, (0..10).map(|index| grant(1, index))).await;
     build(&mut store).await;
     let older = copy_of(guard.path());
     store.log.purge(log_id(1, 5)).await.unwrap();
-    settle(&mut store).await;
+    wait_for_writer(&mut store).await;
     fs::copy(
         guard.path().join("superblock"),
         older.path().join("superblock"),
@@ -77,14 +77,14 @@ async fn a_purge_marker_that_the_database_forgot_is_missed() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the log is purged to nothing, but was purged to {} before: {WAY_OUT}",
+            "the log is purged to nothing, but was purged to {} before: {RECOVERY_ADVICE}",
             log_id(1, 5)
         )
     );
 }
 
 #[tokio::test]
-async fn a_purged_log_without_the_snapshot_for_it_is_refused() {
+async fn purged_log_without_snapshot_is_rejected() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
     store.log.purge(log_id(1, 5)).await.unwrap();
@@ -95,19 +95,19 @@ async fn a_purged_log_without_the_snapshot_for_it_is_refused() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the log is purged to {}, but the snapshot ends at nothing: {WAY_OUT}",
+            "the log is purged to {}, but the snapshot ends at nothing: {RECOVERY_ADVICE}",
             log_id(1, 5)
         )
     );
 }
 
 #[tokio::test]
-async fn a_vote_that_the_database_forgot_is_in_the_superblock() {
+async fn lost_vote_is_recovered_from_superblock() {
     let (guard, mut store) = new_store();
     store.log.save_vote(&vote(1)).await.unwrap();
     let older = copy_of(guard.path());
     store.log.save_vote(&vote(200)).await.unwrap();
-    let newer = settled(guard.path()).await;
+    let newer = checkpointed_copy(guard.path()).await;
     fs::copy(
         newer.path().join("superblock"),
         older.path().join("superblock"),
@@ -120,7 +120,7 @@ async fn a_vote_that_the_database_forgot_is_in_the_superblock() {
 }
 
 /// A frame of the version after its own, whole.
-pub(in super::super) fn raised(frame: &[u8], magic_length: usize) -> Vec<u8> {
+pub(in super::super) fn with_next_version(frame: &[u8], magic_length: usize) -> Vec<u8> {
     use crate::server::store::frame;
     let (magic, rest) = frame.split_at(magic_length);
     let mut magic = magic.to_vec();
@@ -129,11 +129,11 @@ pub(in super::super) fn raised(frame: &[u8], magic_length: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn files_of_a_later_version_are_left_alone() {
+async fn newer_version_files_are_rejected_unmodified() {
     let (template, _) = template().await;
     let slots = fs::read(template.path().join("superblock")).unwrap();
-    let superblock = [raised(&slots[..4096], 8), slots[4096..].to_vec()].concat();
-    let identity = raised(&fs::read(template.path().join("identity")).unwrap(), 8);
+    let superblock = [with_next_version(&slots[..4096], 8), slots[4096..].to_vec()].concat();
+    let identity = with_next_version(&fs::read(template.path().join("identity")).unwrap(), 8);
     for (file, bytes) in [("superblock", superblock), ("identity", identity)] {
         let copy = copy_of(template.path());
         let path = copy.path().join(file);
@@ -141,40 +141,40 @@ async fn files_of_a_later_version_are_left_alone() {
 
         let error = open(copy.path()).unwrap_err().to_string();
 
-        assert_eq!(error, later(&path));
+        assert_eq!(error, newer_version_message(&path));
         assert_eq!(fs::read(path).unwrap(), bytes);
     }
 }
 
-fn later(path: &Path) -> String {
+fn newer_version_message(path: &Path) -> String {
     format!(
-        "{} was written by a later version: start that version, or {WAY_OUT}",
+        "{} was written by a later version: start that version, or {RECOVERY_ADVICE}",
         path.display()
     )
 }
 
 #[tokio::test]
-async fn a_value_or_a_record_of_a_later_version_is_no_damage() {
+async fn newer_version_record_or_metadata_is_not_corruption() {
     let (template, _) = template().await;
-    let template = settled(template.path()).await;
+    let template = checkpointed_copy(template.path()).await;
     for tree in ["log", "meta"] {
         let copy = copy_of(template.path());
         with_tree(copy.path(), tree, |tree| {
             let (key, value) = tree.last().unwrap().unwrap();
-            tree.insert(key, raised(&value, 1)).unwrap();
+            tree.insert(key, with_next_version(&value, 1)).unwrap();
         });
 
         let error = open(copy.path()).unwrap_err().to_string();
 
-        assert_eq!(error, later(&copy.path().join("sled")));
+        assert_eq!(error, newer_version_message(&copy.path().join("sled")));
     }
 }
 
 #[tokio::test]
-async fn a_snapshot_of_a_later_version_is_no_damage() {
+async fn newer_version_snapshot_is_not_corruption() {
     let (template, _) = template().await;
-    let template = settled(template.path()).await;
-    let snapshot = snapshot_of(template.path());
+    let template = checkpointed_copy(template.path()).await;
+    let snapshot = first_snapshot_path(template.path());
     let mut bytes = fs::read(&snapshot).unwrap();
     bytes[7] = u8::MAX;
     let (now, then) = (
@@ -186,7 +186,7 @@ async fn a_snapshot_of_a_later_version_is_no_damage() {
     // With the checksum of another file it is damage.
     let error = open(template.path()).unwrap_err();
     assert!(
-        matches!(error, StoreError::SnapshotDamaged { .. }),
+        matches!(error, StoreError::SnapshotCorrupt { .. }),
         "{error:?}"
     );
 
@@ -206,6 +206,6 @@ async fn a_snapshot_of_a_later_version_is_no_damage() {
     fs::write(&superblock, [&slots, journal].concat()).unwrap();
     assert_eq!(
         open(template.path()).unwrap_err().to_string(),
-        later(&snapshot)
+        newer_version_message(&snapshot)
     );
 }

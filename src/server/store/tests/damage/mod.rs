@@ -8,8 +8,8 @@ mod mixed;
 mod records;
 mod tally;
 
-pub(super) use bits::{bits_of, flip};
-pub(super) use mixed::raised;
+pub(super) use bits::{flip, sample_bits};
+pub(super) use mixed::with_next_version;
 pub(super) use records::with_tree;
 
 use std::path::{Path, PathBuf};
@@ -19,20 +19,20 @@ use tempfile::TempDir;
 
 use super::fixture::*;
 use crate::sequence::Table;
-use crate::server::store::error::WAY_OUT;
+use crate::server::store::error::RECOVERY_ADVICE;
 use crate::server::store::{Store, StoreError};
 use crate::server::types::{Entry, Vote};
 
 /// What was acknowledged.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Acknowledged {
+pub(super) struct AcknowledgedState {
     vote: Option<Vote>,
     state: LogState<crate::server::types::TypeConfig>,
     entries: Vec<Entry>,
     table: Table,
 }
 
-impl Acknowledged {
+impl AcknowledgedState {
     async fn read(store: &mut Store) -> Self {
         Self {
             vote: stored_vote(store).await,
@@ -44,19 +44,19 @@ impl Acknowledged {
 }
 
 /// A directory with a vote, a purged and truncated log and a snapshot, as a killed process leaves it.
-pub(super) async fn template() -> (TempDir, Acknowledged) {
-    let (guard, store) = filled().await;
+pub(super) async fn template() -> (TempDir, AcknowledgedState) {
+    let (guard, store) = populated_store().await;
     acknowledged(guard, store).await
 }
 
 /// The same, and the journal has nothing of the log.
-async fn template_in_database() -> (TempDir, Acknowledged) {
-    let (guard, mut store) = filled().await;
+async fn template_in_database() -> (TempDir, AcknowledgedState) {
+    let (guard, mut store) = populated_store().await;
     store.log.purge(log_id(8, 70)).await.unwrap();
     acknowledged(guard, store).await
 }
 
-async fn filled() -> (TempDir, Store) {
+async fn populated_store() -> (TempDir, Store) {
     let (guard, mut store) = new_store();
     for term in 1..=20 {
         store.log.save_vote(&vote(term)).await.unwrap();
@@ -76,37 +76,37 @@ async fn filled() -> (TempDir, Store) {
     (guard, store)
 }
 
-async fn acknowledged(guard: TempDir, mut store: Store) -> (TempDir, Acknowledged) {
-    settle(&mut store).await;
-    let acknowledged = Acknowledged::read(&mut store).await;
+async fn acknowledged(guard: TempDir, mut store: Store) -> (TempDir, AcknowledgedState) {
+    wait_for_writer(&mut store).await;
+    let acknowledged = AcknowledgedState::read(&mut store).await;
     (copy_of(guard.path()), acknowledged)
 }
 
 /// What became of a damaged directory.
 #[derive(Debug)]
-enum Fate {
-    Refused(StoreError),
-    Right,
+enum OpenOutcome {
+    Rejected(StoreError),
+    Intact,
 }
 
 /// What became of a damaged copy. Whatever opens has to be right.
-async fn fate_of(
+async fn check_outcome(
     opened: Result<Store, StoreError>,
-    acknowledged: &Acknowledged,
+    acknowledged: &AcknowledgedState,
     damage: &str,
-) -> Fate {
+) -> OpenOutcome {
     let mut store = match opened {
         Ok(store) => store,
-        Err(error) => return Fate::Refused(error),
+        Err(error) => return OpenOutcome::Rejected(error),
     };
-    let found = Acknowledged::read(&mut store).await;
+    let found = AcknowledgedState::read(&mut store).await;
     assert_eq!(found.vote, acknowledged.vote, "{damage}");
     assert_eq!(found.state, acknowledged.state, "{damage}");
     assert!(found == *acknowledged, "{damage}: data is not what it was");
     close(store).await;
-    Fate::Right
+    OpenOutcome::Intact
 }
 
-pub(super) fn snapshot_of(path: &Path) -> PathBuf {
+pub(super) fn first_snapshot_path(path: &Path) -> PathBuf {
     snapshot_paths(path).into_iter().next().unwrap()
 }

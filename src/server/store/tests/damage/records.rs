@@ -5,7 +5,7 @@ use std::path::Path;
 use openraft::storage::RaftLogStorage;
 
 use super::super::fixture::*;
-use super::{Acknowledged, WAY_OUT, template};
+use super::{AcknowledgedState, RECOVERY_ADVICE, template};
 use crate::server::store::StoreError;
 
 /// Changes the log behind the store's back.
@@ -29,10 +29,10 @@ fn key(index: u64) -> [u8; 8] {
 }
 
 #[tokio::test]
-async fn records_that_the_database_forgot_are_missed_wherever_they_were() {
+async fn lost_records_are_detected_at_any_position() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
-    let template = settled(guard.path()).await;
+    let template = checkpointed_copy(guard.path()).await;
     let first = "the log record at index 3 does not follow nothing: records are missing".to_owned();
     let between = format!(
         "the log record at index 6 does not follow {}: records are missing",
@@ -47,10 +47,10 @@ async fn records_that_the_database_forgot_are_missed_wherever_they_were() {
         "the log ends at nothing, but this node acknowledged {}",
         log_id(1, 9)
     );
-    for (forgotten, text) in [(0..3, first), (4..6, between), (8..10, last), (0..10, all)] {
+    for (lost, text) in [(0..3, first), (4..6, between), (8..10, last), (0..10, all)] {
         let copy = copy_of(template.path());
         with_log(copy.path(), |log| {
-            for index in forgotten {
+            for index in lost {
                 log.remove(key(index)).unwrap().unwrap();
             }
         });
@@ -62,8 +62,8 @@ async fn records_that_the_database_forgot_are_missed_wherever_they_were() {
             format!(
                 "{text}{}",
                 match error {
-                    StoreError::ChainBroken { .. } => format!("; {WAY_OUT}"),
-                    _ => format!(": {WAY_OUT}"),
+                    StoreError::ChainBroken { .. } => format!("; {RECOVERY_ADVICE}"),
+                    _ => format!(": {RECOVERY_ADVICE}"),
                 }
             )
         );
@@ -71,24 +71,24 @@ async fn records_that_the_database_forgot_are_missed_wherever_they_were() {
 }
 
 #[tokio::test]
-async fn a_truncated_record_that_comes_back_is_no_part_of_the_log() {
+async fn resurrected_record_breaks_chain() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
-    let before = settled(guard.path()).await;
+    let before = checkpointed_copy(guard.path()).await;
     store.log.truncate_after(Some(log_id(1, 4))).await.unwrap();
     append_grants(&mut store, 1, 5..6).await;
     store.log.truncate_after(Some(log_id(1, 4))).await.unwrap();
     append_grants(&mut store, 2, 5..7).await;
-    let after = settled(guard.path()).await;
+    let after = checkpointed_copy(guard.path()).await;
 
     let mut old = None;
     with_log(before.path(), |log| old = log.get(key(7)).unwrap());
     // Of a greater term, so that the order of log ids alone does not show it.
     let forged = crate::server::store::record::encode(&grant(3, 7), Some(log_id(1, 6))).unwrap();
-    for returned in [old.unwrap().to_vec(), forged] {
+    for resurrected in [old.unwrap().to_vec(), forged] {
         let copy = copy_of(after.path());
         with_log(copy.path(), |log| {
-            log.insert(key(7), returned).unwrap();
+            log.insert(key(7), resurrected).unwrap();
         });
 
         let error = open(copy.path()).unwrap_err();
@@ -101,10 +101,10 @@ async fn a_truncated_record_that_comes_back_is_no_part_of_the_log() {
 }
 
 #[tokio::test]
-async fn a_record_in_the_place_of_another_is_refused() {
+async fn record_under_wrong_index_is_rejected() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
-    let copy = settled(guard.path()).await;
+    let copy = checkpointed_copy(guard.path()).await;
     with_log(copy.path(), |log| {
         let other = log.get(key(4)).unwrap().unwrap();
         log.insert(key(5), other).unwrap();
@@ -113,15 +113,15 @@ async fn a_record_in_the_place_of_another_is_refused() {
     let error = open(copy.path()).unwrap_err();
 
     assert!(
-        matches!(error, StoreError::RecordDamaged { index: 5, .. }),
+        matches!(error, StoreError::RecordCorrupt { index: 5, .. }),
         "{error:?}"
     );
 }
 
 #[tokio::test]
-async fn a_damaged_value_beside_the_log_is_refused_by_name() {
+async fn corrupt_metadata_is_named_in_error() {
     let (template, _) = template().await;
-    let template = settled(template.path()).await;
+    let template = checkpointed_copy(template.path()).await;
     for what in ["vote", "purged", "committed"] {
         let copy = copy_of(template.path());
         with_tree(copy.path(), "meta", |meta| {
@@ -136,18 +136,18 @@ async fn a_damaged_value_beside_the_log_is_refused_by_name() {
         let error = open(copy.path()).unwrap_err();
 
         assert!(
-            matches!(error, StoreError::ValueDamaged { .. }),
+            matches!(error, StoreError::ValueCorrupt { .. }),
             "{error:?}"
         );
         assert_eq!(
             error.to_string(),
-            format!("the stored {what} is damaged: {WAY_OUT}")
+            format!("the stored {what} is damaged: {RECOVERY_ADVICE}")
         );
     }
 }
 
 #[tokio::test]
-async fn what_is_damaged_below_the_purge_marker_is_removed_with_the_rest() {
+async fn corrupt_record_below_purge_marker_is_purged() {
     let (template, acknowledged) = template().await;
     let purged = acknowledged.state.last_purged_log_id.unwrap().index();
     with_log(template.path(), |log| {
@@ -155,8 +155,8 @@ async fn what_is_damaged_below_the_purge_marker_is_removed_with_the_rest() {
     });
 
     let mut store = open(template.path()).unwrap();
-    settle(&mut store).await;
+    wait_for_writer(&mut store).await;
 
-    assert_eq!(Acknowledged::read(&mut store).await, acknowledged);
+    assert_eq!(AcknowledgedState::read(&mut store).await, acknowledged);
     assert!(!store.log.shared().database.has_records(..=purged));
 }
