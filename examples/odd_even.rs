@@ -1,8 +1,11 @@
-//! Flickr's pair of ticket servers: one gives odd ids and the other even ones, so that none comes twice and either may fail. But
-//! nobody orders the two, and where one is asked more than the other, later ids are smaller. One sequence above both ends that.
+//! Replaces a pair of Flickr-style ticket servers with one sequence.
 //!
-//! Two clusters that know nothing of each other are the pair here:
-//! `cargo run --example odd_even http://127.0.0.1:7101 http://127.0.0.1:7111`.
+//! One ticket server issues odd ids and the other even ids, so ids are unique and either server may
+//! fail. The two are not ordered, however: if one receives more requests, the other issues smaller
+//! ids later. A single sequence that starts above both restores the order.
+//!
+//! Two independent clusters act as the ticket servers: `cargo run --example odd_even
+//! http://127.0.0.1:7101 http://127.0.0.1:7111`.
 
 mod common;
 
@@ -27,7 +30,7 @@ async fn main() -> ExampleResult {
     assert!(!ids.is_sorted());
     print_step("none came twice, and they are not in order");
 
-    // First both end, so that nothing is above what is read of them then.
+    // Retire both sequences first, so that neither can issue an id above the maximum computed next.
     for server in [&odd, &even] {
         server.client.retire_sequence(&server.tickets).await?;
     }
@@ -48,14 +51,14 @@ async fn main() -> ExampleResult {
     Ok(())
 }
 
-/// One of the two.
+/// One of the two ticket servers.
 struct TicketServer {
     client: Client,
     tickets: SequenceName,
 }
 
 impl TicketServer {
-    /// Its tickets have this first one and are two apart.
+    /// Creates a ticket server that issues every second id, beginning with `start`.
     async fn new(url: String, start: u64) -> Result<Self, Box<dyn Error>> {
         let client = Client::builder().nodes([url]).build()?;
         let settings = CreateBody {

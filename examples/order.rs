@@ -1,7 +1,9 @@
-//! Ids are ordered by lease, not by when their rows are written: a worker that holds 1 may pause while another stores its 4.
-//! What is certain: who leases after another's answer gets more.
+//! Shows that ids are ordered by lease time, not by the time their rows are written.
 //!
-//! `highwater serve` in one terminal, `cargo run --example order` in another.
+//! A worker that holds id 1 may pause while another worker stores id 4. Highwater guarantees only
+//! that a lease requested after another lease has returned gets higher ids.
+//!
+//! Run `highwater serve` in one terminal and `cargo run --example order` in another.
 
 mod common;
 

@@ -1,7 +1,9 @@
-//! Photos are spread over two databases. A photo has to be able to move from one to the other and keep its id, so neither
-//! database can give ids: both begin at 1. A sequence can, of which both take ranges.
+//! Shares one id space between two databases.
 //!
-//! `highwater serve` in one terminal, `cargo run --example photos` in another.
+//! A photo must keep its id when it moves from one database to the other. Auto-increment ids
+//! collide, because both databases start at 1. Ids leased from one sequence do not.
+//!
+//! Run `highwater serve` in one terminal and `cargo run --example photos` in another.
 
 mod common;
 
@@ -55,7 +57,7 @@ async fn main() -> ExampleResult {
     Ok(())
 }
 
-/// What happens with the databases' own ids.
+/// Shows that the databases' own auto-increment ids collide.
 fn show_collision() -> ExampleResult {
     let (europe, america) = (database()?, database()?);
     for database in [&europe, &america] {
@@ -78,7 +80,7 @@ fn database() -> rusqlite::Result<Connection> {
     Ok(database)
 }
 
-/// Moves the photos of which this is true. How many they are.
+/// Moves the photos that match an SQL condition, and returns their number.
 fn move_photos(from: &Connection, to: &Connection, condition: &str) -> rusqlite::Result<usize> {
     let mut statement = from.prepare(&format!("SELECT id, title FROM photos WHERE {condition}"))?;
     let rows = statement.query_map((), |row| {

@@ -1,7 +1,9 @@
-//! A worker that dies leaves a gap: the values of its range that it had not used. A lost reply leaves none, where the lease is
-//! sent again under its key.
+//! Shows which failures leave gaps.
 //!
-//! `highwater serve` in one terminal, `cargo run --example replay` in another.
+//! A worker that crashes leaves a gap: the unused ids of its range. A lost response leaves no gap
+//! if the worker retries the lease with the same idempotency key.
+//!
+//! Run `highwater serve` in one terminal and `cargo run --example replay` in another.
 
 mod common;
 
@@ -46,7 +48,7 @@ async fn main() -> ExampleResult {
         [1, 4, 7]
     );
 
-    // It writes the key down before it asks, so it can ask again whatever happens.
+    // The worker saves the key before it sends the request, so that it can retry after any failure.
     let key = IdempotencyKey::random();
     let lost = client.lease_keyed(&photos, THREE, &key).await?;
     let retried = client.lease_keyed(&photos, THREE, &key).await?;

@@ -1,4 +1,6 @@
-//! The program of the README: ids out of memory. `highwater serve` in one terminal, `cargo run --example worker` in another.
+//! A minimal worker that takes ids from an in-memory buffer.
+//!
+//! Run `highwater serve` in one terminal and `cargo run --example worker` in another.
 #![expect(clippy::print_stdout, reason = "it is what an example is for")]
 
 use highwater::client::Client;

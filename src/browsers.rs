@@ -1,8 +1,10 @@
-//! Rejects requests that a web page of another site makes a browser send, at nodes and at the agent.
+//! Rejects requests that a web page of another site makes a browser send, at nodes and at the
+//! agent.
 //!
-//! A page can send a `POST` to any address without the server's consent (cross-site request forgery). It can also point its own
-//! host name at the server's address, after which the browser treats the two as one origin (DNS rebinding). A page cannot forge
-//! the `Host`, `Origin` and `Sec-Fetch-Site` headers, so the decision rests on these.
+//! A page can send a `POST` to any address without the server's consent (cross-site request
+//! forgery). It can also point its own host name at the server's address, after which the browser
+//! treats the two as one origin (DNS rebinding). A page cannot forge the `Host`, `Origin` and
+//! `Sec-Fetch-Site` headers, so the decision rests on these.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -15,11 +17,12 @@ use serde::Deserialize;
 /// Node.js sends `Sec-Fetch-Mode`, but only browsers send this header.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// The hint of a rejection.
+/// The hint included in a rejection.
 pub(crate) const CROSS_SITE_HINT: &str =
     "if you trust the page, start the server with --allowed-origin and the page's origin";
 
-/// The origin of a web page, normalized as browsers send it: lower case and without the default port.
+/// The origin of a web page, normalized as browsers send it: lower case and without the default
+/// port.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct WebOrigin {
@@ -27,14 +30,14 @@ pub(crate) struct WebOrigin {
     host: String,
 }
 
-/// A text that is not an origin.
+/// The error for a string that is not a valid origin.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not an origin: write http:// or https://, a host and an optional port, for example https://ids.example.com"
 )]
 pub(crate) struct WebOriginError(String);
 
-/// Why a browser request is rejected.
+/// The reason for rejecting a browser request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CrossSite {
     /// A page of another origin sent it.
@@ -45,22 +48,21 @@ pub(crate) enum CrossSite {
     Host(String),
 }
 
-/// The browser requests that a listener serves.
+/// The rules that decide which browser requests a listener serves.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BrowserPolicy {
     /// Pages of these origins may send requests, and their hosts are names of this server.
     pub(crate) origins: Vec<WebOrigin>,
     /// Additional host names. IP addresses and `localhost` are always accepted.
     pub(crate) hosts: Vec<String>,
-    /// Whether the listener uses TLS. The browser has then checked the host name against the certificate.
+    /// Whether the listener uses TLS. The browser has then checked the host name against the
+    /// certificate.
     pub(crate) has_tls: bool,
 }
 
 impl BrowserPolicy {
-    /// Checks the host name and the origin of a request. A request that is not from a browser always passes.
-    ///
-    /// # Errors
-    /// [`CrossSite`].
+    /// Checks the host name and the origin of a request. A request that is not from a browser
+    /// always passes.
     pub(crate) fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), CrossSite> {
         let origin = headers.get(ORIGIN).map(text);
         let is_allowed = |origin: &str| self.origins.iter().any(|allowed| allowed.text == origin);
@@ -80,16 +82,14 @@ impl BrowserPolicy {
             (None, Some(origin)) => origin
                 .split_once("://")
                 .is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host(headers))),
-            // Browsers omit `Origin` only from a GET or HEAD, and hide the response from other origins.
+            // Browsers omit `Origin` only from a GET or HEAD, and hide the response from other
+            // origins.
             (None, None) => is_read,
         };
         is_same_origin.then_some(()).ok_or(CrossSite::Origin)
     }
 
     /// Checks only the host name, for content that other sites may link to.
-    ///
-    /// # Errors
-    /// [`CrossSite::Host`].
     pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), CrossSite> {
         if self.has_tls || !is_from_browser(headers) {
             return Ok(());
@@ -119,8 +119,9 @@ impl BrowserPolicy {
 }
 
 fn is_from_browser(headers: &HeaderMap) -> bool {
-    // A same-origin GET over plain HTTP has neither `Origin` nor `Sec-Fetch-Site`, except to a loopback name. The product
-    // `Mozilla` alone is not enough: PowerShell and many monitoring tools send it too.
+    // A same-origin GET over plain HTTP has neither `Origin` nor `Sec-Fetch-Site`, except to a
+    // loopback name. The product `Mozilla` alone is not enough: PowerShell and many monitoring
+    // tools send it too.
     let has_browser_engine = |agent: &str| {
         agent.starts_with("Mozilla/")
             && (agent.contains("AppleWebKit/") || agent.contains("Gecko/"))
@@ -138,7 +139,7 @@ fn host(headers: &HeaderMap) -> &str {
     headers.get(HOST).map_or("", text)
 }
 
-/// A value that is not ASCII matches nothing.
+/// Returns the header value as a string. A non-ASCII value becomes the empty string.
 fn text(value: &HeaderValue) -> &str {
     value.to_str().unwrap_or_default()
 }

@@ -1,7 +1,8 @@
-//! Where bytes of strangers are read: each function takes any bytes, and panics where what was read is not what is written.
+//! Fuzz targets for the parsers of untrusted input. Each target accepts arbitrary bytes, and panics
+//! if a parser misbehaves, for example if a parsed value does not round-trip.
 //!
-//! For `fuzz/`, which throws bytes at them, and for a test that does so with the bytes that are kept there. No other build has
-//! them.
+//! The module exists only in fuzzing and test builds. The fuzz workspace calls the targets, and a
+//! unit test replays the checked-in corpus.
 #![expect(
     clippy::panic,
     clippy::missing_panics_doc,
@@ -19,7 +20,7 @@ pub use crate::server::protection::fuzzing::strangers;
 pub use crate::server::store::fuzzing::{backups, records, snapshots};
 use crate::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey};
 
-/// Names of sequences, and request keys.
+/// Fuzzes the parsers of sequence names and idempotency keys.
 pub fn names(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -32,14 +33,14 @@ pub fn names(bytes: &[u8]) {
     }
 }
 
-/// What a text is, where it is something: then it is written as it was read.
+/// Parses `text`. If that succeeds, asserts that the value formats back to the same text.
 fn parse_round_trip<T: FromStr + ToString + PartialEq + Debug>(text: &str) -> Option<T> {
     let parsed: T = text.parse().ok()?;
     assert_eq!(parsed.to_string(), text);
     Some(parsed)
 }
 
-/// Lines of histories.
+/// Fuzzes the parser of history lines.
 pub fn history_lines(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;

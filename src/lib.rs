@@ -1,4 +1,11 @@
-//! Highwater: a clustered sequencer.
+//! Highwater is a replicated service that hands out unique, ordered integer ids.
+//!
+//! Each named sequence has a high-water mark, which the nodes of a cluster replicate through Raft.
+//! A client leases a range of ids above the mark, and no id is ever granted twice.
+//!
+//! - [`client`] is the client library, and the place to start in an application.
+//! - [`wire`] defines the request and response bodies of the HTTP API.
+//! - [`history`] defines the format of recorded operations and checks them against the guarantees.
 
 #[cfg(feature = "cli")]
 mod agent;

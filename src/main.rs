@@ -1,10 +1,11 @@
-//! The `highwater` command: parse, run, exit.
+//! The entry point of the `highwater` binary.
 
 use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-/// glibc's allocator took an eighth of the processor time of a grant.
+/// mimalloc replaces glibc's allocator, which accounts for a significant part of the CPU time per
+/// grant.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -1,8 +1,10 @@
-//! A panic ends the process (I10), but for one place: while the store is being opened, sled panics on some damage, and
-//! that must become an error with a way out.
+//! The process-wide panic policy: any panic exits the process, so a node never runs with a dead
+//! thread (liveness or exit, I10).
 //!
-//! The guard counts for the thread that holds it and, because sled panics in threads of its own as well, for those. A panic
-//! of any other thread meanwhile, such as one that answers probes, is a fault of this program and no damage of the store.
+//! There is one exception. sled panics on some kinds of corruption while the store is being opened,
+//! and that must become an error with recovery advice. [`catch_panics`] covers the calling thread
+//! and sled's own threads. A panic on any other thread in that time, such as one that serves health
+//! checks, is a bug in Highwater and still exits the process.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -11,20 +13,21 @@ use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// How sled names its threads.
+/// The prefix of sled's thread names.
 const SLED_THREADS: &str = "sled-";
 
-/// How many calls of [`catch_panics`] are running.
+/// The number of active [`catch_panics`] calls in the process.
 static GUARDS: AtomicU32 = AtomicU32::new(0);
-/// What the last panic under a guard said, of whichever thread.
+/// The message of the last panic caught under a guard, on any thread.
 static CAUGHT: Mutex<Option<String>> = Mutex::new(None);
 
 thread_local! {
-    /// How many of them run on this thread.
+    /// The number of active `catch_panics` calls on this thread.
     static THREAD_GUARDS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Makes every panic outside [`catch_panics`], of whichever thread, end the process: one line, exit code 1.
+/// Installs the panic hook. A panic on any thread outside [`catch_panics`] then prints one line and
+/// exits with code 1.
 pub(crate) fn install() {
     std::panic::set_hook(Box::new(|info| {
         let text = describe(info);
@@ -36,7 +39,7 @@ pub(crate) fn install() {
     }));
 }
 
-/// Whether a guard counts for this thread.
+/// Returns whether a guard covers the current thread.
 fn is_guarded() -> bool {
     let current = std::thread::current();
     let is_sled_thread = || {
@@ -47,14 +50,13 @@ fn is_guarded() -> bool {
     0 < THREAD_GUARDS.get() || (0 < GUARDS.load(Ordering::SeqCst) && is_sled_thread())
 }
 
-/// Runs `work`; a panic meanwhile, in this thread or (where the hook is installed) in one of sled's, is an error.
+/// Runs `work` and turns a panic into an error. Covers the calling thread and, if the hook is
+/// installed, sled's threads.
 ///
-/// # Errors
-/// [`Panicked`] with what the panic said. `work` may have succeeded nevertheless, with a thread of it dead: its
-/// result is dropped.
+/// If one of sled's threads panicked, the result of `work` is dropped even if it succeeded.
 pub(crate) fn catch_panics<T>(work: impl FnOnce() -> T) -> Result<T, PanicError> {
     let guard = Guard::acquire();
-    // What `work` leaves half done is dropped with it: it is never looked at again.
+    // Unwind safety: any state that `work` leaves inconsistent is dropped with it and never read.
     let result = catch_unwind(AssertUnwindSafe(work));
     drop(guard);
     let said = caught().take();
@@ -67,7 +69,7 @@ pub(crate) fn catch_panics<T>(work: impl FnOnce() -> T) -> Result<T, PanicError>
     }
 }
 
-/// Something panicked under the guard.
+/// A panic caught by [`catch_panics`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub(crate) struct PanicError {
@@ -103,7 +105,7 @@ fn describe(info: &PanicHookInfo<'_>) -> String {
     }
 }
 
-/// The panic's message on one line.
+/// Returns the panic's message on one line.
 fn message(payload: &(dyn Any + Send)) -> String {
     let text = payload
         .downcast_ref::<&str>()
@@ -119,7 +121,7 @@ fn message(payload: &(dyn Any + Send)) -> String {
 )]
 fn exit_process(text: &str) {
     let line = format!("highwater: internal error, the process ends: {text}; please report this\n");
-    // Where stderr is gone there is nobody left to tell.
+    // If stderr is closed, there is nowhere to report that.
     drop(std::io::stderr().write_all(line.as_bytes()));
     std::process::exit(1);
 }
@@ -133,7 +135,8 @@ mod tests {
 
     #[test]
     fn guarded_panic_becomes_error() {
-        // The hook is not installed in tests, where it would end them all: the payload is what remains.
+        // Tests do not install the hook, because it would exit the test process. The message
+        // therefore comes from the payload.
         let panicked = catch_panics(|| panic!("page 7\n is damaged")).unwrap_err();
 
         assert_eq!(panicked.to_string(), "page 7 is damaged");
@@ -142,7 +145,7 @@ mod tests {
 
     const CHILD: &str = "HIGHWATER_TEST_PANIC";
 
-    /// Runs the test of this name in a process of its own, where the hook may end it.
+    /// Runs the named test in a child process, which the hook is free to exit.
     fn child(test: &str) -> Output {
         Command::new(std::env::current_exe().unwrap())
             .args([
@@ -177,7 +180,7 @@ mod tests {
         ));
     }
 
-    /// A panic of a thread with this name while the guard is held, and what the guard makes of it.
+    /// Panics on a thread with this name while a guard is held, and returns the guard's result.
     fn panic_on_thread(name: &str) -> Result<u32, PanicError> {
         catch_panics(|| {
             let other = thread::Builder::new().name(name.to_owned());

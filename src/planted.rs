@@ -1,8 +1,9 @@
-//! Bugs that tests plant, to see that they find them. No build but the tests' has this module, or any of them.
+//! Injected bugs, which show that the tests can detect real ones. An environment variable enables
+//! one bug per process. The module and the bugs exist only in test builds.
 
 use std::sync::LazyLock;
 
-/// Names the bug that this process has.
+/// The environment variable that names the bug to inject.
 pub(crate) const INJECTED_BUG_VARIABLE: &str = "HIGHWATER_TEST_PLANTED";
 
 static ACTIVE_BUG: LazyLock<Option<Bug>> = LazyLock::new(|| {
@@ -11,53 +12,53 @@ static ACTIVE_BUG: LazyLock<Option<Bug>> = LazyLock::new(|| {
     Some(found.unwrap_or_else(|| panic!("no bug is called {name:?}")))
 });
 
-/// Something that is done wrong.
+/// A bug that can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bug {
-    /// A grant's mark is one value too low.
+    /// A grant leaves the high-water mark one value too low.
     RangeEnd,
-    /// The leader answers what it has only proposed.
+    /// The leader responds to a proposal before it is committed.
     ReplyBeforeCommit,
-    /// A batch whose answer was lost is sent again under a new number.
+    /// A batch whose response was lost is retried under a new number.
     BatchRenumbered,
-    /// A snapshot holds no sessions.
+    /// Snapshots omit sessions.
     SessionsNotInSnapshot,
-    /// A request key is forgotten after half a second.
+    /// Idempotency keys expire after 500 ms.
     KeyForgotten,
-    /// A vote is given before it is on disk.
+    /// A vote is granted before it is durable.
     VoteNotSynced,
-    /// A truncation is not written to the superblock before it begins.
+    /// A log truncation starts before it is recorded in the superblock.
     TruncateNotSynced,
-    /// A node that has lost its store makes another one, and its peers do not mind what it has forgotten.
+    /// A node that lost its store creates a new one, and its peers do not detect the loss.
     WipedNodeVotes,
-    /// State time is what the clock of the node says.
+    /// State time is read from the node's wall clock.
     StateTimeFromClock,
-    /// Batches are applied in the order of a hash map.
+    /// The batches of an entry are applied in hash map order.
     HashOrder,
-    /// A read is answered without asking whether somebody else leads.
+    /// A read is served without confirming leadership.
     ReadUnproved,
-    /// A request that was sent is told not to have been applied.
+    /// A request that was sent, and whose outcome is unknown, is reported as not applied.
     UnknownToldAsRefused,
-    /// A connection to a peer that was lost is not opened again.
+    /// A lost peer connection is not reopened.
     LinkNotReopened,
-    /// What waits at a node is not counted.
+    /// The queue of waiting requests has no limit.
     QueueUnbounded,
-    /// Who asks for a proof of leadership shares the one that is under way.
+    /// A leadership check joins the round that is already in progress.
     ProofTooEarly,
-    /// A node that leads again goes on with the windows of its leadership before, and any proof that it leads is enough.
+    /// A re-elected leader reuses the windows of its previous term, and accepts a leadership check
+    /// from any term.
     WindowsKept,
-    /// A reservation that is answered late opens a window of the present leadership.
+    /// A reservation that completes late opens a window in the current term.
     LateReservation,
-    /// An advance ends no window.
+    /// An advance does not close the sequence's window.
     WindowOpenAfterAdvance,
-    /// Values that were taken without a proof of leadership are given again.
+    /// Values taken for a lease whose leadership check failed are granted again.
     UnprovedGivenAgain,
     /// A delayed acknowledgement of an earlier append confirms leadership.
     StaleAcknowledgement,
 }
 
 impl Bug {
-    /// All of them.
     pub(crate) const ALL: [Self; 20] = [
         Self::RangeEnd,
         Self::ReplyBeforeCommit,
@@ -81,12 +82,12 @@ impl Bug {
         Self::StaleAcknowledgement,
     ];
 
-    /// How it is asked for.
+    /// Returns the name that selects this bug in the environment variable.
     pub(crate) fn name(self) -> String {
         format!("{self:?}")
     }
 
-    /// Whether this process has it.
+    /// Returns whether this bug is enabled in this process.
     pub(crate) fn is_injected(self) -> bool {
         *ACTIVE_BUG == Some(self)
     }

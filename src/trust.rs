@@ -1,6 +1,6 @@
-//! Certificates as both ends of a connection read them: whose are believed, and why one is not.
+//! Certificate trust: loads CA certificates, verifies servers and describes TLS errors.
 //!
-//! Nothing here knows who asks. Clients and nodes read the same files by the same rules.
+//! Clients and nodes share this module, so both read the same files by the same rules.
 
 use std::error::Error;
 use std::fs::File;
@@ -19,29 +19,29 @@ use rustls::{
     SignatureScheme,
 };
 
-/// The largest file of certificates that is read: one with all authorities that a system believes has some hundred KiB.
+/// The maximum size of a certificate file. A full system CA bundle has a few hundred KiB.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Why a file of certificates is of no use.
+/// An error from loading a CA certificate file.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
-    /// It cannot be read.
+    /// The file cannot be read or is larger than 1 MiB.
     #[error("{} cannot be read", path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It can be read, and helps nobody.
+    /// The file contains no certificate, or contains an invalid one.
     #[error("{} holds no certificate: name a file with BEGIN CERTIFICATE in it", path.display())]
     NoCertificate {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
     },
 }
 
-/// What encrypts and signs.
+/// Returns the shared crypto provider.
 #[expect(
     deprecated,
     reason = "what the library would rather have needs more than a C compiler to be built"
@@ -52,7 +52,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)
 }
 
-/// A whole file, if it is not too large to be one of ours.
+/// Reads a whole file. Fails if it is larger than `FILE_BYTES_MAX`.
 pub(crate) fn read_bounded(mut file: File) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.by_ref().take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
@@ -65,13 +65,14 @@ pub(crate) fn read_bounded(mut file: File) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The certificates in a file's bytes, none where one of them is damaged.
+/// Parses the certificates in PEM data. Returns an empty list if any of them is corrupt.
 pub(crate) fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     found.unwrap_or_default()
 }
 
-/// The authorities in a file's bytes, where each certificate in it can be one.
+/// Builds a root store from PEM data. Returns `None` if there is no certificate, or if any
+/// certificate is not a valid trust anchor.
 pub(crate) fn root_store(pem: &[u8]) -> Option<Arc<RootCertStore>> {
     let mut store = RootCertStore::empty();
     for certificate in certificates(pem) {
@@ -80,25 +81,27 @@ pub(crate) fn root_store(pem: &[u8]) -> Option<Arc<RootCertStore>> {
     (!store.is_empty()).then(|| Arc::new(store))
 }
 
-/// Believes servers whose certificates are from one of these.
+/// Returns a verifier that trusts server certificates issued by these CAs.
 pub(crate) fn verifier(root_store: Arc<RootCertStore>) -> Option<Arc<WebPkiServerVerifier>> {
     let builder = WebPkiServerVerifier::builder_with_provider(root_store, provider());
     builder.build().ok()
 }
 
-/// Whether a certificate can be for a machine of this name or address, or for all of a domain (`*.example`).
+/// Returns whether the text is a valid certificate name: a host name, an IP address or a wildcard
+/// such as `*.example`.
 #[cfg(feature = "cli")]
 pub(crate) fn is_host(text: &str) -> bool {
     ServerName::try_from(text.strip_prefix("*.").unwrap_or(text)).is_ok()
 }
 
-/// Whether who has these authorities believes a certificate now, whatever names it is for.
+/// Returns whether the certificate is currently valid under these CAs, ignoring the names that it
+/// covers.
 #[cfg(feature = "cli")]
 pub(crate) fn is_trusted(certificate: &CertificateDer<'_>, ca_pem: &[u8]) -> bool {
     let Some(verifier) = root_store(ca_pem).and_then(verifier) else {
         return false;
     };
-    // The name is looked at last.
+    // The verifier checks the name last, so a name mismatch means that all other checks passed.
     let placeholder_name = ServerName::from(std::net::IpAddr::from([0; 16]));
     let verified =
         verifier.verify_server_cert(certificate, &[], &placeholder_name, &[], UnixTime::now());
@@ -111,15 +114,17 @@ pub(crate) fn is_trusted(certificate: &CertificateDer<'_>, ca_pem: &[u8]) -> boo
     )
 }
 
-/// The authorities that this machine's system believes.
+/// Loads the system trust store.
 pub(crate) fn system_root_store() -> Arc<RootCertStore> {
     let mut store = RootCertStore::empty();
-    // Some systems have a few that nobody can read. Without any, no node is believed, which is told then.
+    // Some systems ship a few unparsable certificates. If none can be loaded, each connection fails
+    // with a certificate error.
     store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     Arc::new(store)
 }
 
-/// Believes the authorities in a file, and reads it again when it has changed: so they are replaced while a program runs.
+/// A verifier that trusts the CAs in a file. It reloads the file when it changes, so CAs can be
+/// rotated without a restart.
 #[derive(Debug)]
 pub(crate) struct CaFileVerifier {
     path: PathBuf,
@@ -133,10 +138,7 @@ struct LoadedCaFile {
 }
 
 impl CaFileVerifier {
-    /// Reads the file for the first time.
-    ///
-    /// # Errors
-    /// [`TrustError`] where there is no certificate of an authority in it.
+    /// Loads the file. Fails if it contains no valid CA certificate.
     pub(crate) fn open(path: &Path) -> Result<Self, TrustError> {
         Ok(Self {
             path: path.to_owned(),
@@ -145,14 +147,15 @@ impl CaFileVerifier {
     }
 
     fn verifier(&self) -> Arc<WebPkiServerVerifier> {
-        // Cloned in one statement, so that nothing holds the lock when it is to be written.
+        // Clone in one statement, so that the read lock is released before the write lock is taken.
         let known = (self.current.read())
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
         if known.file_version == file_version(&self.path) {
             return known.verifier;
         }
-        // One that is gone or half written is looked at again at the next connection.
+        // If the file is missing or partly written, keep the old CAs and try again on the next
+        // connection.
         let Ok(new) = LoadedCaFile::load(&self.path) else {
             return known.verifier;
         };
@@ -164,7 +167,7 @@ impl CaFileVerifier {
 
 impl LoadedCaFile {
     fn load(path: &Path) -> Result<Self, TrustError> {
-        // Before the file is read: what changes meanwhile is read once more.
+        // Take the version before reading, so that a concurrent change triggers another reload.
         let file_version = file_version(path);
         let unreadable = |source| TrustError::Unreadable {
             path: path.to_owned(),
@@ -184,7 +187,8 @@ impl LoadedCaFile {
     }
 }
 
-/// When a file was written, and which it is: one that takes another's place may have been written in the same moment.
+/// A file's modification time and inode. The inode detects a replacement that has the same
+/// modification time.
 type FileVersion = (SystemTime, u64);
 
 fn file_version(path: &Path) -> Option<FileVersion> {
@@ -234,14 +238,15 @@ impl ServerCertVerifier for CaFileVerifier {
     }
 }
 
-/// What TLS itself has against the other end, in words, where that is why there is no connection.
+/// Returns a readable description of the TLS error in an error chain, if there is one.
 pub(crate) fn describe_tls_failure(error: &(dyn Error + 'static)) -> Option<String> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(error) = error.downcast_ref::<TlsError>() {
             return Some(describe_tls_error(error));
         }
-        // An I/O error does not tell what it holds as its source, only that one's.
+        // `io::Error::source` skips the wrapped error and returns that error's source, so use
+        // `get_ref`.
         let inner = error
             .downcast_ref::<io::Error>()
             .and_then(io::Error::get_ref);

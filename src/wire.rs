@@ -1,7 +1,9 @@
-//! HTTP bodies, as the API writes and the client reads them, and the other way round.
+//! The JSON request and response bodies of the HTTP API, shared by the server and the client.
 //!
-//! What is a value of a sequence's number space (`first`, `last`, `start`, `increment`, `max_value`, `high`,
-//! `next`, `remaining`, `previous`, `to`, `at_least`) is a [`Number`]: written in the sequence's form, read in both.
+//! Fields that can span a sequence's whole id range (`first`, `last`, `start`, `increment`,
+//! `max_value`, `high`, `next`, `remaining`, `previous`, `to`, `at_least`) have the type
+//! [`Number`]. Responses write them as JSON numbers or strings, depending on the sequence. Requests
+//! may use either form.
 
 #[cfg(feature = "server")]
 mod admin;
@@ -43,55 +45,57 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::sequence::SequenceName;
 
-/// What stands in a body is a value: a null may be a client's lost value, and must not become the default.
+/// Deserializes an optional field and rejects an explicit null. A null may be a value that the
+/// client lost, and must not silently select the default.
 fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }
 
-/// The body of `PUT /v1/sequences/{name}`: what is left out has its default.
+/// The request body of `PUT /v1/sequences/{name}`. Omitted settings take their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct CreateBody {
-    /// The first value; 1 by default.
+    /// The first id. Default: 1.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub start: Option<Number>,
-    /// The distance between neighbours, at least 1; 1 by default.
+    /// The step between consecutive ids, at least 1. Default: 1.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub increment: Option<Number>,
-    /// No value above it is granted; 2^53 − 1 by default.
+    /// The highest id that may be granted. Default: 2^53 − 1.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub max_value: Option<Number>,
-    /// The type of the column that stores the values: `max_value` is at most what it holds, and that where it is not named.
+    /// The type of the database column that stores the ids. The column's largest value becomes the
+    /// default and the upper limit for `max_value`.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub column: Option<Column>,
-    /// Values that the leader reserves at once, up to 2^32 − 1, to grant them from memory; 0 by default: every grant is
-    /// committed by itself.
+    /// The number of ids that the leader reserves per commit and then grants from memory, up to
+    /// 2^32 − 1. Default: 0, which commits every grant.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub cache: Option<Number>,
-    /// The most values of one lease, up to 2^32 − 1; 1,000,000 by default.
+    /// The maximum number of ids in one lease, up to 2^32 − 1. Default: 1,000,000.
     #[serde(
         default,
         deserialize_with = "given",
@@ -100,49 +104,54 @@ pub struct CreateBody {
     pub max_lease: Option<Number>,
 }
 
-/// The body of `PATCH /v1/sequences/{name}`: what is left out stays as it is, but something must be named.
+/// The request body of `PATCH /v1/sequences/{name}`. Omitted settings keep their values. At least
+/// one setting is required.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[cfg_attr(test, schemars(extend("minProperties" = 1)))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct AlterBody {
-    /// Never changes: any other value than the sequence's is refused.
+    /// The first id. It is immutable, so any value other than the current one is rejected.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub start: Option<Number>,
-    /// Never changes: any other value than the sequence's is refused.
+    /// The step between consecutive ids. It is immutable, so any value other than the current one
+    /// is rejected.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub increment: Option<Number>,
-    /// No value above it is granted. Never below the mark, nor to the other side of 2^53 − 1.
+    /// The highest id that may be granted. It cannot go below the high-water mark. It also cannot
+    /// cross 2^53 − 1 in either direction, because that would switch ids between JSON numbers and
+    /// strings.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub max_value: Option<Number>,
-    /// The type of the column that stores the values: `max_value` is at most what it holds, and that where it is not named.
+    /// The type of the database column that stores the ids. The column's largest value becomes the
+    /// default and the upper limit for `max_value`.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub column: Option<Column>,
-    /// Values that the leader reserves at once, up to 2^32 − 1, to grant them from memory; 0: every grant is committed by
-    /// itself.
+    /// The number of ids that the leader reserves per commit and then grants from memory, up to
+    /// 2^32 − 1. With 0, every grant is committed.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub cache: Option<Number>,
-    /// The most values of one lease, up to 2^32 − 1.
+    /// The maximum number of ids in one lease, up to 2^32 − 1.
     #[serde(
         default,
         deserialize_with = "given",
@@ -151,59 +160,62 @@ pub struct AlterBody {
     pub max_lease: Option<Number>,
 }
 
-/// The answer to `PUT`, `GET`, `PATCH` and `DELETE /v1/sequences/{name}`.
+/// A sequence's settings and state: the response to `PUT`, `GET`, `PATCH` and
+/// `DELETE /v1/sequences/{name}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SequenceBody {
-    /// The name.
+    /// The sequence's name.
     pub sequence: SequenceName,
-    /// The first value.
+    /// The first id.
     pub start: Number,
-    /// The distance between neighbours.
+    /// The step between consecutive ids.
     pub increment: Number,
-    /// No value above it is granted.
+    /// The highest id that may be granted.
     pub max_value: Number,
-    /// Values that the leader reserves at once; 0: every grant is committed by itself.
+    /// The number of ids that the leader reserves per commit. With 0, every grant is committed.
     pub cache: u64,
-    /// The most values of one lease.
+    /// The maximum number of ids in one lease.
     pub max_lease: u32,
-    /// The high-water mark: the highest value covered by a grant or a reservation, null before the first.
+    /// The high-water mark: the highest id that has been granted, reserved or skipped by an
+    /// advance. Null if there is none yet.
     pub high: Option<Number>,
-    /// The next value, null when the sequence is exhausted.
+    /// The next id above the high-water mark. Null if the sequence is exhausted.
     pub next: Option<Number>,
-    /// How many values are left.
+    /// The number of ids left above the high-water mark.
     pub remaining: Number,
-    /// The part of all values that is used up, 0 to 1.
+    /// The fraction of the sequence's ids that is used, from 0 to 1.
     pub used_ratio: f64,
-    /// Values that it gave a second, over the last minutes. Left out where the node has not looked for long enough, and in the
-    /// answer to a change.
+    /// The ids used per second, averaged over the last few minutes. Omitted if the node has not
+    /// measured for long enough, and in responses to writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ids_per_second: Option<f64>,
-    /// In how many seconds it ends if it goes on so; left out where it stands still.
+    /// The estimated number of seconds until the sequence is exhausted at the current rate. Omitted
+    /// if the rate is 0 or unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exhausted_in_seconds: Option<u64>,
-    /// Whether the name is retired.
+    /// Whether the sequence is retired.
     pub retired: bool,
-    /// The log index of the last grant or reservation, null before the first.
+    /// The Raft log index of the last grant or reservation. Null before the first one.
     pub index: Option<u64>,
 }
 
-/// The answer to `GET /v1/sequences`: one page, in the order of the names.
+/// The response to `GET /v1/sequences`: one page of sequences, ordered by name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SequencesBody {
-    /// The page's sequences, retired ones too.
+    /// The sequences on this page, including retired ones.
     pub sequences: Vec<SequenceBody>,
-    /// What the next page is asked for with, as `after`; null after the last.
+    /// The value to pass as `after` to get the next page. Null on the last page.
     pub next: Option<SequenceName>,
 }
 
-/// The body of `POST /v1/sequences/{name}/leases`.
+/// The request body of `POST /v1/sequences/{name}/leases`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct LeaseBody {
-    /// How many values, 1 by default.
+    /// The number of ids to lease. Default: 1.
     #[serde(
         default,
         deserialize_with = "given",
@@ -212,15 +224,15 @@ pub struct LeaseBody {
     pub count: Option<Number>,
 }
 
-/// One lease of the list that is the body of `POST /v1/leases`.
+/// One lease in the request body of `POST /v1/leases`, which is a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct LeasePartBody {
-    /// Of which sequence: its name, which the node checks, so that it can say which of the list is none.
+    /// The sequence's name. If it is invalid, the error reports this entry's position in the list.
     #[cfg_attr(test, schemars(with = "crate::sequence::SequenceName"))]
     pub sequence: String,
-    /// How many values, 1 by default.
+    /// The number of ids to lease. Default: 1.
     #[serde(
         default,
         deserialize_with = "given",
@@ -229,109 +241,112 @@ pub struct LeasePartBody {
     pub count: Option<Number>,
 }
 
-/// The answer to several leases in one commit: 201.
+/// The 201 response to `POST /v1/leases`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GrantsBody {
-    /// One for each lease of the list, in its order.
+    /// One grant per requested lease, in request order.
     pub grants: Vec<GrantBody>,
 }
 
-/// The answer to a lease: 201.
+/// A granted range of ids: the 201 response to `POST /v1/sequences/{name}/leases`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GrantBody {
-    /// Of which sequence.
+    /// The sequence's name.
     pub sequence: SequenceName,
-    /// The lowest value.
+    /// The lowest id of the range.
     pub first: Number,
-    /// The highest value.
+    /// The highest id of the range, inclusive.
     pub last: Number,
-    /// How many values.
+    /// The number of ids in the range.
     pub count: u32,
-    /// The distance between neighbours.
+    /// The step between consecutive ids.
     pub increment: Number,
-    /// Generation of the cluster's history.
+    /// The cluster's epoch, which increases when the cluster is restored.
     pub epoch: u64,
-    /// The cluster's id.
+    /// The id of the cluster that issued the grant.
     pub cluster: String,
-    /// The term of the leader that granted.
+    /// The Raft term of the leader that issued the grant.
     pub term: u64,
-    /// The log index of the grant; of a cached sequence, that of the reservation that its values are of.
+    /// The Raft log index of the grant. For a cached sequence, the index of the reservation that
+    /// contains the ids.
     pub index: u64,
-    /// Whether the sequence has a cache; left out where it has none. Then a request key costs it its speed.
+    /// True if the sequence is cached, and omitted otherwise. A lease with an idempotency key needs
+    /// a commit, so it loses the speed of the cache.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cached: bool,
 }
 
-/// An agent's answer to `POST /v1/sequences/{name}/next`.
+/// The agent's response to `POST /v1/sequences/{name}/next`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextBody {
-    /// Of which sequence.
+    /// The sequence's name.
     pub sequence: SequenceName,
-    /// The values, rising.
+    /// The ids, in increasing order.
     pub ids: Vec<Number>,
 }
 
-/// The body of `POST /v1/sequences/{name}/advance`.
+/// The request body of `POST /v1/sequences/{name}/advance`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct AdvanceBody {
-    /// No value up to this one is granted afterwards.
+    /// The minimum high-water mark. After the advance, only higher ids are granted.
     pub to: Number,
 }
 
-/// The answer to an advance.
+/// The response to `POST /v1/sequences/{name}/advance`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AdvancedBody {
-    /// Of which sequence.
+    /// The sequence's name.
     pub sequence: SequenceName,
-    /// The mark before.
+    /// The high-water mark before the request. Null if there was none.
     pub previous: Option<Number>,
-    /// The mark now.
+    /// The high-water mark after the request.
     pub high: Option<Number>,
-    /// Whether they differ.
+    /// Whether the request raised the high-water mark.
     pub changed: bool,
 }
 
-/// What an error says of the request: did it happen?
+/// Whether a failed request may have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemOutcome {
-    /// It changed nothing.
+    /// The request was not applied and changed nothing.
     NotApplied,
-    /// It may have happened, or may still happen. It costs a gap at the worst, never a second grant.
+    /// The request may have been applied, or may still be applied. At worst this leaves a gap,
+    /// never a duplicate id.
     Unknown,
 }
 
-/// An error's body: `application/problem+json` (RFC 9457).
+/// The body of an error response: `application/problem+json` (RFC 9457).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Problem {
-    /// A URI reference that names the kind of problem.
+    /// A URI that identifies the kind of error.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The kind of problem in words.
+    /// A short, human-readable name for the kind of error.
     pub title: String,
-    /// The HTTP status.
+    /// The HTTP status code.
     pub status: u16,
-    /// What is wrong with this request, the limit and the way out.
+    /// A description of this error, including any limit that was exceeded and how to fix it.
     pub detail: String,
-    /// Which lease or sequence of a list is wrong, counted from 0.
+    /// The zero-based index of the rejected entry, if the request body is a list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<u32>,
-    /// The stable name of the kind, for programs.
+    /// The stable, machine-readable error code.
     pub code: String,
-    /// Whether the request happened.
+    /// Whether the request may have been applied.
     pub outcome: ProblemOutcome,
-    /// Whether the same request may succeed later.
+    /// Whether the same request may succeed if it is retried later.
     pub retryable: bool,
-    /// What finds this request in the node's log.
+    /// The request's id. The node logs it for 5xx responses, at debug level.
     pub request_id: String,
-    /// What to do next.
+    /// The suggested next step.
     pub hint: String,
 }
 

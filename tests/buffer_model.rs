@@ -1,8 +1,12 @@
-//! The worker's buffer under every interleaving that its memory order allows: the very file that handles use, with loom's atomics.
+//! Model-checks the client's id buffer with loom, under the interleavings that its memory orderings
+//! allow. The test compiles the production source file against loom's atomics.
 //!
-//! Each caller takes values until it has enough, and whoever finds the buffer low, and nobody asked, fetches: the refill of the
-//! library is one task, so a second fetch at once would be one too many here as well. What must hold is what workers see: no value twice
-//! (two refills that give one range: tinyid#47), none lost, each caller's rising, also from one range to the next (kafka#13267).
+//! Each caller takes values until it has enough. A caller that finds the buffer low, with no refill
+//! pending, performs the refill. The library has a single refill task, so two concurrent refills
+//! are a failure here too.
+//!
+//! The models check that no value is duplicated or lost, and that each caller's values increase,
+//! including across range boundaries.
 #![expect(
     clippy::unwrap_used,
     reason = "a model that cannot be built should fail"
@@ -20,14 +24,14 @@ use loom::thread;
 
 use buffer::{Allocation, Buffer, Empty, Piece};
 
-/// What grants ranges of two values, one after another.
+/// A buffer and a stand-in for the cluster that grants consecutive ranges of two values.
 #[derive(Debug)]
 struct Source {
     buffer: Buffer,
     next: Mutex<u64>,
-    /// How many fetch at this moment.
+    /// The number of refills in progress.
     fetching: Mutex<u32>,
-    /// Fetched for a buffer that was closed meanwhile.
+    /// Ranges that arrived after the buffer was closed.
     late: Mutex<Vec<Piece>>,
 }
 
@@ -45,7 +49,8 @@ impl Source {
         Arc::new(source)
     }
 
-    /// Puts the next range behind the one in use. Low once a value of it is used.
+    /// Queues the next range behind the current one. The buffer becomes low once one value of the
+    /// new range is taken.
     fn fetch(&self) {
         let mut next = self.next.lock().unwrap();
         let range = Piece {
@@ -60,7 +65,7 @@ impl Source {
         }
     }
 
-    /// The refill, done by whoever is the one to ask for it.
+    /// Refills the buffer if it is low and this thread wins the right to refill.
     fn refill(&self) {
         while self.buffer.is_low() && self.buffer.claim_refill() {
             let fetching = {
@@ -69,7 +74,7 @@ impl Source {
                 *fetching
             };
             assert_eq!(fetching, 1, "two refills at once");
-            // Whoever was asked before may have fetched meanwhile.
+            // An earlier refill may have completed in the meantime.
             if self.buffer.is_low() {
                 self.fetch();
             }
@@ -78,7 +83,7 @@ impl Source {
         }
     }
 
-    /// Takes so many values, each by itself.
+    /// Takes `wanted` values, one at a time.
     fn take(&self, wanted: usize) -> Vec<u64> {
         let mut taken = Vec::new();
         while taken.len() < wanted {
@@ -100,7 +105,7 @@ impl Source {
     }
 }
 
-/// Every schedule with up to so many switches that no thread asked for.
+/// Runs `model` under every schedule with at most `switches` preemptions.
 fn check(switches: usize, model: impl Fn() + Sync + Send + 'static) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(switches);
@@ -132,7 +137,8 @@ fn stalled_caller_gets_no_duplicate_after_slot_reuse() {
         let source = Source::new();
         let other = Arc::clone(&source);
 
-        // The one goes over both slots, and into the first again, while the other takes a single value.
+        // One thread uses both slots and wraps around to the first while the other takes a single
+        // value.
         let sleeper = thread::spawn(move || other.take(1));
         let mut all = source.take(5);
         all.extend(sleeper.join().unwrap());
@@ -196,7 +202,8 @@ fn refill_request_is_never_lost() {
         let source = Source::new();
         let other = Arc::clone(&source);
 
-        // The last value goes while a refill ends: either its taker asks, or the refill sees that there is more to do.
+        // The last value is taken while a refill finishes. Either the taker requests a refill, or
+        // the refill sees that the buffer is still low.
         let taker = thread::spawn(move || {
             let taken = other.buffer.take(2);
             let asked = taken.is_ok_and(|taken| taken.is_low) && other.buffer.claim_refill();

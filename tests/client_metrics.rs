@@ -1,4 +1,4 @@
-//! What a worker's own metrics are told of its handles, with the feature `metrics`.
+//! Tests the client-side metrics that handles report with the `metrics` feature.
 #![expect(
     clippy::unwrap_used,
     reason = "a test stops where something is not as it should be"
@@ -15,7 +15,7 @@ use metrics::{
     SharedString, Unit,
 };
 
-/// Sums and counts, by name and labels.
+/// A recorder that keeps counter totals and histogram sample counts, by name and labels.
 #[derive(Debug, Default, Clone)]
 struct TestRecorder(Arc<Mutex<BTreeMap<String, Arc<Cell>>>>);
 

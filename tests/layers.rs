@@ -1,8 +1,10 @@
-//! The import rules of the crate, checked against its source: each layer names only the layers its row allows.
+//! Checks the import rules against the source: each layer may reference only the layers that its
+//! row allows.
 //!
-//! What counts is every path that starts at `crate`, `self`, `super` or at a name which a `use` or `mod` of the same
-//! file brought in. The file is read as tokens, so comments and strings say nothing. `lib.rs` is exempt, being the
-//! map; a name it re-exports counts as the place it comes from.
+//! The check covers every path that starts with `crate`, `self`, `super`, or a name introduced by a
+//! `use` or `mod` in the same file. Files are read as tokens, so comments and strings are ignored.
+//! `lib.rs` is exempt, and a name that it re-exports counts as a reference to the module that
+//! defines it.
 #![expect(clippy::unwrap_used, reason = "a broken checkout should stop the test")]
 
 mod source;
@@ -11,8 +13,9 @@ use std::collections::BTreeMap;
 
 use source::reading::References;
 
-/// A row: the layer, the modules it is made of, the layers they may name, all of them above in this table. A module
-/// holds what lies below it, except where that has rows of its own (`server`, `server::store`).
+/// One row per layer: its name, its modules, and the layers it may import, which must be in earlier
+/// rows. A module includes its submodules, except those that have their own row (`server`,
+/// `server::store`).
 const LAYERS: &str = "
 guard     | panic_guard        |
 planted   | planted            |
@@ -81,7 +84,8 @@ impl Layers {
                 .any(|import| import == other)
     }
 
-    /// The listed module that holds this path: the longest, so `server::store` wins over `server`.
+    /// Returns the longest listed module that contains this path, and its layer. For example,
+    /// `server::store` takes precedence over `server`.
     fn owner(&self, path: &str) -> Option<(&String, &String)> {
         self.modules
             .iter()
@@ -89,7 +93,8 @@ impl Layers {
             .find(|(module, _)| is_within(path, module))
     }
 
-    /// The layer of a source file. `server`, whose parts have rows of their own, holds nothing but its `mod.rs`.
+    /// Returns the layer of a source file. A module whose submodules have their own rows, such as
+    /// `server`, covers only its own file.
     fn layer_of_file(&self, path: &str) -> Option<&str> {
         let (owner, layer) = self.owner(path)?;
         let is_split = self
@@ -100,13 +105,14 @@ impl Layers {
     }
 }
 
-/// Whether a path lies in a module: `server::store` in `server`, but `server_name` not.
+/// Returns whether a path is inside a module: `server::store` is inside `server`, but `server_name`
+/// is not.
 fn is_within(path: &str, module: &str) -> bool {
     path.strip_prefix(module)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
-/// Everything wrong with a tree of source files, one line each.
+/// Returns one line for each violation in a tree of source files.
 fn violations(layers: &Layers, tree: &BTreeMap<String, String>) -> Vec<String> {
     let mut found = Vec::new();
     for module in layers.modules.keys() {

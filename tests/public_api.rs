@@ -1,7 +1,8 @@
-//! The public Rust API of release 0.1.0. If this file stops compiling, so do programs written against that release.
+//! The public Rust API of release 0.1.0. If this file stops compiling, so do programs written
+//! against that release.
 //!
-//! Add to it, but do not change or remove a line. A new variant of an enum or a new field of a struct listed here is a
-//! breaking change.
+//! Add to it, but do not change or remove a line. A new variant of an enum or a new field of a
+//! struct listed here is a breaking change.
 
 use std::error::Error;
 use std::ffi::OsString;
@@ -84,7 +85,7 @@ macro_rules! functions {
     };
 }
 
-/// The same for functions that return a future, which must be `Send`, or an iterator.
+/// Checks functions that return an iterator or a `Send` future, by the type of the item or output.
 macro_rules! functions_returning {
     ($unwrap:ident: $($($path:ident)::+ ($($argument:ty),*) -> $result:ty;)*) => {
         $(const _: fn() = || {

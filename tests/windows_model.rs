@@ -1,10 +1,14 @@
-//! Cached sequences as a model whose every state is visited: three nodes, three leaderships, any partition, one advance, and two
-//! leases from windows, of which the second may be under a key. `docs/cached-sequences.md` argues what this looks for.
+//! An exhaustive model check of cached sequences. The model has three nodes, three leaderships,
+//! arbitrary partitions, one advance, and two leases served from windows. The second lease may have
+//! an idempotency key. The cached-sequences page gives the correctness argument that this model
+//! checks.
 //!
-//! Raft is as small as it can be here: an append carries the leader's whole log, and a message that does not arrive is a step
-//! that is not taken. So every partition and every delay is among the states. What can only make a violation less likely is left
-//! out: a lease is sent at the last moment before a value is taken for it, a proof begins at the first moment after that, and
-//! what is committed is answered at once.
+//! Raft is reduced to a minimum: an append carries the leader's whole log, and a lost message is a
+//! step that is not taken. The state space therefore includes every partition and every delay.
+//!
+//! The model omits orderings that only make a violation less likely. A lease is sent just before
+//! its value is taken, the leadership check starts immediately afterwards, and a committed command
+//! gets its response immediately.
 #![expect(
     clippy::indexing_slicing,
     reason = "nodes, leases and entries are numbered here"
@@ -15,45 +19,47 @@ use std::mem;
 use stateright::{Checker, Model, Property};
 
 const NODES: usize = 3;
-/// Those that may lead: the third only votes and holds the log.
+/// The number of nodes that can become leader. The third node only votes and stores the log.
 const LEADERS: usize = 2;
 const LEADERSHIPS: u8 = 3;
-/// Entries of a log at most.
+/// The maximum length of a log.
 const LOG_MAX: usize = 3;
-/// Reservations: one by each of the nodes that may lead.
+/// The maximum number of reservations: one per node that can become leader.
 const RESERVATIONS: u8 = 2;
-/// Values of a window.
+/// Values per window.
 const WINDOW: u8 = 2;
 
-/// A rule that is left out.
+/// A protocol rule to disable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DisabledRule {
     Nothing,
-    /// Who takes values while a proof is under way shares it.
+    /// A lease joins a leadership check that is already in progress.
     CheckTooEarly,
-    /// A window is used, and a proof is taken, whichever leadership of the node it is of.
+    /// A node uses a window, and accepts a leadership check, from any of its leaderships.
     WindowsKept,
-    /// A reservation that is answered late opens a window of the present leadership.
+    /// A reservation from an earlier leadership completes late and opens a window in the current
+    /// one.
     LateReservation,
-    /// An advance ends no window.
+    /// An advance does not close the window.
     OpenAfterAdvance,
     /// Values are taken while an advance is in flight.
     NotPaused,
-    /// An advance whose outcome is unknown ends no window.
+    /// An advance with an unknown outcome does not close the window.
     OpenAfterUnknown,
-    /// Values that were taken and not proved are given again.
+    /// Values whose leadership check failed return to the window.
     ValuesReused,
-    /// A range that was taken out of a window is granted whatever came after its reservation.
+    /// A range taken from a window is granted regardless of the commands applied since its
+    /// reservation.
     AnyReservation,
-    /// There are no proofs.
+    /// Leadership is never confirmed.
     NoLeaderCheck,
-    /// The node that a lease came to answers it whatever it has heard of.
+    /// The node that received the lease responds even if it has seen a later leadership.
     NoFollowerCheck,
-    /// A witness confirms whatever it has heard of.
+    /// The single peer confirms the leader even if it has seen a later leadership.
     StalePeerConfirms,
 }
 
-/// Leaderships are numbered as they are won: the node does not matter for their order.
+/// Leaderships are numbered in the order they are won, regardless of the node.
 type Leadership = u8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -61,7 +67,7 @@ enum Command {
     Reserve,
     /// Raises the mark to this value. 0 stands for a command that is rejected.
     Advance(u8),
-    /// Grants a value of the window that the entry at this place reserved.
+    /// Grants a value from the window reserved by the entry at this index.
     Taken(u8, usize),
 }
 
@@ -79,12 +85,12 @@ struct Window {
     end: u8,
 }
 
-/// Where a lease is.
+/// The state of a lease without an idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Lease {
     NotSent,
-    /// A node took a value for it; whether the proof under way is its own. All that was granted before it was sent is at
-    /// most `floor`.
+    /// A node has taken a value for the lease. `in_round` is set if the leadership check in
+    /// progress covers it. `floor` is the highest value granted before the lease was sent.
     Taken {
         floor: u8,
         node: usize,
@@ -95,17 +101,17 @@ enum Lease {
     Answered,
 }
 
-/// Where the lease under a key, or the advance, is.
+/// The state of the keyed lease or of the advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum CommandState {
     NotSent,
-    /// A value was taken out of the window of this entry.
+    /// A value was taken from the window that `entry` reserved.
     Taken {
         floor: u8,
         value: u8,
         entry: usize,
     },
-    /// The entry at this place, if it stays, is its own.
+    /// The command was proposed at index `at`, and may still be overwritten.
     Proposed {
         floor: u8,
         value: u8,
@@ -118,15 +124,17 @@ enum CommandState {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Node {
     vote: Leadership,
-    /// Whether the vote is for itself, and was won.
+    /// Whether the node won the election for its current vote.
     leads: bool,
     log: Vec<Entry>,
     window: Option<Window>,
-    /// The reservation that is not answered yet.
+    /// The reservation in flight.
     reserving: Option<(usize, Leadership)>,
-    /// The place of the advance that this node has in flight. Until its outcome is known, the window grants nothing.
+    /// The index and leadership of this node's in-flight advance. The window grants nothing until
+    /// its outcome is known.
     paused: Option<(usize, Leadership)>,
-    /// The proof under way, and whether another node has answered it: with this one that is a majority.
+    /// The leadership check in progress, and whether a peer has confirmed it. That peer and this
+    /// node form a majority.
     round: Option<(Leadership, bool)>,
 }
 
@@ -135,17 +143,17 @@ struct State {
     nodes: [Node; NODES],
     leaderships: u8,
     reservations: u8,
-    /// Whether a proof was given up: once is enough.
+    /// Whether a leadership check has been abandoned. Exploring one such failure is enough.
     gave_up: bool,
     committed: Vec<Entry>,
     leases: [Lease; 2],
     keyed: CommandState,
     advance: CommandState,
-    /// The values that were answered.
+    /// The values returned to clients.
     granted: Vec<u8>,
-    /// The highest value that was granted, or that an advance was answered with.
+    /// The highest value granted, or acknowledged by an advance.
     highest: u8,
-    /// What must never be.
+    /// Whether uniqueness or ordering has been violated.
     violated: bool,
 }
 
@@ -169,17 +177,18 @@ enum Action {
 
 struct Cluster {
     broken: DisabledRule,
-    /// The second lease is under a key, else it is one as the first.
+    /// Whether the second lease has an idempotency key.
     second: Second,
     advance: Advance,
 }
 
-/// What the advance does to the first window.
+/// The effect of the advance on the first window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Advance {
-    /// It covers the whole window.
+    /// The advance covers the whole window.
     Ends,
-    /// It covers the first value, so the window survives if that value is taken.
+    /// The advance covers only the first value, so the window survives if that value is already
+    /// taken.
     MayKeep,
     Rejected,
 }
@@ -200,7 +209,8 @@ enum Second {
     Keyed,
 }
 
-/// The mark after these entries, and the place of the reservation that is the latest command, if it is.
+/// Returns the high-water mark after applying `log`, and the index of the latest reservation unless
+/// an advance follows it.
 fn applied(log: &[Entry]) -> (u8, Option<usize>) {
     let mut state = (0, None);
     for (at, entry) in log.iter().enumerate() {
@@ -220,7 +230,7 @@ impl State {
         node.leads.then_some(node.vote)
     }
 
-    /// The node hears of this leadership.
+    /// Makes the node observe leadership `of`. Returns false if it has already seen a later one.
     fn observe_leadership(&mut self, node: usize, of: Leadership) -> bool {
         let node = &mut self.nodes[node];
         if of < node.vote {
@@ -250,7 +260,8 @@ impl State {
         Some(())
     }
 
-    /// The node proposes a command, of which somebody waits for the answer, with what its lease knows.
+    /// Appends a command to the leader's log, and returns the state of the request that waits for
+    /// it.
     fn propose(
         &mut self,
         node: usize,
@@ -258,7 +269,7 @@ impl State {
         (floor, value): (u8, u8),
     ) -> Option<CommandState> {
         let by = self.leads(node)?;
-        // A node has one entry in flight at a time.
+        // A node proposes nothing while its advance is in flight.
         let Node { log, paused, .. } = &mut self.nodes[node];
         if log.len() == LOG_MAX || paused.is_some() {
             return None;
@@ -309,7 +320,8 @@ impl State {
         Some(())
     }
 
-    /// Whoever waits for a proof shares one, unless one is under way.
+    /// Starts one leadership check for all leases waiting at this node, unless a check is in
+    /// progress.
     fn begin_round(&mut self, node: usize) {
         let Some(by) = self.leads(node) else { return };
         if self.nodes[node].round.is_some() {
@@ -334,7 +346,8 @@ impl State {
         self.highest = self.highest.max(value);
     }
 
-    /// Whether this entry of this leadership is committed; `None`: it never will be.
+    /// Returns whether the entry of leadership `by` at index `at` is committed, or `None` if it
+    /// never will be.
     fn outcome(&self, at: usize, by: Leadership) -> Option<bool> {
         match self.committed.get(at) {
             Some(entry) if entry.by == by => Some(true),
@@ -349,10 +362,11 @@ impl Cluster {
         self.broken == broken
     }
 
-    /// What becomes of the state, or `None` where this cannot happen.
+    /// Applies `action` to the state. Returns `None` if the action is not enabled.
     fn step(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
-            // A window survives only within its leadership, so one leader change is enough for those advances.
+            // A window survives only within its leadership, so one leader change is enough for
+            // those advances.
             Action::Elect(..) if self.advance != Advance::Ends && state.leaderships == 2 => None,
             Action::Elect(node, voter) => state.elect(node, voter),
             Action::Append(from, to) => self.append(state, from, to),
@@ -397,12 +411,12 @@ impl Cluster {
         Some(())
     }
 
-    /// Takes a value for a lease, which is sent at this moment.
+    /// Sends a lease and immediately takes a value for it.
     fn lease(&self, state: &mut State, node: usize, lease: usize) -> Option<()> {
         if lease == 1 && self.second == Second::Keyed {
             return None;
         }
-        // Which of the two is sent first makes no difference.
+        // The two leases are symmetric, so fix the order in which they are sent.
         let is_next = lease == 0 || state.leases[0] != Lease::NotSent;
         if state.leases[lease] != Lease::NotSent || !is_next {
             return None;
@@ -422,7 +436,8 @@ impl Cluster {
         Some(())
     }
 
-    /// The witness says what it has heard of. Unlike a heartbeat, the question tells it of nothing.
+    /// Asks a single peer to confirm the leader. Unlike a heartbeat, the request does not update
+    /// the peer's vote.
     fn peer_check(&self, state: &mut State, node: usize, witness: usize) -> Option<()> {
         let (by, _) = state.nodes[node].round?;
         if by < state.nodes[witness].vote && !self.is(DisabledRule::StalePeerConfirms) {
@@ -441,8 +456,9 @@ impl Cluster {
         Some(())
     }
 
-    /// The lease came to this node. With the one that took the value it is a majority, and that one had heard of no later
-    /// leadership when it did.
+    /// Responds to a lease at the follower that received it. The follower and the node that took
+    /// the value form a majority, and the latter had seen no later leadership when it took the
+    /// value.
     fn follower_check(&self, state: &mut State, node: usize, lease: usize) -> Option<()> {
         let Lease::Taken {
             floor,
@@ -489,7 +505,8 @@ impl Cluster {
         Some(())
     }
 
-    /// The proposer learns the outcome of its advance, or stops waiting for it. Another node may have answered it already.
+    /// Unpauses the window when the proposer learns the outcome of its advance or stops waiting.
+    /// Another node may already have responded to the advance.
     fn release(&self, state: &mut State, node: usize) -> Option<()> {
         let (at, by) = state.nodes[node].paused.take()?;
         let lowest = state.nodes[node]
@@ -512,7 +529,7 @@ impl Cluster {
         Some(())
     }
 
-    /// The advance and the lease under a key are answered when they are committed.
+    /// Responds to the advance and the keyed lease once they are committed.
     fn answer_commands(&self, state: &mut State) {
         if let CommandState::Proposed { at, by, value, .. } = state.advance
             && state.outcome(at, by) != Some(false)
@@ -542,7 +559,7 @@ impl Cluster {
         }
     }
 
-    /// A reservation is answered.
+    /// Completes a reservation, and opens its window if it committed in the current leadership.
     fn open(&self, state: &mut State, node: usize) -> Option<()> {
         let (at, by) = state.nodes[node].reserving?;
         let is_committed = state.outcome(at, by);
@@ -564,7 +581,7 @@ impl Cluster {
         Some(())
     }
 
-    /// The next value of the node's window, which is of the leadership that it has.
+    /// Takes the next value from the node's window, which must belong to its current leadership.
     fn take(&self, state: &mut State, node: usize) -> Option<u8> {
         if state.nodes[node].paused.is_some() && !self.is(DisabledRule::NotPaused) {
             return None;
@@ -602,7 +619,7 @@ impl Cluster {
                 state.answer(floor, value);
                 continue;
             }
-            // Whoever asks next knows more than who asked before.
+            // The client retries, and the retry must exceed every value granted in the meantime.
             state.leases[at] = Lease::NotSent;
             if self.is(DisabledRule::ValuesReused)
                 && let Some(window) = &mut state.nodes[node].window
@@ -629,7 +646,7 @@ impl Model for Cluster {
             paused: None,
             round: None,
         };
-        // Whoever leads first is as good as any other.
+        // By symmetry it does not matter which node leads first.
         let mut state = State {
             nodes: [node.clone(), node.clone(), node],
             leaderships: 1,

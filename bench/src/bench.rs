@@ -1,4 +1,5 @@
-//! What all measurements of a run share: where the servers' data is, what was granted so far, and the samples.
+//! State shared by all measurements of a run: the servers' data directory, the highest values
+//! granted so far, and the samples.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -17,18 +18,19 @@ use crate::process::Server;
 use crate::report::data::{Load, Sample, Work};
 use crate::usage::Meter;
 
-/// Shorter than the silence after which nodes elect another leader.
+/// The length of one time slice. It is shorter than the election timeout, so pausing the servers
+/// causes no election.
 const TURN: Duration = Duration::from_millis(100);
 
-/// A run that goes on.
+/// A benchmark run in progress.
 pub(crate) struct Bench {
     pub(crate) directory: PathBuf,
-    /// Of each counter.
+    /// The highest values received so far, by counter.
     marks: BTreeMap<&'static str, Marks>,
-    /// How many grants were judged.
+    /// The number of grants checked.
     pub(crate) verified: u64,
     pub(crate) samples: Vec<Sample>,
-    /// How long each load runs before it is measured, and then.
+    /// The warm-up time and the measurement time of each load.
     times: (Duration, Duration),
 }
 
@@ -43,10 +45,8 @@ impl Bench {
         }
     }
 
-    /// Judges everything that workers received from what was offered.
-    ///
-    /// # Errors
-    /// Where a grant is not unique and rising.
+    /// Checks all grants that the workers received from `offer`. Fails if any grant overlaps
+    /// another or is out of order.
     pub(crate) fn check(
         &mut self,
         offer: &Offer,
@@ -58,10 +58,7 @@ impl Bench {
         checked.map_err(|findings| BenchError::InvalidGrants { subject, findings })
     }
 
-    /// Measures one load and keeps its sample.
-    ///
-    /// # Errors
-    /// Where no worker can begin, or a grant is not unique and rising.
+    /// Measures one load, checks its grants and records its sample.
     pub(crate) async fn load(&mut self, asked: LoadSpec<'_>, round: u32) -> Result<(), BenchError> {
         let (warm, measured) = self.times;
         let mut load = ActiveLoad::start(asked, &self.directory).await?;
@@ -76,11 +73,11 @@ impl Bench {
         self.record_sample(asked, &window, seen, round)
     }
 
-    /// Measures two loads that take turns, each for so many times as long as others, and keeps their samples. A machine whose speed
-    /// changes by the second is then the same for both. Servers stand still outside their turns, with all that they do beside grants.
+    /// Measures two loads in alternating time slices and records their samples. Each runs `longer`
+    /// times as long as a normal load.
     ///
-    /// # Errors
-    /// As [`Self::load`].
+    /// Alternating exposes both loads equally to second-by-second changes in machine speed. Servers
+    /// are paused outside their slices, so their background work does not affect the other load.
     pub(crate) async fn loads_in_turns(
         &mut self,
         [one, other]: [LoadSpec<'_>; 2],
@@ -120,7 +117,7 @@ impl Bench {
     }
 }
 
-/// What a load asks for, and of whom.
+/// The description of a load: the operation, its parameters and the servers under test.
 #[derive(Clone, Copy)]
 pub(crate) struct LoadSpec<'a> {
     pub(crate) offer: &'a Offer,
@@ -136,7 +133,7 @@ impl LoadSpec<'_> {
     }
 }
 
-/// A load that goes on, and what of it was measured so far.
+/// A load in progress and its measurements so far.
 struct ActiveLoad {
     workers: Workers,
     meter: Arc<Meter>,
@@ -154,7 +151,8 @@ impl ActiveLoad {
         })
     }
 
-    /// All of a turn counts: what fell due meanwhile is done at its beginning.
+    /// Runs the load for one time slice. The whole slice is measured, because work that fell due
+    /// during the pause runs at its start.
     async fn take_turn(&mut self, asked: LoadSpec<'_>) -> Result<(), BenchError> {
         let begin = read(&self.meter, Meter::read).await?;
         let begin_ns = self.workers.now_ns();
@@ -173,7 +171,7 @@ impl ActiveLoad {
     }
 }
 
-/// Reads on a thread of its own: meanwhile the workers go on.
+/// Reads the meter on a blocking thread so that the workers keep running.
 async fn read<T: Send + 'static>(
     meter: &Arc<Meter>,
     what: fn(&Meter) -> T,
@@ -211,8 +209,8 @@ fn line(load: &Load) -> String {
     )
 }
 
-/// Writes a line for whoever watches.
+/// Writes a progress line to standard error.
 pub(crate) fn log_progress(line: &str) {
-    // Nobody may watch any more; the samples are kept all the same.
+    // Ignore a closed standard error: the samples are still recorded.
     let _written = writeln!(std::io::stderr(), "{line}");
 }

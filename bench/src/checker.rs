@@ -1,9 +1,11 @@
-//! Every value that was received is judged: no two grants of a sequence overlap, and a grant that was asked for after another
-//! was answered is above it.
+//! Checks every grant that the benchmark received. No two grants of a sequence may overlap, and a
+//! grant requested after another was received must be higher.
 //!
-//! This knows nothing of any peer, and does not share its code with the checker of the histories.
+//! This checker is independent of the system under test and shares no code with the history
+//! checker.
 
-/// The inclusive range that one request was granted, and when that was, in nanoseconds since a moment of the run.
+/// The inclusive range granted to one request, with its send and receive times in nanoseconds since
+/// the load started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Received {
     pub(crate) sequence: u32,
@@ -13,12 +15,12 @@ pub(crate) struct Received {
     pub(crate) received_ns: u64,
 }
 
-/// What is wrong with a set of grants.
+/// The violations found in a set of grants.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Findings {
-    /// Grants that hold a value of another one, or hold none at all.
+    /// Grants that overlap another grant or are empty.
     pub(crate) overlaps: u64,
-    /// Grants that were asked for after a higher one was answered.
+    /// Grants that were requested after a higher grant was received.
     pub(crate) out_of_order: u64,
 }
 
@@ -27,11 +29,8 @@ pub(crate) struct Findings {
 pub(crate) struct Marks(std::collections::BTreeMap<u32, u64>);
 
 impl Marks {
-    /// Judges the grants of one load, all of which was asked for after all earlier ones were answered, and sorts them by
-    /// sequence and value.
-    ///
-    /// # Errors
-    /// What is wrong with them.
+    /// Checks the grants of one load and sorts them by sequence and value. All of its requests must
+    /// have been sent after all earlier loads finished.
     pub(crate) fn check(&mut self, received: &mut [Received]) -> Result<(), Findings> {
         received.sort_unstable_by_key(|grant| (grant.sequence, grant.first, grant.last));
         let mut findings = Findings::default();
@@ -40,7 +39,7 @@ impl Marks {
                 continue;
             };
             let mark = self.0.entry(sequence).or_default();
-            // Of all grants below the one in hand.
+            // The latest send time among the grants below the current one.
             let mut sent_last_ns = 0;
             for grant in grants {
                 if grant.first <= *mark || grant.last < grant.first {

@@ -1,4 +1,4 @@
-//! The files that a run leaves: data, and the pages and the plot that are made of it.
+//! Writes the output of a run: the data file, and the tables and plot generated from it.
 
 use std::path::Path;
 
@@ -6,14 +6,11 @@ use crate::error::BenchError;
 use crate::report::data::Run;
 use crate::report::{plot, scale, tables};
 
-/// The lines of a page between which all is made from the data.
+/// The markers around the generated part of a page.
 const BEGIN: &str = "<!-- made from benchmarks.json: begin -->\n";
 const END: &str = "<!-- made from benchmarks.json: end -->\n";
 
-/// Writes all of them.
-///
-/// # Errors
-/// The system's, and where a page has no place for tables.
+/// Writes the data file, then regenerates the pages and the plot.
 pub(crate) fn write(docs: &Path, run: &Run) -> Result<(), BenchError> {
     let path = docs.join("benchmarks.json");
     let text = data(run).map_err(BenchError::data(&path))?;
@@ -21,7 +18,7 @@ pub(crate) fn write(docs: &Path, run: &Run) -> Result<(), BenchError> {
     regenerate(docs)
 }
 
-/// A line for each sample, so that a change shows what has changed.
+/// Serializes the run with one sample per line, so that diffs are readable.
 fn data(run: &Run) -> serde_json::Result<String> {
     let about = serde_json::to_string(&run.about)?;
     let samples = run.samples.iter().map(serde_json::to_string);
@@ -32,10 +29,8 @@ fn data(run: &Run) -> serde_json::Result<String> {
     ))
 }
 
-/// Makes pages and plot of the data beside them.
-///
-/// # Errors
-/// The system's, and where the data or a page is not what it should be.
+/// Regenerates the pages and the plot from the data file in `docs`. Fails if the data is invalid or
+/// a page lacks the markers.
 pub(crate) fn regenerate(docs: &Path) -> Result<(), BenchError> {
     let read = |name: &str| {
         let path = docs.join(name);
@@ -56,7 +51,8 @@ pub(crate) fn regenerate(docs: &Path) -> Result<(), BenchError> {
     std::fs::write(&path, plot(&run)).map_err(BenchError::file(path, "written"))
 }
 
-/// The page with these tables instead of those that it has; nothing where it has no place for them.
+/// Returns `page` with its generated part replaced by `tables`, or `None` if the markers are
+/// missing.
 fn with_tables(page: &str, tables: &str) -> Option<String> {
     let (before, rest) = page.split_once(BEGIN)?;
     let (_, after) = rest.split_once(END)?;

@@ -1,4 +1,4 @@
-//! Why a run ends early. A request that is refused or lost is none of these: it is counted.
+//! Errors that abort a run. A rejected or lost request is only counted and does not abort it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use crate::checker::Findings;
 use crate::load::Fault;
 use crate::report::data::Subject;
 
-/// What ended the run.
+/// The reason a run was aborted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
     #[error("{path} cannot be {action}")]
@@ -67,13 +67,13 @@ pub(crate) enum BenchError {
 }
 
 impl BenchError {
-    /// Says which file holds no data of a run.
+    /// Returns a function that attaches `path` to a JSON error.
     pub(crate) fn data(path: &Path) -> impl FnOnce(serde_json::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Data { path, source }
     }
 
-    /// Says which file an error of the system is about.
+    /// Returns a function that attaches `path` and `action` to an I/O error.
     pub(crate) fn file(
         path: impl Into<PathBuf>,
         action: &'static str,

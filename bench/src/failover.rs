@@ -1,4 +1,5 @@
-//! The loss of the leader: it is killed, or told to end, while workers ask the other nodes.
+//! Measures failover. The leader receives SIGKILL or SIGTERM while workers send requests to the
+//! other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +17,13 @@ use crate::process::{POLL_INTERVAL, Server, WAIT_TIMEOUT};
 use crate::report::data::{Ending, Failover, Sample};
 
 const WORKERS: usize = 8;
-/// Before the leader ends, and after the next grant.
+/// How long the load runs before the signal, and again after the first grant that follows it.
 const STEADY_TIME: Duration = Duration::from_millis(300);
-/// A node that came back has what it missed by then, and all follow one leader.
+/// The time allowed for a restarted node to catch up and for all nodes to agree on the leader.
 const SETTLE_TIME: Duration = Duration::from_millis(1000);
 
-/// Loses the leader so often in each way.
-///
-/// # Errors
-/// Where nothing is granted any more, or a grant is not unique and rising.
+/// Stops the leader `losses` times with each signal. Fails if grants do not resume, overlap or are
+/// out of order.
 pub(crate) async fn run(
     bench: &mut Bench,
     peer: &mut dyn Peer,
@@ -43,7 +42,7 @@ pub(crate) async fn run(
             };
             let offer = Offer { source, ..offer };
             measure_failover(bench, &offer, servers.get(leader), ending).await?;
-            // Gone before another has its ports.
+            // The old process must exit before its replacement binds the same ports.
             servers.remove(leader).stop(Signal::KILL).await?;
             servers.insert(leader, peer.start(leader)?);
             peer.ready(&mut servers).await?;
@@ -97,8 +96,9 @@ async fn measure_failover(
     Ok(())
 }
 
-/// In milliseconds, the time until the first answer to a request that was sent after the loss, and the longest time from
-/// one answer to the next; nothing where there was none.
+/// Returns the time from the leader's loss to the first response to a request sent after it, and
+/// the longest gap between two responses. Both are in milliseconds. Returns `None` if there is no
+/// such response.
 fn failover_times(received: &[Received], lost_ns: u64) -> Option<(f64, f64)> {
     let later = received.iter().filter(|grant| lost_ns < grant.sent_ns);
     let next_ns = later.map(|grant| grant.received_ns).min()?;

@@ -1,4 +1,5 @@
-//! The least that a worker needs of HTTP/1.1: a kept connection, one request on its way, answers with a length.
+//! A minimal HTTP/1.1 client: one persistent connection, one request in flight, and only responses
+//! with a `Content-Length`.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -8,9 +9,9 @@ use tokio::net::TcpStream;
 
 use crate::load::Fault;
 
-/// More than any answer of the servers here has.
+/// More headers than any benchmarked server sends.
 const HEADERS_MAX: usize = 32;
-/// An answer of a hundred grants has a fifth of that.
+/// About 5 times the size of a response with 100 grants.
 const RESPONSE_BYTES_MAX: usize = 128 * 1024;
 
 /// A connection to a server.
@@ -20,7 +21,7 @@ pub(crate) struct HttpConnection {
     buffer: Vec<u8>,
 }
 
-/// A request as it goes over the wire.
+/// Encodes a request.
 pub(crate) fn request(method: &str, path: &str, body: &str) -> Vec<u8> {
     let length = body.len();
     format!(
@@ -30,8 +31,7 @@ pub(crate) fn request(method: &str, path: &str, body: &str) -> Vec<u8> {
 }
 
 impl HttpConnection {
-    /// # Errors
-    /// Where nobody listens.
+    /// Connects to `address`.
     pub(crate) async fn open(address: SocketAddr) -> Result<Self, Fault> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -41,10 +41,7 @@ impl HttpConnection {
         })
     }
 
-    /// Sends a request, and gives the status and the body of its answer.
-    ///
-    /// # Errors
-    /// Where the connection ends, or what comes is no answer.
+    /// Sends a request and returns the status and body of the response.
     pub(crate) async fn exchange(&mut self, request: &[u8]) -> Result<(u16, &[u8]), Fault> {
         self.stream.write_all(request).await?;
         self.buffer.clear();
@@ -71,7 +68,8 @@ impl HttpConnection {
     }
 }
 
-/// Status and place of the body, once all headers are there.
+/// Parses the response head. Returns the status and the body's byte range, or `None` if the head is
+/// incomplete.
 fn head(bytes: &[u8]) -> Result<Option<(u16, Range<usize>)>, Fault> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);

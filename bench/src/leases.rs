@@ -1,4 +1,4 @@
-//! How a worker asks over HTTP: nodes of Highwater, and the handler in memory.
+//! The HTTP load source, used for Highwater nodes and for the in-memory baseline handler.
 
 use std::net::SocketAddr;
 
@@ -8,32 +8,34 @@ use serde::Deserialize;
 use crate::http::{HttpConnection, request};
 use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 
-/// Where workers ask: the first at the first address, the next at the next.
+/// An HTTP endpoint set. Workers are assigned to the addresses round-robin, starting with the
+/// first.
 pub(crate) struct HttpSource {
     addresses: Vec<SocketAddr>,
     form: RequestKind,
 }
 
-/// What each request asks for.
+/// The kind of request that workers send.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RequestKind {
-    /// One lease of this sequence.
+    /// One lease from the named sequence.
     One(&'static str),
-    /// So many leases of this sequence.
+    /// The given number of leases from the named sequence.
     Several(&'static str, u32),
-    /// One lease of one of so many sequences, by chance.
+    /// One lease from a sequence chosen at random among the given number.
     Spread(u32),
-    /// The handler's next number.
+    /// The baseline handler's next number.
     Count,
 }
 
-/// What the sequences are called that requests are spread over. Names are as long in a small table as in a large one.
+/// Returns the name of a sequence used by [`RequestKind::Spread`]. Names have the same length in
+/// small and large tables.
 pub(crate) fn spread_name(number: u32) -> String {
     format!("s{number:06}")
 }
 
 impl RequestKind {
-    /// A request, and the number of the sequence that it asks for.
+    /// Returns the index of the target sequence and the encoded request.
     fn request(self) -> (u32, Vec<u8>) {
         const ONE: &str = r#"{"count":1}"#;
         let lease = |name: &str| request("POST", &format!("/v1/sequences/{name}/leases"), ONE);
@@ -86,7 +88,7 @@ struct LeaseConnection {
     request: (u32, Vec<u8>),
 }
 
-/// The part of an answer that is verified.
+/// The fields of a response that the checker needs.
 #[derive(Deserialize)]
 struct Range {
     first: u64,
@@ -107,7 +109,7 @@ impl Connection for LeaseConnection {
             let (sequence, request) = &self.request;
             let (status, body) = self.http.exchange(request).await?;
             if !(200..300).contains(&status) {
-                // As a worker does whose node cannot serve it: it turns to the next.
+                // Drop the connection and move to the next node, as a real client would.
                 return Err(Fault::lost(format!("status {status}")));
             }
             let ranges = match self.form {

@@ -1,4 +1,5 @@
-//! The worker library: ids out of memory, one at a time, by one handle on one thread and by two on two.
+//! Measures the client library serving ids from its buffer one at a time: one handle on one thread,
+//! and two handles on two threads.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,14 +16,11 @@ use crate::plan::Plan;
 use crate::report::data::{Library, Sample, Subject};
 
 const SEQUENCE: &str = "library";
-/// Between two looks at the clock, which costs more than an id.
+/// Ids taken between two clock reads. Reading the clock costs more than taking an id.
 const IDS_PER_BATCH: u32 = 4096;
 
-/// Measures both, round by round, and judges each run: what handles gave rises, and together with what they left unused it is
-/// all that was granted.
-///
-/// # Errors
-/// Where the cluster does not serve, or an id is not unique and rising.
+/// Measures both configurations in every round. Checks that each handle's ids increase, and that
+/// the used and unused ids add up to the total granted.
 pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError> {
     let directory = bench.directory.join("library");
     std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "made"))?;
@@ -55,7 +53,7 @@ pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError
     peers::stop(&cluster, servers).await
 }
 
-/// Ids per second of all handles together.
+/// Returns the combined ids per second of all handles.
 fn measure(
     urls: &[String],
     handles: u32,
@@ -105,9 +103,9 @@ fn measure(
     Ok(rounded(taken.iter().map(|taken| taken.per_second).sum()))
 }
 
-/// What one handle gave.
+/// The result of one handle.
 struct HandleResult {
-    /// Ids, those before the measurement among them.
+    /// All ids taken, including those of the warm-up.
     all: u64,
     per_second: f64,
 }
@@ -116,7 +114,7 @@ fn take(handle: &Sequence, warm: Duration, measured: Duration) -> Result<HandleR
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.map_err(|error| Fault::lost(error.to_string()))?;
     let mut last = 0;
-    // How many batches of ids in which time, that for other ranges among it.
+    // Returns the number of batches taken and the elapsed time, which includes waiting for refills.
     let mut take_for = |time: Duration| {
         runtime.block_on(async {
             let begun = Instant::now();

@@ -1,4 +1,5 @@
-//! What the machine can do at best: the disk's sync, the way over loopback, and a handler that keeps nothing.
+//! Measures the machine's limits: fdatasync latency, a loopback round trip, and an HTTP handler
+//! that persists nothing.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
@@ -16,15 +17,12 @@ use crate::error::BenchError;
 use crate::measured::Latencies;
 use crate::report::data::{Limit, LimitKind};
 
-/// What one write appends or overwrites.
+/// The size of each append or overwrite.
 const WRITE_BYTES: usize = 4096;
-/// What is written to before it is overwritten.
+/// The size of the prewritten file for the overwrite measurement.
 const OVERWRITTEN_BYTES: usize = 16 << 20;
 
-/// Measures one limit for so long, with files in this directory.
-///
-/// # Errors
-/// The system's.
+/// Measures one limit for `time`, using a file in `directory`.
 pub(crate) fn measure(
     limit: LimitKind,
     directory: &Path,
@@ -93,7 +91,7 @@ fn loopback(time: Duration) -> std::io::Result<Latencies> {
             stream.write_all(&byte)?;
             stream.read_exact(&mut byte)
         })?;
-        // Its end is the other's.
+        // Closing the stream stops the echo thread.
         drop(stream);
         match echo.join() {
             Ok(ended) => ended.map(|()| latencies),
@@ -116,11 +114,8 @@ fn repeat(
     Ok(latencies)
 }
 
-/// Answers each request with the next number, which is nowhere but in memory. It begins above all that an earlier process
-/// gave, so that one check fits all.
-///
-/// # Errors
-/// Where it cannot listen.
+/// Serves the baseline handler, which returns the next number of an in-memory counter. The counter
+/// starts above every value of an earlier process, so the same checker applies to it.
 pub(crate) async fn serve_counter(listen: SocketAddr) -> std::io::Result<()> {
     let since_epoch = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -134,7 +129,7 @@ pub(crate) async fn serve_counter(listen: SocketAddr) -> std::io::Result<()> {
     let app = axum::Router::new().route("/", post(count));
     let listener = tokio::net::TcpListener::bind(listen).await?;
     let listener = axum::serve::ListenerExt::tap_io(listener, |stream| {
-        // Without it the answer is as right, and later.
+        // A failure to set `TCP_NODELAY` only delays the response.
         let _set = stream.set_nodelay(true);
     });
     axum::serve(listener, app).await

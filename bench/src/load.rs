@@ -1,4 +1,4 @@
-//! Workers in a closed loop: each has one connection, and one request on its way.
+//! A closed-loop load generator. Each worker has one connection and one request in flight.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,27 +13,29 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::checker::Received;
 
-/// What will be answered.
+/// The future returned by a [`Source`] or [`Connection`].
 pub(crate) type LoadFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'a>>;
 
-/// How many connections are made at once: databases start a process for each.
+/// The number of connections opened concurrently. It is limited because a database may start a
+/// process for each.
 const CONCURRENT_CONNECTS: usize = 16;
-/// After a fault, so that a server that refuses at once is not asked all the time.
+/// The pause after a failed request, so that a worker does not spin on a server that rejects
+/// immediately.
 const FAULT_PAUSE: Duration = Duration::from_millis(2);
 
-/// Where numbers come from.
+/// A service that hands out numbers.
 pub(crate) trait Source: Send + Sync {
-    /// A connection for a worker; `attempt` rises by one with each that it lost.
+    /// Opens a connection for `worker`. `attempt` increases by 1 with each reconnect.
     fn connect(&self, worker: usize, attempt: usize) -> LoadFuture<'_, Box<dyn Connection>>;
 }
 
-/// One worker's way to ask.
+/// One worker's connection to a [`Source`].
 pub(crate) trait Connection: Send {
-    /// Sends one request, and adds what it is granted.
+    /// Sends one request and appends its grants to `granted`.
     fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()>;
 }
 
-/// A grant as the peer says it: an inclusive range of a sequence.
+/// A grant as the server reported it: an inclusive range of one sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Grant {
     pub(crate) sequence: u32,
@@ -42,7 +44,7 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
-    /// One value of the only sequence.
+    /// Returns a grant of a single value of sequence 0.
     pub(crate) const fn one(value: u64) -> Self {
         Self {
             sequence: 0,
@@ -52,20 +54,20 @@ impl Grant {
     }
 }
 
-/// Why a request was not answered by a grant.
+/// The reason a request returned no grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// What the peer or the system said, short enough to count by it.
+    /// The error from the server or the OS, short enough to serve as a counter key.
     pub(crate) message: String,
     pub(crate) connection: ConnectionState,
 }
 
-/// What a fault leaves of a connection.
+/// The state of a connection after a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectionState {
-    /// It can be asked again.
+    /// The connection is still usable.
     Kept,
-    /// The worker needs another one.
+    /// The worker must reconnect.
     Lost,
 }
 
@@ -99,15 +101,15 @@ impl fmt::Display for Fault {
     }
 }
 
-/// What workers saw.
+/// The grants and faults that workers observed.
 #[derive(Debug, Default)]
 pub(crate) struct Observations {
     pub(crate) received: Vec<Received>,
-    /// How often each fault was met.
+    /// The number of occurrences of each fault.
     pub(crate) faults: BTreeMap<String, u64>,
 }
 
-/// Workers that ask until they are told to stop.
+/// A set of workers that send requests until stopped.
 pub(crate) struct Workers {
     begun: Instant,
     latest_sent_ns: Arc<AtomicU64>,
@@ -116,10 +118,7 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// Connects so many and has them begin together.
-    ///
-    /// # Errors
-    /// The first connection that cannot be had.
+    /// Connects all workers, then starts them together. Fails on the first connection error.
     pub(crate) async fn start(source: Arc<dyn Source>, workers: usize) -> Result<Self, Fault> {
         let mut connections = Vec::with_capacity(workers);
         let mut next = 0..workers;
@@ -158,24 +157,24 @@ impl Workers {
         })
     }
 
-    /// Nanoseconds since all began, as in what they receive.
+    /// Returns the nanoseconds since the workers started, on the same clock as [`Received`].
     pub(crate) fn now_ns(&self) -> u64 {
         nanoseconds_since(self.begun)
     }
 
-    /// When the request was sent that was sent last of those that are answered by a grant.
+    /// Returns the latest send time of any successful request.
     pub(crate) fn latest_sent_ns(&self) -> u64 {
         self.latest_sent_ns.load(Ordering::Relaxed)
     }
 
-    /// Lets them ask for so long.
+    /// Lets the workers run for `time`.
     pub(crate) async fn run_for(&self, time: Duration) {
         sleep_until(Instant::now() + time).await;
     }
 
-    /// Stops them where they are: what is on its way then is not waited for.
+    /// Stops the workers without waiting for in-flight requests.
     pub(crate) async fn stop(self) -> Observations {
-        // There is nobody to tell where all have ended.
+        // Sending fails only if all workers have already exited.
         let _told = self.stop.send(true);
         let mut all = Observations::default();
         for mut seen in self.tasks.join_all().await {
@@ -210,7 +209,7 @@ impl Worker {
             let stop = pin!(stopped.wait_for(|stop| *stop));
             let ask = pin!(self.request_forever(first));
             tokio::select! {
-                // The sender lives until all have ended: that it is gone is a stop as well.
+                // The sender outlives all workers. If it is dropped anyway, stop as well.
                 _stop = stop => {}
                 () = ask => {}
             }

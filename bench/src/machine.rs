@@ -1,4 +1,4 @@
-//! What the run is made on.
+//! Describes the machine that runs the benchmark.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,10 +10,7 @@ use crate::plan::Plan;
 use crate::process;
 use crate::report::data::About;
 
-/// All that is known before the first sample.
-///
-/// # Errors
-/// Where the system does not tell.
+/// Collects the hardware, software versions and parameters of the run.
 pub(crate) fn about(
     plan: &Plan,
     directory: &Path,
@@ -32,7 +29,7 @@ pub(crate) fn about(
             .unwrap_or("unknown")
             .to_owned(),
         cores: std::thread::available_parallelism().map_or(1, usize::from),
-        // Rounded up: the system keeps some of it from everybody.
+        // Round up, because `MemTotal` excludes memory that the kernel reserves.
         memory_gib: kib.div_ceil(1 << 20),
         kernel: read("/proc/sys/kernel/osrelease")?.trim().to_owned(),
         filesystem: filesystem(directory, &read("/proc/self/mountinfo")?),
@@ -50,7 +47,7 @@ fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     })
 }
 
-/// The kind of the filesystem that holds a directory: of the mounts that hold it, the innermost.
+/// Returns the filesystem type of the innermost mount that contains `directory`.
 fn filesystem(directory: &Path, mounts: &str) -> String {
     let mount = |line: &str| {
         let (place, kind) = line.split_once(" - ")?;

@@ -1,9 +1,10 @@
-//! Measures Highwater beside the limits of the machine and beside what else gives numbers, all on one machine, and makes
-//! docs/benchmarks of it. `scripts/bench` installs what is missing, builds both, and runs this.
+//! Benchmarks Highwater against the machine's limits and against other id generators, all on one
+//! machine, and generates the benchmark pages. `scripts/bench` installs missing dependencies,
+//! builds Highwater and this program, and runs it.
 //!
-//! A run walks through [`rounds`], [`sequences`], [`library`] and [`failover`]. Each starts servers ([`peers`], [`process`]), has
-//! [`load`] ask them, has everything that was received judged by [`checker`], and keeps samples, of which [`report`] makes
-//! the tables and the plot.
+//! A run has four parts: [`rounds`], [`sequences`], [`library`] and [`failover`]. Each part starts
+//! servers ([`peers`], [`process`]), sends requests ([`load`]), verifies every grant ([`checker`])
+//! and records samples. [`report`] turns the samples into tables and a plot.
 
 mod bench;
 mod checker;
@@ -56,7 +57,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Workers share one thread: most of a small machine is the servers'.
+/// Runs the benchmark and writes its results. All workers share one thread, which leaves most of a
+/// small machine to the servers.
 fn measured(plan: &Plan) -> Result<(), BenchError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -112,7 +114,7 @@ async fn run(plan: &Plan, directory: &Path) -> Result<Run, BenchError> {
     })
 }
 
-/// With as many threads as the system has processors, as any server of this kind.
+/// Runs the baseline handler with one thread per CPU, like a typical server.
 fn handler(listen: std::net::SocketAddr) -> Result<(), BenchError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

@@ -1,4 +1,4 @@
-//! What a window of a load comes to.
+//! Computes a sample from the measurement window of a load.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::load::Observations;
 use crate::report::data::{Load, Work};
 use crate::usage::{UsageDelta, load_average};
 
-/// The times that requests took.
+/// Request latencies in nanoseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Latencies(Vec<u64>);
 
@@ -22,7 +22,7 @@ impl Latencies {
         rounded(usize_to_f64(self.0.len()) / time.as_secs_f64())
     }
 
-    /// The time that so many per cent of the requests did not exceed, in µs.
+    /// Returns the latency at the given percentile, in µs.
     pub(crate) fn percentile_us(&self, percent: usize) -> f64 {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -32,13 +32,13 @@ impl Latencies {
     }
 }
 
-/// When it was measured, in the workers' nanoseconds, and what was used meanwhile.
+/// The measured time slices of a load, on the workers' clock, and the resources used during them.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
-    /// Rising. Between them the servers stood still.
+    /// The slices in ascending order. The servers were paused between them.
     turns: Vec<Range<u64>>,
     used: UsageDelta,
-    /// Of all servers at the end, in bytes.
+    /// The memory of all servers at the end, in bytes.
     pub(crate) memory: u64,
 }
 
@@ -48,7 +48,8 @@ impl Window {
         self.used.add(used);
     }
 
-    /// How long the servers ran while it was waited for; nothing where it came outside the turns.
+    /// Returns the latency of a request, excluding the time the servers were paused. Returns `None`
+    /// if the response arrived outside the slices.
     fn latency(&self, grant: &Received) -> Option<Duration> {
         let (sent, received) = (grant.sent_ns, grant.received_ns);
         self.turns.iter().find(|turn| turn.contains(&received))?;
@@ -58,7 +59,7 @@ impl Window {
         Some(Duration::from_nanos(received - sent - paused.sum::<u64>()))
     }
 
-    /// The sample of a load whose grants were checked.
+    /// Builds the sample. The caller must have checked the grants.
     pub(crate) fn sample(&self, round: u32, work: Work, seen: Observations) -> Load {
         let mut latencies = Latencies::default();
         for latency in seen.received.iter().filter_map(|grant| self.latency(grant)) {
@@ -93,7 +94,7 @@ pub(crate) fn mebibytes(bytes: u64) -> f64 {
     rounded(u64_to_f64(bytes) / f64::from(1 << 20))
 }
 
-/// To four digits behind the point, which is more than a run repeats.
+/// Rounds to 4 decimal places, which is finer than the variation between runs.
 pub(crate) fn rounded(figure: f64) -> f64 {
     (figure * 1e4).round() / 1e4
 }

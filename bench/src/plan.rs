@@ -1,4 +1,4 @@
-//! What is asked of the program.
+//! Command-line arguments.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -93,7 +93,8 @@ pub(crate) enum Part {
 }
 
 impl Plan {
-    /// Who is measured, in this order: those that are compared are neighbours.
+    /// Returns the systems to measure, in order. Systems that are compared with each other are
+    /// adjacent.
     pub(crate) fn systems(&self) -> impl Iterator<Item = System> {
         let who = System::value_variants().iter().copied();
         who.filter(|who| self.only.is_empty() || self.only.contains(who))

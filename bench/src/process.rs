@@ -1,4 +1,4 @@
-//! Servers as processes on loopback: started, waited for, and ended by their process id.
+//! Starts server processes on loopback, waits for them, and stops them by process id.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -16,23 +16,21 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::BenchError;
 
-/// Below the range from which the system takes ports for outgoing connections (32768 on Linux).
+/// Below the ephemeral port range, which starts at 32768 on Linux.
 const PORT_MIN: u16 = 20_000;
 const PORT_MAX: u16 = 32_000;
 const PORT_TRIES: usize = 1_000;
-/// How often a condition is looked at again.
+/// The interval between checks of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a server may take until it answers, or has ended.
+/// How long a server may take to become ready or to exit.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How much of a log is shown of a server that failed.
+/// The number of log lines shown for a failed server.
 const LAST_LINES: usize = 15;
-/// Whom databases run as where the benchmark is root's, which they do not serve.
+/// The user that databases run as if the benchmark runs as root. They refuse to run as root.
 const NOBODY: &str = "nobody";
 
-/// An address of loopback on which nobody listens, and which was not given before: who has that one may not run at the moment.
-///
-/// # Errors
-/// Where every port that is tried is taken.
+/// Returns a free loopback address. Never returns an address twice, because its owner may be
+/// stopped at the moment.
 pub(crate) fn free_address() -> Result<SocketAddr, BenchError> {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -49,16 +47,16 @@ pub(crate) fn free_address() -> Result<SocketAddr, BenchError> {
     })
 }
 
-/// Whose a server's process is.
+/// The user that a server runs as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum User {
-    /// Of whoever runs the benchmark.
+    /// The user who runs the benchmark.
     Own,
-    /// Never root's.
+    /// The current user, or `nobody` if that is root.
     Unprivileged,
 }
 
-/// A command that is killed when this process ends, however it does.
+/// Returns a command whose process is killed when the benchmark exits for any reason.
 pub(crate) fn command(program: impl AsRef<Path>, user: User) -> Command {
     let mut command = Command::new("setpriv");
     command.arg("--pdeathsig=KILL");
@@ -73,16 +71,13 @@ pub(crate) fn command(program: impl AsRef<Path>, user: User) -> Command {
     command
         .arg("--")
         .arg(program.as_ref())
-        // Debian keeps servers where only administrators look.
+        // Debian installs servers in `/usr/sbin`, which is usually only on root's `PATH`.
         .env("PATH", format!("{path}:/usr/sbin"))
         .stdin(Stdio::null());
     command
 }
 
-/// Runs a command to its end, and gives what it wrote to standard output.
-///
-/// # Errors
-/// Where it cannot be run, or fails.
+/// Runs a command to completion and returns its standard output. Fails on a non-zero exit status.
 pub(crate) fn run(name: &str, command: &mut Command) -> Result<String, BenchError> {
     let output = command.output().map_err(process_error(name, "run"))?;
     if !output.status.success() {
@@ -95,10 +90,7 @@ pub(crate) fn run(name: &str, command: &mut Command) -> Result<String, BenchErro
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// A directory that an unprivileged server can call its own.
-///
-/// # Errors
-/// The system's.
+/// Creates a directory owned by the unprivileged user.
 pub(crate) fn unprivileged_directory(directory: &Path) -> Result<(), BenchError> {
     fs::create_dir_all(directory).map_err(BenchError::file(directory, "made"))?;
     if !getuid().is_root() {
@@ -122,7 +114,7 @@ fn process_error(name: &str, action: &'static str) -> impl FnOnce(io::Error) -> 
     }
 }
 
-/// A process that runs. It is killed when this is dropped.
+/// A running server process. Dropping it kills the process.
 #[derive(Debug)]
 pub(crate) struct Server {
     name: String,
@@ -131,10 +123,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts it, with a log in this directory.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Starts the server with a log file in `directory`.
     pub(crate) fn start(
         name: &str,
         directory: &Path,
@@ -156,10 +145,8 @@ impl Server {
         self.child.id()
     }
 
-    /// Waits until this says that it is ready.
-    ///
-    /// # Errors
-    /// Where it has ended, or is not ready within [`PATIENCE`].
+    /// Polls until `is_ready` returns true. Fails if the server exits or is not ready within
+    /// [`WAIT_TIMEOUT`].
     pub(crate) async fn wait_until_ready(
         &mut self,
         is_ready: impl AsyncFn() -> bool,
@@ -180,8 +167,7 @@ impl Server {
         Ok(())
     }
 
-    /// # Errors
-    /// Where it has ended.
+    /// Fails if the server has exited.
     pub(crate) fn check_running(&mut self) -> Result<(), BenchError> {
         if self.has_exited()? {
             return Err(BenchError::Exited {
@@ -193,22 +179,16 @@ impl Server {
         Ok(())
     }
 
-    /// Sends it a signal.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Sends a signal to the server.
     pub(crate) fn signal(&self, signal: Signal) -> Result<(), BenchError> {
-        // As long as it is not waited for, its id is not given to another process.
+        // The process id cannot be reused until the child has been reaped.
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
         let sent = pid.map_or(Ok(()), |pid| kill_process(pid, signal));
         sent.map_err(io::Error::from)
             .map_err(process_error(&self.name, "signalled"))
     }
 
-    /// Asks it to end, and kills it where that takes too long.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Sends `signal` and waits for the server to exit. Kills it after [`WAIT_TIMEOUT`].
     pub(crate) async fn stop(mut self, signal: Signal) -> Result<(), BenchError> {
         self.signal(signal)?;
         let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -234,7 +214,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // One that has ended already cannot be killed, which is what was wanted.
+        // Killing fails only if the process has already exited.
         let _killed = self.child.kill();
         let _waited = self.child.wait();
     }

@@ -1,5 +1,6 @@
-//! The rounds: in each everybody is started, measured at each concurrency and ended, one after another. So only who is
-//! measured runs, and what slows the machine down for a minute slows all.
+//! Runs the measurement rounds. Each round starts every system in turn, measures it at each
+//! concurrency and stops it. Only the system under test is running, and a temporary slowdown of the
+//! machine affects all systems.
 
 use std::time::Duration;
 
@@ -11,15 +12,13 @@ use crate::plan::{Plan, System};
 use crate::process::Server;
 use crate::report::data::{LimitKind, Sample, Subject, Work};
 
-/// Nothing is gained by measuring those as long as a load.
+/// The machine's limits need less measurement time than a load.
 const LIMIT_TIME_MAX: Duration = Duration::from_millis(500);
-/// Of loads back to back, for each round: one ratio is off by a sixth, and the target is nearer than that.
+/// Back-to-back pairs per round. A single ratio varies by about 17%, which is more than the
+/// distance to the target.
 const PAIRS: u32 = 5;
 
-/// Measures all of them in turn.
-///
-/// # Errors
-/// Where one does not serve, or does not keep its promises.
+/// Measures all systems in turn, once per round.
 pub(crate) async fn run(
     bench: &mut Bench,
     plan: &Plan,
@@ -42,11 +41,10 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Measures Highwater and etcd once more, each right after the other: in a round the machine has half a minute to change between
-/// them. Both run all the while, and neither is stopped, which would have etcd's timers fall due more often for each grant.
+/// Measures Highwater and etcd again, directly after each other. In a normal round they are about
+/// 30 s apart, and the machine's speed can change in that time.
 ///
-/// # Errors
-/// As [`run`].
+/// Both systems run throughout. Pausing them would make etcd's timers fire more often per grant.
 pub(crate) async fn back_to_back(
     bench: &mut Bench,
     plan: &Plan,

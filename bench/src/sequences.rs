@@ -1,4 +1,4 @@
-//! Many sequences: what a large table costs in grants, memory and time to start.
+//! Measures how a large number of sequences affects throughput, memory and startup time.
 
 use std::iter::zip;
 use std::net::SocketAddr;
@@ -20,27 +20,25 @@ use crate::process::Server;
 use crate::report::data::{Sample, Subject, Work};
 use crate::usage::Meter;
 
-/// Who ask for grants.
+/// The number of concurrent workers.
 const WORKERS: usize = 64;
-/// A table between one sequence and all of them.
+/// The number of sequences in the medium-sized table.
 const MEDIUM_SEQUENCES: u32 = 1000;
-/// These loads are so many times as long as others: what is looked for is a difference of a tenth.
+/// The length of these loads as a multiple of a normal load. They must resolve a difference of 10%.
 const LONGER: u32 = 3;
-/// The same while snapshots are built: a whole one of a million fits in, with its sync and what is freed after it.
+/// The length multiple for loads that run during snapshots. It covers a whole snapshot of a million
+/// sequences, including its fsync and the cleanup after it.
 const LONGER_SAVING: u32 = 14;
-/// Between a start and its load: a node first looks at all marks.
+/// The pause between startup and load. A node scans all high-water marks after it starts.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// Nodes that are told so build one snapshot after the other.
+/// Options that make nodes build snapshots continuously.
 const SNAPSHOT_OPTIONS: &[&str] = &["--snapshot-entries", "100"];
-/// How many sequences are made by one request, which is the most that a node takes.
+/// Sequences created per request, which is the most that a node accepts.
 const IMPORT_BATCH: u32 = 128;
 const IMPORTERS: u32 = 16;
 
-/// Measures tables of a thousand and of as many sequences as asked for, each in turns with a table of one. Each such pair is a round
-/// by itself.
-///
-/// # Errors
-/// Where a node does not serve, or a grant is not unique and rising.
+/// Measures a table of 1,000 sequences and one of the configured size. Each alternates time slices
+/// with a single-sequence table, and each such pair gets its own round number.
 pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError> {
     let one = Table::create(bench, plan, 1, "the only sequence").await?;
     let some = Table::create(bench, plan, MEDIUM_SEQUENCES, "some sequences").await?;
@@ -73,11 +71,11 @@ pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError
     table.stop().await
 }
 
-/// A cluster that has so many sequences and no other, and does not run.
+/// A stopped cluster that holds exactly `existing` sequences.
 struct Table {
     cluster: Highwater,
     existing: u32,
-    /// Under which name its grants are verified.
+    /// The counter name under which its grants are checked.
     counter: &'static str,
 }
 
@@ -104,7 +102,7 @@ impl Table {
         })
     }
 
-    /// Starts it, and measures that.
+    /// Starts the cluster and records its startup time and memory.
     async fn start(&self, bench: &mut Bench) -> Result<RunningTable<'_>, BenchError> {
         let (cluster, existing) = (&self.cluster, self.existing);
         let begun = Instant::now();
@@ -140,7 +138,7 @@ impl Table {
     }
 }
 
-/// The same while it runs.
+/// A running [`Table`].
 struct RunningTable<'a> {
     cluster: &'a Highwater,
     servers: Vec<Server>,
@@ -158,7 +156,7 @@ impl RunningTable<'_> {
     }
 
     async fn stop(mut self) -> Result<(), BenchError> {
-        // A snapshot that is given up would be begun again under the next load.
+        // Wait for unfinished snapshots. An aborted snapshot would be rebuilt during the next load.
         for (server, files) in zip(&mut self.servers, self.cluster.snapshots()) {
             let builds = || {
                 files
@@ -181,7 +179,7 @@ async fn start_cluster(cluster: &Highwater) -> Result<Vec<Server>, BenchError> {
     Ok(servers)
 }
 
-/// Makes all sequences, by the import verb.
+/// Creates all sequences through the import endpoint.
 async fn create_sequences(addresses: &[SocketAddr], existing: u32) -> Result<(), BenchError> {
     let mut makers = JoinSet::new();
     for (maker, address) in (0..IMPORTERS).zip(addresses.iter().cycle().copied()) {

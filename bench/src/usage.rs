@@ -1,4 +1,4 @@
-//! What processes and the whole machine have used, as the system counts it.
+//! Reads the CPU, memory and disk usage of processes and of the machine from the OS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,32 +8,32 @@ use rustix::param::clock_ticks_per_second;
 
 use crate::process::Server;
 
-/// All that was used until one moment.
+/// Cumulative resource usage at one instant.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
-    /// Nanoseconds of processors that each thread of the servers had: one that ends takes them with it.
+    /// CPU nanoseconds of each server thread. A thread that exits drops out of the count.
     servers: BTreeMap<u32, u64>,
-    /// The same of this process, which the workers belong to.
+    /// CPU nanoseconds of each thread of this process, which runs the workers.
     own: BTreeMap<u32, u64>,
-    /// Of everything on this machine.
+    /// CPU time of the whole machine.
     machine_us: u64,
-    /// What the disk was told by whomever; nothing where the system does not count it.
+    /// Disk activity of all processes, or `None` if the OS does not report it.
     disk: Option<Disk>,
 }
 
-/// What a disk was told to do.
+/// Disk activity counters.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Disk {
     pub(crate) flushes: u64,
     pub(crate) written_bytes: u64,
 }
 
-/// What was used between two moments. Times are those of processors.
+/// Resource usage between two instants. All times are CPU times.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct UsageDelta {
     pub(crate) servers_us: u64,
     pub(crate) own_us: u64,
-    /// By neither of them.
+    /// CPU time of processes other than the servers and this one.
     pub(crate) others_us: u64,
     pub(crate) disk: Option<Disk>,
 }
@@ -52,7 +52,7 @@ impl UsageDelta {
 }
 
 impl Usage {
-    /// What was used since that earlier moment.
+    /// Returns the usage since `begin`.
     pub(crate) fn since(&self, begin: &Self) -> UsageDelta {
         let servers_us = microseconds_since(&self.servers, &begin.servers);
         let own_us = microseconds_since(&self.own, &begin.own);
@@ -77,7 +77,7 @@ fn microseconds_since(end: &BTreeMap<u32, u64>, begin: &BTreeMap<u32, u64>) -> u
     used.sum::<u64>() / 1000
 }
 
-/// Reads what servers use, and the disk that they write to.
+/// A reader of the resource usage of servers and of their disk.
 #[derive(Debug)]
 pub(crate) struct Meter {
     servers: Vec<u32>,
@@ -85,7 +85,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Of these processes and all that they started, which write to this directory.
+    /// Creates a meter for `servers`, their descendants, and the disk that holds `directory`.
     pub(crate) fn new(servers: &[Server], directory: &Path) -> Self {
         Self {
             servers: servers.iter().map(Server::pid).collect(),
@@ -93,7 +93,7 @@ impl Meter {
         }
     }
 
-    /// What was used until now. It takes a while where there are many processes.
+    /// Reads the current usage. This is slow if there are many processes.
     pub(crate) fn read(&self) -> Usage {
         Usage {
             machine_us: machine_us(),
@@ -103,12 +103,13 @@ impl Meter {
         }
     }
 
-    /// The memory of all servers, in bytes; what they share is counted once.
+    /// Returns the memory of all servers in bytes, counting shared pages once.
     pub(crate) fn memory(&self) -> u64 {
         self.tree().into_iter().filter_map(memory).sum()
     }
 
-    /// The servers and all that they started: PostgreSQL has a process for each connection.
+    /// Returns the process ids of the servers and their descendants. PostgreSQL starts one process
+    /// per connection.
     fn tree(&self) -> BTreeSet<u32> {
         let mut parents = BTreeMap::new();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -136,10 +137,12 @@ impl Meter {
     }
 }
 
-/// Which field of `/proc/PID/stat`, behind the name of the program, is the process that started it: see proc(5).
+/// The index of the parent process id among the fields of `/proc/PID/stat` that follow the command
+/// name. See proc(5).
 const PARENT: usize = 1;
 
-/// What stands behind the name of a program, which may hold anything.
+/// Returns the fields of `/proc/PID/stat` that follow the command name. The name may contain any
+/// character.
 fn stat(pid: u32) -> Option<String> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, fields) = text.rsplit_once(") ")?;
@@ -150,8 +153,8 @@ fn field<T: std::str::FromStr>(fields: &str, index: usize) -> Option<T> {
     fields.split_whitespace().nth(index)?.parse().ok()
 }
 
-/// The nanoseconds that each thread of a process had a processor. The clock ticks of `/proc/PID/stat` are too coarse for
-/// hundreds of processes, each of which has a part of one.
+/// Returns the CPU nanoseconds of each thread of a process. The clock ticks in `/proc/PID/stat` are
+/// too coarse for hundreds of processes that each use less than a tick.
 fn threads(pid: u32) -> impl Iterator<Item = (u32, u64)> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task"));
     tasks.into_iter().flatten().flatten().filter_map(|task| {
@@ -171,9 +174,9 @@ fn ticks_us(ticks: u64) -> u64 {
     ticks * 1_000_000 / clock_ticks_per_second()
 }
 
-/// The columns of `/proc/stat` in which a processor does nothing: it is idle, or waits for a disk.
+/// The idle and iowait columns of `/proc/stat`.
 const IDLE: [usize; 2] = [3, 4];
-/// Behind those it counts what is in others as well.
+/// Later columns repeat time that is already counted in these.
 const COLUMNS: usize = 8;
 
 fn machine_us() -> u64 {
@@ -187,13 +190,14 @@ fn machine_us() -> u64 {
     )
 }
 
-/// The columns of a disk's statistics that are read.
+/// Column indexes in a block device's `stat` file.
 const SECTORS_WRITTEN: usize = 6;
 const FLUSHES: usize = 15;
-/// Of every disk, whatever its own sectors are.
+/// The kernel counts 512-byte sectors, whatever the disk's sector size.
 const SECTOR_BYTES: u64 = 512;
 
-/// The file with the statistics of the disk that holds a directory. Flushes are counted of whole disks only.
+/// Returns the statistics file of the disk that holds `directory`. The kernel counts flushes only
+/// for whole disks, not partitions.
 fn disk_statistics(directory: &Path) -> Option<PathBuf> {
     let device = rustix::fs::stat(directory).ok()?.st_dev;
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -204,8 +208,8 @@ fn disk_statistics(directory: &Path) -> Option<PathBuf> {
     Some(disk.join("stat"))
 }
 
-/// What a process has written, by its own account, is no measure: that counts a whole part of the page cache, of any size,
-/// for each byte that is changed in it.
+/// Reads the disk's counters. Per-process write counters are unusable: they charge a whole page
+/// cache folio, of any size, for a single changed byte.
 fn disk(statistics: &Path) -> Option<Disk> {
     let text = fs::read_to_string(statistics).ok()?;
     Some(Disk {
@@ -214,7 +218,7 @@ fn disk(statistics: &Path) -> Option<Disk> {
     })
 }
 
-/// How many processes wanted a processor in the last minute.
+/// Returns the one-minute load average.
 pub(crate) fn load_average() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let first = text.split(' ').next().and_then(|first| first.parse().ok());

@@ -1,4 +1,4 @@
-//! What the examples share: which nodes they ask, a sequence that nobody used before, and how they tell their story.
+//! Helpers shared by the examples: node addresses, uniquely named sequences and console output.
 
 use std::error::Error;
 
@@ -6,10 +6,11 @@ use highwater::SequenceName;
 use highwater::client::{Client, IdempotencyKey};
 use highwater::wire::CreateBody;
 
-/// What an example ends with.
+/// The return type of an example's `main`.
 pub(crate) type ExampleResult = Result<(), Box<dyn Error>>;
 
-/// The addresses that are its arguments, else those of `HIGHWATER_URL`, else that of `highwater serve`.
+/// Returns the node addresses from the command line, or else from `HIGHWATER_URL`, or else the
+/// default address of `highwater serve`.
 pub(crate) fn nodes() -> Vec<String> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if !arguments.is_empty() {
@@ -20,7 +21,7 @@ pub(crate) fn nodes() -> Vec<String> {
     addresses.split(',').map(str::to_owned).collect()
 }
 
-/// A sequence of its own for each run, so that the numbers are those of the story.
+/// Creates a sequence with a random suffix, so that every run gets the same ids.
 pub(crate) async fn new_sequence(
     client: &Client,
     name: &str,

@@ -1,4 +1,7 @@
-//! The agent's routes. `next` is answered out of memory; `leases` is passed on, as a node would be asked.
+//! The agent's HTTP routes.
+//!
+//! `next` serves ids from the client's in-memory buffer, and `discard` empties that buffer.
+//! `leases` forwards the request to the cluster and mirrors a node's route of the same name.
 
 use std::sync::Arc;
 
@@ -18,11 +21,11 @@ use crate::client::{ClientError, IdempotencyKey, NextError};
 use crate::sequence::{Range, RangeCount, SequenceName};
 use crate::wire::{KEY_HEADER, LeaseBody, NextBody, Number};
 
-/// The most ids of one answer: about a megabyte of them.
+/// Maximum ids per response: about 1 MB.
 pub(super) const IDS_MAX: u32 = 100_000;
-/// The longest body of a request.
+/// Maximum size of a request body.
 const BODY_BYTES_MAX: usize = 64 * 1024;
-/// How long a check of readiness waits for the cluster.
+/// How long the readiness check waits for the cluster.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn router(handles: Arc<Handles>) -> Router {
@@ -38,7 +41,8 @@ pub(super) fn router(handles: Arc<Handles>) -> Router {
         .with_state(handles)
 }
 
-/// Of which sequence, and how many: in the query, in the body, or one.
+/// Returns the next ids of a sequence. The count comes from the query or the body and defaults to
+/// 1.
 async fn next(
     State(handles): State<Arc<Handles>>,
     Path(name): Path<String>,
@@ -78,7 +82,7 @@ async fn next(
     .into_response())
 }
 
-/// Passed on to the cluster, with the caller's key where there is one.
+/// Forwards a lease to the cluster, with the caller's idempotency key if it sent one.
 async fn lease(
     State(handles): State<Arc<Handles>>,
     Path(name): Path<String>,
@@ -127,7 +131,8 @@ struct DiscardedBody {
     discarded: u64,
 }
 
-/// Whether a request sent now would be served: by the cluster, or for each sequence that was asked for, out of memory.
+/// Reports ready if the cluster has a leader, or if at least one sequence is open and every open
+/// sequence has buffered ids.
 async fn ready(State(handles): State<Arc<Handles>>) -> Response {
     let cluster_status = timeout(READY_TIMEOUT, handles.client().cluster()).await;
     let has_leader = matches!(cluster_status, Ok(Ok(cluster)) if cluster.leader.is_some());
@@ -152,7 +157,7 @@ async fn ready(State(handles): State<Arc<Handles>>) -> Response {
     (status, Json(body)).into_response()
 }
 
-/// The answer to `GET /readyz`.
+/// The response to `GET /readyz`.
 #[derive(Debug, Serialize)]
 struct ReadyBody {
     ready: bool,
@@ -160,14 +165,14 @@ struct ReadyBody {
     sequences: Vec<RemainingBody>,
 }
 
-/// What is in memory of a sequence.
+/// The number of buffered ids of one sequence.
 #[derive(Debug, Serialize)]
 struct RemainingBody {
     sequence: SequenceName,
     remaining: u64,
 }
 
-/// What stands in the query: digits, so that nothing is rounded.
+/// Query parameters. The count is parsed from a string, so it is never rounded.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CountFields {

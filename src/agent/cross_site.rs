@@ -9,7 +9,7 @@ use axum::middleware::map_request_with_state;
 use super::error::RequestError;
 use crate::browsers::{BrowserPolicy, WebOrigin};
 
-/// These routes, for non-browser clients and for pages of these origins.
+/// Wraps `routes` in the cross-site check. Non-browser clients and pages from `origins` pass.
 pub(super) fn with_cross_site_check(routes: Router, origins: Vec<WebOrigin>) -> Router {
     let policy = BrowserPolicy {
         origins,

@@ -1,4 +1,5 @@
-//! Why an agent does not serve a request: in a cluster's words, where the cluster said so.
+//! The agent's request errors and their problem documents. A problem returned by the cluster is
+//! passed through unchanged.
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -12,7 +13,7 @@ use crate::client::{ClientError, NextError};
 use crate::sequence::NameError;
 use crate::wire::{Problem, ProblemCode, ProblemOutcome};
 
-/// Why not.
+/// The reason why the agent did not serve a request.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
     #[error(
@@ -54,7 +55,7 @@ impl From<NextError> for RequestError {
 }
 
 impl RequestError {
-    /// What it is, and what to do.
+    /// Returns the problem code and a hint for the caller.
     fn code_and_hint(&self) -> (ProblemCode, &'static str) {
         match self {
             Self::UnknownPath => (ProblemCode::UnknownPath, "correct the path"),
@@ -98,7 +99,7 @@ impl RequestError {
         }
     }
 
-    /// What a caller is told.
+    /// Returns the problem document for the response body.
     fn problem(&self) -> Problem {
         if let Self::Client(ClientError::Refused { problem }) = self {
             return (**problem).clone();
@@ -125,7 +126,7 @@ impl IntoResponse for RequestError {
     }
 }
 
-/// A count that no request may have.
+/// Returns the error for a count above `IDS_MAX`.
 pub(super) fn count_too_large(count: u64) -> RequestError {
     RequestError::InvalidCount {
         reason: format!("count {count} is not 1 to {IDS_MAX}"),

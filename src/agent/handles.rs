@@ -1,7 +1,7 @@
-//! The handles of an agent, one a sequence, each made when it is first asked for.
+//! The agent's sequence handles: one per sequence, opened on first use.
 //!
-//! A handle is removed only while no request holds it. A sequence therefore never has two handles in use, and its ids keep rising:
-//! the next handle leases above all ids of the removed one.
+//! A handle is removed only while no request holds it. A sequence therefore never has two handles
+//! in use, and its ids keep rising: the next handle leases above all ids of the removed one.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -14,10 +14,11 @@ use super::error::RequestError;
 use crate::client::{Client, OpenError, Sequence};
 use crate::sequence::{Range, SequenceName};
 
-/// The most sequences of one agent: each holds two ranges. One more evicts the least recently used idle sequence.
+/// Maximum open sequences, each of which buffers two ranges. Opening another evicts the least
+/// recently used idle sequence.
 pub(super) const HANDLES_MAX: usize = 1_000;
 
-/// A client and its handles.
+/// A client and its open sequence handles.
 #[derive(Debug)]
 pub(super) struct Handles {
     client: Client,
@@ -31,7 +32,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// Whether no request holds the handle. Requests obtain it only under the map's lock.
+    /// Returns true if no request holds the handle. Requests obtain it only under the map's lock.
     fn is_idle(&self) -> bool {
         Arc::strong_count(&self.handle) == 1
     }
@@ -49,7 +50,8 @@ impl Handles {
         &self.client
     }
 
-    /// The handle of a sequence, of which nobody knows yet whether it is there.
+    /// Returns the sequence's handle, opening it if necessary. Does not check that the sequence
+    /// exists.
     pub(super) fn get_or_open(&self, name: &SequenceName) -> Result<Arc<Sequence>, RequestError> {
         let mut open = self.open();
         let last_used = Instant::now();
@@ -75,7 +77,8 @@ impl Handles {
         Ok(handle)
     }
 
-    /// Releases the handle of an unknown or retired sequence, and removes it unless another request holds it.
+    /// Releases the handle of an unknown or retired sequence, and removes it unless another request
+    /// holds it.
     pub(super) fn forget(&self, handle: Arc<Sequence>) {
         let mut open = self.open();
         let name = handle.name().clone();
@@ -85,7 +88,7 @@ impl Handles {
         }
     }
 
-    /// How many values of each sequence are in memory.
+    /// Returns the number of buffered ids of each open sequence.
     pub(super) fn remaining(&self) -> Vec<(SequenceName, u64)> {
         let open = self.open();
         open.iter()
@@ -93,10 +96,11 @@ impl Handles {
             .collect()
     }
 
-    /// Closes them. How many values of each are nobody's.
+    /// Closes all handles and returns the number of unused ids of each sequence.
     pub(super) async fn close(&self) -> BTreeMap<SequenceName, u64> {
         let open = mem::take(&mut *self.open());
-        // All at once: each waits for its lease under way, which without a cluster takes as long as the client tries.
+        // Close concurrently. Each handle waits for its in-flight lease, which takes until the
+        // client's deadline if the cluster is unreachable.
         let mut closing = JoinSet::new();
         for (name, Entry { handle, .. }) in open {
             closing.spawn(async move {
@@ -184,7 +188,7 @@ mod tests {
         assert_eq!((before, after), (1, 101));
     }
 
-    /// For what happens at once.
+    /// A generous timeout for steps that should complete immediately.
     const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
     async fn wait_until_granted(cluster: &FakeCluster, leases: u64) {
@@ -204,7 +208,7 @@ mod tests {
             let created = handles.client().create_sequence(name, &settings);
             created.await.unwrap();
         }
-        // A lease of each is under way, and has no answer until the client's deadline.
+        // Each handle starts a lease that gets no response before the client's deadline.
         cluster.set_fault(FakeFault::AnswersLost);
         let [first, second] = [first, second].map(|name| handles.get_or_open(&name).unwrap());
         assert_eq!((first.try_next_id(), second.try_next_id()), (None, None));

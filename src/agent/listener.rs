@@ -1,4 +1,5 @@
-//! Where an agent is reached: an address of this machine that no other reaches, or a socket in the file system.
+//! The agent's listener: a loopback TCP address or a Unix socket. The agent does not authenticate
+//! callers, so it must not be reachable from other machines.
 
 use std::fs::{self, Permissions};
 use std::future::Future;
@@ -11,50 +12,39 @@ use std::path::{Path, PathBuf};
 use axum::Router;
 use tokio::net::{TcpListener, UnixListener};
 
-/// Where to listen.
+/// The address to listen on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Listen {
-    /// At an address.
+    /// A loopback TCP address.
     Tcp(SocketAddr),
-    /// At a path, for those who may write there.
+    /// A Unix socket. Callers need write permission on the path.
     Unix(PathBuf),
 }
 
-/// Why there is no agent.
+/// An error that prevents the agent from serving.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AgentError {
-    /// Whoever reaches the machine would get its values.
+    /// The address is not loopback, so any host that reaches this machine could obtain ids.
     #[error(
         "{address} is reached from other machines, and an agent asks nobody who they are: listen on 127.0.0.1, [::1] or --socket"
     )]
-    NotLoopback {
-        /// The address given.
-        address: SocketAddr,
-    },
-    /// Something else is there.
+    NotLoopback { address: SocketAddr },
+    /// The path exists and is not a socket.
     #[error("{} is there already and is no socket: name another path", path.display())]
-    NotASocket {
-        /// The path given.
-        path: PathBuf,
-    },
-    /// The system says no.
+    NotASocket { path: PathBuf },
+    /// The operating system failed to bind or serve the address.
     #[error("the agent cannot listen on {address}")]
-    Listen {
-        /// Where.
-        address: String,
-        /// What the system says.
-        source: io::Error,
-    },
+    Listen { address: String, source: io::Error },
 }
 
-/// One that listens.
+/// A bound listener.
 #[derive(Debug)]
 pub(super) enum Listener {
     Tcp(TcpListener, SocketAddr),
     Unix(UnixListener, SocketFile),
 }
 
-/// A socket's place in the file system, removed with it.
+/// The path of a Unix socket. Dropping it removes the file.
 #[derive(Debug)]
 pub(super) struct SocketFile(PathBuf);
 
@@ -76,7 +66,7 @@ impl Listener {
             Listen::Unix(path) => {
                 remove_stale(path)?;
                 let bound = UnixListener::bind(path).and_then(|listener| {
-                    // This user only.
+                    // Restrict the socket to its owner.
                     fs::set_permissions(path, Permissions::from_mode(0o600))?;
                     Ok(listener)
                 });
@@ -96,7 +86,7 @@ impl Listener {
         }
     }
 
-    /// Serves until told to end, and then what was begun.
+    /// Serves until `shutdown` resolves, then finishes in-flight requests.
     pub(super) async fn serve(
         self,
         router: Router,
@@ -119,7 +109,8 @@ impl Listener {
     }
 }
 
-/// Removes the socket of an agent that ended without doing so.
+/// Removes a socket left by an agent that exited without cleaning up. Fails if the path is not a
+/// socket or is still in use.
 fn remove_stale(path: &Path) -> Result<(), AgentError> {
     let Ok(found) = fs::symlink_metadata(path) else {
         return Ok(());
@@ -140,7 +131,7 @@ fn remove_stale(path: &Path) -> Result<(), AgentError> {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // Where it is gone already there is nothing to do; where it stays, the next agent removes it.
+        // Ignore errors: either the file is already gone, or the next agent removes it.
         drop(fs::remove_file(&self.0));
     }
 }

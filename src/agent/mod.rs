@@ -1,7 +1,9 @@
-//! The agent: a worker's neighbour on its own machine, which gives values out of a client's buffers to programs of any language.
+//! The local agent: a sidecar that serves ids from a client's buffers to programs in any language
+//! on the same machine.
 //!
-//! A call's way: [`listener`] takes it, [`api`] understands it and asks the handle of its sequence, [`error`] says why not.
-//! It knows the cluster as any worker does.
+//! [`listener`] accepts a connection, [`cross_site`] rejects cross-site browser requests, and
+//! [`api`] parses the request and takes ids from the sequence's handle in [`handles`]. [`error`]
+//! encodes failures. To the cluster, the agent is an ordinary client.
 
 mod api;
 mod cross_site;
@@ -25,11 +27,11 @@ use crate::sequence::SequenceName;
 use handles::Handles;
 use listener::Listener;
 
-/// How long an agent that is told to end serves on what was begun: as long as a call takes by default. Who has sent half a
-/// request by then never sends the rest.
+/// How long shutdown waits for in-flight requests. It equals the default deadline of a call. A
+/// caller that has sent only part of a request by then is assumed to have stalled.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An agent that listens.
+/// An agent with a bound listener.
 #[derive(Debug)]
 pub(crate) struct Agent {
     listener: Listener,
@@ -37,7 +39,7 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Listens, and knows nothing of the cluster yet.
+    /// Binds the listener. Does not contact the cluster.
     pub(crate) async fn bind(client: Client, listen: &Listen) -> Result<Self, AgentError> {
         Ok(Self {
             listener: Listener::bind(listen).await?,
@@ -45,12 +47,13 @@ impl Agent {
         })
     }
 
-    /// Where it is reached: a URL, or a socket's path.
+    /// Returns the agent's URL or socket path.
     pub(crate) fn address(&self) -> String {
         self.listener.address()
     }
 
-    /// Serves until it is told to end, and for a while what was begun. How many values of each sequence are nobody's then.
+    /// Serves until `shutdown` resolves, then waits up to `DRAIN_TIMEOUT` for in-flight requests.
+    /// Returns the number of unused ids of each sequence.
     pub(crate) async fn run(
         self,
         allowed_origins: Vec<WebOrigin>,

@@ -1,13 +1,13 @@
-//! When the requests of an open loop are due.
+//! Arrival schedules for open-loop load: the times at which requests are due.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The most requests a second: more than one process sends.
+/// The highest rate in requests per second. It is more than one process can send.
 const RATE_MAX: u32 = 1_000_000;
 
-/// How many requests a second, 1 to 1,000,000.
+/// A request rate of 1 to 1,000,000 per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Rate(u32);
@@ -33,7 +33,7 @@ pub(crate) enum ArrivalKind {
     Poisson,
 }
 
-/// The times from the start on, each not before the last.
+/// An endless iterator of due times, as non-decreasing offsets from the start of the run.
 #[derive(Debug)]
 pub(crate) struct Arrivals {
     rate: Rate,
@@ -55,7 +55,7 @@ impl Iterator for Arrivals {
         let due = self.next;
         let gap = match self.kind {
             ArrivalKind::Constant => self.rate.gap(),
-            // 1 - [0, 1) is never 0, whose logarithm is none.
+            // `1.0 - chance` is in (0, 1], so its logarithm is finite.
             ArrivalKind::Poisson => {
                 let chance: f64 = rand::random();
                 self.rate.gap().mul_f64(-(1.0 - chance).ln())
@@ -87,10 +87,10 @@ mod tests {
         let due: Vec<Duration> = arrivals.take(COUNT).collect();
 
         assert!(due.is_sorted());
-        // Ten standard deviations either way.
+        // The tolerance is 10 standard deviations.
         let seconds = due.last().unwrap().as_secs_f64();
         assert!((96.8..103.2).contains(&seconds), "{seconds}");
-        // Of exponential gaps a share of 1 - 1/e is below the mean.
+        // In an exponential distribution, a fraction of 1 - 1/e of the gaps is below the mean.
         let gaps = due.windows(2).map(|pair| pair[1] - pair[0]);
         let short = gaps.filter(|gap| *gap < Duration::from_millis(1)).count();
         assert!((61_500..64_900).contains(&short), "{short}");

@@ -1,4 +1,4 @@
-//! What a run came to, as it is shown, kept and compared.
+//! The report of a load run, which can be printed, saved as JSON and compared with an earlier one.
 
 use std::collections::BTreeMap;
 
@@ -7,50 +7,53 @@ use serde::{Deserialize, Serialize};
 use super::arrivals::{ArrivalKind, Rate};
 use crate::sequence::SequenceName;
 
-/// The figures of one run. Its JSON form is an interface: docs/load.md.
+/// The results of one run. The JSON form is a documented interface (see the load testing page).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LoadReport {
     pub(crate) sequence: SequenceName,
-    /// Values a lease.
+    /// Values per lease.
     pub(crate) count: u32,
     pub(crate) clients: usize,
-    /// Whether they had values in memory, where the others leased each time.
+    /// Whether clients took ids from a local buffer instead of sending a lease for each request.
     pub(crate) buffered: bool,
-    /// None in closed loop.
+    /// The target rate. `None` in a closed loop.
     pub(crate) rate: Option<Rate>,
-    /// None in closed loop.
+    /// The arrival distribution. `None` in a closed loop.
     pub(crate) arrivals: Option<ArrivalKind>,
     pub(crate) warmup_seconds: f64,
-    /// From the end of the warm-up to the last answer.
+    /// The time from the end of the warm-up to the last response.
     pub(crate) seconds: f64,
     pub(crate) grants: u64,
     pub(crate) ids: u64,
     pub(crate) grants_per_second: f64,
     pub(crate) ids_per_second: f64,
     pub(crate) latency_us: Latency,
-    /// Requests that waited for a client.
+    /// Requests that had to wait for a free client.
     pub(crate) late: u64,
-    /// Of those, the ones that were never sent.
+    /// Late requests that were never sent.
     pub(crate) unsent: u64,
-    /// Values that were left in memory at the end; none where nothing was buffered.
+    /// Values left in client buffers at the end. `None` if the run was not buffered.
     pub(crate) unused: Option<u64>,
-    /// How many requests failed, by code.
+    /// Failed requests by error code.
     pub(crate) errors: BTreeMap<String, u64>,
     pub(crate) verdict: Verdict,
-    /// Grants with a value that was granted before (I1).
+    /// Grants that contain a previously granted value, which violates uniqueness (I1).
     pub(crate) duplicates: u64,
-    /// Grants that are not above what was answered before they were asked for (I2).
+    /// Grants that are not above every value received before their request was sent, which violates
+    /// ordering (I2).
     pub(crate) order_violations: u64,
-    /// Grants that the client refused: of another cluster, or of one that has forgotten.
+    /// Grants that the client rejected because they came from another cluster, or from one that has
+    /// lost data.
     pub(crate) fenced: u64,
-    /// The first that is wrong, in words.
+    /// A description of the first violation.
     pub(crate) violation: Option<String>,
-    /// Beside an earlier run.
+    /// The comparison with an earlier run, if one was requested.
     #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     pub(crate) compared: Option<Comparison>,
 }
 
-/// Of granted requests, from when each should have been sent, in microseconds; of unsent ones, up to the end.
+/// Latency percentiles in microseconds, measured from each request's due time. They cover granted
+/// requests, and unsent requests up to the end of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Latency {
     pub(crate) p50: u64,
@@ -60,30 +63,28 @@ pub(crate) struct Latency {
     pub(crate) max: u64,
 }
 
-/// Whether all grants were right.
+/// Whether every grant was correct.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
-    /// They were.
     Holds,
-    /// One was not.
     Violated,
 }
 
-/// A run beside an earlier one.
+/// A comparison of a run with a baseline run.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Comparison {
-    /// Where the earlier one's figures are.
+    /// The file that holds the baseline's report.
     pub(crate) file: String,
-    /// For each figure how much better it is: above 1 is more a second, or sooner answered. The longest latency is that of
-    /// one request, and is not compared.
+    /// The improvement of each metric: above 1 means higher throughput or lower latency. The
+    /// maximum latency reflects a single request and is not compared.
     pub(crate) ratios: BTreeMap<&'static str, f64>,
-    /// What is not alike about the load.
+    /// The load parameters that differ between the two runs.
     pub(crate) differs: Vec<&'static str>,
 }
 
 impl LoadReport {
-    /// This run beside an earlier one.
+    /// Compares this run with a baseline.
     pub(crate) fn compare_with(&self, baseline: &Self, file: String) -> Comparison {
         let rate = |name, of: fn(&Self) -> f64| (name, of(self), of(baseline));
         let latency = |name, of: fn(&Latency) -> u64| {
@@ -120,13 +121,13 @@ impl LoadReport {
 }
 
 impl Comparison {
-    /// The lowest ratio.
+    /// Returns the lowest ratio.
     pub(crate) fn worst(&self) -> Option<f64> {
         self.ratios.values().copied().reduce(f64::min)
     }
 }
 
-/// Three places say what a run can tell.
+/// Rounds to 3 decimal places, which is as precise as a run can be.
 pub(super) fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
@@ -178,7 +179,7 @@ mod tests {
 
         assert_eq!(serde_json::from_str::<LoadReport>(&json).unwrap(), written);
 
-        // A run that was compared may be compared with.
+        // A report that contains a comparison can itself serve as a baseline.
         let compared = Some(written.compare_with(&figures(), "old.json".to_owned()));
         let json = serde_json::to_string(&LoadReport {
             compared,

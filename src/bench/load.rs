@@ -1,4 +1,5 @@
-//! The load itself: clients that lease, each one request at a time, and what tells them when.
+//! Runs the load: one task per client, each with one request in flight, plus a scheduler thread in
+//! an open loop.
 
 use std::panic::resume_unwind;
 use std::pin::pin;
@@ -17,43 +18,44 @@ use super::tally::{Progress, Request, Tally};
 use crate::client::ClientError;
 use crate::sequence::{RangeCount, SequenceName};
 
-/// How often it is told how it goes.
+/// The interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What is to be asked of a cluster.
+/// The parameters of a load run.
 #[derive(Debug, Clone)]
 pub(crate) struct LoadPlan {
     pub(crate) sequence: SequenceName,
-    /// Values each time.
+    /// Values per request.
     pub(crate) count: RangeCount,
-    /// Where they are from, as each [`Source`] has it.
+    /// Whether the clients are [`Source::Buffer`] rather than [`Source::Leases`].
     pub(crate) buffered: bool,
     pub(crate) mode: LoadMode,
-    /// Requests of the first so much time count for nothing.
+    /// The initial period, whose requests are verified but not measured.
     pub(crate) warmup: Duration,
-    /// How long they count then.
+    /// The length of the measured period after the warm-up.
     pub(crate) duration: Duration,
-    /// Requests of an open loop that are still unsent so long after the end stay so.
+    /// How long after the end of an open-loop run overdue requests may still be sent.
     pub(crate) grace_period: Duration,
 }
 
-/// When requests are sent.
+/// How requests are scheduled.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum LoadMode {
-    /// Each client's next one when its last is answered.
+    /// Closed loop: each client sends its next request when it receives a response.
     Closed,
-    /// At times of their own, by whichever client is free.
+    /// Open loop: requests are due on a fixed schedule, and any free client sends them.
     Open(Rate, ArrivalKind),
 }
 
-/// What a run came to, and the last error there was.
+/// The report of a run and the last error that a client saw.
 #[derive(Debug)]
 pub(crate) struct LoadResult {
     pub(crate) report: LoadReport,
     pub(crate) last_error: Option<ClientError>,
 }
 
-/// Has the sources give, and tells how it goes. It ends early, with what there is, when the process is interrupted.
+/// Runs the load with one client per source, and calls `on_progress` periodically. On SIGINT it
+/// stops early and returns the results so far.
 pub(crate) async fn run_load(
     plan: &LoadPlan,
     sources: Vec<Source>,
@@ -102,7 +104,7 @@ pub(crate) async fn run_load(
 
 type Schedule = tokio::sync::Mutex<mpsc::UnboundedReceiver<Instant>>;
 
-/// What all clients share.
+/// The state that all clients share.
 struct Run {
     plan: LoadPlan,
     started_at: Instant,
@@ -133,12 +135,14 @@ impl Run {
     }
 
     fn tally(&self) -> MutexGuard<'_, Tally> {
-        // Whoever panicked ends the run.
+        // Poisoning can be ignored: a panic in any task ends the run.
         self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells at its time that a request is due, on a thread of its own: the runtime's timers are a millisecond late, which
-    /// would be the most of a latency.
+    /// Sends each request's due time to the clients when that time arrives.
+    ///
+    /// Runs on its own thread, because the runtime's timers fire up to 1 ms late and that error
+    /// would dominate the measured latency.
     fn run_scheduler(&self, arrivals: Arrivals, schedule: &mpsc::UnboundedSender<Instant>) {
         for due in arrivals {
             let due = self.started_at + due;
@@ -152,11 +156,12 @@ impl Run {
         }
     }
 
-    /// One client, to the end.
+    /// Runs one client until the run ends.
     async fn run_client(&self, source: &Source, schedule: Option<&Schedule>) {
         let mut last = None;
         loop {
-            // What is in memory is there at once, and the others' turn would never come.
+            // A buffered id is ready immediately, so without this yield one client would starve the
+            // others.
             consume_budget().await;
             let turn = match schedule {
                 None if self.is_over() => return,
@@ -191,7 +196,7 @@ impl Run {
         let plan = &self.plan;
         let mut tally = self.tally();
         let counted_from = self.started_at + plan.warmup;
-        // The last request of an open loop may be answered before the time is over.
+        // The last response of an open loop may arrive before the planned end.
         let time_min = if self.is_stopped() {
             Duration::ZERO
         } else {
@@ -247,7 +252,7 @@ impl Run {
     }
 }
 
-/// The next request that is due. Clients that wait for one wait in turn.
+/// Waits for the due time of the next request. Waiting clients are served in FIFO order.
 async fn next(schedule: &Schedule) -> Option<Instant> {
     schedule.lock().await.recv().await
 }

@@ -1,9 +1,12 @@
-//! Load on a cluster that runs: how many grants it gives, how long each takes, and whether all of them are right.
+//! The load generator behind `highwater bench`. It measures the throughput and latency of a running
+//! cluster and verifies every grant.
 //!
-//! It knows the cluster by the client only. Closed loop: each client leases again as soon as it is answered. Open loop: requests
-//! come at their own times, whether earlier ones are answered or not, and a request's latency counts from the time at which it
-//! should have been sent. So a cluster that stands still is seen by every request that would have met it, and not only by the
-//! few that were on their way (coordinated omission).
+//! It uses only the client library, and has two modes:
+//!
+//! - Closed loop: each client sends its next lease as soon as it receives a response.
+//! - Open loop: requests are due on a schedule, regardless of earlier responses. Latency is
+//!   measured from the due time, so a stall counts against every request that was due during it,
+//!   not only those in flight. This avoids coordinated omission.
 
 mod arrivals;
 mod figures;

@@ -1,4 +1,5 @@
-//! Where a client of the load has its values from: a lease each time, or the worker library's memory.
+//! The two ways in which a load client gets values: one lease per request, or the client library's
+//! buffer.
 
 use std::num::NonZeroU64;
 
@@ -6,20 +7,18 @@ use super::verifier::{OrderFloor, Verifier};
 use crate::client::{Client, ClientError, NextError, OpenError, Sequence};
 use crate::sequence::{Range, RangeCount, SequenceName};
 
-/// One client.
+/// One load client.
 #[derive(Debug)]
 pub(crate) enum Source {
-    /// It asks the cluster for so many values each time.
+    /// Leases this many values from the cluster for each request.
     Leases(Client, SequenceName, RangeCount),
-    /// It has a handle, and is given one value each time, which are so far apart.
+    /// Takes one id per request from a buffered handle. The second field is the sequence's
+    /// increment.
     Buffer(Sequence, NonZeroU64),
 }
 
 impl Source {
-    /// Out of the client's memory.
-    ///
-    /// # Errors
-    /// [`OpenError`] where the machine gives no thread to fetch on.
+    /// Opens a buffered source. Fails if the handle's refill thread cannot be started.
     pub(crate) fn buffered(
         client: &Client,
         sequence: &SequenceName,
@@ -29,8 +28,8 @@ impl Source {
         Ok(Self::Buffer(handle, increment))
     }
 
-    /// What is known before the next values are asked for: of a handle, only what itself gave, because other clients may have
-    /// later ranges in their memory.
+    /// Returns the value that the next grant must exceed. For a buffered handle this is only its
+    /// own last id, because other clients may have buffered higher ranges.
     pub(super) fn order_floor(&self, last: Option<u64>, verifier: &Verifier) -> OrderFloor {
         match self {
             Self::Leases(..) => verifier.order_floor(),
@@ -38,7 +37,7 @@ impl Source {
         }
     }
 
-    /// The next values. None where there will be no more.
+    /// Returns the next values, or `None` if the handle can supply no more.
     pub(super) async fn take(&self) -> Option<Result<Range, ClientError>> {
         match self {
             Self::Leases(client, sequence, count) => {
@@ -53,7 +52,7 @@ impl Source {
         }
     }
 
-    /// Ends it. How many values it had in memory: nobody gets them.
+    /// Closes the source and returns the number of buffered values that it discards.
     pub(super) async fn close(&self) -> u64 {
         match self {
             Self::Leases(..) => 0,

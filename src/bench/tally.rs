@@ -1,4 +1,4 @@
-//! What came of the requests: counts, latencies, and what the verifier found.
+//! Accumulates the results of a load run: counters, the latency histogram and the verifier.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,24 +12,28 @@ use crate::client::ClientError;
 use crate::sequence::Range;
 use crate::wire::ProblemOutcome;
 
-/// Latencies are kept from a microsecond on, with an error of a thousandth, up to this.
+/// The highest latency that the histogram records. The lowest is 1 µs, and the precision is 0.1%.
 const LATENCY_MAX_US: u64 = 3_600_000_000;
-/// A request that was sent so long after its time had to wait for a client.
+/// A request that is sent more than this long after its due time counts as late: it had to wait for
+/// a free client.
 const LATE_AFTER: Duration = Duration::from_millis(1);
 
-/// One request.
+/// The timing of one request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Request {
-    /// When it should have been sent.
+    /// When the request should have been sent.
     pub(super) due: Instant,
-    /// When it was.
+    /// When it was sent.
     pub(super) sent_at: Instant,
-    /// What was known then.
+    /// The value that its grant must exceed.
     pub(super) floor: OrderFloor,
 }
 
-/// From an instant on: of what is answered then it counts how much, of what is due then how long that takes. So a cluster that
-/// falls behind before is seen as it is. What comes before is verified, and counts for nothing else.
+/// The running totals of a load run.
+///
+/// Throughput counts the responses received after `counted_from`. Latency counts the requests that
+/// were due after it. A cluster that falls behind during the warm-up is therefore still measured
+/// correctly. Earlier requests are only verified.
 #[derive(Debug)]
 pub(super) struct Tally {
     pub(super) verifier: Verifier,
@@ -45,10 +49,10 @@ pub(super) struct Tally {
     pub(super) last_error: Option<ClientError>,
 }
 
-/// How it goes.
+/// Interim results for progress output.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Progress {
-    /// Since the first request.
+    /// The time since the first request.
     pub(crate) elapsed: Duration,
     pub(crate) grants: u64,
     pub(crate) errors: u64,
@@ -75,7 +79,7 @@ impl Tally {
         }
     }
 
-    /// Takes what a request came to, and how long that took from when it should have been sent.
+    /// Records a response and its latency, measured from the request's due time.
     pub(super) fn record_response(
         &mut self,
         request: Request,
@@ -88,7 +92,7 @@ impl Tally {
         } = request;
         let granted = match &response {
             Ok(range) => Some(*range),
-            // The client saw what is wrong with it; so shall the verifier.
+            // The client rejected this grant, but the verifier must still check it.
             Err(ClientError::Fenced { grant, .. }) => Some(grant.range()),
             Err(_) => None,
         };
@@ -120,7 +124,8 @@ impl Tally {
         }
     }
 
-    /// A request that was due, and for which no client was free before the end: it took longer than so.
+    /// Records a request for which no client became free before the end. The time it has waited is
+    /// a lower bound of its latency.
     pub(super) fn record_unsent(&mut self, due: Instant) {
         if self.counted_from <= due {
             self.late += 1;
@@ -157,7 +162,7 @@ impl Tally {
     }
 }
 
-/// What an error is counted as.
+/// Returns the code under which an error is counted.
 fn error_code(error: &ClientError) -> &str {
     if let ClientError::Fenced { .. } = error {
         return "fenced";

@@ -1,53 +1,53 @@
-//! Whether grants are right, as they come: no value twice (I1), and above all that was answered before they were asked for (I2).
+//! Checks grants as they arrive. No value may be granted twice (uniqueness, I1), and a grant must
+//! be above every value received before its request was sent (ordering, I2).
 //!
-//! It is exact, and cheap enough to run beside the load: granted ranges that touch are one, so that what a dense sequence gives is
-//! a few ranges however long it runs.
+//! The check is exact, and cheap enough to run alongside the load. Adjacent ranges are merged, so a
+//! sequence without gaps needs only a few entries however long the run is.
 
 use std::collections::BTreeMap;
 
 use crate::sequence::Range;
 
-/// What was granted so far.
+/// An online checker that remembers all values granted so far.
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
-    /// First and last of what was granted, without overlaps.
+    /// Disjoint granted ranges, as a map from first to last value.
     granted: BTreeMap<u64, u64>,
-    /// The highest value of an answer that was received.
+    /// The highest value received so far.
     highest: Option<u64>,
     violations: Violations,
 }
 
-/// What is wrong.
+/// The violations found so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Violations {
-    /// Grants with a value that was granted before.
+    /// Grants that contain a previously granted value.
     pub(super) duplicates: u64,
-    /// Grants that are not above what was answered before they were asked for.
+    /// Grants that are not above every value received before their request was sent.
     pub(super) order_violations: u64,
-    /// The first of them, in words.
+    /// A description of the first violation.
     pub(super) first: Option<String>,
 }
 
-/// What was known when a lease was sent.
+/// The value that a grant must exceed, captured when its request is sent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct OrderFloor {
     floor: Option<u64>,
 }
 
 impl OrderFloor {
-    /// That it has to be above this.
     pub(super) fn new(floor: Option<u64>) -> Self {
         Self { floor }
     }
 }
 
 impl Verifier {
-    /// To be called before a lease is sent.
+    /// Returns the floor for a lease. Call it before sending the lease.
     pub(super) fn order_floor(&self) -> OrderFloor {
         OrderFloor::new(self.highest)
     }
 
-    /// Takes the answer to it.
+    /// Checks and records a grant, given the floor captured before its request was sent.
     pub(super) fn record(&mut self, range: Range, sent: OrderFloor) {
         let (first, last) = (range.first(), range.last());
         if let Some(floor) = sent.floor.filter(|floor| first <= *floor) {
@@ -72,7 +72,7 @@ impl Verifier {
         self.highest = self.highest.max(Some(last));
     }
 
-    /// What was granted and overlaps this range, or is its neighbour.
+    /// Returns a recorded range that overlaps or is adjacent to `range`.
     fn find_mergeable(&self, range: Range) -> Option<(u64, u64)> {
         let step = range.increment().get();
         let (low, high) = (

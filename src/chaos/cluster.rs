@@ -1,4 +1,7 @@
-//! A whole cluster of node processes in one directory of this machine.
+//! A local cluster: one `highwater serve` process per node, with all data and logs in one
+//! directory.
+//!
+//! No node outlives its [`LocalCluster`]. Dropping the cluster kills every node process.
 
 mod members;
 mod size;
@@ -24,10 +27,10 @@ use crate::secrets::TokenSecret;
 pub use size::ClusterSize;
 pub(super) use survey::StatusClient;
 
-/// What is in the environment of a node's process, by the name of its directory.
+/// Returns the extra environment variables for a node, given the name of its data directory.
 type Environment = Box<dyn Fn(&str) -> Vec<(OsString, OsString)> + Send + Sync>;
 
-/// Node processes, their cluster file and their directory. All are killed when it is dropped.
+/// A cluster of node processes on this machine. Dropping it kills all of them.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -63,19 +66,21 @@ pub struct LocalCluster {
     /// `http` or `https`.
     scheme: &'static str,
     http: Connections,
-    /// The token, where the nodes ask for one.
+    /// The `Authorization` header, if the nodes require a token.
     authorization: Option<HeaderValue>,
-    /// Those that have no id yet.
+    /// Nodes that are joining and have no id yet.
     joining: Vec<NodeProcess>,
-    /// Those that left keep their ports: whoever calls there still is to find no other cluster's node.
+    /// Removed nodes. They keep their ports claimed, so that a client that still calls them cannot
+    /// reach a node of another cluster.
     removed: Vec<NodeProcess>,
 }
 
 impl LocalCluster {
-    /// Finds ports and writes the cluster file into `directory`, which holds everything else as well.
+    /// Claims ports and writes the cluster file into `directory`, which also holds the nodes' data
+    /// and logs. Starts no node.
     ///
     /// # Errors
-    /// [`HarnessError`] where the file or the ports cannot be had.
+    /// Returns [`HarnessError`] if the ports cannot be claimed or the file cannot be written.
     pub fn create(
         directory: &Path,
         size: ClusterSize,
@@ -109,10 +114,12 @@ impl LocalCluster {
         })
     }
 
-    /// The same, with a network between the nodes that can be made to fail.
+    /// Creates a cluster like [`Self::create`], with peer traffic routed through a [`Network`] that
+    /// can inject faults.
     ///
     /// # Errors
-    /// [`HarnessError`] where the file or the ports cannot be had.
+    /// Returns [`HarnessError`] if the ports cannot be claimed, the file cannot be written or a
+    /// proxy cannot listen.
     pub async fn create_with_network(
         directory: &Path,
         size: ClusterSize,
@@ -129,45 +136,45 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// The network between the nodes, of a cluster that was created with one.
+    /// Returns the peer network, if the cluster was created with [`Self::create_with_network`].
     pub fn network(&self) -> Option<&Network> {
         self.network.as_ref()
     }
 
-    /// Gives these arguments to every `serve` from now on.
+    /// Sets the extra `serve` arguments for every node started after this call.
     pub fn serve_with(&mut self, settings: &[&str]) {
         self.serve_args = settings.iter().map(ToString::to_string).collect();
     }
 
-    /// Asks the nodes with this token from now on, where they are told to ask for one.
+    /// Sets the token that the harness sends with its own requests to the nodes.
     ///
     /// # Errors
-    /// [`HarnessError`] where the machine gives no HTTP client.
+    /// Currently never fails.
     pub fn show_token(&mut self, token: &TokenSecret) -> Result<(), HarnessError> {
         let shown = format!("Bearer {}", token.reveal()).parse();
         self.authorization = shown.ok();
         Ok(())
     }
 
-    /// Where the logs are.
+    /// Returns the directory that holds the nodes' data and logs.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The API address of each node, by rising id from 1 on.
+    /// Returns the API URL of each node, in ascending order of id.
     pub fn urls(&self) -> Vec<String> {
         let url = |node: &NodeProcess| format!("{}://{}", self.scheme, node.api.address());
         self.nodes.iter().map(url).collect()
     }
 
-    /// The API address of one node.
+    /// Returns the API URL of node `id`.
     #[must_use]
     pub fn url(&self, id: u64) -> Option<String> {
         let node = self.node(id)?;
         Some(format!("{}://{}", self.scheme, node.api.address()))
     }
 
-    /// The same without one node's.
+    /// Returns the API URLs of all nodes except `id`.
     pub fn urls_without(&self, id: u64) -> Vec<String> {
         let urls = self.ids().into_iter().zip(self.urls());
         urls.filter(|(node, _)| *node != id)
@@ -175,24 +182,24 @@ impl LocalCluster {
             .collect()
     }
 
-    /// The ids of all nodes.
+    /// Returns the ids of all nodes.
     pub fn ids(&self) -> Vec<u64> {
         self.nodes.iter().map(|node| node.id).collect()
     }
 
-    /// The directory that a node is started with.
+    /// Returns the data directory of node `id`.
     #[must_use]
     pub fn data_dir(&self, id: u64) -> Option<&Path> {
         self.node(id).map(|node| node.data_dir.as_path())
     }
 
-    /// Where a node listens for its peers.
+    /// Returns the address on which node `id` listens for peers.
     #[must_use]
     pub fn peer_address(&self, id: u64) -> Option<SocketAddr> {
         self.node(id).map(|node| node.peer.address())
     }
 
-    /// The process of a node, while it runs.
+    /// Returns the process id of node `id`, if it is running.
     #[must_use]
     pub fn pid(&self, id: u64) -> Option<u32> {
         self.node(id)?.pid()
@@ -202,18 +209,18 @@ impl LocalCluster {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// Starts every node that does not run.
+    /// Starts every node that is not running.
     ///
     /// # Errors
-    /// [`HarnessError`] where a process cannot be started.
+    /// Returns [`HarnessError`] if a process cannot be started.
     pub fn start_all(&mut self) -> Result<(), HarnessError> {
         self.start(&self.ids())
     }
 
-    /// Starts those of these nodes that do not run.
+    /// Starts the given nodes, skipping any that are already running.
     ///
     /// # Errors
-    /// [`HarnessError`] where a process cannot be started.
+    /// Returns [`HarnessError`] if a process cannot be started.
     pub fn start(&mut self, ids: &[u64]) -> Result<(), HarnessError> {
         for node in self.nodes.iter_mut().filter(|node| ids.contains(&node.id)) {
             let environment = (self.environment)(node.name());
@@ -225,14 +232,14 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Waits until every node says that it is ready.
+    /// Waits until every node reports that it is ready.
     ///
     /// # Errors
-    /// [`HarnessError`] where one ended, or is not ready within the limit.
+    /// Returns [`HarnessError`] if a node exits or is not ready within the timeout.
     pub async fn all_ready(&mut self, within: Duration) -> Result<(), HarnessError> {
         let wait = Deadline::after(within);
         loop {
-            // Whichever it is: the others may wait for it for ever.
+            // Check every node, because the others may wait forever for one that has exited.
             self.check_alive()?;
             let Some(unready) = self.status_client().first_unready().await else {
                 return Ok(());
@@ -244,18 +251,19 @@ impl LocalCluster {
         }
     }
 
-    /// Sends a signal to a node, if it runs.
+    /// Sends a signal to a node, if it is running.
     ///
     /// # Errors
-    /// [`HarnessError`] where its process cannot be signalled.
+    /// Returns [`HarnessError`] if the process cannot be signalled.
     pub fn signal(&self, id: u64, signal: Signal) -> Result<(), HarnessError> {
         self.node(id).map_or(Ok(()), |node| node.signal(signal))
     }
 
-    /// Stops a node where it is, as by SIGSTOP, and waits until all of it stands still.
+    /// Pauses a node with SIGSTOP and waits until all of its threads have stopped.
     ///
     /// # Errors
-    /// [`HarnessError`] where its process cannot be signalled, or does not stand still within the limit.
+    /// Returns [`HarnessError`] if the process cannot be signalled or does not stop within the
+    /// timeout.
     pub async fn freeze(&self, id: u64, within: Duration) -> Result<(), HarnessError> {
         let wait = Deadline::after(within);
         let Some(node) = self.node(id) else {
@@ -272,18 +280,18 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Lets a node that was frozen go on.
+    /// Resumes a frozen node with SIGCONT.
     ///
     /// # Errors
-    /// [`HarnessError`] where its process cannot be signalled.
+    /// Returns [`HarnessError`] if the process cannot be signalled.
     pub fn thaw(&self, id: u64) -> Result<(), HarnessError> {
         self.signal(id, Signal::CONT)
     }
 
-    /// Kills these nodes at once, as by kill -9, and waits until they are gone.
+    /// Sends SIGKILL to all of the given nodes, then waits for them to exit.
     ///
     /// # Errors
-    /// [`HarnessError`] where a process cannot be signalled.
+    /// Returns [`HarnessError`] if a process cannot be signalled.
     pub async fn kill(&mut self, ids: &[u64]) -> Result<(), HarnessError> {
         let chosen = |node: &&mut NodeProcess| ids.contains(&node.id);
         for node in self.nodes.iter_mut().filter(chosen) {
@@ -295,18 +303,18 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Says so where a node ended by itself.
+    /// Checks that no node has exited unexpectedly.
     ///
     /// # Errors
-    /// [`HarnessError`] with the last line of its log.
+    /// Returns [`HarnessError::Died`] with the last log line of the first node that has.
     pub fn check_alive(&mut self) -> Result<(), HarnessError> {
         self.nodes.iter_mut().try_for_each(NodeProcess::check_alive)
     }
 
-    /// Asks every node to end, and kills those that take longer.
+    /// Sends SIGTERM to every node and kills those that do not exit within the timeout.
     ///
     /// # Errors
-    /// [`HarnessError`] where a process cannot be signalled.
+    /// Returns [`HarnessError`] if a process cannot be signalled.
     pub async fn stop_all(&mut self, within: Duration) -> Result<(), HarnessError> {
         for node in &self.nodes {
             node.signal(Signal::TERM)?;
@@ -318,10 +326,10 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Asks every node to end, and tells how each did.
+    /// Sends SIGTERM to every node and returns their exit statuses.
     ///
     /// # Errors
-    /// As for [`Self::terminate`].
+    /// See [`Self::terminate`].
     pub async fn terminate_all(
         &mut self,
         within: Duration,
@@ -329,10 +337,11 @@ impl LocalCluster {
         self.terminate(&self.ids(), within).await
     }
 
-    /// Asks these nodes to end, and tells how each did.
+    /// Sends SIGTERM to the given nodes and returns their exit statuses.
     ///
     /// # Errors
-    /// [`HarnessError`] where a process cannot be signalled, or has not ended within the limit.
+    /// Returns [`HarnessError`] if a process cannot be signalled or does not exit within the
+    /// timeout.
     pub async fn terminate(
         &mut self,
         ids: &[u64],
@@ -350,10 +359,10 @@ impl LocalCluster {
         Ok(statuses)
     }
 
-    /// Waits until a node says that it leads.
+    /// Waits until a node reports itself as leader, and returns its id.
     ///
     /// # Errors
-    /// [`HarnessError`] where none does within the limit.
+    /// Returns [`HarnessError`] if a node exits or there is no leader within the timeout.
     pub async fn leader(&mut self, within: Duration) -> Result<u64, HarnessError> {
         let wait = Deadline::after(within);
         loop {
@@ -386,7 +395,7 @@ fn write_cluster_file(file: &Path, nodes: &[NodeProcess]) -> Result<(), HarnessE
         let entry = format!("\n[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n");
         text.push_str(&entry);
     }
-    // A node that starts meanwhile finds the one or the other, and all of it.
+    // Replace the file atomically, so that a starting node reads a complete old or new version.
     let new = file.with_extension("new");
     let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, file));
     written.map_err(HarnessError::file(file, "written"))
@@ -396,7 +405,7 @@ fn write_cluster_file(file: &Path, nodes: &[NodeProcess]) -> Result<(), HarnessE
 mod tests {
     use super::*;
 
-    /// A cluster whose nodes run this shell script.
+    /// Creates a cluster whose nodes run the given shell script.
     fn cluster(directory: &Path, script: &str) -> LocalCluster {
         let program = Program {
             path: "/bin/sh".into(),
@@ -405,7 +414,7 @@ mod tests {
         LocalCluster::create(directory, ClusterSize::Three, program).unwrap()
     }
 
-    /// Waits until the system knows the process no more.
+    /// Waits until the process no longer exists.
     async fn wait_until_gone(pid: u32) {
         let path = PathBuf::from(format!("/proc/{pid}/exe"));
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -496,7 +505,7 @@ mod tests {
     #[tokio::test]
     async fn unexpected_exit_is_reported_with_last_log_line() {
         let directory = tempfile::tempdir().unwrap();
-        // The others run, and wait for it for ever.
+        // Only node 2 exits. The others keep running and never become ready.
         let one_exits = "case \"$*\" in *'--node 2 '*) echo first >&2; echo the disk is full >&2; exit 1;; esac; exec sleep 600";
         let mut cluster = cluster(directory.path(), one_exits);
         cluster.start_all().unwrap();

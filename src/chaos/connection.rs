@@ -1,4 +1,5 @@
-//! One HTTP connection at its cheapest: for crowds and for load, where a full client would be what is measured.
+//! A minimal HTTP/1.1 client connection for load and burst tests, in which a full client would
+//! dominate the measurement.
 
 use std::io;
 
@@ -6,29 +7,29 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The largest answer that is read.
+/// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
-/// A connection to one node, kept open from request to request.
+/// A keep-alive connection to one node.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
     received: BytesMut,
 }
 
-/// What came back.
+/// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawAnswer {
     /// The HTTP status.
     pub status: u16,
-    /// The head, from its first line to its last header.
+    /// The status line and the headers.
     pub head: String,
     /// The body.
     pub body: Vec<u8>,
 }
 
 impl RawAnswer {
-    /// A header's value; its name is in lower case.
+    /// Returns the value of a header. The name is case-insensitive.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut lines = self.head.lines().skip(1);
         lines.find_map(|line| {
@@ -39,10 +40,10 @@ impl RawAnswer {
 }
 
 impl Connection {
-    /// Connects to a node's API, `http://host:port`.
+    /// Connects to a node's API at `http://host:port`.
     ///
     /// # Errors
-    /// The system's.
+    /// Returns the I/O error if the connection fails.
     pub async fn open(url: &str) -> io::Result<Self> {
         let address = url.strip_prefix("http://").unwrap_or(url);
         let stream = TcpStream::connect(address).await?;
@@ -53,10 +54,10 @@ impl Connection {
         })
     }
 
-    /// Sends a request, and does not wait for its answer.
+    /// Sends a request without waiting for the response.
     ///
     /// # Errors
-    /// The system's: the node may have got it or not.
+    /// Returns the I/O error if the write fails. The node may or may not have received the request.
     pub async fn send(&mut self, method: &str, path: &str, body: &str) -> io::Result<()> {
         let length = body.len();
         let request = format!(
@@ -65,10 +66,11 @@ impl Connection {
         self.stream.write_all(request.as_bytes()).await
     }
 
-    /// Waits for the answer to the oldest request that has none.
+    /// Waits for the response to the oldest outstanding request.
     ///
     /// # Errors
-    /// The system's, or `UnexpectedEof` where the node closed the connection: nobody knows what became of the request.
+    /// Returns the I/O error, or `UnexpectedEof` if the node closed the connection. The outcome of
+    /// the request is then unknown.
     pub async fn receive(&mut self) -> io::Result<RawAnswer> {
         let head = loop {
             if let Some(end) = find(&self.received, b"\r\n\r\n") {
@@ -96,10 +98,10 @@ impl Connection {
         Ok(response)
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for the response.
     ///
     /// # Errors
-    /// As [`Connection::send`] and [`Connection::receive`].
+    /// See [`Connection::send`] and [`Connection::receive`].
     pub async fn ask(&mut self, method: &str, path: &str, body: &str) -> io::Result<RawAnswer> {
         self.send(method, path, body).await?;
         self.receive().await
@@ -122,7 +124,7 @@ fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
         .position(|window| window == needle)
 }
 
-/// The status in a line such as `HTTP/1.1 201 Created`.
+/// Parses the status code from a line such as `HTTP/1.1 201 Created`.
 fn status(head: &str) -> Option<u16> {
     head.strip_prefix("HTTP/1.1 ")?
         .split(' ')
@@ -141,7 +143,7 @@ mod tests {
 
     use super::*;
 
-    /// A connection to somebody who answers with these bytes and closes.
+    /// Connects to a server that sends these bytes and then closes its side.
     async fn connect_to_stub(bytes: &'static [u8]) -> (Connection, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

@@ -1,6 +1,8 @@
-//! The demo: a cluster of real processes, workers on all nodes, leaders killed, and the checker over all that was seen.
+//! The engine of `highwater demo`. It starts a local cluster, runs workers against all nodes, kills
+//! leaders, and runs the checker on the recorded history.
 //!
-//! It goes by itself, and whoever follows on a screen can take part: [`view::remote`] makes what leads there.
+//! The demo needs no input. A user interface can watch and control it through the channels that
+//! [`view::remote`] creates.
 
 mod beats;
 mod figures;
@@ -29,29 +31,30 @@ use view::{Console, Phase};
 
 pub(super) use run::duplicate_of;
 
-/// What the demo is to do.
+/// The configuration of a demo run.
 #[derive(Debug, Clone)]
 pub(crate) struct DemoPlan {
-    /// How many nodes. Of three the leader is killed, of five the leader and one more.
+    /// The cluster size. With 3 nodes the demo kills the leader. With 5 it kills the leader and one
+    /// follower.
     pub(crate) size: ClusterSize,
-    /// How long workers lease and leaders are killed.
+    /// How long workers lease while leaders are killed.
     pub(crate) duration: Duration,
-    /// Where the history is kept; in the run's directory, removed with it, where none is named.
+    /// The history file. Defaults to a file in the run's temporary directory.
     pub(crate) history: Option<PathBuf>,
-    /// A fault for the checker to find.
+    /// A violation to inject, for the checker to detect.
     pub(crate) injection: DemoInjection,
 }
 
-/// A fault that is planted into the history, to see the checker find it.
+/// A violation injected into the history to show that the checker detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DemoInjection {
-    /// None.
+    /// No violation.
     Nothing,
-    /// One grant that is recorded a second time, for another worker.
+    /// Records one grant a second time, under another worker's name.
     Duplicate,
 }
 
-/// Runs the demo to its verdict. Who follows it looks through the other end of the console, or reads lines.
+/// Runs the demo and returns its verdict. Publishes progress to `console`, and to `lines` if given.
 pub(crate) async fn run_demo(
     plan: &DemoPlan,
     console: Console,
@@ -85,7 +88,7 @@ pub(crate) async fn run_demo(
             let outcome = record(setup, &reporter, controls, aborted).await;
             let passed =
                 matches!(&outcome, (Some(report), None) if report.verdict() == Verdict::Holds);
-            // Removed when it is dropped; of a run that went wrong it is all there is to look at.
+            // Dropping the directory deletes it. Keep it after a failed run, for debugging.
             let kept = (!passed).then(|| directory.keep());
             (outcome, kept)
         }
@@ -115,7 +118,7 @@ pub(crate) async fn run_demo(
     }
 }
 
-/// Makes the history and judges it, also where the run broke off.
+/// Records the history and checks it, even if the run was aborted.
 async fn record(
     setup: (&DemoPlan, &Path),
     reporter: &Reporter<'_>,
@@ -137,7 +140,7 @@ async fn record(
         result = run.execute(controls) => result,
         () = aborted => Err(HarnessError::Interrupted),
     };
-    // The last sender: the recorder ends.
+    // Drop the last sender so that the recorder finishes.
     drop(run);
     reporter.update_view(|view| view.phase = Phase::Checking);
     let Some(Ok(recorded)) = recording.join_next().await else {
@@ -148,7 +151,7 @@ async fn record(
     }
     let (gap_rule, failure) = match result {
         Ok(()) => (GapRule::MustBeExplained, None),
-        // Leases under way were not recorded: they would be gaps without an explanation.
+        // In-flight leases were not recorded, so they would show up as unexplained gaps.
         Err(error) => (GapRule::Allowed, Some(error)),
     };
     match Checker::new(gap_rule).source(Source::file(&path)).check() {
@@ -157,7 +160,7 @@ async fn record(
     }
 }
 
-/// A panic with the figures locked ends the process.
+/// Locks the statistics. Ignores poisoning, because a panic exits the process.
 fn lock_stats(stats: &Mutex<Stats>) -> std::sync::MutexGuard<'_, Stats> {
     stats.lock().unwrap_or_else(PoisonError::into_inner)
 }

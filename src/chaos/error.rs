@@ -1,4 +1,4 @@
-//! What can go wrong with the harness itself, as opposed to the guarantees that it checks.
+//! Failures of the harness itself, as opposed to violations of the guarantees that it checks.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,133 +8,133 @@ use std::time::Duration;
 use crate::client::{BuildError, ClientError};
 use crate::history::CheckError;
 
-/// Why a run could not be made or finished.
+/// The reason why the harness could not start or finish a run.
 #[derive(Debug, thiserror::Error)]
 pub enum HarnessError {
-    /// A file of the harness could not be used.
+    /// A file operation failed.
     #[error("{path} cannot be {action}", path = path.display())]
     File {
-        /// Which file or directory.
+        /// The file or directory.
         path: PathBuf,
-        /// What was to be done with it.
+        /// The operation that failed, such as "written".
         action: &'static str,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// No free ports.
+    /// Too few ports are free.
     #[error("no {wanted} free ports of 127.0.0.1 were found from {from} to {to}")]
     Ports {
-        /// How many were wanted.
+        /// The number of ports requested.
         wanted: usize,
         /// The lowest port tried.
         from: u16,
         /// The highest port tried.
         to: u16,
-        /// What the system said last.
+        /// The error from the last attempt.
         source: io::Error,
     },
-    /// A proxy has no port.
+    /// A proxy could not bind its port.
     #[error("a proxy cannot listen on a port of 127.0.0.1")]
     Proxy {
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A fault of links where there are none that can fail.
+    /// A link fault was requested on a cluster without a fault-injecting network.
     #[error("this cluster was created without a network that can be made to fail")]
     NoNetwork,
-    /// A node that is not there.
+    /// The node does not exist.
     #[error("there is no node {node}")]
     NoNode {
-        /// Its id.
+        /// The node's id.
         node: u64,
     },
     /// A process could not be started or signalled.
     #[error("the process of node {node} cannot be {action}")]
     Process {
-        /// Which node.
+        /// The node's id.
         node: u64,
-        /// What was to be done with it.
+        /// The operation that failed, such as "started".
         action: &'static str,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A node ended that nobody killed.
+    /// A node exited unexpectedly.
     #[error("node {node} ended by itself ({status}): {last_line}; its log is {log}", log = log.display())]
     Died {
-        /// Which node.
+        /// The node's id.
         node: u64,
-        /// How it ended.
+        /// The exit status.
         status: ExitStatus,
-        /// The last line of its log.
+        /// The last line of the node's log.
         last_line: String,
-        /// Its log.
+        /// The path of the node's log.
         log: PathBuf,
     },
-    /// A node runs, and does not become ready.
+    /// A running node did not become ready in time.
     #[error("node {node} was not ready after {within:?}: {last_line}; its log is {log}", log = log.display())]
     NotReady {
-        /// Which node.
+        /// The node's id.
         node: u64,
-        /// How long was waited.
+        /// The timeout.
         within: Duration,
-        /// The last line of its log.
+        /// The last line of the node's log.
         last_line: String,
-        /// Its log.
+        /// The path of the node's log.
         log: PathBuf,
     },
-    /// A node was asked to end, and runs on.
+    /// A node did not exit in time.
     #[error("node {node} had not ended {within:?} after it was asked to; its log is {log}", log = log.display())]
     NotEnded {
-        /// Which node.
+        /// The node's id.
         node: u64,
-        /// How long was waited.
+        /// The timeout.
         within: Duration,
-        /// Its log.
+        /// The path of the node's log.
         log: PathBuf,
     },
-    /// All nodes run, and none leads.
+    /// All nodes are running, but no leader was elected in time.
     #[error("the cluster had no leader for {within:?}: the nodes' logs are in {logs}", logs = logs.display())]
     NoLeader {
-        /// How long was waited.
+        /// The timeout.
         within: Duration,
-        /// Where the logs are.
+        /// The directory that holds the nodes' logs.
         logs: PathBuf,
     },
-    /// A call that the run cannot do without.
+    /// A request that the run depends on failed.
     #[error("{step}")]
     Call {
-        /// What it was for.
+        /// The step of the run that sent the request.
         step: &'static str,
-        /// Why it has no result.
+        /// The client's error.
         source: ClientError,
     },
-    /// The nodes are described in a way that makes no client.
+    /// The client configuration is invalid.
     #[error(transparent)]
     Client(#[from] BuildError),
-    /// The history of the run cannot be judged.
+    /// The run's history could not be checked.
     #[error(transparent)]
     Check(#[from] CheckError),
-    /// A fault that this machine cannot make.
+    /// A requested kind of fault is not available on this machine.
     #[error("{kind} cannot be had on this machine: {why}")]
     NotHere {
-        /// The kind of fault, by name.
+        /// The name of the fault kind.
         kind: &'static str,
-        /// What is missing.
+        /// The missing requirement.
         why: &'static str,
     },
-    /// A run that was to have more faults than it had.
+    /// Some selected kinds of fault never took effect during the run.
     #[error("{} never happened: the run proves nothing about it", kinds.join(", "))]
     NeverHappened {
-        /// The kinds of faults, by name.
+        /// The names of those kinds.
         kinds: Vec<&'static str>,
     },
-    /// Someone asked for the end.
+    /// The run was interrupted by a signal or by the user.
     #[error("interrupted")]
     Interrupted,
 }
 
 impl HarnessError {
-    /// A file that could not be used for this.
+    /// Returns a function that wraps an I/O error in [`Self::File`].
     pub(super) fn file(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::File {
             path: path.to_owned(),

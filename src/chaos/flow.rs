@@ -1,4 +1,4 @@
-//! One direction of a link, and what networks do to it.
+//! One direction of a proxied TCP link, and the network faults that can be injected into it.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -12,36 +12,37 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
-/// What is read at once. An answer to a lease is smaller, and is written by its node at once.
+/// Size of one read. A lease response is smaller and is sent in one write, so it fits in one chunk.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Chunks that are on their way at most: who sends more waits, as for the windows of TCP.
+/// Maximum number of buffered chunks. Beyond it the sender blocks, as with a full TCP window.
 const CHUNKS_IN_FLIGHT_MAX: usize = 256;
 
-/// What is wrong with one direction.
+/// A fault in one direction of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlowFault {
-    /// Nothing.
+    /// No fault.
     None,
-    /// Nothing arrives while this lasts, not even the end of a connection, as by a cable that is pulled. What was sent
-    /// arrives when it is over: TCP sends it again.
+    /// Delivers nothing, not even the end of the stream, as if the cable were pulled. Held data
+    /// arrives when the fault is lifted, as it would after TCP retransmission.
     Hold,
-    /// All arrives, so much later.
+    /// Delivers all data after this delay.
     Delay(Duration),
-    /// All arrives, at no more than this rate on each connection.
+    /// Delivers all data, with a rate limit on each connection.
     Throttle {
-        /// The rate.
+        /// The rate limit.
         bytes_per_second: NonZeroU64,
     },
-    /// The receiver is told that nothing comes any more, and nothing does; the other direction goes on.
+    /// Sends end-of-stream to the receiver and delivers nothing more. The other direction stays
+    /// open.
     HalfClose,
-    /// Of the chunks, each that has this number or a multiple of it is lost with its connection. Of a node's answers: it
-    /// has carried the request out, and whoever asked does not hear of it.
+    /// Drops every nth chunk and closes its connection. If applied to responses, the node has
+    /// executed the request but the client never learns the result.
     LoseEvery(NonZeroU64),
-    /// Connections are closed, and new ones at once.
+    /// Closes existing connections, and closes new ones immediately.
     Cut,
 }
 
-/// One direction of one link or of several. A clone is the same direction.
+/// One direction of one or more links. Clones share the same fault and counters.
 #[derive(Debug, Clone)]
 pub struct Flow {
     fault: watch::Sender<FlowFault>,
@@ -63,17 +64,18 @@ impl Flow {
         }
     }
 
-    /// From now on it is like this, also for the connections that there are.
+    /// Sets the fault for both existing and new connections.
     pub fn set(&self, fault: FlowFault) {
         self.fault.send_replace(fault);
     }
 
-    /// How many chunks were lost so far, each with its connection.
+    /// Returns the number of chunks dropped so far. Each drop closed a connection.
     pub fn lost(&self) -> u64 {
         self.counts.lost.load(Ordering::Relaxed)
     }
 
-    /// How often a fault met something so far: a chunk that was held, late, slowed or lost, or a connection that was ended.
+    /// Returns how often a fault has taken effect: a chunk was held, delayed, throttled or dropped,
+    /// or a connection was closed.
     pub fn hits(&self) -> u64 {
         self.counts.hits.load(Ordering::Relaxed)
     }
@@ -86,17 +88,17 @@ impl Flow {
         *self.fault.borrow() == fault
     }
 
-    /// Resolves as soon as it is like this.
+    /// Waits until the fault equals `awaited`.
     pub(super) async fn wait_for_fault(&self, awaited: FlowFault) {
         let mut fault = self.fault.subscribe();
-        // The sender is this flow's own.
+        // Cannot fail, because `self` owns the sender.
         drop(fault.wait_for(|fault| *fault == awaited).await);
     }
 
-    /// Carries what comes to where it goes, until its end, which the receiver then sees.
+    /// Copies data from `from` to `to`, applying the current fault, and then forwards the end of
+    /// the stream.
     ///
-    /// # Errors
-    /// The system's, and where a chunk is lost: the connection is to be closed.
+    /// Fails on an I/O error or a dropped chunk. The caller must then close the connection.
     pub(super) async fn forward(
         &self,
         from: OwnedReadHalf,
@@ -133,14 +135,14 @@ impl Flow {
                 free = Instant::now() + Duration::from_nanos(nanos / bytes_per_second);
             }
         }
-        // The end of a connection is held and delayed like all else.
+        // The end of the stream is held and delayed like data.
         self.wait_until_due(&mut faults, (Instant::now(), free))
             .await;
         Ok(())
     }
 
-    /// Waits until what was sent at this moment may arrive, on a connection that is free for it from then on, by the fault
-    /// that there is when it does.
+    /// Waits until a chunk sent at `sent` may be delivered, and returns the fault in effect at that
+    /// time. `free` is the earliest time that the rate limit allows.
     async fn wait_until_due(
         &self,
         faults: &mut watch::Receiver<FlowFault>,
@@ -155,13 +157,13 @@ impl Flow {
                 FlowFault::Throttle { .. } => Some(free),
                 _ => return fault,
             };
-            // Once for each fault that it waits for.
+            // Count one hit for each distinct fault that delays this chunk.
             if fault != counted {
                 counted = fault;
                 self.hit();
             }
             let Some(due) = due else {
-                // The sender lives as long as its flow.
+                // Cannot fail, because the flow owns the sender.
                 drop(faults.changed().await);
                 continue;
             };
@@ -187,7 +189,7 @@ struct Chunk {
     sent: Instant,
 }
 
-/// Reads to the end, or until nobody wants more.
+/// Reads chunks until the stream ends or the receiver is dropped.
 async fn read_chunks(mut from: OwnedReadHalf, chunks: mpsc::Sender<Chunk>) -> io::Result<()> {
     loop {
         let mut bytes = BytesMut::with_capacity(CHUNK_BYTES);

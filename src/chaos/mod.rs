@@ -1,9 +1,11 @@
-//! The process harness: a cluster of real node processes on this machine, workers that record what they see, and faults.
+//! The process harness: a local cluster of real node processes, workers that record a history, and
+//! fault injection.
 //!
-//! With the feature `testing` alone it is only [`LocalCluster`] and what that is made of, for the tests of whatever uses a cluster.
+//! With only the `testing` feature, it provides [`LocalCluster`] and its parts, for testing
+//! applications that use Highwater.
 //!
-//! Nothing here knows the inside of a node. It starts processes, talks HTTP to them through the client, kills them, and
-//! hands the history to the checker.
+//! The harness treats nodes as black boxes. It starts and kills processes, sends HTTP requests
+//! through the client, and passes the history to the checker.
 #![cfg_attr(
     not(feature = "cli"),
     expect(

@@ -1,4 +1,5 @@
-//! The network between the nodes of a cluster: a proxy in front of each node's peer port, which knows who calls.
+//! A fault-injecting network between the nodes of a local cluster. A proxy in front of each peer
+//! port identifies the calling node and applies the faults of that pair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,10 +12,10 @@ use super::flow::{Flow, FlowFault};
 use super::process;
 use super::proxy::{Link, accept, listen};
 
-/// The links between all nodes. They end when it is dropped.
+/// The links between all nodes. Dropping it closes them.
 ///
-/// Every node dials the others at the address that the cluster file gives, where a proxy listens for it. Whoever calls
-/// there is known by the process that owns the connection: nothing of what is said has to be understood for it.
+/// The cluster file lists each node's proxy as its peer address. A proxy identifies the caller by
+/// the process that owns the connection, so it does not need to parse the peer protocol.
 #[derive(Debug)]
 pub struct Network {
     flows: Flows,
@@ -22,16 +23,18 @@ pub struct Network {
     proxies: JoinSet<()>,
 }
 
-/// What goes from one node to another, whichever of them dialed. A clone is the same.
+/// The flow for each (sender, receiver) pair of nodes, regardless of which one dialed. Clones share
+/// the map.
 #[derive(Debug, Clone, Default)]
 struct Flows(Arc<Mutex<BTreeMap<(u64, u64), Flow>>>);
 
 impl Flows {
-    /// One more node, linked with those that there are.
+    /// Adds a node, with flows to and from every existing node.
     fn add(&self, node: u64) {
         let mut flows = self.lock();
         let others: BTreeSet<u64> = flows.keys().map(|(from, _)| *from).collect();
-        // The first node has nobody to be linked with, and is known by the link that it has with itself.
+        // Also link the node to itself. The keys are the only record of which nodes exist, and the
+        // first node has no other link.
         for other in others.into_iter().chain([node]) {
             flows.entry((node, other)).or_insert_with(Flow::new);
             flows.entry((other, node)).or_insert_with(Flow::new);
@@ -47,12 +50,12 @@ impl Flows {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), Flow>> {
-        // Nothing panics while it is held.
+        // No code panics while holding this lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The processes of the nodes, by their ids.
+/// The process id of each node.
 #[derive(Debug, Clone, Default)]
 struct Callers(Arc<Mutex<BTreeMap<u64, u32>>>);
 
@@ -61,7 +64,8 @@ impl Callers {
         self.lock().insert(node, pid);
     }
 
-    /// Which node has dialed this connection. To look takes long where the machine has many, and holds up no other.
+    /// Returns the node that dialed this connection. Runs on a blocking thread, because the lookup
+    /// is slow on a machine with many connections.
     async fn identify(&self, connection: (SocketAddr, SocketAddr)) -> Option<u64> {
         let pids = self.lock().clone();
         let lookup = spawn_blocking(move || process::dialer_of(connection, &pids));
@@ -69,12 +73,12 @@ impl Callers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
-        // Nothing panics while it is held.
+        // No code panics while holding this lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Where a node is for its peers, and where it is.
+/// A node's advertised peer address (its proxy) and the address on which it listens.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PeerPort {
     pub(super) node: u64,
@@ -95,7 +99,7 @@ impl Network {
         Ok(network)
     }
 
-    /// One more node. Nothing is wrong with its links yet.
+    /// Starts the proxy for a new node. Its links start without faults.
     pub(super) async fn add(&mut self, port: PeerPort) -> Result<(), HarnessError> {
         let listener = listen(port.advertised).await?;
         self.flows.add(port.node);
@@ -112,27 +116,27 @@ impl Network {
         Ok(())
     }
 
-    /// What this process dials is this node's from now on.
+    /// Attributes connections dialed by process `pid` to `node`.
     pub(super) fn register_process(&self, node: u64, pid: u32) {
         self.callers.set(node, pid);
     }
 
-    /// All that there is between nodes.
+    /// Returns all flows between nodes.
     pub fn flows(&self) -> Vec<Flow> {
         self.flows.lock().values().cloned().collect()
     }
 
-    /// From now on all of it is like this.
+    /// Sets the fault on all flows.
     pub fn set_all(&self, fault: FlowFault) {
         self.set_where(fault, |_, _| true);
     }
 
-    /// What this node sends arrives like this from now on.
+    /// Sets the fault on all traffic from `node`.
     pub fn set_from(&self, node: u64, fault: FlowFault) {
         self.set_where(fault, |from, _| from == node);
     }
 
-    /// What is sent to this node arrives like this from now on.
+    /// Sets the fault on all traffic to `node`.
     pub fn set_to(&self, node: u64, fault: FlowFault) {
         self.set_where(fault, |_, to| to == node);
     }
@@ -143,8 +147,8 @@ impl Network {
         chosen.for_each(|(_, flow)| flow.set(fault));
     }
 
-    /// Splits the nodes: two reach each other where a group has both of them. A node can be in several, which makes it
-    /// a bridge.
+    /// Partitions the network so that two nodes can communicate only if some group contains both. A
+    /// node in several groups acts as a bridge.
     pub fn split(&self, groups: &[&[u64]]) {
         let together =
             |from, to| (groups.iter()).any(|group| group.contains(&from) && group.contains(&to));
@@ -152,7 +156,7 @@ impl Network {
         self.set_where(FlowFault::Hold, |from, to| !together(from, to));
     }
 
-    /// Nothing is wrong any more.
+    /// Clears all faults.
     pub fn heal(&self) {
         self.set_all(FlowFault::None);
     }

@@ -1,4 +1,7 @@
-//! One node process: started, watched, killed, and never left behind.
+//! One node process of a local cluster: starting, signalling and waiting for it.
+//!
+//! A node never outlives the harness. It is killed on drop, and it exits when its standard input
+//! closes.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, OpenOptions};
@@ -17,12 +20,12 @@ use super::network::PeerPort;
 use super::ports::ClaimedPort;
 use super::process;
 
-/// How often a condition is looked at again.
+/// How often a condition is polled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The end of a log that is searched for its last line.
+/// How many bytes at the end of a log are searched for the last line.
 const LOG_TAIL_BYTES: u64 = 4 * 1024;
 
-/// For how long a condition is waited for.
+/// A timeout and the deadline derived from it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Deadline {
     pub(super) within: Duration,
@@ -30,7 +33,7 @@ pub(super) struct Deadline {
 }
 
 impl Deadline {
-    /// From now on.
+    /// Starts the timeout now.
     pub(super) fn after(within: Duration) -> Self {
         Self {
             within,
@@ -43,17 +46,17 @@ impl Deadline {
     }
 }
 
-/// What is started as a node: `serve` and its arguments follow.
+/// The command that runs a node. The harness appends `serve` and its arguments.
 #[derive(Debug, Clone)]
 pub struct Program {
-    /// The file that is run.
+    /// The path of the executable.
     pub path: PathBuf,
-    /// What comes before `serve`.
+    /// The arguments that precede `serve`.
     pub arguments: Vec<OsString>,
 }
 
 impl Program {
-    /// The command of this machine: what `HIGHWATER_BIN` names, or the first `highwater` of `PATH`.
+    /// Returns the binary named by `HIGHWATER_BIN`, or else the first `highwater` on `PATH`.
     #[must_use]
     pub fn found() -> Self {
         let named = std::env::var_os("HIGHWATER_BIN");
@@ -63,7 +66,7 @@ impl Program {
         }
     }
 
-    /// This very program.
+    /// Returns the binary of the current process.
     pub(super) fn current() -> Result<Self, HarnessError> {
         let path = std::env::current_exe().map_err(|source| HarnessError::File {
             path: PathBuf::from("highwater"),
@@ -77,33 +80,34 @@ impl Program {
     }
 }
 
-/// How a node comes into its cluster.
+/// How a node becomes a member of its cluster.
 #[derive(Debug)]
 pub(super) enum NodeOrigin {
-    /// By this cluster file.
+    /// The node is listed in this cluster file.
     ClusterFile(PathBuf),
-    /// Admitted by one of the nodes at these addresses.
+    /// The node joins through one of the nodes at these URLs.
     Join(Vec<String>),
 }
 
-/// A node: where it is, and its process while it runs.
+/// A node's ports and files, and its process while it is running.
 #[derive(Debug)]
 pub(super) struct NodeProcess {
     pub(super) id: u64,
     pub(super) api: ClaimedPort,
     pub(super) peer: ClaimedPort,
-    /// Where its peers dial it, if that is not where it listens.
+    /// The proxy port that peers dial instead of `peer`, if any.
     pub(super) peer_proxy: Option<ClaimedPort>,
     pub(super) data_dir: PathBuf,
     pub(super) origin: NodeOrigin,
     log: PathBuf,
     child: Option<Child>,
-    /// The pipe whose end ends the node. Kept apart from the child, which closes it as soon as it is waited for.
+    /// The node's standard input. The node exits when it closes. Stored apart from `child`, because
+    /// `Child::wait` would close it.
     stdin_pipe: Option<ChildStdin>,
 }
 
 impl NodeProcess {
-    /// A node that does not run yet; its data and its log will be in `directory`.
+    /// Creates a node without starting it. Its data and log go into `directory`.
     pub(super) fn new(
         directory: &Path,
         id: u64,
@@ -123,12 +127,12 @@ impl NodeProcess {
         }
     }
 
-    /// Where its peers dial it.
+    /// Returns the address that peers dial.
     pub(super) fn peer_advertised(&self) -> SocketAddr {
         self.peer_proxy.as_ref().unwrap_or(&self.peer).address()
     }
 
-    /// The same for the network.
+    /// Returns the node's peer addresses, for setting up its proxy.
     pub(super) fn peer_port(&self) -> PeerPort {
         PeerPort {
             node: self.id,
@@ -141,18 +145,18 @@ impl NodeProcess {
         self.child.is_some()
     }
 
-    /// The id of its process, if it runs.
+    /// Returns the process id, if the node is running.
     pub(super) fn pid(&self) -> Option<u32> {
         self.child.as_ref().and_then(Child::id)
     }
 
-    /// What its directory and its log are called.
+    /// Returns the base name of the node's data directory and log file.
     pub(super) fn name(&self) -> &str {
         let name = self.data_dir.file_name();
         name.and_then(OsStr::to_str).unwrap_or_default()
     }
 
-    /// Starts its process, unless it runs.
+    /// Starts the process, unless it is already running.
     pub(super) fn start(
         &mut self,
         program: &Program,
@@ -184,15 +188,16 @@ impl NodeProcess {
             command.args(["--peer-listen", &listens]);
         }
         command
-            // The other end of the pipe is closed with this process, whatever ends it.
+            // The kernel closes this pipe when the harness exits for any reason.
             .arg("--end-with-stdin")
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(log)
-            // An interrupt from the terminal is for the harness: it ends its nodes itself.
+            // Use a separate process group, so that Ctrl-C reaches only the harness, which then
+            // stops the nodes.
             .process_group(0)
             .kill_on_drop(true);
-        // The settings of whoever runs the harness are not the node's, but for what is logged.
+        // Do not pass the user's `HIGHWATER_*` variables to the node, except for the logging ones.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("HIGHWATER_") && !text.starts_with("HIGHWATER_LOG") {
@@ -222,9 +227,9 @@ impl NodeProcess {
         }
     }
 
-    /// Sends a signal, if its process runs.
+    /// Sends a signal, if the process is running.
     pub(super) fn signal(&self, signal: Signal) -> Result<(), HarnessError> {
-        // As long as the process is not waited for, its id is not given to another.
+        // The process id cannot be reused until the child has been reaped.
         let pid = self
             .pid()
             .and_then(|pid| i32::try_from(pid).ok())
@@ -237,13 +242,13 @@ impl NodeProcess {
             .map_err(self.process_error("signalled"))
     }
 
-    /// Whether all of it stands still; one that does not run does.
+    /// Returns whether all threads of the process are stopped, or the node is not running.
     pub(super) fn is_frozen(&self) -> Result<bool, HarnessError> {
         let frozen = self.pid().map_or(Ok(true), process::is_frozen);
         frozen.map_err(self.process_error("looked at"))
     }
 
-    /// Waits until its process has ended.
+    /// Waits for the process to exit.
     pub(super) async fn wait_for_exit(&mut self) -> Result<(), HarnessError> {
         if let Some(child) = &mut self.child {
             let waited = child.wait().await;
@@ -253,7 +258,7 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Waits until its process has ended by itself, and tells how; nothing where none runs.
+    /// Waits for the process to exit and returns its status, or `None` if it was not running.
     pub(super) async fn exit_status(
         &mut self,
         wait: Deadline,
@@ -275,7 +280,7 @@ impl NodeProcess {
         }
     }
 
-    /// How its process ended, if it has.
+    /// Returns the exit status if the process has exited. Does not wait.
     pub(super) fn poll_exit(&mut self) -> Result<Option<ExitStatus>, HarnessError> {
         let Some(child) = &mut self.child else {
             return Ok(None);
@@ -288,7 +293,7 @@ impl NodeProcess {
         Ok(ended)
     }
 
-    /// Waits until its process has ended, and kills it where that takes longer than the deadline.
+    /// Waits for the process to exit, and kills it at the deadline.
     pub(super) async fn wait_or_kill(&mut self, deadline: Instant) -> Result<(), HarnessError> {
         if let Ok(ended) = timeout_at(deadline, self.wait_for_exit()).await {
             return ended;
@@ -297,7 +302,7 @@ impl NodeProcess {
         self.wait_for_exit().await
     }
 
-    /// Says so where its process ended though nobody ended it.
+    /// Fails if the process has exited unexpectedly.
     pub(super) fn check_alive(&mut self) -> Result<(), HarnessError> {
         match self.poll_exit()? {
             None => Ok(()),
@@ -310,7 +315,7 @@ impl NodeProcess {
         }
     }
 
-    /// What to say of one that was waited for in vain.
+    /// Builds the error for a node that did not become ready in time.
     pub(super) fn not_ready(&self, within: Duration) -> HarnessError {
         HarnessError::NotReady {
             node: self.id,

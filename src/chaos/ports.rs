@@ -1,4 +1,4 @@
-//! Ports for nodes that must know each other's before any of them listens.
+//! Port allocation for nodes, which must know each other's ports before any of them listens.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -7,17 +7,17 @@ use rand::Rng;
 
 use super::HarnessError;
 
-/// Below the range from which the system takes ports for outgoing connections (32768 on Linux): a port that is
-/// claimed here is not taken by one of those before its node listens.
+/// The range lies below the ephemeral ports (32768 and up on Linux), so an outgoing connection
+/// cannot take a claimed port before its node listens.
 const PORT_MIN: u16 = 20_000;
 const PORT_MAX: u16 = 32_000;
-/// Most ports of a machine are free.
+/// Random attempts per port. Most ports are free, so this is ample.
 const TRIES_PER_PORT: usize = 100;
 
-/// A TCP port of the loopback address that no other harness on this machine chooses as long as this lives.
+/// A loopback TCP port that no other harness on this machine will choose while this value exists.
 ///
-/// A node is told its ports before it listens on them, and frees them while it is down. So what claims a port is
-/// something else that only one can have: the UDP port of the same number.
+/// A node gets its ports before it listens on them and releases them while it is down, so the TCP
+/// port cannot act as the lock. The claim holds the UDP port with the same number instead.
 #[derive(Debug)]
 pub struct ClaimedPort {
     address: SocketAddr,
@@ -25,10 +25,10 @@ pub struct ClaimedPort {
 }
 
 impl ClaimedPort {
-    /// Claims so many different ports on which nobody listens.
+    /// Claims `wanted` distinct unused ports.
     ///
     /// # Errors
-    /// [`HarnessError`] where there are not enough.
+    /// Returns [`HarnessError::Ports`] if too few ports are free.
     pub fn claim(wanted: usize) -> Result<Vec<Self>, HarnessError> {
         let mut claimed = Vec::with_capacity(wanted);
         let mut last_error = io::Error::from(io::ErrorKind::AddrInUse);
@@ -52,10 +52,7 @@ impl ClaimedPort {
         Ok(claimed)
     }
 
-    /// Claims the two of one node.
-    ///
-    /// # Errors
-    /// [`HarnessError`] where there are not enough.
+    /// Claims two ports: a node's API port and peer port.
     pub(super) fn claim_two() -> Result<(Self, Self), HarnessError> {
         let mut claimed = Self::claim(2)?.into_iter();
         #[expect(clippy::expect_used, reason = "fewer than asked for are an error")]
@@ -66,7 +63,7 @@ impl ClaimedPort {
     fn try_claim(port: u16) -> io::Result<Self> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let claim = UdpSocket::bind(address)?;
-        // Something that is no node of a harness may listen there.
+        // A process unrelated to any harness may be listening on the TCP port.
         TcpListener::bind(address)?;
         Ok(Self {
             address,
@@ -74,7 +71,7 @@ impl ClaimedPort {
         })
     }
 
-    /// Where a node can listen.
+    /// Returns the loopback address with this port.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address

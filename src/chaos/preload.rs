@@ -1,6 +1,7 @@
-//! Disks that fail, hang, are slow or full, and clocks that are wrong: libraries between a node's process and the system.
+//! Disk and clock fault injection through `LD_PRELOAD` libraries.
 //!
-//! The one for disks is ours, `faults.c`, and is compiled where it is used; the one for the wall clock is libfaketime.
+//! Disk faults (errors, hangs, delays, a full disk) use our own `faults.c`, which is compiled at
+//! run time. Wall clock faults use libfaketime.
 
 use std::ffi::OsString;
 use std::fs;
@@ -12,10 +13,10 @@ use super::HarnessError;
 
 const SOURCE: &str = include_str!("faults.c");
 
-/// Compiles the library of disks into this directory.
+/// Compiles the disk fault library into `directory` and returns its path.
 ///
 /// # Errors
-/// [`HarnessError`] where there is no C compiler, or it does not like it.
+/// Returns [`HarnessError`] if there is no C compiler or compilation fails.
 pub fn compile_faults(directory: &Path) -> Result<PathBuf, HarnessError> {
     let (source, library) = (directory.join("faults.c"), directory.join("faults.so"));
     fs::write(&source, SOURCE).map_err(HarnessError::file(&source, "written"))?;
@@ -34,61 +35,63 @@ pub fn compile_faults(directory: &Path) -> Result<PathBuf, HarnessError> {
     Ok(library)
 }
 
-/// Whether there is a C compiler.
+/// Returns whether a C compiler (`cc`) is available.
 pub(super) fn has_compiler() -> bool {
     let tried = Command::new("cc").arg("--version").output();
     tried.is_ok_and(|tried| tried.status.success())
 }
 
-/// What a disk does at a fault.
+/// The effect of a disk fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskAction {
     /// One call fails with this errno; later ones succeed.
     Fail(i32),
-    /// One call fails with it so many milliseconds after it was made.
+    /// One call fails with this errno, after this delay in milliseconds.
     FailLate(i32, u32),
-    /// From this call on all that match fail with it until the fault is lifted.
+    /// This call and all later matching calls fail with this errno until the fault is lifted.
     FailAll(i32),
-    /// From this call on all that match wait until the fault is lifted.
+    /// This call and all later matching calls block until the fault is lifted.
     Hang,
-    /// From this call on each that matches takes so many milliseconds longer, one at least, until the fault is lifted.
+    /// This call and all later matching calls are delayed by this many milliseconds (at least 1)
+    /// until the fault is lifted.
     Slow(u32),
 }
 
-/// A fault of a disk: at the `nth` of these calls on a path with this part, counted from now.
+/// A disk fault that triggers on the `nth` matching call after it is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskFault<'a> {
-    /// Calls by their names in `faults.c`, with commas between.
+    /// A comma-separated list of call names, as used in `faults.c`.
     pub call: &'a str,
-    /// A part of the file's path.
+    /// A substring that the file's path must contain.
     pub path: &'a str,
-    /// From 1 on.
+    /// Which matching call triggers the fault, counting from 1.
     pub nth: u32,
-    /// What the disk does then.
+    /// The effect of the fault.
     pub action: DiskAction,
 }
 
-/// The disk of every process that was started with its variable and the library.
+/// Controls the disk faults of every process started with the fault library and
+/// [`FaultyDisk::variable`].
 #[derive(Debug, Clone)]
 pub struct FaultyDisk {
     control: PathBuf,
 }
 
 impl FaultyDisk {
-    /// A disk that is told its faults by this file.
+    /// Creates a handle that passes faults to the library through the file `control`.
     pub fn new(control: PathBuf) -> Self {
         Self { control }
     }
 
-    /// What tells a process which disk is its own.
+    /// Returns the environment variable that points a process at the control file.
     pub fn variable(&self) -> (OsString, OsString) {
         ("FAULTS_CONTROL".into(), self.control.clone().into())
     }
 
-    /// From now on it has this fault.
+    /// Injects a fault, replacing the previous one.
     ///
     /// # Errors
-    /// The system's.
+    /// Returns the I/O error if the control file cannot be written.
     pub fn plant(&self, fault: DiskFault<'_>) -> io::Result<()> {
         let DiskFault {
             call,
@@ -109,10 +112,10 @@ impl FaultyDisk {
         fs::rename(new, &self.control)
     }
 
-    /// It is whole again, and what hung goes on.
+    /// Lifts the fault. Blocked calls resume.
     ///
     /// # Errors
-    /// The system's.
+    /// Returns the I/O error if the control files cannot be removed.
     pub fn lift(&self) -> io::Result<()> {
         for file in [self.control.clone(), self.hit()] {
             match fs::remove_file(file) {
@@ -123,7 +126,7 @@ impl FaultyDisk {
         Ok(())
     }
 
-    /// Whether the fault was met.
+    /// Returns whether the fault has triggered.
     pub fn is_hit(&self) -> bool {
         self.hit().exists()
     }
@@ -135,7 +138,7 @@ impl FaultyDisk {
     }
 }
 
-/// Where Debian and others have libfaketime, the one for processes with threads.
+/// Searches the usual library directories for the multithreaded build of libfaketime.
 pub(super) fn find_faketime() -> Option<PathBuf> {
     let library = "faketime/libfaketimeMT.so.1";
     let architecture = std::env::consts::ARCH;
@@ -149,26 +152,28 @@ pub(super) fn find_faketime() -> Option<PathBuf> {
     .find(|path| path.exists())
 }
 
-/// The wall clock of a process that was started with its variables and libfaketime. The monotonic clock stays right.
+/// Controls the wall clock of a process started with libfaketime and [`FaultyClock::variables`].
+/// The monotonic clock is not affected.
 #[derive(Debug, Clone)]
 pub(super) struct FaultyClock {
     control: PathBuf,
 }
 
 impl FaultyClock {
-    /// A clock that is told by this file how wrong it is, and is right until then.
+    /// Creates a handle that passes the clock offset through the file `control`. The offset is zero
+    /// until it is set.
     pub(super) fn new(control: PathBuf) -> Self {
         Self { control }
     }
 
-    /// What tells a process which clock is its own.
+    /// Returns the environment variables that configure libfaketime for this clock.
     pub(super) fn variables(&self) -> Vec<(OsString, OsString)> {
         let mut variables = vec![(
             "FAKETIME_TIMESTAMP_FILE".into(),
             self.control.clone().into(),
         )];
-        // What it knows the file to say is at most as old as a call; files keep their times; only the wall clock is wrong. Two
-        // names for that, by version.
+        // Reread the control file on every call, and leave file timestamps and the monotonic clock
+        // alone. The last setting has two names, depending on the libfaketime version.
         let settings = [
             "FAKETIME_NO_CACHE",
             "NO_FAKE_STAT",
@@ -179,10 +184,7 @@ impl FaultyClock {
         variables
     }
 
-    /// From now on it is wrong by so many seconds.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Sets the clock offset in seconds.
     pub(super) fn set(&self, seconds: i64) -> io::Result<()> {
         let new = self.control.with_extension("clock-new");
         fs::write(&new, format!("{seconds:+}\n"))?;

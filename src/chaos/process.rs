@@ -1,4 +1,4 @@
-//! What a node's process uses, as the system counts it, and which connections are its own.
+//! Process inspection through `/proc`: resource usage, stopped threads and socket ownership.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,22 +6,22 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-/// What a process uses at one moment.
+/// A snapshot of a process's resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProcessUse {
-    /// Memory that is resident now, in bytes.
+    /// Current resident memory, in bytes.
     pub memory: u64,
-    /// The most that ever was, in bytes.
+    /// Peak resident memory, in bytes.
     pub memory_peak: u64,
-    /// Bytes that it had written to disks since its start.
+    /// Bytes written to storage since the process started.
     pub written: u64,
 }
 
 impl ProcessUse {
-    /// Of a process of this machine.
+    /// Reads the resource usage of the local process `pid`.
     ///
     /// # Errors
-    /// Where there is no such process, or the system does not tell.
+    /// Fails if the process does not exist or `/proc` lacks a field.
     pub fn of(pid: u32) -> io::Result<Self> {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let io = fs::read_to_string(format!("/proc/{pid}/io"))?;
@@ -41,10 +41,10 @@ fn field(text: &str, name: &str) -> io::Result<u64> {
     value.ok_or_else(|| io::Error::other(format!("the system does not tell {name}")))
 }
 
-/// The bytes that the files below a directory take on its disk.
+/// Returns the disk space, in bytes, allocated to the files under `directory`.
 ///
 /// # Errors
-/// The system's. A file that goes meanwhile counts nothing.
+/// Returns any I/O error, except that a file deleted during the scan counts as zero.
 pub fn disk_use(directory: &Path) -> io::Result<u64> {
     use std::os::unix::fs::MetadataExt;
     const BLOCK_BYTES: u64 = 512;
@@ -66,11 +66,12 @@ pub fn disk_use(directory: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Whether every thread of a process stands still, as after SIGSTOP: before that it may answer once more.
+/// Returns whether every thread of the process is stopped. SIGSTOP is asynchronous, so until then
+/// the process may still respond.
 pub(super) fn is_frozen(pid: u32) -> io::Result<bool> {
     for task in fs::read_dir(format!("/proc/{pid}/task"))? {
         let stat = fs::read_to_string(task?.path().join("stat"))?;
-        // The state follows the name, which may hold anything.
+        // The state follows the command name, which may contain any character.
         if !stat
             .rsplit_once(") ")
             .is_some_and(|(_, rest)| rest.starts_with('T'))
@@ -81,8 +82,8 @@ pub(super) fn is_frozen(pid: u32) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Which of these nodes' processes has dialed this TCP connection, given by where it comes from and where it goes, if one
-/// of them has.
+/// Returns the node whose process dialed this TCP connection, given as (source, destination), if
+/// any did.
 pub(super) fn dialer_of(
     connection: (SocketAddr, SocketAddr),
     pids: &BTreeMap<u64, u32>,
@@ -91,7 +92,7 @@ pub(super) fn dialer_of(
     let socket = format!("socket:[{}]", inode_of(&table, connection)?);
     let owns = |pid: u32| {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
-        // A file that is closed meanwhile is no file.
+        // Skip descriptors that are closed during the scan.
         let mut targets = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
         Some(targets.any(|target| target.as_os_str() == socket.as_str()))
     };
@@ -101,7 +102,8 @@ pub(super) fn dialer_of(
         .map(|(node, _)| *node)
 }
 
-/// The inode of this socket in a table as proc(5) describes it. One port can lead to several others at once.
+/// Finds the socket's inode in the contents of `/proc/net/tcp` (see proc(5)). Matches both
+/// addresses, because one local port can have several connections.
 fn inode_of(table: &str, (from, to): (SocketAddr, SocketAddr)) -> Option<&str> {
     let endpoints = format!(
         " {} {} ",
@@ -112,7 +114,7 @@ fn inode_of(table: &str, (from, to): (SocketAddr, SocketAddr)) -> Option<&str> {
     line.split_whitespace().nth(9)
 }
 
-/// An address as it stands in that table: as the machine has it in memory.
+/// Formats an address as in `/proc/net/tcp`: hexadecimal, with the IP address in native byte order.
 fn format_proc_address(address: SocketAddr) -> Option<String> {
     let IpAddr::V4(ip) = address.ip() else {
         return None;

@@ -1,4 +1,4 @@
-//! A TCP proxy in front of a node, which does to its connections what networks do.
+//! A TCP proxy that injects network faults into the connections to a node.
 
 use std::future::ready;
 use std::io;
@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use super::HarnessError;
 use super::flow::{Flow, FlowFault};
 
-/// Both directions between one caller and one node.
+/// The two flows between one caller and one node.
 #[derive(Debug, Clone)]
 pub struct Link {
     /// From the caller to the node.
@@ -27,7 +27,7 @@ impl Link {
         }
     }
 
-    /// From now on both directions are like this.
+    /// Sets the fault in both directions.
     pub fn set(&self, fault: FlowFault) {
         self.requests.set(fault);
         self.answers.set(fault);
@@ -58,7 +58,7 @@ impl Link {
     }
 }
 
-/// A proxy. It ends when it is dropped, and with it all connections.
+/// A fault-injecting TCP proxy. Dropping it closes the listener and all connections.
 #[derive(Debug)]
 pub struct Proxy {
     address: SocketAddr,
@@ -67,10 +67,10 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// A proxy on a port of its own in front of this address, with one link for all who call.
+    /// Starts a proxy to `to` on a free loopback port. All callers share one link.
     ///
     /// # Errors
-    /// [`HarnessError`] where it cannot listen.
+    /// Returns [`HarnessError::Proxy`] if the proxy cannot listen.
     pub async fn start(to: SocketAddr) -> Result<Self, HarnessError> {
         let at = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = listen(at).await?;
@@ -90,12 +90,12 @@ impl Proxy {
         })
     }
 
-    /// Where it listens: `http://host:port`.
+    /// Returns the proxy's URL, `http://host:port`.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// The link that it is.
+    /// Returns the link that controls the proxy's faults.
     pub fn link(&self) -> &Link {
         &self.link
     }
@@ -106,7 +106,8 @@ pub(super) async fn listen(at: SocketAddr) -> Result<TcpListener, HarnessError> 
     listener.map_err(|source| HarnessError::Proxy { source })
 }
 
-/// Serves all who call over the link that each has. Who has none is turned away.
+/// Accepts connections and forwards each over the link that `link_of` returns for its source
+/// address. Closes a connection that has no link or whose link is cut.
 pub(super) async fn accept<L: Future<Output = Option<Link>> + Send + 'static>(
     listener: TcpListener,
     to: SocketAddr,
@@ -114,17 +115,17 @@ pub(super) async fn accept<L: Future<Output = Option<Link>> + Send + 'static>(
 ) {
     let mut connections = JoinSet::new();
     loop {
-        // Those that have ended are forgotten.
+        // Reap finished connection tasks.
         while connections.try_join_next().is_some() {}
         let Ok((caller, address)) = listener.accept().await else {
-            // It passes by itself: too many open files.
+            // Accept errors, such as too many open files, are transient.
             tokio::task::yield_now().await;
             continue;
         };
         let link = link_of(address);
         connections.spawn(async move {
             if let Some(link) = link.await.filter(|link| !link.is_cut()) {
-                // However a connection ends, its ends see that it did.
+                // Ignore the error: both ends see the connection close.
                 drop(link.serve(caller, to).await);
             }
         });
@@ -145,7 +146,8 @@ mod tests {
     use super::*;
     use crate::chaos::Connection;
 
-    /// A node that answers every request with its number, and tells how many came.
+    /// Starts a fake node that responds to each request with a running count. Also returns the
+    /// counter.
     async fn node() -> (SocketAddr, Arc<AtomicU64>, JoinSet<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -169,7 +171,7 @@ mod tests {
         (address, request_count, task)
     }
 
-    /// A proxy in front of such a node, and a connection that has asked once.
+    /// A proxy in front of a fake node, and a connection that has completed one request.
     struct Fixture {
         proxy: Proxy,
         connection: Connection,
@@ -218,7 +220,7 @@ mod tests {
             .answers
             .set(FlowFault::LoseEvery(every));
 
-        // Only what comes under the fault is counted.
+        // Only chunks sent while the fault is active are counted.
         let second = fixture.connection.ask("GET", "/", "").await.unwrap();
         fixture.connection.ask("GET", "/", "").await.unwrap_err();
         let mut again = Connection::open(&fixture.proxy.url()).await.unwrap();
@@ -238,7 +240,7 @@ mod tests {
 
         fixture.connection.receive().await.unwrap_err();
         let link = fixture.proxy.link();
-        // Whichever direction sees it first.
+        // The direction that notices the cut first records the hit.
         assert_eq!(link.requests.hits() + link.answers.hits(), 1);
         let mut other = Connection::open(&fixture.proxy.url()).await.unwrap();
         other.ask("GET", "/", "").await.unwrap_err();
@@ -254,7 +256,8 @@ mod tests {
             let mut fixture = Fixture::new().await;
             fixture.proxy.link().requests.set(fault);
             fixture.connection.send("GET", "/", "").await.unwrap();
-            // What overtakes it on a way of its own shows that it had its time.
+            // A complete round trip on another connection shows that the held request had time to
+            // arrive.
             let (address, _, _other_node) = node().await;
             let mut other = Connection::open(&format!("http://{address}"))
                 .await
@@ -297,7 +300,7 @@ mod tests {
             .requests
             .set(FlowFault::Throttle { bytes_per_second });
 
-        // The first takes its time after it has passed.
+        // The first chunk passes immediately. Its cost delays the next one.
         fixture.connection.send("GET", "/", "").await.unwrap();
         assert_eq!(fixture.receive().await, b"2");
         fixture.connection.send("GET", "/", "").await.unwrap();
@@ -324,7 +327,7 @@ mod tests {
         let mut buffer = [0; 5];
         caller.read_exact(&mut buffer).await.unwrap();
         assert_eq!(&buffer, b"heard");
-        // When the other direction ends as well, the connection does.
+        // The connection closes once the other direction ends too.
         drop(node);
         assert_eq!(caller.read(&mut buffer).await.unwrap(), 0);
     }

@@ -1,4 +1,5 @@
-//! Collects what all workers saw into a file, line by line. The checker judges the file, as anybody can.
+//! Writes the operations of all workers to a history file, one per line. The checker reads that
+//! file, as `highwater verify` does.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
@@ -11,10 +12,10 @@ use tokio::sync::mpsc;
 use super::HarnessError;
 use crate::history::{LeaseOutcome, Line};
 
-/// Lines that may wait to be written. Workers wait for room.
+/// Capacity of the queue of unwritten lines. Workers block when it is full.
 const QUEUE_LINES_MAX: usize = 1_024;
 
-/// Counts that can be looked at while the run goes on.
+/// Counters that can be read during a run.
 #[derive(Debug, Default)]
 pub struct Progress {
     grants: AtomicU64,
@@ -22,18 +23,18 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Leases that were granted.
+    /// Returns the number of granted leases.
     pub fn grants(&self) -> u64 {
         self.grants.load(Ordering::Relaxed)
     }
 
-    /// Leases of which nobody knows whether they were granted.
+    /// Returns the number of leases with an unknown outcome.
     pub fn unknown(&self) -> u64 {
         self.unknown.load(Ordering::Relaxed)
     }
 }
 
-/// Receives the lines of a run.
+/// Receives history lines from workers and writes them to a file.
 #[derive(Debug)]
 pub struct Recorder {
     path: PathBuf,
@@ -43,10 +44,11 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// A recorder into this file, and the way for lines into it.
+    /// Creates the history file. Returns the recorder and the sender through which workers submit
+    /// lines.
     ///
     /// # Errors
-    /// [`HarnessError`] where the file or the ports cannot be had.
+    /// Returns [`HarnessError::File`] if the file cannot be created.
     pub fn create(path: &Path) -> Result<(Self, mpsc::Sender<Line>), HarnessError> {
         let file = File::create(path).map_err(|source| HarnessError::File {
             path: path.to_owned(),
@@ -63,20 +65,20 @@ impl Recorder {
         Ok((recorder, sender))
     }
 
-    /// What can be looked at while the run goes on.
+    /// Returns the shared progress counters.
     pub fn progress(&self) -> Arc<Progress> {
         Arc::clone(&self.progress)
     }
 
-    /// Takes lines until all senders are gone. The file is then whole.
+    /// Writes lines until all senders are dropped, then flushes the file.
     ///
     /// # Errors
-    /// [`HarnessError`] where the run has to end.
+    /// Returns [`HarnessError::File`] if a write fails.
     pub async fn run(self) -> Result<(), HarnessError> {
         self.run_with_observer(|_| ()).await
     }
 
-    /// The same, with somebody who sees each line.
+    /// Runs like [`Self::run`], and also passes each line to `observe`.
     pub(super) async fn run_with_observer(
         mut self,
         mut observe: impl FnMut(&Line),

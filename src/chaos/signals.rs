@@ -1,15 +1,17 @@
-//! How a program is told to end.
+//! Handling of SIGINT and SIGTERM.
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Resolves when someone asks this process to end. From the call on a signal does not end it by itself.
+/// Returns a future that resolves on SIGINT or SIGTERM. The handlers are installed by this call, so
+/// from then on neither signal kills the process.
 pub(crate) fn interrupted() -> impl Future<Output = ()> + Send {
     let (interrupt, terminate) = (
         signal(SignalKind::interrupt()),
         signal(SignalKind::terminate()),
     );
     async {
-        // Without handlers a signal ends the process at once; the nodes end with it.
+        // If the handlers could not be installed, a signal kills the process, and the nodes exit
+        // with it.
         if let (Ok(mut interrupt), Ok(mut terminate)) = (interrupt, terminate) {
             tokio::select! {
                 _ = interrupt.recv() => {}

@@ -1,4 +1,4 @@
-//! What a run comes to: a demo's, or that of `highwater chaos`.
+//! Result types for `highwater demo` and `highwater chaos`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,15 +8,15 @@ use serde::Serialize;
 use super::HarnessError;
 use crate::history::Report;
 
-/// How the run ended, in one word.
+/// The verdict of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RunVerdict {
     /// All guarantees held.
     Holds,
-    /// One did not.
+    /// A guarantee was violated.
     Violated,
-    /// The run could not be made or finished: it says nothing about the guarantees.
+    /// The run could not start or finish, so it proves nothing about the guarantees.
     HarnessFailure,
 }
 
@@ -30,36 +30,34 @@ impl fmt::Display for RunVerdict {
     }
 }
 
-/// What came out of a demo.
+/// The result of a demo, as printed by `--json`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(crate) struct Summary {
-    /// In one word.
     pub(crate) verdict: RunVerdict,
-    /// Ranges granted.
+    /// Number of ranges granted.
     pub(crate) grants: u64,
-    /// Leases without an answer.
+    /// Number of leases with an unknown outcome.
     pub(crate) unknown: u64,
-    /// How often a leader was killed.
+    /// Number of leaders killed.
     pub(crate) leader_kills: u64,
-    /// Grants that share a value with another.
+    /// Number of grants that overlap another grant.
     pub(crate) overlaps: u64,
-    /// Grants below one that was received before they were sent.
+    /// Number of grants below a grant received before their request was sent.
     pub(crate) order_violations: u64,
-    /// Gaps between grants, explained or not.
+    /// Number of gaps between grants, explained or not.
     pub(crate) gaps: u64,
-    /// How long it took, from the first process to the verdict.
+    /// Total time, from starting the first process to the verdict.
     pub(crate) seconds: f64,
 }
 
-/// The end of a run.
+/// The complete result of a run.
 #[derive(Debug)]
 pub(crate) struct RunResult<S> {
-    /// What came out.
     pub(crate) summary: S,
-    /// What the checker found; none where there is no history.
+    /// The checker's report, or `None` if no history could be checked.
     pub(crate) report: Option<Report>,
-    /// What went wrong with the run itself.
+    /// The failure of the harness itself, if any.
     pub(crate) failure: Option<HarnessError>,
-    /// The directory with data, logs and history, where it is left for a look.
+    /// The directory with data, logs and history, if it was kept.
     pub(crate) kept_directory: Option<PathBuf>,
 }

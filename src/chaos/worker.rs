@@ -1,4 +1,5 @@
-//! A worker: leases in a loop, each time at the next node, reads the mark now and then, and records what it saw.
+//! A test client that leases in a loop, round-robin across nodes, and occasionally reads the
+//! high-water mark. It records each operation in the history.
 
 use std::time::Duration;
 
@@ -15,31 +16,33 @@ use crate::history::{LeaseOutcome, Line, Mark, Operation};
 use crate::sequence::{RangeCount, SequenceName};
 use crate::wire::{Number, ProblemOutcome};
 
-/// Longer than any election; short enough that a worker is not idle for most of a run when its answer is lost.
+/// Longer than any election, but short enough that a lost response does not idle a worker for most
+/// of a run.
 const LEASE_DEADLINE: Duration = Duration::from_secs(3);
-/// The counts that are leased: many ones, as from a worker that takes ids singly, and some of every other size.
+/// Maximum count of a lease. Half of the leases ask for 1 id, and the rest for a random count up to
+/// this.
 const COUNT_MAX: u64 = 20;
-/// Of so many requests one is a read.
+/// On average, one request in this many is a read.
 const READ_EVERY: u32 = 16;
-/// Of so many leases one has a key of the worker's.
+/// On average, one lease in this many has an explicit idempotency key.
 const KEY_EVERY: u32 = 8;
 
-/// Leases and records.
+/// A client that leases from one sequence and records the results.
 #[derive(Debug)]
 pub struct Worker {
     name: String,
     client: Client,
-    /// The id of the client's first node: the others follow.
+    /// The id of the client's first node. The other nodes have consecutive ids.
     first_node: u64,
     sequence: SequenceName,
     lines: mpsc::Sender<Line>,
 }
 
 impl Worker {
-    /// A worker over nodes whose ids rise by one from `first_node` on.
+    /// Creates a worker for the nodes at `urls`, whose ids are consecutive from `first_node`.
     ///
     /// # Errors
-    /// [`HarnessError`] where the nodes make no client.
+    /// Returns [`HarnessError::Client`] if the client cannot be built from the URLs.
     pub fn new(
         name: String,
         (first_node, urls): (u64, &[String]),
@@ -50,7 +53,7 @@ impl Worker {
         Self::with_client(name, (first_node, client), sequence, lines)
     }
 
-    /// The same, where the nodes ask for more than that somebody calls.
+    /// Creates a worker from a configured client builder, for nodes that require a token or TLS.
     pub(super) fn with_client(
         name: String,
         (first_node, client): (u64, ClientBuilder),
@@ -70,10 +73,10 @@ impl Worker {
         })
     }
 
-    /// Leases and reads until told to stop. A request that is under way is finished.
+    /// Leases and reads until `stop` is cancelled. Finishes the request in flight first.
     ///
     /// # Errors
-    /// [`HarnessError`] where the run has to end.
+    /// Returns [`HarnessError::Call`] if a request is rejected or a response is malformed.
     pub async fn run(self, stop: CancellationToken) -> Result<(), HarnessError> {
         while !stop.is_cancelled() {
             let asked = if rand::rng().random_ratio(1, READ_EVERY) {
@@ -88,12 +91,13 @@ impl Worker {
                     let step = "a worker's request was refused";
                     return Err(HarnessError::Call { step, source });
                 }
-                // Nothing else explains a gap that this leaves, and no node of ours answers so.
+                // A Highwater node never sends a malformed response, and the gap it leaves would be
+                // unexplained.
                 Err(source) if is_malformed_response(&source) => {
                     let step = "a node's answer to a request is none";
                     return Err(HarnessError::Call { step, source });
                 }
-                // What the client refused is for the checker to judge.
+                // The checker decides whether a grant that the client fenced is a violation.
                 Ok(())
                 | Err(
                     ClientError::Unavailable { .. }
@@ -105,10 +109,10 @@ impl Worker {
         Ok(())
     }
 
-    /// One lease, recorded whatever becomes of it.
+    /// Sends one lease request and records its outcome, whether or not it succeeds.
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened.
+    /// Returns the [`ClientError`], which tells whether the lease may have been granted.
     pub async fn lease(&self, count: RangeCount) -> Result<Grant, ClientError> {
         let sent_ns = monotonic_ns();
         let result = self.client.lease(&self.sequence, count).await;
@@ -116,7 +120,8 @@ impl Worker {
         result
     }
 
-    /// One lease under a key, asked for a second time whatever the first answer said: both get one range.
+    /// Sends the same keyed lease twice, regardless of the first result. Both attempts must get the
+    /// same range (I4, idempotency).
     async fn lease_twice(&self, count: RangeCount) -> Result<Grant, ClientError> {
         let key = IdempotencyKey::random();
         drop(self.lease_keyed(count, &key).await);
@@ -143,7 +148,8 @@ impl Worker {
     ) {
         let (node, outcome) = match result {
             Ok(grant) => (grant.node(), granted(grant)),
-            // It was granted, and whether that was right is what histories are for.
+            // The cluster did grant this range. Record it, so that the checker can decide whether
+            // it was valid.
             Err(ClientError::Fenced { grant, .. }) => (grant.node(), granted(grant)),
             Err(error) => {
                 let outcome = match error.outcome() {
@@ -161,10 +167,10 @@ impl Worker {
         self.record(node, sent_ns, operation).await;
     }
 
-    /// Reads the mark, up to date, and records what it saw.
+    /// Performs a linearizable read of the high-water mark and records it.
     ///
     /// # Errors
-    /// [`ClientError`]: then there is nothing to record.
+    /// Returns the [`ClientError`] if the read fails. Nothing is recorded.
     pub async fn read(&self) -> Result<Mark, ClientError> {
         let sent_ns = monotonic_ns();
         let mark = self.mark().await?;
@@ -172,10 +178,11 @@ impl Worker {
         Ok(mark)
     }
 
-    /// Reads the mark when all other requests have ended, and records it as what the history comes to.
+    /// Reads the high-water mark and records it as the history's final read. Call this only after
+    /// all other requests have completed.
     ///
     /// # Errors
-    /// [`ClientError`]: then there is nothing to record.
+    /// Returns the [`ClientError`] if the read fails. Nothing is recorded.
     pub async fn read_finally(&self) -> Result<Mark, ClientError> {
         let sent_ns = monotonic_ns();
         let mark = self.mark().await?;
@@ -201,7 +208,7 @@ impl Worker {
             received_ns: monotonic_ns(),
             operation,
         };
-        // The recorder ends before its workers only by an error of its own, which ends the run.
+        // The recorder stops before its workers only if it has failed, which fails the run anyway.
         drop(self.lines.send(line).await);
     }
 
@@ -216,7 +223,7 @@ fn random_count() -> RangeCount {
     if rand::rng().random_bool(0.5) {
         return RangeCount::ONE;
     }
-    // Bounded by two constants, both of them counts.
+    // Cannot fail: both bounds are valid counts.
     let count = rand::rng().random_range(2..=COUNT_MAX);
     RangeCount::try_from(count).unwrap_or(RangeCount::ONE)
 }

@@ -1,4 +1,4 @@
-//! `highwater agent`: values for the programs of this machine, in any language, out of memory.
+//! `highwater agent`: serves ids from a local buffer to programs on this machine, over HTTP.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

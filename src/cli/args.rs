@@ -1,4 +1,4 @@
-//! Arguments that several verbs share.
+//! Arguments and value parsers shared by several subcommands.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ pub(super) struct ClientSecurityArgs {
 }
 
 impl ClientSecurityArgs {
-    /// A client that has no nodes yet.
+    /// Returns a client builder with the token and CA certificates, but no nodes.
     pub(super) fn client(&self) -> ClientBuilder {
         let mut client = Client::builder();
         if let Some(file) = &self.token_file {
@@ -48,7 +48,7 @@ impl ClientSecurityArgs {
         client
     }
 
-    /// The same as arguments.
+    /// Formats these options as command-line arguments.
     pub(super) fn arguments(&self) -> String {
         let files = [
             ("--token-file", &self.token_file),
@@ -83,7 +83,7 @@ impl Connect {
         self.nodes.builder(self.timeout)
     }
 
-    /// So many clients, each of which begins with another node.
+    /// Builds `count` clients. Each starts at a different node, in rotation.
     pub(super) fn clients(&self, count: usize) -> Result<Vec<Client>, CliError> {
         let mut nodes = self.nodes.clone();
         let clients = (0..count).map(|_| {
@@ -94,7 +94,7 @@ impl Connect {
         clients.collect()
     }
 
-    /// How long a call is tried.
+    /// Returns the deadline of one call, including retries.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout
     }
@@ -107,13 +107,13 @@ impl NodeUrls {
 
     fn builder(&self, deadline: Duration) -> ClientBuilder {
         let urls = self.urls.iter().map(|url| url.trim());
-        // A comma at the end is no node.
+        // Ignore the empty entry after a trailing comma.
         let urls = urls.filter(|url| !url.is_empty());
         self.trust.client().nodes(urls).deadline(deadline)
     }
 }
 
-/// Runs a client verb to its end on this thread.
+/// Runs a future to completion on a single-threaded runtime.
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> Result<T, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -122,7 +122,7 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> Result<T, CliError> 
     Ok(runtime.block_on(work))
 }
 
-/// A time with its unit: `500ms`, `20s`, `5m`, `1h`, `90d`.
+/// Parses a duration with a unit: `500ms`, `20s`, `5m`, `1h`, `90d`.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let units = [
         ("ms", 1),
@@ -142,14 +142,14 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, DurationError> {
         })
 }
 
-/// A text that is no time.
+/// An invalid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a time: write a number and ms, s, m, h or d, for example 500ms or 20s")]
 pub(super) struct DurationError {
     text: String,
 }
 
-/// How many values to lease.
+/// Parses the number of values to lease.
 pub(super) fn parse_count(text: &str) -> Result<RangeCount, CountError> {
     let count: u64 = text.parse().map_err(|_not_digits| CountError::Text {
         text: text.to_owned(),
@@ -157,16 +157,13 @@ pub(super) fn parse_count(text: &str) -> Result<RangeCount, CountError> {
     Ok(RangeCount::try_from(count)?)
 }
 
-/// A text that is no count.
+/// An invalid lease count.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CountError {
-    /// Not a number at all.
+    /// The text is not a number.
     #[error("{text:?} is not a count: lease 1 to {max} values at once", max = u32::MAX)]
-    Text {
-        /// What was given.
-        text: String,
-    },
-    /// A number out of bounds.
+    Text { text: String },
+    /// The number is out of range.
     #[error(transparent)]
     Range(#[from] RangeError),
 }

@@ -1,4 +1,7 @@
-//! `highwater backup`: a cluster's sequences in a file, from a node that serves or from the directory of one that does not.
+//! `highwater backup`: writes a backup file from a running node, or from the data directory of a
+//! stopped one.
+//!
+//! The file appears under its final name only after it has been fsynced and verified.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
@@ -57,7 +60,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    // Beside its place, so that a rename puts it there whole. Dropped before, it leaves nothing.
+    // Create it in the target directory, so that the rename is atomic. It is deleted if dropped
+    // earlier.
     let mut temporary = tempfile::Builder::new()
         .prefix(".highwater-backup-")
         .tempfile_in(directory)
@@ -118,16 +122,16 @@ async fn download(
     Ok(())
 }
 
-/// What was made.
+/// A description of the backup that was written.
 #[derive(Debug, Serialize)]
 struct BackupSummary {
     file: String,
     bytes: u64,
     cluster: String,
     epoch: u64,
-    /// The last log entry in it.
+    /// Index of the last log entry in the backup.
     index: Option<u64>,
-    /// In milliseconds since 1970.
+    /// When the backup was taken, in milliseconds since the Unix epoch.
     taken_ms: u64,
     sequences: usize,
 }

@@ -1,4 +1,5 @@
-//! `highwater bench`: how fast a cluster that runs is, and whether what it grants is right.
+//! `highwater bench`: measures the throughput and latency of a running cluster, and checks every
+//! grant for uniqueness and ordering.
 
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -40,10 +41,10 @@ a second, or sooner answered.
 Exit codes: 0 measured, 10 a grant was wrong, or a ratio is below --fail-below;
 where nothing was granted, that of the last error";
 
-/// The most clients: each has connections of its own.
+/// Maximum number of clients. Each has its own connections.
 const CLIENTS_MAX: u16 = 1_024;
 const CLIENTS_CLOSED_DEFAULT: u16 = 8;
-/// Enough that most requests of an open loop find one that is free.
+/// Enough that most open-loop requests find an idle client.
 const CLIENTS_OPEN_DEFAULT: u16 = 64;
 
 #[derive(Debug, clap::Args)]
@@ -167,7 +168,8 @@ impl Args {
         })
     }
 
-    /// Sees that the sequence is there before there is any load, and how far its values are apart.
+    /// Checks that the sequence exists before the load starts, creating it if requested. Returns
+    /// its increment.
     async fn prepare_sequence(&self, client: Option<&Client>) -> Result<NonZeroU64, ClientError> {
         let Some(client) = client else {
             return Ok(NonZeroU64::MIN);
@@ -187,7 +189,7 @@ impl Args {
     }
 }
 
-/// The figures of an earlier run.
+/// Reads the results of an earlier run.
 fn read_baseline(path: &Path) -> Result<LoadReport, CliError> {
     let name = || path.display().to_string();
     let file = File::open(path).map_err(|source| CliError::Open {
@@ -200,7 +202,7 @@ fn read_baseline(path: &Path) -> Result<LoadReport, CliError> {
     })
 }
 
-/// How it goes, on one line.
+/// Formats one progress line.
 fn progress_line(progress: Progress) -> String {
     let Progress {
         elapsed,

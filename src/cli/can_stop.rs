@@ -1,14 +1,16 @@
-//! Whether a node may be stopped now: `highwater cluster status --can-stop N`.
+//! `highwater cluster status --can-stop N`: decides whether the cluster keeps a healthy quorum
+//! without node N.
 
 use serde::Serialize;
 
 use super::error::Exit;
 use crate::wire::{ClusterBody, MemberBody, MemberRole};
 
-/// A voter that lacks more entries than this is still catching up: were another one stopped, grants would wait for it.
+/// A voter that lags by more entries than this is still catching up. Grants would wait for it if
+/// another voter stopped.
 const LAG_MAX: u64 = 16;
 
-/// The answer, with its arithmetic.
+/// The decision and the vote count behind it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct CanStop {
     node: u64,
@@ -17,7 +19,7 @@ pub(super) struct CanStop {
 }
 
 impl CanStop {
-    /// About this node of the cluster; none where it is no member.
+    /// Decides whether `node` can be stopped. Returns `None` if it is not a member.
     pub(super) fn of(node: u64, cluster: &ClusterBody) -> Option<Self> {
         cluster.members.iter().find(|member| member.id == node)?;
         let (can_stop, reason) = evaluate(node, cluster);
@@ -73,7 +75,7 @@ fn is_healthy(member: &MemberBody) -> bool {
 mod tests {
     use super::*;
 
-    /// A member that lags so far behind, or does not answer.
+    /// Builds a member with the given lag, or an unreachable one for `None`.
     fn member(id: u64, role: MemberRole, lag: Option<u64>) -> MemberBody {
         MemberBody {
             reachable: Some(lag.is_some()),
@@ -82,7 +84,7 @@ mod tests {
         }
     }
 
-    /// A cluster of these that node 1 leads, or nobody.
+    /// Builds a cluster status with the given leader and members.
     fn cluster(leader: Option<u64>, members: Vec<MemberBody>) -> ClusterBody {
         ClusterBody {
             cluster: "c".to_owned(),

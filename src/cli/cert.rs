@@ -1,4 +1,5 @@
-//! `highwater cert`: an authority for a cluster, and its nodes' certificates, for those who have none.
+//! `highwater cert`: generates a certificate authority (CA) and node certificates, for clusters
+//! without an existing PKI.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -38,11 +39,11 @@ Examples:
   highwater cert node 10.0.0.1 n1.example --dir certs --name node-1 --force
                                      a new one; the node takes it as it runs";
 
-/// What an authority's two files are called.
+/// Base name of the CA's certificate and key files.
 const CA: &str = "ca";
-/// Clocks differ.
+/// How far certificates are backdated, to tolerate clock skew.
 const BACKDATE: Duration = Duration::hours(1);
-/// The longest time: dates have four digits.
+/// Maximum validity, which keeps the expiry year within four digits.
 const DAYS_MAX: i64 = 36_500;
 
 #[derive(Debug, clap::Args)]
@@ -109,7 +110,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// A certificate and its key, as they are written.
+/// A certificate and its private key, in PEM format.
 struct PemPair {
     certificate: String,
     key: String,
@@ -130,7 +131,7 @@ impl OutputArgs {
         }
     }
 
-    /// The machine gives no randomness, or the like.
+    /// Wraps a failure to generate a key or certificate, such as a lack of randomness.
     fn generation_error(&self, error: rcgen::Error) -> CliError {
         CliError::Write {
             path: self.dir.clone(),
@@ -138,7 +139,7 @@ impl OutputArgs {
         }
     }
 
-    /// Each file is there whole or not at all, and nobody else may read the key.
+    /// Writes each of the two files atomically. Only the owner can read the key.
     fn write(&self, generated: &PemPair, files: &CertificateFiles) -> Result<(), CliError> {
         let CertificateFiles { certificate, key } = files;
         let existing = [certificate, key].into_iter().find(|path| path.exists());
@@ -179,12 +180,14 @@ fn authority(args: &CaArgs) -> Result<PemPair, CliError> {
     })
 }
 
-/// What an authority's certificate says but for its time. All of it follows from the key, so that the key is enough to sign.
+/// Returns the CA certificate's parameters, except for its validity period. They derive from the
+/// key alone, so signing needs only the key.
 fn ca_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    // Each has a name of its own, so that two can be believed while one takes the other's place.
+    // Give each CA a unique name, so that the old and new one can both be trusted during a
+    // rotation.
     let hash = blake3::hash(key.public_key_raw()).to_hex();
     let name = format!("highwater cluster {:.16}", hash.as_str());
     params.distinguished_name.push(DnType::CommonName, name);
@@ -213,11 +216,11 @@ fn node(args: &NodeArgs) -> Result<PemPair, CliError> {
         .map_err(|error| args.place.generation_error(error))?;
     let mut params = with_validity(params, args.days);
     if let Ok(ca_expiry) = OffsetDateTime::from_unix_timestamp(ca_expiry) {
-        // Nobody believes it after that.
+        // A certificate is not trusted after its CA expires.
         params.not_after = params.not_after.min(ca_expiry);
     }
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    // It is shown to workers and to peers, and to the latter from both ends.
+    // The node is a TLS server for clients, and both a server and a client for its peers.
     params.extended_key_usages = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,

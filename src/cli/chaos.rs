@@ -1,4 +1,5 @@
-//! `highwater chaos`: everything goes wrong at once, on real processes, and every promise is checked.
+//! `highwater chaos`: injects concurrent faults into a cluster of real processes and checks every
+//! guarantee. This module parses the arguments and prints the report.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,7 +33,7 @@ of each needs.
 Exit codes: 0 all promises held, 10 one did not, 1 the run was not finished, or
 a fault that was chosen did not happen, 2 usage";
 
-/// A shorter run is no more than its start and its end.
+/// A shorter run would consist only of startup and shutdown.
 const DURATION_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
@@ -74,7 +75,7 @@ pub(super) struct Args {
     plant: Option<ChaosInjection>,
 }
 
-/// What stands in that list.
+/// One entry of `--faults`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FaultSelector {
     All,
@@ -141,7 +142,8 @@ fn target_plan(args: Args) -> TargetPlan {
     }
 }
 
-/// The kinds that are chosen, and those that cannot be had here. What was asked for must be there.
+/// Splits the selected fault kinds into available and skipped ones. Fails if an explicitly
+/// requested kind is unavailable.
 fn choose(
     chosen: &[FaultSelector],
     size: ClusterSize,
@@ -155,7 +157,8 @@ fn choose(
         }
         match kind.need().unmet_reason(size) {
             None => kinds.push(kind),
-            // All is all that there can be among so many nodes.
+            // `all` skips the kinds that need a larger cluster, but fails on any other missing
+            // prerequisite.
             Some(why) if !named && (!all || kind.need() == Need::FiveNodes) => {
                 left_out.push(SkippedKind { kind, why });
             }
@@ -227,7 +230,7 @@ fn text(result: &RunResult<ChaosSummary>) -> String {
     format!("{text}again: {repeat}\n{verdict} after {seconds} s\n")
 }
 
-/// What can stand in the list of faults, each with what happens.
+/// Returns the parser for `--faults`, with a description of each kind for the help.
 fn faults() -> impl TypedValueParser<Value = FaultSelector> {
     let all = PossibleValue::new("all").help("all that there can be among so many nodes");
     let kinds = Kind::ALL.iter();

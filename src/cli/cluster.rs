@@ -1,4 +1,4 @@
-//! `highwater cluster`: what the cluster knows of itself.
+//! `highwater cluster`: shows the cluster's status, transfers leadership, and finishes a restore.
 
 use clap::Subcommand;
 
@@ -173,7 +173,8 @@ fn text(cluster: &ClusterBody) -> String {
     text
 }
 
-/// Who knows which feature level, where that is not just the one in use.
+/// Describes the feature level that each member supports. Returns `None` if they all support
+/// exactly the level in use.
 fn levels(in_use: u32, members: &[MemberBody]) -> Option<String> {
     let (first, others) = members.split_first()?;
     let first = first.feature_level_max;
@@ -192,7 +193,7 @@ fn levels(in_use: u32, members: &[MemberBody]) -> Option<String> {
     Some(format!("feature level {in_use} in use; {supported}\n"))
 }
 
-/// One row a member.
+/// Formats the members as a table, one per row.
 pub(super) fn members_table(members: &[MemberBody]) -> Table {
     let heading = [
         "ID",

@@ -1,4 +1,4 @@
-//! `highwater completions`: what a shell needs to complete verbs and flags.
+//! `highwater completions`: prints a shell completion script.
 
 use clap::{Command, CommandFactory as _};
 use clap_complete::{Shell, generate};

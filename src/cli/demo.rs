@@ -1,4 +1,5 @@
-//! `highwater demo`: shows that the guarantees hold, on real processes; on a screen, where there is a terminal.
+//! `highwater demo`: shows on real processes that the guarantees hold. Uses a full-screen display
+//! on a terminal, and plain lines otherwise.
 
 mod draw;
 mod keys;
@@ -37,10 +38,10 @@ On a terminal: k kills the leader, s stops it, 1-5 choose a node for k, s and r
 
 Exit codes: 0 all guarantees held, 10 one did not, 1 the run was not finished";
 
-/// With a terminal a line a second; a log wants fewer.
+/// Progress is printed every second to a terminal, and less often to a log.
 const PROGRESS_INTERVAL_TERMINAL: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL_LOG: Duration = Duration::from_secs(5);
-/// A shorter run kills no leader.
+/// A shorter run would kill no leader.
 const DURATION_MIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
@@ -79,7 +80,8 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         .build()
         .map_err(|source| CliError::Runtime { source })?;
     let entered = runtime.enter();
-    // Before the terminal is taken, so that no signal leaves it so.
+    // Install the signal handlers before entering raw mode, so that a signal cannot leave the
+    // terminal in that mode.
     let (console, remote) = remote();
     drop(entered);
     let screen = match (args.plain, output.format()) {
@@ -103,9 +105,9 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     report_result(result, (verdict, text), output)
 }
 
-/// Shows a run until it ends, and has it do what keys say.
+/// Displays the run and forwards key presses to it until it ends.
 fn run_screen(screen: Screen, mut remote: Remote) {
-    // Without a terminal nobody can end the run.
+    // Abort if the terminal fails, because the user could no longer end the run.
     if event_loop(screen, &mut remote).is_err() {
         remote.abort();
     }
@@ -126,7 +128,7 @@ fn event_loop(mut screen: Screen, remote: &mut Remote) -> io::Result<()> {
     Ok(())
 }
 
-/// Shows what a run came to, which is also the exit code.
+/// Prints the result of a run and maps its verdict to an exit code.
 pub(super) fn report_result<S: Serialize>(
     result: RunResult<S>,
     (verdict, text): (RunVerdict, String),
@@ -146,7 +148,7 @@ pub(super) fn report_result<S: Serialize>(
     }
 }
 
-/// What shows a violation is for people: the summary holds counts only.
+/// Prints the details of any violations to standard error. The summary has only their counts.
 fn print_violations(report: Option<&Report>, output: &Output) {
     let Some(report) = report else { return };
     if !report.violations.is_empty() {

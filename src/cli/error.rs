@@ -1,4 +1,5 @@
-//! What a verb can end with: exit codes and names for programs. What a person is told of it is in `told`.
+//! The errors of all subcommands, with their exit codes and machine-readable codes. The
+//! `diagnostic` module formats them for users.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,33 +18,33 @@ use crate::server::config::ConfigError;
 use crate::server::offline::{BackupError, InitError, InspectError, RestoreError};
 use crate::wire::{Problem, ProblemOutcome};
 
-/// The exit codes. They are part of the interface.
+/// Process exit codes. They are a stable part of the interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Exit {
-    /// It did what was asked.
+    /// Success.
     Ok,
-    /// A fault of this program or its machine, a damaged store, an address in use.
+    /// An internal or system error, such as a corrupt store or an address in use.
     Internal,
-    /// Wrong arguments or input.
+    /// Invalid arguments or input.
     Usage,
-    /// No such thing.
+    /// The object does not exist.
     NotFound,
-    /// It is there otherwise.
+    /// The request conflicts with the current state.
     Conflict,
-    /// The sequence has no such range left.
+    /// The sequence has too few values left.
     Exhausted,
-    /// Not allowed.
+    /// Authentication or authorization failed.
     Denied,
-    /// No answer in time: it may have happened.
+    /// The request timed out and may have been applied.
     TimedOut,
-    /// No node served it: it did not happen.
+    /// No node served the request, so it was not applied.
     Unavailable,
-    /// A history breaks a guarantee.
+    /// A check failed, for example because a history violates a guarantee.
     VerificationFailed,
 }
 
 impl Exit {
-    /// The code as a number.
+    /// Returns the numeric exit code.
     pub(super) const fn code(self) -> u8 {
         match self {
             Self::Ok => 0,
@@ -66,172 +67,134 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a verb did not do what was asked.
+/// The reason why a subcommand failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
-    /// Arguments that are not understood.
+    /// Invalid arguments.
     #[error("{text} (--help tells more)")]
     Usage {
-        /// What is wrong with them, and the way out.
+        /// The problem and its fix, on one line.
         text: String,
-        /// The same in its parts.
+        /// The same message, split into parts.
         diagnostic: Diagnostic,
     },
-    /// The cluster said no, or did not answer.
+    /// The cluster rejected the request or did not respond.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The same, about one sequence.
+    /// A request about one sequence failed.
     #[error("{sequence}")]
     Sequence {
-        /// Which one.
         sequence: SequenceName,
-        /// What the cluster says of it.
         source: ClientError,
     },
-    /// A node that is none of the cluster's.
+    /// The node is not a member of the cluster.
     #[error("node {node} is no member of this cluster: highwater cluster status shows who is")]
-    NoMember {
-        /// Which one.
-        node: u64,
-    },
-    /// A code that no error has.
+    NoMember { node: u64 },
+    /// The error code does not exist.
     #[error("no error has the code {code:?}: highwater errors lists all")]
-    NoCode {
-        /// Which one.
-        code: String,
-    },
-    /// The cluster is there, and not as it was to be.
+    NoCode { code: String },
+    /// The cluster responded, but did not reach the requested state in time.
     #[error("the cluster is not ready after {within:?}: {missing}")]
     NotReady {
-        /// How long was waited.
         within: Duration,
-        /// What is not so.
+        /// The condition that is not met.
         missing: String,
     },
-    /// No node told how the cluster is.
+    /// No node responded in time.
     #[error("no node answered within {within:?}: {last}")]
     NoAnswer {
-        /// How long was waited.
         within: Duration,
-        /// What happened last.
+        /// The last failure.
         last: Box<Setback>,
     },
-    /// Nobody is there to vote.
+    /// There is no learner to promote.
     #[error("no new node has joined: start one with highwater serve --join, then repeat this")]
     NoLearner,
-    /// It is not clear who is meant.
+    /// There are several learners, and the user named none.
     #[error(
         "nodes {} are learners: name the one that is to vote",
         join_ids(learners)
     )]
-    SeveralLearners {
-        /// All that there are.
-        learners: Vec<u64>,
-    },
-    /// The nodes are described in a way that makes no client.
+    SeveralLearners { learners: Vec<u64> },
+    /// The client configuration is invalid.
     #[error(transparent)]
     Nodes(#[from] BuildError),
-    /// A history that is no history, or cannot be judged.
+    /// A history is malformed or could not be checked.
     #[error(transparent)]
     Check(#[from] CheckError),
-    /// A list of marks that is none.
+    /// An import list is invalid.
     #[error("{location}{}", other_lines_suffix(*others))]
     List {
-        /// The first line that is wrong.
+        /// The first invalid line.
         location: Location,
-        /// How many others are.
+        /// The number of other invalid lines.
         others: usize,
-        /// What is wrong with the first.
+        /// The error in the first invalid line.
         source: LineError,
     },
-    /// An import that ended before its end.
+    /// An import stopped partway.
     #[error("{location}: {sequence}{}", partial_import_suffix(*done))]
     NotImported {
-        /// The line that is wrong, or the first that was not served.
+        /// The rejected line, or else the first line of the failed request.
         location: Location,
-        /// Which sequence that names.
+        /// The sequence on that line.
         sequence: SequenceName,
-        /// How many lines before were answered.
+        /// The number of lines imported before the failure.
         done: usize,
-        /// What the cluster says.
         source: Box<ClientError>,
     },
-    /// A file that cannot be read.
+    /// A file could not be read.
     #[error("{name} cannot be read")]
-    Read {
-        /// Which one.
-        name: String,
-        /// What the system says.
-        source: io::Error,
-    },
-    /// A file that cannot be opened.
+    Read { name: String, source: io::Error },
+    /// A file could not be opened.
     #[error("{name} cannot be opened")]
-    Open {
-        /// Which one.
-        name: String,
-        /// What the system says.
-        source: io::Error,
-    },
-    /// A file that must not be replaced.
+    Open { name: String, source: io::Error },
+    /// A file already exists and must not be overwritten.
     #[error("{} is there already: choose another name, or replace it with --force", path.display())]
-    Exists {
-        /// Which one.
-        path: PathBuf,
-    },
-    /// A file that cannot be written.
+    Exists { path: PathBuf },
+    /// A file could not be written.
     #[error("{} cannot be written", path.display())]
-    Write {
-        /// Which one.
-        path: PathBuf,
-        /// What the system says.
-        source: io::Error,
-    },
-    /// A file that is not restored from.
+    Write { path: PathBuf, source: io::Error },
+    /// A backup file is invalid.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// What a restore needs to be told.
+    /// A restore lacks a required decision by the operator.
     #[error("nothing is restored: say {missing}")]
     Undecided {
-        /// What was not said.
+        /// The options that are missing.
         missing: String,
     },
-    /// Nothing was restored.
+    /// A restore failed.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The demo's machinery failed, not the cluster's guarantees.
+    /// The demo or chaos harness failed. This is not a violation of a guarantee.
     #[error(transparent)]
     Harness(#[from] HarnessError),
-    /// An agent does not listen.
+    /// The agent could not listen.
     #[error(transparent)]
     Agent(#[from] AgentError),
-    /// Standard output failed.
+    /// Writing to standard output failed.
     #[error("standard output cannot be written")]
-    Output {
-        /// What the system says.
-        source: io::Error,
-    },
-    /// The machine gave no threads.
+    Output { source: io::Error },
+    /// The runtime or a thread could not be started.
     #[error("the runtime cannot be started")]
-    Runtime {
-        /// What the system says.
-        source: io::Error,
-    },
-    /// A node is told something that cannot be.
+    Runtime { source: io::Error },
+    /// The node's configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A directory was not prepared for a new cluster.
+    /// `init` could not prepare the directory.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// There is nothing to tell of a directory.
+    /// `inspect` could not read the directory.
     #[error(transparent)]
     Inspect(#[from] InspectError),
-    /// A node did not start, or had to end.
+    /// The node failed to start or stopped with an error.
     #[error(transparent)]
     Server(ServerError),
 }
 
 impl CliError {
-    /// Arguments that contradict each other, or mean nothing.
+    /// Creates a usage error for conflicting or invalid arguments.
     pub(super) fn usage(text: &str) -> Self {
         Self::Usage {
             text: text.to_owned(),
@@ -239,7 +202,7 @@ impl CliError {
         }
     }
 
-    /// Names the sequence that a call was about.
+    /// Returns a function that attaches the sequence name to a client error.
     pub(super) fn for_sequence(sequence: &SequenceName) -> impl FnOnce(ClientError) -> Self {
         |source| Self::Sequence {
             sequence: sequence.clone(),
@@ -247,7 +210,7 @@ impl CliError {
         }
     }
 
-    /// What the process ends with.
+    /// Returns the exit code for this error.
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Client(source) | Self::Sequence { source, .. } => client_exit(source),
@@ -284,7 +247,7 @@ impl CliError {
         }
     }
 
-    /// The stable name for programs.
+    /// Returns the stable, machine-readable error code.
     pub(super) fn code(&self) -> &str {
         match self {
             Self::Client(error) | Self::Sequence { source: error, .. } => client_error_code(error),
@@ -324,7 +287,8 @@ impl CliError {
         }
     }
 
-    /// Whether something may have changed nevertheless, where it was about a change.
+    /// Returns whether a failed request may still have been applied, or `None` if the error is not
+    /// from a request.
     pub(super) fn outcome(&self) -> Option<ProblemOutcome> {
         match self {
             Self::Client(error) | Self::Sequence { source: error, .. } => Some(error.outcome()),
@@ -374,7 +338,7 @@ fn client_error_code(error: &ClientError) -> &str {
     }
 }
 
-/// What a refusal by the cluster ends with.
+/// Returns the exit code for an error response from the cluster.
 pub(super) fn problem_exit(problem: &Problem) -> Exit {
     match (problem.code.as_str(), problem.status) {
         ("exhausted", _) => Exit::Exhausted,

@@ -1,4 +1,5 @@
-//! `highwater errors`: what the codes of errors mean. All that it knows is docs/errors.md.
+//! `highwater errors`: explains error codes. The text comes from the error reference in the manual,
+//! which is compiled into the binary.
 
 use std::fmt;
 
@@ -43,11 +44,11 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// A section of the page.
+/// The documentation of one error code.
 #[derive(Debug, Serialize)]
 struct ErrorDoc {
     code: &'static str,
-    /// The HTTP status; `None` where no answer came.
+    /// The HTTP status, or `None` if the error means that no response arrived.
     status: Option<u16>,
     outcome: &'static str,
     what: String,
@@ -61,7 +62,8 @@ fn error_docs() -> impl Iterator<Item = ErrorDoc> {
 }
 
 impl ErrorDoc {
-    /// Four paragraphs: the code, its status and outcome, what it means, what to do. A test sees that each section has them.
+    /// Parses a section of four paragraphs: the code, its status and outcome, its meaning, and the
+    /// fix. A test checks that every section has this form.
     fn parse(section: &'static str) -> Option<Self> {
         let section = section.split("\n## ").next()?.trim_end();
         let paragraphs: Vec<&str> = section.split("\n\n").collect();
@@ -100,7 +102,7 @@ mod tests {
                 (code.name(), Some(code.status().as_u16()), outcome)
             })
             .collect();
-        // Where no node's answer came, there is no status.
+        // This code means that no node responded, so it has no status.
         expected.push(("unknown_outcome", None, "unknown".into()));
         expected.sort_by_key(|(code, ..)| *code);
         documented.sort_by_key(|(code, ..)| *code);

@@ -1,4 +1,5 @@
-//! `highwater init`: allows a data directory to start a new cluster under `serve --require-init`.
+//! `highwater init`: marks a data directory as allowed to bootstrap a new cluster under
+//! `serve --require-init`.
 
 use std::path::PathBuf;
 

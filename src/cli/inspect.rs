@@ -1,4 +1,5 @@
-//! `highwater inspect`: what is in a stopped node's data directory, and whether the node would start from it.
+//! `highwater inspect`: shows the contents of a stopped node's data directory, and whether the node
+//! would start from it.
 
 use std::path::PathBuf;
 
@@ -10,7 +11,7 @@ use crate::sequence::SequenceName;
 use crate::server::offline::{EntryView, Inspection, Verdict, VoteView, inspect};
 use crate::wire::Number;
 
-/// More marks than that are for programs.
+/// Maximum number of sequences in text output. JSON output lists all of them.
 const MARKS_SHOWN_MAX: usize = 50;
 
 const EXAMPLES: &str = "\
@@ -42,7 +43,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     })
 }
 
-/// The inspection as JSON, with values in the form that their sequences have everywhere.
+/// The JSON form of an inspection. Values are numbers or strings according to their sequence's id
+/// form, as in the API.
 #[derive(Serialize)]
 struct InspectionJson<'a> {
     #[serde(flatten)]

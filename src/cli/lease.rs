@@ -1,4 +1,5 @@
-//! `highwater lease`: the values on standard output, so that a shell can read them.
+//! `highwater lease`: leases a range and prints its first and last value, in a form that a shell
+//! can read.
 
 use super::args::{Connect, block_on, parse_count};
 use super::error::{CliError, Exit};

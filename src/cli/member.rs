@@ -1,4 +1,7 @@
-//! `highwater member`: who the members are, and changes of them while the cluster serves.
+//! `highwater member`: lists and changes the members of a running cluster.
+//!
+//! Each change names a target state, so it is safe to retry. The subcommand retries until its
+//! timeout.
 
 use std::time::Duration;
 
@@ -14,9 +17,9 @@ use super::told::one_line;
 use crate::client::{Client, ClientError};
 use crate::wire::{MemberRole, MembersBody};
 
-/// How long one question is tried: then it is told what is waited for.
+/// Deadline for one attempt. After a failed attempt, the subcommand prints what it is waiting for.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two.
+/// Pause between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
@@ -141,7 +144,7 @@ struct ConnectArgs {
     timeout: Duration,
 }
 
-/// What was done.
+/// The result of a membership change.
 #[derive(Debug, Serialize)]
 struct ChangeResult {
     node: u64,
@@ -245,7 +248,7 @@ impl MemberClient<'_> {
         self.output.data(text, done)
     }
 
-    /// The learner that is named, or the only one; one is waited for.
+    /// Returns the named node, or else waits for a sole learner other than `excluded`.
     async fn resolve_learner(
         &self,
         named: Option<u64>,
@@ -278,7 +281,8 @@ impl MemberClient<'_> {
         }
     }
 
-    /// Asks until it is done, refused, or too late, and tells what is waited for.
+    /// Retries a request until it succeeds, is rejected or times out. Prints each new reason for
+    /// waiting.
     async fn retry<T>(
         &self,
         request: impl AsyncFn() -> Result<T, ClientError>,

@@ -1,5 +1,7 @@
-//! The command line: one file a group of verbs. Each verb turns its arguments into calls and their results into output;
-//! only `output` prints, and only [`main`] makes an exit code.
+//! The `highwater` command line, with one module per subcommand.
+//!
+//! A subcommand turns its arguments into calls and passes the results to `Output`. Only the
+//! `output` module prints, and only [`main`] produces the exit code.
 
 mod agent;
 mod args;
@@ -119,7 +121,7 @@ enum CliCommand {
     Completions(completions::Args),
 }
 
-/// Runs the command line of this process, and says how it went.
+/// Parses the process's arguments, runs the subcommand and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     panic_guard::install();
@@ -135,7 +137,8 @@ pub fn main() -> ExitCode {
     exit.into()
 }
 
-/// Help where it was asked for, or where nothing was said; else what is wrong, as every error of the verb.
+/// Prints the help or version if requested, or the help if the subcommand is missing. Prints any
+/// other parse error in the subcommand's usual error format.
 fn handle_parse_error(error: clap::Error) -> Exit {
     let is_help = match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Some(Exit::Ok),
@@ -143,7 +146,7 @@ fn handle_parse_error(error: clap::Error) -> Exit {
         _ => None,
     };
     if let Some(exit) = is_help {
-        // Nothing can be told where the stream is closed.
+        // If the stream is closed, the error cannot be reported anywhere.
         drop(error.print());
         return exit;
     }
@@ -158,7 +161,8 @@ fn handle_parse_error(error: clap::Error) -> Exit {
     error.exit()
 }
 
-/// How errors of the verb are told, also where the rest is not understood.
+/// Chooses the error style from the raw subcommand name, so that it also applies if the other
+/// arguments do not parse.
 fn error_style() -> ErrorStyle {
     let mut words = std::env::args_os().skip(1);
     match words.find(|word| !word.as_encoded_bytes().starts_with(b"-")) {
@@ -206,12 +210,12 @@ mod tests {
 
     use super::*;
 
-    // I10: whatever the verb, and whichever thread.
+    // I10 (liveness or exit): this holds for every subcommand and every thread.
     #[test]
     fn main_installs_hook_that_exits_on_panic() {
         const CHILD: &str = "HIGHWATER_TEST_MAIN";
         if std::env::var_os(CHILD).is_some() {
-            // The arguments are a test's: it says that it does not understand them.
+            // `main` sees the test runner's arguments and returns a usage error.
             let _usage = main();
             drop(std::thread::spawn(|| panic!("the queue is gone")).join());
             return;

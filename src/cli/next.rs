@@ -1,4 +1,4 @@
-//! `highwater next`: ids for a shell, one a line.
+//! `highwater next`: leases ids and prints one per line.
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ pub(super) struct Args {
     lease: LeaseArgs,
 }
 
-/// One id: alone for a shell, with its sequence for a program.
+/// One id. Text output has only the value, and JSON output adds the sequence name.
 #[derive(Debug, Serialize)]
 struct Id<'a> {
     sequence: &'a SequenceName,

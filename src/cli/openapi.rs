@@ -1,4 +1,4 @@
-//! `highwater openapi`: the API described, as every node does at `/openapi.json`.
+//! `highwater openapi`: prints the OpenAPI document that every node serves at `/openapi.json`.
 
 use serde_json::value::RawValue;
 
@@ -15,7 +15,7 @@ Examples:
 pub(super) struct Args {}
 
 pub(super) fn run(output: &Output) -> Result<Exit, CliError> {
-    // It is JSON in either form.
+    // The output is JSON with or without `--json`.
     let json: Result<&RawValue, _> = serde_json::from_str(OPENAPI);
     let json = json.map_err(|error| CliError::Output {
         source: error.into(),

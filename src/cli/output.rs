@@ -1,4 +1,5 @@
-//! The only place that prints. Data goes to standard output, everything else to standard error.
+//! All printing by the command line. Data goes to standard output. Errors, notes and progress go to
+//! standard error.
 
 use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal as _, StdoutLock, Write};
@@ -10,32 +11,33 @@ use serde_json::json;
 use super::error::CliError;
 use super::told::{Diagnostic, one_line};
 
-/// How data is written.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
-    /// For people and for `read FIRST LAST`.
+    /// Text, for users and for shell commands such as `read FIRST LAST`.
     Text,
-    /// For programs: one JSON value, or one a line.
+    /// One JSON value, or one value per line.
     Json,
 }
 
-/// How an error is told to a person.
+/// The layout of an error in text output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ErrorStyle {
-    /// What is the matter, why, and what to do, each on its line.
+    /// The problem, its cause and the fix, each on its own line.
     MultiLine,
-    /// All on one line: of a node and its directory, whose lines go into logs and pages.
+    /// A single line. Used by subcommands that run a node or work on its directory, whose errors
+    /// end up in logs and runbooks.
     SingleLine,
 }
 
-/// Whether somebody reads what is written.
+/// Whether standard output still has a reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PipeState {
     Open,
     Closed,
 }
 
-/// Where a verb puts what it has to say.
+/// The destination for a subcommand's output.
 #[derive(Debug)]
 pub(super) struct Output {
     format: Format,
@@ -50,7 +52,7 @@ impl Output {
         }
     }
 
-    /// Writes the verb's data, in the form asked for.
+    /// Prints the subcommand's result: `text` or `value`, depending on the format.
     pub(super) fn data(&self, text: impl Display, value: &impl Serialize) -> Result<(), CliError> {
         let text = match self.format {
             Format::Text => text.to_string(),
@@ -59,12 +61,12 @@ impl Output {
         write_stdout(|stdout| writeln!(stdout, "{}", text.trim_end())).map(drop)
     }
 
-    /// Writes one of many JSON values, which come one after another.
+    /// Prints one JSON value of a stream, on its own line.
     pub(super) fn line(&self, value: &impl Serialize) -> Result<PipeState, CliError> {
         write_stdout(|stdout| writeln!(stdout, "{}", json(value)?))
     }
 
-    /// Writes data that is many of one kind, each on a line of its own.
+    /// Prints each item on its own line, as text or JSON.
     pub(super) fn lines<L: Display + Serialize>(
         &self,
         lines: impl IntoIterator<Item = L>,
@@ -78,20 +80,20 @@ impl Output {
         .map(drop)
     }
 
-    /// Tells people how it goes.
+    /// Prints a message to standard error.
     pub(super) fn note(&self, text: impl Display) {
         print_stderr(text);
     }
 
-    /// Tells how far it is, over what was told before, where a person watches.
+    /// Overwrites the progress line, if standard error is a terminal.
     pub(super) fn progress(&self, text: impl Display) {
         if self.is_interactive() {
-            // The rest of an earlier, longer line goes.
+            // The escape sequence clears the rest of a longer previous line.
             drop(write!(io::stderr().lock(), "\r{text}\x1b[K"));
         }
     }
 
-    /// Says why the verb did not do what was asked.
+    /// Prints an error to standard error.
     pub(super) fn error(&self, error: &CliError) {
         let Diagnostic { what, why, hint } = error.diagnostic();
         match (self.format, self.error_style) {
@@ -122,19 +124,18 @@ impl Output {
         }
     }
 
-    /// How data is written.
     pub(super) fn format(&self) -> Format {
         self.format
     }
 
-    /// Whether a person watches, on a terminal where what was told can be told over.
+    /// Returns whether standard error is a terminal that can overwrite a line.
     pub(super) fn is_interactive(&self) -> bool {
         io::stderr().is_terminal() && !is_dumb()
     }
 }
 
-/// Whether a terminal is shown colours, in errors and in help alike. Left to itself, clap colours the help of a dumb terminal
-/// where `CI` is set.
+/// Returns whether errors and help use colors. By default, clap colors the help on a dumb terminal
+/// if `CI` is set.
 pub(super) fn colours() -> ColorChoice {
     let is_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     if is_unwanted || is_dumb() {
@@ -144,7 +145,7 @@ pub(super) fn colours() -> ColorChoice {
     }
 }
 
-/// The name of a part, so that it stands out where a terminal can show that.
+/// Highlights a label, if the terminal supports colors.
 fn highlight(name: &str) -> String {
     if colours() == ColorChoice::Never || !io::stderr().is_terminal() {
         name.to_owned()
@@ -161,15 +162,15 @@ fn json(value: &impl Serialize) -> io::Result<String> {
     Ok(serde_json::to_string(value)?)
 }
 
-/// Writes to standard output, all of it.
+/// Writes to standard output and flushes it.
 fn write_stdout(
     write: impl FnOnce(&mut BufWriter<StdoutLock<'_>>) -> io::Result<()>,
 ) -> Result<PipeState, CliError> {
     let mut stdout = BufWriter::new(io::stdout().lock());
     match write(&mut stdout).and_then(|()| stdout.flush()) {
-        // Who stopped reading has what they wanted.
+        // A closed pipe is not an error: the reader has all it wanted.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => {
-            // What is left is not tried again when the buffer goes.
+            // Discard the buffer, so that dropping the writer does not retry the write.
             drop(stdout.into_parts());
             Ok(PipeState::Closed)
         }
@@ -179,23 +180,22 @@ fn write_stdout(
 }
 
 fn print_stderr(text: impl Display) {
-    // Where standard error is closed there is nobody to tell.
+    // If standard error is closed, the error cannot be reported anywhere.
     drop(writeln!(io::stderr().lock(), "{text}"));
 }
 
-/// Columns of text, each as wide as its widest cell.
+/// A text table. Each column is as wide as its widest cell.
 #[derive(Debug)]
 pub(super) struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// A table without a heading.
+    /// Creates an empty table.
     pub(super) fn new() -> Self {
         Self { rows: Vec::new() }
     }
 
-    /// Adds a row.
     pub(super) fn row<C: Display>(mut self, cells: impl IntoIterator<Item = C>) -> Self {
         self.rows
             .push(cells.into_iter().map(|cell| cell.to_string()).collect());
@@ -223,12 +223,12 @@ impl Display for Table {
     }
 }
 
-/// A value, or a dash where there is none.
+/// Formats a value, or a dash for `None`.
 pub(super) fn or_dash(value: Option<impl Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// About how long, in the largest unit of which there are two.
+/// Formats a duration, rounded to the largest unit in which it is at least 2.
 pub(super) fn format_duration(seconds: u64) -> String {
     let units = [("d", 86_400), ("h", 3_600), ("m", 60)];
     let found = units

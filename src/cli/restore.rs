@@ -1,4 +1,8 @@
-//! `highwater restore`: a backup becomes the first node of a new cluster, above whatever the old one may have granted.
+//! `highwater restore`: turns a backup into the data directory of the first node of a new cluster.
+//!
+//! The old cluster may have granted ids after the backup. The subcommand therefore restores nothing
+//! until the operator says how far to raise the high-water marks and confirms that the old cluster
+//! is stopped.
 
 mod advice;
 mod floors;
@@ -46,9 +50,9 @@ advances every new sequence until you run highwater cluster finish-restore.
 Exit codes: 0 restored, 1 the backup is damaged, cut off or of a later version,
 2 what has to be decided was not, or cannot be, 4 DIR is not empty";
 
-/// The most sequences that are shown to a person.
+/// Maximum number of sequences in text output.
 const SHOWN_MAX: usize = 50;
-/// The most floors that are told to the audit log one by one.
+/// Maximum number of floors listed individually in the audit log.
 const FLOORS_LOGGED_MAX: usize = 1_000;
 
 #[derive(Debug, clap::Args)]
@@ -111,7 +115,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         advertisable_address(&args.listen, API_LISTEN_DEFAULT)?,
         advertisable_address(&args.peer_listen, PEER_LISTEN_DEFAULT)?,
     );
-    // A log that cannot be written is told before anything is restored.
+    // Open the audit log first, so that an unwritable log fails before anything is restored.
     let mut log = match &args.audit_log {
         Some(path) => Some((path, AuditFile::open(path).map_err(write_error(path))?)),
         None => None,
@@ -128,7 +132,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
 }
 
 impl Args {
-    /// What is to be raised, or `None` where nothing was said of it.
+    /// Returns how to raise the high-water marks, or `None` if no option specifies it.
     fn raise(&self, backup: &Backup) -> Result<Option<RaisePolicy>, CliError> {
         if self.no_advance {
             let by = Some(0);
@@ -159,7 +163,7 @@ impl Args {
         }))
     }
 
-    /// What the audit log is told.
+    /// Builds the audit log event for this restore.
     fn event(&self, raise: &RaisePolicy, restored: &RestoreSummary) -> Event {
         let floors = raise.floors.iter().take(FLOORS_LOGGED_MAX);
         Event::Restored {
@@ -195,7 +199,7 @@ fn write_error(path: &Path) -> impl Fn(io::Error) -> CliError {
     }
 }
 
-/// An address that can be told to other nodes.
+/// Returns an address that can be advertised to other nodes. Rejects port 0.
 fn advertisable_address(given: &Option<Address>, default: &str) -> Result<Address, CliError> {
     let address = address(given, default)?;
     if address.port() == 0 {
@@ -204,7 +208,7 @@ fn advertisable_address(given: &Option<Address>, default: &str) -> Result<Addres
     Ok(address)
 }
 
-/// What was restored.
+/// The result of a restore.
 #[derive(Debug, Serialize)]
 struct Report {
     cluster: String,
@@ -217,22 +221,22 @@ struct Report {
     warnings: Warnings,
 }
 
-/// A sequence, as a person decides about it.
+/// One sequence in the preview or the report.
 #[derive(Debug, Serialize)]
 struct Row {
     sequence: SequenceName,
-    /// The last value in the backup.
+    /// The high-water mark in the backup.
     high: Option<Number>,
-    /// The first that will be granted, or would be.
+    /// The next value that the restored cluster grants.
     next: Option<Number>,
     retired: bool,
 }
 
-/// The headings of a row's cells.
+/// The column headings for [`Row::cells`].
 const HEADING: [&str; 4] = ["SEQUENCE", "LAST IN BACKUP", "NEXT", "RETIRED"];
 
 impl Row {
-    /// Of a sequence whose mark in the backup was this.
+    /// Builds the row for a sequence whose high-water mark in the backup is `high`.
     fn of((name, sequence): (&SequenceName, &Sequence), high: Option<u64>) -> Self {
         let settings = &sequence.settings;
         let number = |value| Number::new(value, settings.id_form());
@@ -295,7 +299,7 @@ impl Report {
     }
 }
 
-/// What is said of those that are not shown.
+/// Returns the note about sequences omitted from text output.
 fn more(sequences: usize) -> String {
     match sequences.saturating_sub(SHOWN_MAX) {
         0 => String::new(),

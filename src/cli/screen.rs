@@ -1,4 +1,5 @@
-//! The terminal while a verb has all of it: taken, drawn on, listened to, and put back whatever happens.
+//! Full-screen terminal mode for `demo` and `top`: drawing and key input. The terminal is restored
+//! on drop and on panic.
 
 use std::io::{self, IsTerminal as _, Stdout, Write as _};
 use std::panic;
@@ -15,13 +16,13 @@ use ratatui::crossterm::{execute, queue};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::{Frame, Terminal};
 
-/// How often what is shown is looked at again.
+/// Interval between redraws.
 const DRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether the terminal is ours. Looked at and changed with standard output locked.
+/// Whether the terminal is in full-screen mode. Accessed only while standard output is locked.
 static IS_FULL_SCREEN: AtomicBool = AtomicBool::new(false);
 
-/// Whether a terminal is given colours. Nothing is said by colour alone.
+/// Whether to use colors. No information is conveyed by color alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Colours {
     Enabled,
@@ -29,7 +30,7 @@ pub(super) enum Colours {
 }
 
 impl Colours {
-    /// As the environment wants it.
+    /// Disables colors if `NO_COLOR` is set and not empty.
     fn from_environment() -> Self {
         match std::env::var_os("NO_COLOR") {
             Some(value) if !value.is_empty() => Self::Disabled,
@@ -44,13 +45,13 @@ impl Colours {
         }
     }
 
-    /// Something that must be seen.
+    /// Returns the style for urgent messages.
     pub(super) fn alarm(self) -> Style {
         self.style(Color::Red).add_modifier(Modifier::BOLD)
     }
 }
 
-/// A terminal that was taken. Dropping it puts it back.
+/// A terminal in raw mode on the alternate screen. Dropping it restores the terminal.
 #[derive(Debug)]
 pub(super) struct Screen {
     terminal: Terminal<CrosstermBackend<Stdout>>,
@@ -58,13 +59,14 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    /// Takes the terminal, where there is one that a person sees and types at, and that can do more than lines.
+    /// Enters full-screen mode. Returns `None` unless all three standard streams are on a terminal
+    /// that supports it.
     pub(super) fn enter() -> Option<Self> {
         let is_terminal = io::stdin().is_terminal()
             && io::stdout().is_terminal()
             && io::stderr().is_terminal()
             && std::env::var_os("TERM").is_some_and(|name| name != "dumb");
-        // Some terminals do not know how large they are.
+        // Some terminals report a size of zero.
         let has_size = || size().is_ok_and(|(width, height)| 0 < width && 0 < height);
         if !is_terminal || !has_size() {
             return None;
@@ -78,7 +80,7 @@ impl Screen {
         Some(screen)
     }
 
-    /// Draws over all of it.
+    /// Draws one frame.
     pub(super) fn draw(&mut self, draw: impl FnOnce(&mut Frame<'_>, Colours)) -> io::Result<()> {
         let stdout = io::stdout().lock();
         if IS_FULL_SCREEN.load(Ordering::SeqCst) {
@@ -89,7 +91,7 @@ impl Screen {
         Ok(())
     }
 
-    /// The keys that are pressed until it is time to draw again.
+    /// Waits up to `DRAW_INTERVAL` for input and returns the keys pressed.
     pub(super) fn keys(&self) -> io::Result<Vec<KeyEvent>> {
         let mut keys = Vec::new();
         let mut wait = DRAW_INTERVAL;
@@ -116,18 +118,19 @@ fn enter_full_screen() -> io::Result<()> {
     execute!(stdout, EnterAlternateScreen, Hide)
 }
 
-/// Puts the terminal back, once.
+/// Restores the terminal, unless that has already been done.
 fn restore_terminal() {
     let mut stdout = io::stdout().lock();
     if IS_FULL_SCREEN.swap(false, Ordering::SeqCst) {
-        // Whatever of it is possible: there is nobody to tell about the rest.
+        // Best effort: there is nowhere to report a failure.
         queue!(stdout, LeaveAlternateScreen, Show).ok();
         stdout.flush().ok();
         disable_raw_mode().ok();
     }
 }
 
-/// The process ends in the panic hook, with a line that is to be seen.
+/// Restores the terminal before the panic hook prints its message and exits, so that the message is
+/// visible.
 fn restore_terminal_on_panic() {
     let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -144,7 +147,7 @@ mod tests {
     use super::*;
     use crate::panic_guard;
 
-    // Whoever is left with a raw terminal has to close it.
+    // A terminal left in raw mode is unusable.
     #[test]
     fn panic_restores_terminal_before_printing() {
         const CHILD: &str = "HIGHWATER_TEST_SCREEN";

@@ -66,7 +66,7 @@ Examples:
 A retired sequence gives nothing (exit code 4). Its name keeps its mark for
 ever: created again, it continues above. To retire it twice is no error.";
 
-/// The most sequences of one page, which the nodes set.
+/// The largest page size that nodes accept.
 const PAGE_MAX: NonZeroU32 = match NonZeroU32::new(1_000) {
     Some(most) => most,
     None => NonZeroU32::MIN,
@@ -325,12 +325,12 @@ impl Change {
         if self.dry_run { Run::Dry } else { Run::Real }
     }
 
-    /// Names the sequence where it was not done.
+    /// Attaches the sequence name to a client error.
     fn with_context<T>(&self, result: Result<T, ClientError>) -> Result<T, CliError> {
         result.map_err(CliError::for_sequence(&self.sequence))
     }
 
-    /// Says what happened, or shows what the sequence would be.
+    /// Prints `message`, or the resulting sequence in a dry run.
     fn print_result(
         &self,
         output: &Output,
@@ -364,7 +364,8 @@ impl Read {
 }
 
 impl List {
-    /// Page after page, up to the limit. At the most it holds all sequences of a cluster, which are bounded.
+    /// Fetches pages until the limit or the end of the list. Memory use is bounded by the cluster's
+    /// limit on sequences.
     async fn collect(&self, reads: Reads<'_>) -> Result<SequencesBody, ClientError> {
         let mut listed = SequencesBody {
             sequences: Vec::new(),

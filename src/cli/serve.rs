@@ -1,4 +1,8 @@
-//! `highwater serve`: one node of a cluster, or a cluster of one.
+//! `highwater serve`: runs one node.
+//!
+//! Merges flags, environment variables and the config file into a `Config`, builds the runtime, and
+//! calls `server::run`. The first SIGTERM or SIGINT starts a graceful shutdown, and a second one
+//! exits immediately.
 
 mod bootstrap;
 mod numbers;
@@ -32,7 +36,7 @@ use crate::server::config::{
 use crate::server::telemetry::{self, LogFormat};
 use crate::server::types::{Address, AddressError, NodeId};
 
-/// Where a node keeps its state unless told otherwise.
+/// The default data directory.
 const DATA_DIR_DEFAULT: &str = "./highwater-data";
 
 const EXAMPLES: &str = "\
@@ -154,7 +158,7 @@ pub(super) struct Args {
     pub(super) end_with_stdin: bool,
 }
 
-/// The settings that a file can give. A flag or an environment variable goes before it.
+/// The contents of the config file. Flags and environment variables take precedence.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ConfigFile {
@@ -196,16 +200,19 @@ pub(super) fn run(args: Args) -> Result<Exit, CliError> {
     raise_open_files_limit();
     let config = config(args)?;
     let runtime = runtime(config.threads.count()).map_err(|source| CliError::Runtime { source })?;
-    // It ends with the process: a thread or a task that waits for a disk which hangs is not waited for.
+    // Never drop the runtime: that would wait for threads and tasks that are blocked on a hung
+    // disk.
     let runtime = ManuallyDrop::new(runtime);
-    // A task like all else: what this thread polls itself would wake it many times for each commit.
+    // Spawn the node as a task. Polling it in `block_on` would wake this thread many times per
+    // commit.
     let serving = runtime.spawn(serve(config));
     runtime
         .block_on(serving)
         .unwrap_or_else(|result| resume_unwind(result.into_panic()))
 }
 
-/// One thread has nobody to share its tasks with, and is a twentieth faster where it knows that.
+/// Builds the Tokio runtime. With one thread it uses the current-thread scheduler, which avoids the
+/// cost of work stealing.
 fn runtime(threads: usize) -> io::Result<Runtime> {
     if threads == 1 {
         return Builder::new_current_thread().enable_all().build();
@@ -216,12 +223,13 @@ fn runtime(threads: usize) -> io::Result<Runtime> {
         .build()
 }
 
-/// Serves until the first signal, and to its end or the second one.
+/// Runs the node. The first signal starts a graceful shutdown, and the second returns without
+/// waiting for it.
 async fn serve(config: Config) -> Result<Exit, CliError> {
     let mut signals = Signals::listen().map_err(|source| CliError::Runtime { source })?;
     let (stop, stopped) = oneshot::channel();
     let node = server::run(config, async move {
-        // The sender lives as long as this function.
+        // The sender outlives the node, so this cannot fail early.
         stopped.await.ok();
     });
     let second_signal = async {
@@ -235,7 +243,7 @@ async fn serve(config: Config) -> Result<Exit, CliError> {
     }
 }
 
-/// What asks a node to stop: SIGTERM from supervisors, SIGINT from terminals.
+/// The shutdown signals: SIGTERM from a supervisor and SIGINT from a terminal.
 struct Signals {
     terminate: signal::unix::Signal,
     interrupt: signal::unix::Signal,
@@ -268,7 +276,8 @@ impl ConfigFile {
     }
 }
 
-/// Flags and environment, then the file, then what the cluster file says, then the defaults.
+/// Builds the node's configuration. In order of precedence: flags and environment variables, the
+/// config file, the cluster file, the defaults.
 fn config(args: Args) -> Result<Config, CliError> {
     let mut file = match &args.config {
         Some(path) => read_config_file(path)?,
@@ -307,7 +316,7 @@ fn config(args: Args) -> Result<Config, CliError> {
                 "--join and --cluster exclude each other: a cluster that is there is joined, a new one formed",
             ));
         }
-        // What makes no client is told before anything is made.
+        // Validate the URLs and CA certificates now, before the node creates any file.
         let nodes = Client::builder().nodes(&join);
         let authorities = protection.ca_cert.clone();
         match &authorities {
@@ -361,7 +370,8 @@ fn read_config_file(path: &Path) -> Result<ConfigFile, CliError> {
         .map_err(|error| CliError::usage(&format!("{name}: {}", toml_reason(&text, &error))))
 }
 
-/// Each connection is an open file, and many systems allow a process 1,024 unless it asks for more.
+/// Raises the soft limit on open files to the hard limit. Each connection needs a descriptor, and
+/// the default is often 1,024.
 fn raise_open_files_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -373,14 +383,15 @@ fn raise_open_files_limit() {
     }
 }
 
-/// Ends this process, as by kill -9, when standard input does.
+/// Starts a thread that kills this process with SIGKILL when standard input closes.
 ///
-/// Whoever started the node holds the other end of the pipe, and the system closes it however that process ends.
+/// The parent process holds the other end of the pipe, and the kernel closes it however the parent
+/// exits.
 fn end_with_stdin() -> Result<(), CliError> {
     std::thread::Builder::new()
         .name("stdin".to_owned())
         .spawn(|| {
-            // What arrives means nothing. An error means that there is no pipe (any more), like its end.
+            // Discard any input. Treat a read error like end of file.
             drop(io::copy(&mut io::stdin().lock(), &mut io::sink()));
             if let Err(error) = kill_process(getpid(), Signal::KILL) {
                 tracing::error!(%error, "cannot end with standard input");

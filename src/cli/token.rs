@@ -1,4 +1,5 @@
-//! `highwater token`: who may ask for what. The secret is made here, and only its hash is sent.
+//! `highwater token`: manages API tokens. Secrets are generated locally, and only their hashes are
+//! sent to the cluster.
 
 use std::io::ErrorKind;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -179,7 +180,7 @@ struct SecretArgs {
     out: Option<PathBuf>,
 }
 
-/// What a program is told of a token that has a new secret.
+/// The JSON output for a created or rotated token.
 #[derive(Debug, Serialize)]
 struct IssuedToken<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -276,7 +277,8 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
     )
 }
 
-/// Has a new secret accepted, and gives it to whoever asked.
+/// Generates a secret, registers its hash with the cluster, and prints the secret or writes it to a
+/// file.
 fn issue_secret(
     client: &Client,
     (name, request): (&TokenName, PutTokenBody),
@@ -284,7 +286,7 @@ fn issue_secret(
     output: &Output,
 ) -> Result<(), CliError> {
     let secret = TokenSecret::generate();
-    // First, because a secret that is accepted and cannot be written is nobody's.
+    // Write the file first. A secret that is registered but cannot be saved would be lost.
     let draft = args
         .out
         .as_deref()
@@ -319,7 +321,7 @@ fn display_path(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Tells who may not know of a change yet.
+/// Warns about nodes that have not confirmed the change.
 fn warn_unconfirmed(unconfirmed: &[u64], output: &Output) {
     for node in unconfirmed {
         output.note(format_args!(

@@ -1,4 +1,4 @@
-//! An error in the three parts that a person needs: what is the matter, why, and what to do about it.
+//! Formats errors for users, in three parts: the problem, its cause and the fix.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -11,7 +11,8 @@ use crate::client::ClientError;
 use crate::history::CheckError;
 use crate::sequence::SequenceName;
 
-/// The parts. Where an error has only the first, it says all in one sentence.
+/// An error message with an optional cause and fix. If both are absent, `what` holds the whole
+/// message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Diagnostic {
     pub(super) what: String,
@@ -38,7 +39,7 @@ impl Diagnostic {
         self
     }
 
-    /// Of a call to the cluster.
+    /// Builds the diagnostic for a failed request to the cluster.
     fn from_client_error(error: &ClientError) -> Self {
         let diagnostic = Self::new(error.what()).because(error.why());
         match (code(error), error.way_out()) {
@@ -50,13 +51,13 @@ impl Diagnostic {
             ("unknown_token" | "token_exists", _) => {
                 diagnostic.hint("see all: highwater token list")
             }
-            // A refusal by something that stands between has none.
+            // An error response from an intermediary, such as a proxy, has no hint.
             (_, "") => diagnostic,
             (_, fix) => diagnostic.hint(fix),
         }
     }
 
-    /// The same about one sequence.
+    /// Builds the diagnostic for a failed request about one sequence.
     fn for_sequence(sequence: &SequenceName, error: &ClientError) -> Self {
         let diagnostic = Self::from_client_error(error);
         let diagnostic = Self {
@@ -78,7 +79,8 @@ impl Diagnostic {
     }
 }
 
-/// The cluster's name for a refusal, of which some are helped by a verb where the node names a request.
+/// Returns the error code of a rejected request, or an empty string. For some codes the CLI
+/// suggests a subcommand in place of the node's hint, which names an HTTP request.
 fn code(error: &ClientError) -> &str {
     match error {
         ClientError::Refused { problem } => &problem.code,
@@ -87,7 +89,7 @@ fn code(error: &ClientError) -> &str {
 }
 
 impl CliError {
-    /// What the parser of arguments says, without its layout.
+    /// Converts a clap error to a usage error, without clap's multi-line layout.
     pub(super) fn from_clap(mut error: clap::Error) -> Self {
         let text = clap_message(&error);
         let suggested = [
@@ -117,7 +119,7 @@ impl CliError {
         }
     }
 
-    /// The error as a person reads it.
+    /// Returns the user-facing form of this error.
     pub(super) fn diagnostic(&self) -> Diagnostic {
         match self {
             Self::Usage { diagnostic, .. } => diagnostic.clone(),
@@ -192,7 +194,7 @@ impl CliError {
     }
 }
 
-/// An import that ended at this place of its list, where so many lines before it are done.
+/// Builds the diagnostic for an import that stopped at `location` after `done` lines.
 fn import_diagnostic(
     location: &Location,
     done: usize,
@@ -211,7 +213,7 @@ fn import_diagnostic(
     ))
 }
 
-/// What cannot be done, because of what the system says.
+/// Builds a diagnostic that gives the error's source as the cause.
 fn with_source(error: &CliError) -> Diagnostic {
     let diagnostic = Diagnostic::new(error);
     match error.source() {
@@ -220,7 +222,7 @@ fn with_source(error: &CliError) -> Diagnostic {
     }
 }
 
-/// What the parser says, without its layout and its reference to the help.
+/// Returns clap's message on one line, without its pointer to `--help`.
 fn clap_message(error: &clap::Error) -> String {
     let rendered = error.to_string();
     let lines = rendered
@@ -234,7 +236,7 @@ fn collapse_whitespace(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// The error and its causes on one line.
+/// Formats an error and its chain of causes on one line.
 pub(super) fn one_line(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

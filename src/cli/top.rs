@@ -1,4 +1,5 @@
-//! `highwater top`: the cluster as it goes on, on a terminal; an object a look for programs.
+//! `highwater top`: a live view of the cluster in the terminal. With `--json`, it prints one object
+//! per refresh.
 
 mod draw;
 mod events;
@@ -34,15 +35,16 @@ Examples:
 
 q or Ctrl-C ends it. Nodes show the same in a browser, at their address.";
 
-/// The largest page of sequences.
+/// The largest page size that nodes accept.
 const PAGE: NonZeroU32 = NonZeroU32::new(1_000).unwrap();
-/// Where there are more, a node looks at all of them to find those near their end.
+/// Interval between queries for sequences near exhaustion, which make a node scan all sequences.
+/// Used only if the sequences do not fit in one page.
 const NEAR_END_INTERVAL: Duration = Duration::from_secs(60);
-/// More than a screen has lines.
+/// Number of sequences kept. More than a screen has lines.
 const SHOWN_MAX: usize = 100;
-/// More than a chart has columns.
+/// Number of load samples kept. More than a chart has columns.
 const LOADS_MAX: usize = 300;
-/// Each look asks all members.
+/// Minimum refresh interval. Each refresh queries all members.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
@@ -66,19 +68,20 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
     Ok(interval)
 }
 
-/// What the cluster says of itself at one moment.
+/// The state of the cluster at one refresh.
 #[derive(Debug, Clone, Serialize)]
 struct Sample {
     cluster: ClusterBody,
-    /// Those that end first, first.
+    /// Sorted by time to exhaustion, soonest first.
     sequences: Vec<SequenceBody>,
 }
 
-/// Looks at a cluster again and again.
+/// Polls the cluster for samples.
 struct Poller {
     client: Client,
     prefix: Option<SequenceName>,
-    /// Those near their end, where there are more sequences than a page has, and since when that is known.
+    /// The sequences near exhaustion and when they were fetched. Used only if the sequences do not
+    /// fit in one page.
     near_end: (Vec<SequenceBody>, Option<Instant>),
 }
 
@@ -92,7 +95,7 @@ impl Poller {
     }
 
     async fn sample(&mut self) -> Result<Sample, ClientError> {
-        // Without a leader there is something to be seen, too.
+        // Use local reads, so that the display also works without a leader.
         let reads = self.client.reads(Consistency::Local);
         let page = ListQuery {
             prefix: self.prefix.clone(),
@@ -118,7 +121,8 @@ impl Poller {
     }
 }
 
-/// Those that end first, then the fullest. Of what is told twice the last counts.
+/// Sorts the active sequences by time to exhaustion, then by usage, and keeps the first
+/// `SHOWN_MAX`. If a name appears twice, the later entry wins.
 fn sort_by_exhaustion(known: impl Iterator<Item = SequenceBody>) -> Vec<SequenceBody> {
     let known = known.map(|sequence| (sequence.sequence.clone(), sequence));
     let known: BTreeMap<SequenceName, SequenceBody> = known.collect();
@@ -147,14 +151,14 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         runtime.block_on(args.print(poller, output))?;
     } else {
         args.show(poller, &runtime)?;
-        // A look that is under way is of no use.
+        // Do not wait for an in-flight poll.
         runtime.shutdown_background();
     }
     Ok(Exit::Ok)
 }
 
 impl Args {
-    /// Writes looks as long as somebody reads them.
+    /// Prints samples as JSON until standard output is closed.
     async fn print(&self, mut poller: Poller, output: &Output) -> Result<(), CliError> {
         loop {
             let next = Instant::now() + self.interval;
@@ -166,10 +170,11 @@ impl Args {
         }
     }
 
-    /// Shows looks on a terminal until a person or a signal ends it.
+    /// Displays samples in the terminal until the user quits or a signal arrives.
     fn show(&self, poller: Poller, runtime: &Runtime) -> Result<(), CliError> {
         let entered = runtime.enter();
-        // Before the terminal is taken, so that no signal leaves it so.
+        // Install the signal handlers before entering raw mode, so that a signal cannot leave the
+        // terminal in that mode.
         let interrupted = interrupted();
         drop(entered);
         let screen = Screen::enter().ok_or_else(|| {
@@ -188,23 +193,23 @@ impl Args {
     }
 }
 
-/// What is known by now.
+/// The state that the screen displays.
 #[derive(Debug, Clone, Default)]
 struct Dashboard {
     sample: Option<Sample>,
-    /// Why there is none since.
+    /// The error from the latest poll, if it failed.
     last_error: Option<String>,
-    /// Of the last looks, the newest first.
+    /// The load at recent refreshes, newest first.
     loads: VecDeque<Load>,
-    /// The newest first.
+    /// Newest first.
     events: VecDeque<String>,
 }
 
-/// What all nodes did together.
+/// The combined load of all nodes.
 #[derive(Debug, Clone, Copy, Default)]
 struct Load {
     grants_per_second: u64,
-    /// Of the slowest node.
+    /// The highest p99 latency of any node.
     p99: Duration,
 }
 
@@ -237,7 +242,7 @@ async fn poll_loop(mut poller: Poller, interval: Duration, updates: &Sender<Dash
 }
 
 fn event_loop(mut screen: Screen, dashboard: &Receiver<Dashboard>) -> io::Result<()> {
-    // An error: a signal has ended whoever looks.
+    // The channel closes when a signal stops the polling task.
     while dashboard.has_changed().is_ok() {
         let now = dashboard.borrow().clone();
         screen.draw(|frame, colours| draw::draw(frame, &now, colours))?;
@@ -248,7 +253,7 @@ fn event_loop(mut screen: Screen, dashboard: &Receiver<Dashboard>) -> io::Result
     Ok(())
 }
 
-/// Raw mode makes a key of what is a signal otherwise.
+/// Returns whether the key quits. In raw mode, Ctrl-C arrives as a key press instead of a signal.
 fn is_quit_key(key: KeyEvent) -> bool {
     match key.code {
         KeyCode::Char('c' | 'd') => key.modifiers.contains(KeyModifiers::CONTROL),

@@ -1,4 +1,4 @@
-//! `highwater verify`: judges recorded histories.
+//! `highwater verify`: runs the checker on recorded histories and prints its report.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
@@ -77,7 +77,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     }
 }
 
-/// A history of what shows that a guarantee is broken. Nothing is replaced: it may be the last trace of it.
+/// Writes the lines that prove the violations, as a history. Never overwrites a file, which may be
+/// the only evidence of an earlier violation.
 fn write_witnesses(report: &Report, path: &Path) -> Result<(), CliError> {
     let lines: String = report
         .witnesses()
@@ -92,7 +93,7 @@ fn write_witnesses(report: &Report, path: &Path) -> Result<(), CliError> {
     })
 }
 
-/// The report for people: the verdict, then what shows it.
+/// Formats the report as text: the verdict, the counts and the violations.
 pub(super) fn text(report: &Report) -> String {
     let verdict = match report.verdict() {
         Verdict::Holds => "holds",

@@ -1,4 +1,4 @@
-//! `highwater wait`: until a cluster serves, for scripts that start one.
+//! `highwater wait`: blocks until a cluster is ready, for scripts that start one.
 
 use std::time::Duration;
 
@@ -22,9 +22,9 @@ voter counts that answers its leader.
 
 Exit codes: 0 it is so, 7 it was not so in time, 8 no node answered at all";
 
-/// How long one question may take.
+/// Deadline for one status request.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// From one question to the next.
+/// Interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
@@ -51,7 +51,7 @@ struct Condition {
     members: Option<usize>,
 }
 
-/// How a cluster is, as far as it is waited for.
+/// The parts of the cluster status that the conditions depend on.
 #[derive(Debug, Serialize)]
 struct Readiness {
     leader: Option<u64>,
@@ -71,7 +71,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
 }
 
 impl Args {
-    /// Asks until it is so, or too late.
+    /// Polls until the condition holds or the timeout expires.
     async fn wait(&self, client: &Client, output: &Output) -> Result<Readiness, CliError> {
         let within = self.timeout;
         let until = Instant::now() + within;
@@ -109,7 +109,7 @@ impl Args {
 }
 
 impl Condition {
-    /// What is not so yet.
+    /// Describes the unmet condition, or returns `None` if it holds.
     fn missing(&self, readiness: &Readiness) -> Option<String> {
         let Readiness {
             leader,

@@ -1,4 +1,4 @@
-//! Calls that only the command line makes.
+//! Requests that only the CLI sends.
 
 use reqwest::Method;
 
@@ -10,7 +10,7 @@ use crate::wire::{
 };
 
 impl Client {
-    /// Like [`Client::cluster`], with the state of a pending restore.
+    /// Returns the result of [`Client::cluster`] together with the state of a pending restore.
     pub(crate) async fn cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
         self.call(request).await?.parse_body(Some)

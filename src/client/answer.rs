@@ -1,4 +1,8 @@
-//! One exchange with one node, and what it means for the request.
+//! Classifies the result of one attempt at one node: success, rejection, not applied, or unknown.
+//!
+//! The retry loop in `call` acts on this classification. An attempt counts as not applied only if
+//! that is certain (I5, a rejected request changes nothing). Every ambiguous failure counts as
+//! unknown.
 
 use std::error::Error;
 use std::time::Duration;
@@ -14,31 +18,31 @@ use super::transport::SendError;
 use crate::trust;
 use crate::wire::{Problem, ProblemOutcome, REPLAYED_HEADER};
 
-/// The longest answer that is read. The largest is a cluster's list of members.
+/// The largest response body that the client buffers.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
-/// The longest time a node may ask to be left alone.
+/// The longest `Retry-After` delay that the client honors.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 const NODE_HEADER: &str = "highwater-node";
 
-/// What one exchange means.
+/// The outcome of one attempt.
 pub(super) enum AttemptOutcome {
-    /// The node did what was asked.
+    /// The node executed the request.
     Success(SuccessResponse),
-    /// The cluster says no.
+    /// The cluster rejected the request with an error that is not retryable.
     Rejected(Box<Problem>),
-    /// It certainly did not happen: it may be sent again.
+    /// The request was certainly not applied and may be retried.
     NotApplied {
         reason: SetbackReason,
         retry_after: Option<Duration>,
     },
-    /// It may have happened.
+    /// The request may have been applied.
     Unknown {
         reason: SetbackReason,
         retry_after: Option<Duration>,
     },
 }
 
-/// A success, not yet understood.
+/// A successful response whose body has not been parsed yet.
 pub(super) struct SuccessResponse {
     node: NodeUrl,
     effect: Effect,
@@ -48,10 +52,10 @@ pub(super) struct SuccessResponse {
     content: ResponseBody,
 }
 
-/// What there is of an answer's body.
+/// The body of a successful response.
 enum ResponseBody {
     Buffered(Vec<u8>),
-    /// It is read by whoever asked.
+    /// The body is still in transit, and the caller reads it.
     Streaming(Response),
 }
 
@@ -60,17 +64,19 @@ impl SuccessResponse {
         self.status
     }
 
-    /// The node's id, as its header says.
+    /// Returns the node's id from the `Highwater-Node` header.
     pub(super) fn node_id(&self) -> Option<u64> {
         self.node_id
     }
 
-    /// Whether the request was carried out when it was sent before, under the same key.
+    /// Returns whether the node replayed the result of an earlier request with the same idempotency
+    /// key.
     pub(super) fn is_replay(&self) -> bool {
         self.replayed
     }
 
-    /// The body, parsed. A success that is not understood may have changed anything.
+    /// Deserializes the body and converts it with `parse`. If either step fails, the outcome is
+    /// unknown, because the node reported success and may have applied the request.
     pub(super) fn parse_body<B: DeserializeOwned, T>(
         self,
         parse: impl FnOnce(B) -> Option<T>,
@@ -82,7 +88,7 @@ impl SuccessResponse {
         parsed.ok_or_else(|| self.malformed_error())
     }
 
-    /// The answer itself, whose body is still to be read, and the node that gives it.
+    /// Returns the node's address and the response, whose body has not been read yet.
     pub(super) fn into_stream(self) -> Result<(NodeUrl, Response), ClientError> {
         match self.content {
             ResponseBody::Streaming(response) => Ok((self.node, response)),
@@ -103,7 +109,7 @@ impl SuccessResponse {
     }
 }
 
-/// What an answer means.
+/// Reads a response and classifies it. Leaves the body of a successful streaming response unread.
 pub(super) async fn classify_response(
     response: Result<Response, SendError>,
     node: &NodeUrl,
@@ -130,7 +136,7 @@ pub(super) async fn classify_response(
     }
     let body = match read_body(&mut response).await {
         Ok(body) => body,
-        // A refusal cut short may be an `unknown` cut short.
+        // A truncated error body may have reported an unknown outcome.
         Err(reason) => {
             return AttemptOutcome::Unknown {
                 reason,
@@ -148,7 +154,8 @@ pub(super) async fn classify_response(
             let reason = SetbackReason::Foreign {
                 status: status.as_u16(),
             };
-            // Whatever stands between may have passed the request on, unless it says that it is the caller's fault.
+            // This response probably comes from a proxy. After a 5xx status, the proxy may have
+            // forwarded the request.
             if status.is_server_error() {
                 AttemptOutcome::Unknown {
                     reason,
@@ -230,7 +237,8 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     Some(Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
 }
 
-/// What TLS says, or the innermost cause: the outer ones repeat the address.
+/// Returns the TLS error if there is one, or else the innermost cause. The outer errors only repeat
+/// the address.
 pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
     if let Some(tls_error) = trust::describe_tls_failure(error) {
         return tls_error;

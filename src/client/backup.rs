@@ -1,4 +1,5 @@
-//! A backup or events on their way from a node: bytes that are passed on as they come.
+//! Streaming downloads of backups and server-sent events. The caller receives each chunk as it
+//! arrives.
 
 use std::time::Duration;
 
@@ -10,10 +11,12 @@ use super::answer::root_cause;
 use super::call::{Effect, Request};
 use super::{Client, ClientError, NodeUrl, Setback, SetbackReason};
 
-/// How long a node may take to the next piece, while others may wait for its table too.
+/// How long the client waits for the next chunk. The node may have to wait for access to its state
+/// machine.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A backup that is being received. Its end has a checksum, so one that ends too early is found out by whoever reads it.
+/// A backup download in progress. A backup ends with a checksum, so its reader detects a truncated
+/// download.
 #[derive(Debug)]
 pub struct Download {
     node: NodeUrl,
@@ -21,15 +24,16 @@ pub struct Download {
 }
 
 impl Client {
-    /// Asks for the sequences as they are now: see `highwater backup`. Nothing is changed.
+    /// Starts downloading a backup of the cluster's current state, as `highwater backup` does.
+    /// Changes nothing in the cluster.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] where no node begins to answer within the deadline.
+    /// [`ClientError::Unavailable`] if no node starts to respond within the deadline.
     pub async fn backup(&self) -> Result<Download, ClientError> {
         self.download("/v1/backup").await
     }
 
-    /// Asks for what happened lately and what happens, as server-sent events.
+    /// Opens the stream of server-sent events: recent events first, then new ones as they occur.
     #[cfg(feature = "cli")]
     pub(crate) async fn events(&self) -> Result<Download, ClientError> {
         self.download("/v1/events").await
@@ -46,16 +50,16 @@ impl Client {
 }
 
 impl Download {
-    /// The node that sends it.
+    /// Returns the address of the node that sends the download.
     #[must_use]
     pub fn node(&self) -> &NodeUrl {
         &self.node
     }
 
-    /// The next bytes, or `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the download.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] where they do not come.
+    /// [`ClientError::Unavailable`] if the connection breaks or no chunk arrives within 30 seconds.
     pub async fn piece(&mut self) -> Result<Option<Bytes>, ClientError> {
         let reason = match timeout(CHUNK_TIMEOUT, self.response.chunk()).await {
             Ok(Ok(piece)) => return Ok(piece),

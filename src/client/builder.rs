@@ -1,4 +1,4 @@
-//! How a client is described, and what is refused before the first call.
+//! Client configuration and its validation.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,26 +17,26 @@ use super::{Client, FakeCluster};
 use crate::secrets::{SecretError, TokenSecret};
 use crate::trust::TrustError;
 
-/// The most addresses of one client: clusters have three or five nodes.
+/// The maximum number of node addresses in one client. A cluster typically has 3 or 5 nodes.
 pub const NODES_MAX: usize = 64;
-/// The shortest deadline: a quorum and a disk are asked within it.
+/// The shortest allowed deadline. A call needs time for a quorum round trip and a disk write.
 pub const DEADLINE_MIN: Duration = Duration::from_millis(50);
-/// The longest deadline, which is the server's.
+/// The longest allowed deadline, which equals the server's limit.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 
-/// How calls are spread over the nodes.
+/// The policy for choosing the node that a call tries first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Spread {
-    /// Stay with the node that answered last.
+    /// Start with the node that responded last.
     #[default]
     Sticky,
-    /// Begin each call at the next node.
+    /// Start each call at the next node in the list.
     RoundRobin,
 }
 
-/// Describes a [`Client`].
+/// A builder for a [`Client`], created by [`Client::builder`].
 #[derive(Debug, Clone, Default)]
 pub struct ClientBuilder {
     nodes: Vec<String>,
@@ -48,7 +48,7 @@ pub struct ClientBuilder {
     fake: Option<FakeCluster>,
 }
 
-/// Where a client has its token from.
+/// The source of the client's token.
 #[derive(Debug, Clone)]
 enum Token {
     Text(TokenSecret),
@@ -56,70 +56,77 @@ enum Token {
 }
 
 impl ClientBuilder {
-    /// The nodes' API addresses: `https://host:port`, `http://host:port`, or `host:port` for the latter. Calls begin at the
-    /// first.
+    /// Adds node API addresses: `https://host:port`, `http://host:port`, or `host:port`, which
+    /// means HTTP. Calls start at the first address.
     #[must_use]
     pub fn nodes(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.nodes.extend(nodes.into_iter().map(Into::into));
         self
     }
 
-    /// How long a call may take in all, with every retry; 5 s by default.
+    /// Sets the total time limit of each call, including all retries. The default is 5 seconds, and
+    /// the allowed range is [`DEADLINE_MIN`] to [`DEADLINE_MAX`].
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
-    /// How calls are spread over the nodes; [`Spread::Sticky`] by default.
+    /// Sets how calls are distributed over the nodes. The default is [`Spread::Sticky`].
     #[must_use]
     pub fn spread(mut self, spread: Spread) -> Self {
         self.spread = spread;
         self
     }
 
-    /// The token to show, where the cluster asks for one. [`ClientBuilder::token_file`] is better: it can be replaced while the client is
-    /// in use.
+    /// Sets the bearer token for a cluster that requires authentication. Prefer
+    /// [`ClientBuilder::token_file`], which allows the token to be rotated while the client is in
+    /// use.
     #[must_use]
     pub fn token(mut self, token: TokenSecret) -> Self {
         self.token = Some(Token::Text(token));
         self
     }
 
-    /// The same from a file, which only this user may be able to read. It is read again when a node does not take the token any more.
+    /// Reads the bearer token from a file that other users cannot access. The client reads the file
+    /// again whenever a node rejects the token.
     #[must_use]
     pub fn token_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.token = Some(Token::File(file.into()));
         self
     }
 
-    /// A file in PEM with the authorities whose certificates nodes at `https://` may have; by default those that the system
-    /// believes. It is read again when it changes, so that one authority can follow another while a program runs.
+    /// Sets a PEM file of CA certificates for verifying `https://` nodes. The default is the system
+    /// trust store.
+    ///
+    /// The client reloads the file when it changes, so the CA can be rotated without a restart.
     #[must_use]
     pub fn ca_certificate(mut self, file: impl Into<PathBuf>) -> Self {
         self.ca_certificate = Some(file.into());
         self
     }
 
-    /// Pins the client to the cluster with this id, which `highwater cluster status` prints. The client skips nodes of any other
-    /// cluster and rejects their grants. A restored cluster has a new id.
+    /// Pins the client to the cluster with this id, which `highwater cluster status` prints. The
+    /// client skips nodes of any other cluster and rejects their grants. A restored cluster has a
+    /// new id.
     #[must_use]
     pub fn cluster_id(mut self, id: impl Into<String>) -> Self {
         self.cluster_id = Some(id.into().to_ascii_lowercase());
         self
     }
 
-    /// No nodes, but a cluster in memory.
+    /// Routes all requests to an in-memory cluster instead of real nodes.
     pub(super) fn fake(mut self, cluster: FakeCluster) -> Self {
         self.nodes = vec!["in-memory".to_owned()];
         self.fake = Some(cluster);
         self
     }
 
-    /// The client. It connects at the first call.
+    /// Builds the client, which connects on its first call.
     ///
     /// # Errors
-    /// [`BuildError`] where the description makes no client.
+    /// [`BuildError`] if the configuration is invalid, the token or CA file is unusable, or the
+    /// HTTP client cannot be initialized.
     pub fn build(self) -> Result<Client, BuildError> {
         let deadline = self.deadline.unwrap_or(DEADLINE_DEFAULT);
         if !(DEADLINE_MIN..=DEADLINE_MAX).contains(&deadline) {
@@ -167,45 +174,45 @@ impl ClientBuilder {
     }
 }
 
-/// Why a description makes no client.
+/// An error from [`ClientBuilder::build`].
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
-    /// No address at all.
+    /// No node address was given.
     #[error("no node is named: give at least one address, for example http://127.0.0.1:7101")]
     NoNodes,
-    /// More addresses than any cluster has nodes.
+    /// More than [`NODES_MAX`] addresses were given.
     #[error("{count} nodes are too many: name at most {NODES_MAX}")]
     TooManyNodes {
-        /// How many were given.
+        /// The number of addresses given.
         count: usize,
     },
-    /// A text that is no address.
+    /// A node address is invalid.
     #[error(transparent)]
     Node(#[from] NodeUrlError),
-    /// A deadline outside the bounds.
+    /// The deadline is below [`DEADLINE_MIN`] or above [`DEADLINE_MAX`].
     #[error(
         "a deadline of {deadline:?} is out of bounds: use {DEADLINE_MIN:?} to {DEADLINE_MAX:?}"
     )]
     Deadline {
-        /// The deadline given.
+        /// The rejected deadline.
         deadline: Duration,
     },
-    /// A token's file is of no use.
+    /// The token file is unreadable, is accessible to other users, or contains no valid token.
     #[error(transparent)]
     Token(#[from] SecretError),
-    /// A file of authorities that is of no use.
+    /// The CA file is unreadable or contains no valid certificate.
     #[error(transparent)]
     Authorities(#[from] TrustError),
-    /// The TLS library did not start.
+    /// The TLS library could not be initialized.
     #[error("TLS cannot be set up")]
     Tls {
-        /// Its reason.
+        /// The underlying error.
         source: rustls::Error,
     },
-    /// The HTTP library did not start.
+    /// The HTTP client could not be initialized.
     #[error("the HTTP client cannot be set up")]
     Http {
-        /// Its reason.
+        /// The underlying error.
         source: reqwest::Error,
     },
 }

@@ -1,4 +1,13 @@
-//! One call: node after node until one serves it, within one deadline.
+//! The retry loop: sends a request to one node after another until it succeeds, is rejected, or
+//! reaches its deadline.
+//!
+//! Every client operation passes through `Client::call`. It runs the cluster check if one is due,
+//! picks nodes in the order that `nodes` gives, sends each attempt through `transport`, and lets
+//! `response` classify the result.
+//!
+//! If any attempt of a write had an unknown outcome, a call that runs out of time fails with
+//! `ClientError::Unknown`. For a lease, so does a later rejection, because the earlier attempt may
+//! still be applied.
 
 use std::time::Duration;
 
@@ -14,27 +23,29 @@ use super::{Client, IdempotencyKey, quota, to_json, transport};
 use crate::sequence::RangeCount;
 use crate::wire::{KEY_HEADER, Problem};
 
-/// The shortest time that a node accepts as a request's deadline.
+/// The shortest request timeout that a node accepts.
 pub(super) const NODE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
-/// The status by which a node says that it does not take what it was shown.
+/// The HTTP status for a missing or invalid token.
 pub(super) const UNAUTHENTICATED: u16 = 401;
-/// The most time that an answer is given to come back after the node's deadline.
+/// The most time that the client allows for a response to arrive after the node's own timeout.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
 
-/// What the first node of several is given: an election takes half of it, so one that has not answered by then may be cut
-/// off. The next is given twice as much, because all may be busy, and each at most half of what is left.
+/// The time budget of the first attempt if there are several nodes. An election takes about half of
+/// it, so a node that has not responded by then may be partitioned. The budget doubles with each
+/// attempt, because all nodes may be busy, but never exceeds half of the remaining time.
 pub(super) const FIRST_ATTEMPT_BUDGET: Duration = Duration::from_secs(1);
 
-/// What sending a request twice would do.
+/// The effect of sending a request twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// It only reads.
+    /// The request only reads.
     None,
-    /// The second changes nothing that the first has not.
+    /// A duplicate makes no further change.
     Idempotent,
-    /// The second is answered like the first, as long as both have one key. A later call has another.
+    /// A duplicate gets the same response, because all attempts of a call share an idempotency key.
+    /// A later call uses a new key.
     Keyed,
-    /// The second gives other values, and nobody gets those of the first.
+    /// A duplicate gets new ids, and the ids of the first attempt become a gap.
     Cached,
 }
 
@@ -49,16 +60,16 @@ impl Effect {
     }
 }
 
-/// How much an answer has.
+/// How the client reads a response body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResponseMode {
-    /// So much that it is collected.
+    /// The client collects the whole body in memory.
     Buffered,
-    /// So much that it is read piece by piece.
+    /// The caller reads the body chunk by chunk.
     Streaming,
 }
 
-/// What is asked, of whichever node.
+/// An HTTP request that can be sent to any node.
 #[derive(Debug)]
 pub(super) struct Request {
     method: Method,
@@ -68,7 +79,7 @@ pub(super) struct Request {
     key: Option<IdempotencyKey>,
     effect: Effect,
     response_mode: ResponseMode,
-    /// The deadline that the node receives, if it is shorter than the time for the attempt.
+    /// The timeout sent to the node, if it is shorter than the attempt's time budget.
     node_timeout: Option<Duration>,
     /// The count of a lease that the caller can retry with fewer ids.
     shrinkable: Option<RangeCount>,
@@ -89,19 +100,19 @@ impl Request {
         }
     }
 
-    /// One more field of the query.
+    /// Adds a query parameter.
     pub(super) fn with_query(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.query.push((name, value.into()));
         self
     }
 
-    /// Under this key it is one request, however often it is sent.
+    /// Sets the idempotency key, so that the cluster applies the request at most once.
     pub(super) fn with_key(mut self, key: IdempotencyKey) -> Self {
         self.key = Some(key);
         self
     }
 
-    /// Its answer is not collected.
+    /// Leaves the response body for the caller to stream.
     pub(super) fn with_streaming_response(mut self) -> Self {
         self.response_mode = ResponseMode::Streaming;
         self
@@ -124,8 +135,9 @@ impl Request {
         self
     }
 
-    /// Whether a smaller lease is better than waiting for a rate quota: this lease needs more than one second's quota, or other
-    /// workers used up the quota while it waited.
+    /// Returns whether a smaller lease is better than waiting for a rate quota. That is the case if
+    /// this lease needs more than one second's quota, or if other workers used up the quota while
+    /// it waited.
     fn should_shrink(&self, problem: &Problem, candidate: Candidate<'_>) -> bool {
         let limits = self.shrinkable.zip(quota::ids_per_second(problem));
         limits.is_some_and(|(count, rate)| {
@@ -134,12 +146,12 @@ impl Request {
     }
 }
 
-/// What a call has been through so far.
+/// The failed attempts of one call.
 #[derive(Debug, Default)]
 struct AttemptHistory {
     attempts: u32,
     last: Option<Box<Setback>>,
-    /// The last setback after which the request may have happened.
+    /// The last failure after which the request may have been applied.
     unknown: Option<Box<Setback>>,
 }
 
@@ -186,7 +198,8 @@ impl Client {
                     rotation.record_response(candidate);
                     let may_be_applied = request.key.is_some() || request.effect == Effect::Cached;
                     if history.unknown.is_some() && may_be_applied {
-                        // What was sent before may still be on its way, and find another state.
+                        // The earlier attempt may still be in flight, and may succeed if the state
+                        // has changed by then.
                         history.unknown = Some(candidate.setback(SetbackReason::Problem(problem)));
                         return Err(self.final_error(history, candidate, request.effect));
                     }
@@ -219,7 +232,8 @@ impl Client {
         }
     }
 
-    /// Asks one node. Its deadline lies inside ours, so that its own answer comes first.
+    /// Sends the request to one node. The node's timeout is shorter than the client's, so that the
+    /// node's own error arrives before the client gives up.
     pub(super) async fn attempt(
         &self,
         (request, authorization): (&Request, &Option<HeaderValue>),
@@ -297,7 +311,7 @@ impl Client {
     }
 }
 
-/// How much of the time this attempt may take.
+/// Returns the time budget of an attempt.
 fn attempt_budget(fallback: Fallback, attempt: u32, deadline: Instant) -> Duration {
     let left = deadline.saturating_duration_since(Instant::now());
     match fallback {

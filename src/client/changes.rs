@@ -1,4 +1,4 @@
-//! Changes of sequences other than leases, for real or to see what they would do.
+//! Operations that create or modify sequences, and their dry runs. Leases are in `leases`.
 
 use reqwest::{Method, StatusCode};
 
@@ -11,19 +11,21 @@ use crate::wire::{
     ImportsBody, Number, ProblemOutcome, SequenceBody,
 };
 
-/// Whether a change is made.
+/// Whether a change is applied or only previewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Run {
-    /// It is.
+    /// Apply the change.
     Real,
-    /// It is not: the answer is what it would have been, had it been made at that moment.
+    /// Apply nothing, and return the response that the change would have produced at that moment.
     Dry,
 }
 
-/// Changes of sequences, made for real or not: see [`Client::changes`]. To repeat any of them is safe.
+/// Operations that create or modify sequences, returned by [`Client::changes`]. All of them are
+/// safe to retry.
 ///
-/// Advancing, importing, retiring or recreating a sequence drops the ids that this client has buffered for it, as
-/// [`Client::discard`] does. This also happens if the outcome is unknown or the call is cancelled.
+/// Advancing, importing, retiring or recreating a sequence drops the ids that this client has
+/// buffered for it, as [`Client::discard`] does. This also happens if the outcome is unknown or the
+/// call is cancelled.
 #[derive(Debug, Clone, Copy)]
 pub struct Changes<'a> {
     client: &'a Client,
@@ -35,10 +37,11 @@ impl<'a> Changes<'a> {
         Self { client, run }
     }
 
-    /// Makes a sequence, or finds it there with the same settings.
+    /// Creates a sequence. Also succeeds if the sequence already exists with the same settings.
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened.
+    /// [`ClientError::Refused`] if, for example, the sequence exists with different settings. For
+    /// any error, [`ClientError::outcome`] reports whether the change may have been applied.
     pub async fn create_sequence(
         self,
         sequence: &SequenceName,
@@ -55,10 +58,11 @@ impl<'a> Changes<'a> {
         response.parse_body(|sequence| Some(Created { fresh, sequence }))
     }
 
-    /// Changes settings; what the body leaves out stays.
+    /// Changes a sequence's settings. Settings that `changes` omits keep their values.
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
     pub async fn alter_sequence(
         self,
         sequence: &SequenceName,
@@ -70,10 +74,12 @@ impl<'a> Changes<'a> {
         response.parse_body(Some)
     }
 
-    /// Ends a sequence. Its name keeps its mark for ever: created again, it continues above.
+    /// Retires a sequence. The name keeps its high-water mark permanently, so a sequence recreated
+    /// under that name continues above it.
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
     pub async fn retire_sequence(
         self,
         sequence: &SequenceName,
@@ -83,10 +89,11 @@ impl<'a> Changes<'a> {
         invalidation.call(request).await?.parse_body(Some)
     }
 
-    /// Raises a sequence's mark to at least `to`; it never falls.
+    /// Raises a sequence's high-water mark to at least `to`. Never lowers it.
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
     pub async fn advance(
         self,
         sequence: &SequenceName,
@@ -101,13 +108,17 @@ impl<'a> Changes<'a> {
         response.parse_body(Some)
     }
 
-    /// Makes sequences that are not there, and raises the marks of all, each by itself: 1 to [`crate::IMPORT_PARTS_MAX`] in one
-    /// commit. The answers have the order of the list; what is refused is among them. A dry run tells whether the sequences
-    /// cover these marks: each that does is unchanged.
+    /// Imports 1 to [`crate::IMPORT_PARTS_MAX`] sequences in one commit. Creates the missing
+    /// sequences and raises each high-water mark to at least its `at_least`.
+    ///
+    /// Each entry succeeds or fails independently. The results are in request order and include the
+    /// rejected entries. In a dry run, [`ImportResult::Unchanged`] shows that a sequence has
+    /// already reached the given mark.
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened, of all of them. A refusal is of the list as a whole, and
-    /// tells which of it is wrong: [`ClientError::position`].
+    /// Any [`ClientError`], which applies to the whole list. [`ClientError::outcome`] reports
+    /// whether the import may have been applied. If the cluster rejects the list,
+    /// [`ClientError::position`] identifies the invalid entry.
     pub async fn import(self, sequences: &[ImportBody]) -> Result<Vec<ImportedBody>, ClientError> {
         let request = self.request(Method::POST, "/v1/sequences".to_owned());
         let names = sequences
@@ -151,16 +162,17 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// What a change makes obsolete in the client.
+/// The client state that a change invalidates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InvalidationScope {
     /// The cached flag, size limits and errors.
     Settings,
-    /// These, and the buffered ids.
+    /// The buffered ids as well as the settings.
     Ids,
 }
 
-/// Invalidates the client's state for some sequences when it is dropped, so that a cancelled call does so too.
+/// Invalidates the client's state for some sequences when it is dropped, so that a cancelled call
+/// does so too.
 #[derive(Debug)]
 struct Invalidation<'a> {
     client: &'a Client,

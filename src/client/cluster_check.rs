@@ -1,10 +1,11 @@
 //! Checks that a client's nodes belong to one cluster before the client sends them a request.
 //!
-//! The fence alone cannot do this, because it accepts the first grant that it sees. That grant may come from a node that lost its
-//! disk and bootstrapped a new cluster.
+//! The fence alone cannot do this, because it accepts the first grant that it sees. That grant may
+//! come from a node that lost its disk and bootstrapped a new cluster.
 //!
-//! Two reachable clusters are an error, unless the client already knows which one is right: its cluster id is pinned, or it has
-//! accepted grants from the cluster with the higher epoch. It then skips the nodes of the other cluster.
+//! Two reachable clusters are an error, unless the client already knows which one is right: its
+//! cluster id is pinned, or it has accepted grants from the cluster with the higher epoch. It then
+//! skips the nodes of the other cluster.
 
 mod probe;
 
@@ -21,7 +22,7 @@ use probe::{Identity, Report};
 /// Lets concurrent calls share one check. Holds the last failure and its time.
 pub(super) type CheckLock = tokio::sync::Mutex<Option<(Instant, ClientError)>>;
 
-/// Whether the node list needs a check.
+/// Tracks whether the node list needs a check.
 #[derive(Debug)]
 pub(super) struct ClusterCheck {
     /// `None` if there is nothing to compare.
@@ -40,7 +41,8 @@ enum Status {
 
 impl ClusterCheck {
     pub(super) fn enabled() -> Self {
-        // The simulation runs a single cluster, and extra requests would change the schedule of its seeds.
+        // The simulation runs a single cluster, and extra requests would change the schedule of its
+        // seeds.
         #[cfg(test)]
         if turmoil::in_simulation() {
             return Self::disabled();
@@ -92,7 +94,8 @@ impl Client {
     /// Runs the check, or waits for the one that a concurrent call is running.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the nodes disagree or reject the token. [`ClientError::Unavailable`] if none responds.
+    /// [`ClientError::Refused`] if the nodes disagree or reject the token.
+    /// [`ClientError::Unavailable`] if none responds.
     pub(super) async fn check_cluster(&self, deadline: Instant) -> Result<(), ClientError> {
         let started = Instant::now();
         let state = self.state();
@@ -123,7 +126,8 @@ impl Client {
             .iter()
             .filter_map(|(node, report)| Some((node, report.identity()?)))
             .collect();
-        // Another cluster may reuse a learned address. The user cannot remove that address, so it is skipped without an error.
+        // Another cluster may reuse a learned address. The user cannot remove that address, so it
+        // is skipped without an error.
         let mut candidates = members.clone();
         candidates.retain(|(node, found)| {
             shared.nodes.is_configured(node)

@@ -1,7 +1,8 @@
-//! Connections to nodes, over TLS to those at `https://`.
+//! HTTP connection pools, with TLS for `https://` nodes.
 //!
-//! reqwest could speak TLS too. But then every other client that it makes in the same program would need a library for that to
-//! be chosen before, and a program that has never heard of it would panic.
+//! HTTPS uses hyper directly. Enabling reqwest's TLS feature would make every other reqwest client
+//! in the same program depend on a crypto provider being installed first, and a program that
+//! installs none would panic.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,27 +21,30 @@ use super::BuildError;
 use super::transport::SendError;
 use crate::trust::{self, CaFileVerifier};
 
-/// A node that does not take a connection within this time is passed over, though others may have longer.
+/// The longest wait for a connection. After it the client tries another node, even if the deadline
+/// allows more time.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
-/// Idle connections kept to each node.
+/// The maximum number of idle connections per node.
 pub(super) const IDLE_CONNECTIONS_MAX: usize = 8;
-/// Shorter than any node keeps an idle connection: a request on one that is just being closed has no known outcome.
+/// How long an idle connection is kept. It is shorter than any node's idle timeout, because a
+/// request sent on a connection that the node is closing has an unknown outcome.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
 
 const CLIENT_USER_AGENT: &str = concat!("highwater/", env!("CARGO_PKG_VERSION"));
 
-/// Whether nodes are called over TLS.
+/// The client's transport security.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum Security {
-    /// They are not.
+    /// Plain HTTP.
     #[default]
     Plain,
-    /// They are, and are believed by these rules.
+    /// TLS with this configuration.
     Tls(Arc<ClientConfig>),
 }
 
 impl Security {
-    /// TLS to nodes whose certificates are from an authority in this file, or from one that the system believes.
+    /// Returns a TLS configuration that trusts the CAs in the given file, or the system trust store
+    /// if there is no file.
     pub(crate) fn tls(ca_file: Option<&Path>) -> Result<Self, BuildError> {
         let config = ClientConfig::builder_with_provider(trust::provider());
         let config = config
@@ -57,12 +61,14 @@ impl Security {
         Ok(Self::Tls(Arc::new(config)))
     }
 
-    /// Returns the same settings for a forked child, without the parent's TLS sessions and their lock.
+    /// Returns the same settings for a forked child, without the parent's TLS sessions and their
+    /// lock.
     pub(super) fn after_fork(&self, ca_file: Option<&Path>) -> Self {
         let Self::Tls(inherited) = self else {
             return Self::Plain;
         };
-        // The verifier of a CA file has a lock too. A child that dropped its privileges may be unable to reopen the file.
+        // The verifier of a CA file has a lock too. A child that dropped its privileges may be
+        // unable to reopen the file.
         let reopened = ca_file.and_then(|file| Self::tls(Some(file)).ok());
         reopened.unwrap_or_else(|| {
             let mut config = ClientConfig::clone(inherited);
@@ -72,7 +78,7 @@ impl Security {
     }
 }
 
-/// Connections that are kept, driven by the runtime on which they are used first.
+/// Connection pools. Each connection is driven by the runtime that opened it.
 #[derive(Debug, Clone)]
 pub(crate) struct Connections {
     http: reqwest::Client,
@@ -80,12 +86,13 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// None yet.
+    /// Creates empty pools.
     pub(super) fn new(deadline: Duration, security: &Security) -> Result<Self, BuildError> {
         Self::with_idle(IDLE_CONNECTIONS_MAX, deadline, security)
     }
 
-    /// One for each request, since a kept one may lead to a process that is gone.
+    /// Creates pools that open a new connection for each request, because an idle connection may
+    /// lead to a process that has exited.
     #[cfg(feature = "testing")]
     pub(crate) fn without_keep_alive(
         deadline: Duration,
@@ -100,8 +107,9 @@ impl Connections {
             Security::Plain => None,
             Security::Tls(config) => Some(Arc::new(https(idle, connect_timeout, config))),
         };
-        // No redirects: a node forwards inside the cluster. No proxy: the answer must be the node's own. No retries
-        // but ours: only we know what may be sent twice.
+        // Redirects are off because nodes forward requests inside the cluster. Proxies are off
+        // because the response must come from the node itself. Automatic retries are off because
+        // only the caller knows which requests are safe to send twice.
         let http = reqwest::Client::builder()
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
@@ -116,12 +124,12 @@ impl Connections {
         Ok(Self { http, https })
     }
 
-    /// Begins to describe a request.
+    /// Starts building a request.
     pub(crate) fn request(&self, method: Method, url: Url) -> RequestBuilder {
         self.http.request(method, url)
     }
 
-    /// Sends it and waits for the head of its answer.
+    /// Sends a request and waits for the response headers.
     pub(crate) async fn send(&self, request: Request) -> Result<Response, SendError> {
         match &self.https {
             Some(https) if request.url().scheme() == "https" => {

@@ -1,5 +1,5 @@
-//! The token that a client shows. One from a file is read again when a node does not take it any more, so that it can be replaced under a
-//! running worker.
+//! The client's bearer token. A token file is read again when a node rejects the token, so a token
+//! can be rotated without restarting the worker.
 
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
@@ -8,7 +8,7 @@ use reqwest::header::HeaderValue;
 
 use crate::secrets::{self, SecretError, TokenSecret};
 
-/// What a client shows, if anything.
+/// The client's token, if it has one.
 #[derive(Debug, Default)]
 pub(super) struct Credentials {
     file: Option<PathBuf>,
@@ -18,7 +18,7 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// Shows this token for ever.
+    /// Creates credentials with a fixed token.
     pub(super) fn from_token(token: &TokenSecret) -> Self {
         Self {
             file: None,
@@ -27,10 +27,8 @@ impl Credentials {
         }
     }
 
-    /// Shows what the file holds.
-    ///
-    /// # Errors
-    /// [`SecretError`] where that is no token, or not only this user's.
+    /// Reads the token from a file. Fails if the file contains no valid token or is accessible to
+    /// other users.
     pub(super) fn from_file(file: &Path) -> Result<Self, SecretError> {
         let token = secrets::read_token(file)?;
         Ok(Self {
@@ -39,7 +37,8 @@ impl Credentials {
         })
     }
 
-    /// Returns a copy for a forked child, which may no longer be able to read the file. Never blocks.
+    /// Returns a copy for a forked child, which may no longer be able to read the file. Never
+    /// blocks.
     pub(super) fn after_fork(&self) -> Self {
         let authorization = self.authorization.try_read();
         let authorization = authorization.map_or_else(
@@ -53,7 +52,7 @@ impl Credentials {
         }
     }
 
-    /// The value of the header `Authorization`.
+    /// Returns the value of the `Authorization` header.
     pub(super) fn authorization(&self) -> Option<HeaderValue> {
         self.authorization
             .read()
@@ -61,9 +60,11 @@ impl Credentials {
             .clone()
     }
 
-    /// A node did not take what was shown. True where there is something else to show by now.
+    /// Reloads the token file after a node rejected a token. Returns whether the file holds a
+    /// different token.
     pub(super) fn reload(&self, rejected: Option<&HeaderValue>) -> bool {
-        // Some bytes of a local file, and only after a refusal.
+        // A blocking read is acceptable: the file is small and local, and is read only after a
+        // rejection.
         let token = self.file.as_deref().map(secrets::read_token);
         let Some(Ok(token)) = token else { return false };
         let reloaded = header(&token);
@@ -78,7 +79,7 @@ impl Credentials {
 
 fn header(token: &TokenSecret) -> Option<HeaderValue> {
     let value = HeaderValue::try_from(format!("Bearer {}", token.reveal()));
-    // Letters and digits make a header. It is kept out of what shows headers.
+    // A token is always a valid header value. Marking it sensitive hides it from debug output.
     value.ok().map(|mut value| {
         value.set_sensitive(true);
         value

@@ -1,4 +1,4 @@
-//! What went wrong, and above all: whether the request may have happened nevertheless.
+//! Client errors. Each one reports whether the failed request may still have been applied.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,37 +6,41 @@ use std::time::Duration;
 use super::{FenceReason, Grant, NodeUrl};
 use crate::wire::{Problem, ProblemOutcome};
 
-/// Why a call has no result. Its text is on one line; the parts of it are [`ClientError::what`], [`ClientError::why`] and
-/// [`ClientError::way_out`].
+/// The error of a failed call.
+///
+/// Use [`ClientError::outcome`] to find out whether the request may have been applied. The
+/// `Display` text is a single line. [`ClientError::what`], [`ClientError::why`] and
+/// [`ClientError::way_out`] return the summary, the cause and the suggested fix separately.
 #[derive(Debug, Clone)]
 pub enum ClientError {
-    /// The cluster understood it and said no. Nothing changed.
+    /// The cluster rejected the request. Nothing changed.
     Refused {
-        /// The cluster's reason.
+        /// The cluster's error response.
         problem: Box<Problem>,
     },
-    /// No node carried it out before the deadline. Nothing changed.
+    /// No node executed the request before the deadline. Nothing changed.
     Unavailable {
-        /// How long was tried.
+        /// How long the client tried.
         deadline: Duration,
-        /// How often a node was asked.
+        /// The number of attempts.
         attempts: u32,
-        /// What happened last.
+        /// The last failure.
         last: Box<Setback>,
     },
-    /// It may have happened, or may still happen. Values that were granted to nobody are a gap, never granted again.
+    /// The request may have been applied, or may still be applied. Ids that were granted but never
+    /// received become a gap and are never granted again.
     Unknown {
-        /// What happened.
+        /// The failure that left the outcome unknown.
         last: Box<Setback>,
-        /// What the caller can do now.
+        /// The suggested next step.
         way_out: &'static str,
     },
-    /// It was granted by a cluster that has forgotten what it granted before, or by another one: see [`FenceReason`]. Others
-    /// may have the same values.
+    /// The client rejected a grant, because it came from a cluster that has lost earlier grants or
+    /// from a different cluster. Other workers may hold the same ids. See [`FenceReason`].
     Fenced {
-        /// What was granted.
+        /// The rejected grant. Do not use its ids.
         grant: Box<Grant>,
-        /// Why it must not be used.
+        /// The reason for the rejection.
         reason: FenceReason,
     },
 }
@@ -46,7 +50,7 @@ impl std::error::Error for ClientError {}
 impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // A node's detail is a sentence of its own.
+            // The node's `detail` is already a complete message.
             Self::Refused { problem } => f.write_str(&problem.detail),
             _ => write!(f, "{}: {}; {}", self.what(), self.why(), self.way_out()),
         }
@@ -54,7 +58,7 @@ impl fmt::Display for ClientError {
 }
 
 impl ClientError {
-    /// Whether the request may have happened.
+    /// Returns whether the request was certainly not applied or may have been applied.
     #[must_use]
     pub fn outcome(&self) -> ProblemOutcome {
         match self {
@@ -63,7 +67,7 @@ impl ClientError {
         }
     }
 
-    /// What came of the call, and whether anything was changed.
+    /// Returns a summary of the failure, including whether anything changed.
     #[must_use]
     pub fn what(&self) -> String {
         match self {
@@ -86,7 +90,7 @@ impl ClientError {
         }
     }
 
-    /// Why.
+    /// Returns the cause of the failure.
     #[must_use]
     pub fn why(&self) -> String {
         match self {
@@ -96,7 +100,7 @@ impl ClientError {
         }
     }
 
-    /// What the caller can do now.
+    /// Returns the suggested next step.
     #[must_use]
     pub fn way_out(&self) -> &str {
         match self {
@@ -109,7 +113,7 @@ impl ClientError {
         }
     }
 
-    /// The cluster's own description, where a node answered with one.
+    /// Returns the node's error response, if the error carries one.
     #[must_use]
     pub fn problem(&self) -> Option<&Problem> {
         match self {
@@ -122,13 +126,15 @@ impl ClientError {
         }
     }
 
-    /// Which of several leases was refused, counted from 0.
+    /// Returns the zero-based index of the rejected entry in a request that lists several leases or
+    /// sequences.
     #[must_use]
     pub fn position(&self) -> Option<usize> {
         self.problem()?.position?.try_into().ok()
     }
 
-    /// The node asked last, where none said no.
+    /// Returns the node of the failure in an [`Unavailable`](Self::Unavailable) or
+    /// [`Unknown`](Self::Unknown) error, and `None` for other errors.
     #[must_use]
     pub fn node(&self) -> Option<&NodeUrl> {
         match self {
@@ -138,35 +144,35 @@ impl ClientError {
     }
 }
 
-/// What happened at one node.
+/// A failed attempt at one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setback {
-    /// Which node.
+    /// The node's address.
     pub node: NodeUrl,
-    /// What it was.
+    /// The cause of the failure.
     pub reason: SetbackReason,
 }
 
-/// Why a node did not serve a call.
+/// The cause of a failed attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetbackReason {
-    /// No connection, so nothing was sent.
+    /// The client could not connect, so nothing was sent.
     NotConnected {
-        /// What the system says.
+        /// The underlying network or TLS error.
         cause: String,
     },
-    /// The connection broke after the request was begun.
+    /// The connection broke after the client started sending the request.
     Lost {
-        /// What the system says.
+        /// The underlying network or TLS error.
         cause: String,
     },
-    /// No answer before the deadline.
+    /// The node did not respond in time.
     Elapsed,
-    /// The node's own description.
+    /// The node returned an error response.
     Problem(Box<Problem>),
-    /// An answer that no node of ours gives.
+    /// The response is not a valid Highwater response. It may come from a proxy or another service.
     Foreign {
-        /// Its HTTP status.
+        /// The HTTP status of the response.
         status: u16,
     },
 }

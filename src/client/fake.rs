@@ -1,6 +1,7 @@
-//! A cluster in memory, for the tests of whatever uses a client: it grants as a cluster does, and fails when it is told to.
+//! An in-memory cluster with fault injection, for testing code that uses a client.
 //!
-//! It stands where the network would, so all of the client is at work: keys, the fence, retries and the buffers.
+//! It replaces only the network. Idempotency keys, the fence, retries and buffering all run as they
+//! do in production.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -18,25 +19,28 @@ use crate::wire::{
     LeasePartBody, Number, Problem, ProblemOutcome, REPLAYED_HEADER, SequenceBody,
 };
 
-/// What its grants say of their cluster.
+/// The cluster id in the fake's grants.
 const CLUSTER: &str = "in-memory";
 
-/// What becomes of requests.
+/// A fault that a [`FakeCluster`] applies to every request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FakeFault {
-    /// They are answered.
+    /// Requests are served normally.
     #[default]
     None,
-    /// No node takes a connection: nothing happens.
+    /// Connections fail, so requests are not applied.
     Unreachable,
-    /// They are carried out, and their answers are lost.
+    /// Requests are applied, but their responses are lost.
     AnswersLost,
-    /// They are taken, and nothing comes of them.
+    /// Requests hang and are never applied.
     NotAnswered,
 }
 
-/// A cluster in memory, which lives as long as its last clone or client. It knows sequences, leases, advances and keys, and
-/// answers 404 to all else.
+/// An in-memory cluster for tests.
+///
+/// It supports creating, reading and advancing sequences, leases, and idempotency keys. Any other
+/// request gets a 404 response. Clones share one state, which lives until the last clone and the
+/// last client are dropped.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -58,10 +62,10 @@ pub struct FakeCluster {
 #[derive(Debug, Default)]
 struct State {
     sequences: BTreeMap<SequenceName, FakeSequence>,
-    /// What was granted under each key.
+    /// The grants of each idempotency key.
     keys: BTreeMap<String, Vec<GrantBody>>,
     fault: FakeFault,
-    /// Stands for the log's index.
+    /// A counter that stands in for the log index.
     changes: u64,
     leases: u64,
 }
@@ -73,24 +77,24 @@ struct FakeSequence {
 }
 
 impl FakeCluster {
-    /// Without a sequence.
+    /// Creates a cluster with no sequences.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Describes a client of this cluster.
+    /// Returns a builder for a client of this cluster.
     #[must_use]
     pub fn client_builder(&self) -> ClientBuilder {
         ClientBuilder::default().fake(self.clone())
     }
 
-    /// From now on this becomes of requests.
+    /// Applies `fault` to all later requests. [`FakeFault::None`] restores normal service.
     pub fn set_fault(&self, fault: FakeFault) {
         self.state().fault = fault;
     }
 
-    /// How many leases were granted, repetitions under a key not counted.
+    /// Returns the number of lease requests granted, excluding replays of an idempotency key.
     #[must_use]
     pub fn leases(&self) -> u64 {
         self.state().leases
@@ -123,7 +127,7 @@ impl FakeCluster {
     }
 }
 
-/// Why it says no: status, code and what is wrong.
+/// An error response: HTTP status, error code and detail.
 type Rejection = (u16, &'static str, String);
 
 impl State {
@@ -189,7 +193,7 @@ impl State {
         Ok(ok(status, &describe(&name, self.entry(&name)?)))
     }
 
-    /// All or none, once under one key.
+    /// Grants all parts or none. Replays the stored grants if the idempotency key is known.
     fn lease(
         &mut self,
         parts: &[(SequenceName, RangeCount)],

@@ -1,8 +1,11 @@
-//! The fence against a past that comes back: a cluster that was restored with too small an advance, or an old one that
-//! runs on beside its successor.
+//! The fence: rejects grants that contradict what this client has already been granted.
 //!
-//! A client knows what it was granted, so it can tell a cluster that has forgotten it. Only real time counts (I2): of leases
-//! that are under way at once, the answers may come in any order.
+//! Such grants come from a cluster that was restored with too small an advance, or from an old
+//! cluster that still runs alongside its restored successor. The fence remembers the highest id of
+//! each sequence, the latest epoch and the cluster id.
+//!
+//! Ordering (I2) follows real time, so a grant is compared with the highest id known when its
+//! request was sent. Responses to concurrent leases may arrive in any order.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -12,37 +15,39 @@ use super::{ClientError, Grant};
 use crate::sequence::SequenceName;
 use crate::wire::GrantBody;
 
-/// The most sequences that the fence remembers. It forgets the less recently leased half when it is full.
+/// The most sequences that the fence remembers. It forgets the less recently leased half when it is
+/// full.
 const REMEMBERED_MAX: usize = 100_000;
 
-/// Why a client does not take a grant.
+/// The reason that a client rejected a grant with [`ClientError::Fenced`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FenceReason {
-    /// Before it was asked for, this client was granted as much or more.
+    /// The grant is not above the ids that this client had received before it sent the request.
     #[error(
         "it is not above {highest}, which this client was granted before: the cluster was restored with too small an \
          advance"
     )]
     NotAbove {
-        /// The highest value that it was granted before.
+        /// The highest id received before the request.
         highest: u64,
     },
-    /// It is of an earlier generation of the cluster's history than what this client has seen.
+    /// The grant has a lower epoch than one that this client has already seen.
     #[error("this client has seen epoch {seen}: an old cluster runs on beside the restored one")]
     OldEpoch {
-        /// The latest that it has seen.
+        /// The highest epoch that the client has seen.
         seen: u64,
     },
-    /// It is of another cluster than what this client has seen of the same epoch.
+    /// The grant comes from a different cluster than the one that this client is pinned to, or has
+    /// seen in the same epoch.
     #[error("this client belongs to cluster {seen}")]
     OtherCluster {
-        /// The one that it has seen.
+        /// The id of the expected cluster.
         seen: String,
     },
 }
 
 impl FenceReason {
-    /// What can be done about it.
+    /// Returns the suggested fix.
     pub(super) fn advice(&self) -> &'static str {
         match self {
             Self::NotAbove { .. } => {
@@ -61,7 +66,7 @@ pub(super) enum ReportedBy {
     Minority,
 }
 
-/// What a client has been granted so far.
+/// A client's record of its grants.
 #[derive(Debug, Default)]
 pub(super) struct Fence {
     /// The only cluster whose grants are accepted, if the user named one.
@@ -71,7 +76,7 @@ pub(super) struct Fence {
 
 #[derive(Debug, Clone, Default)]
 struct FenceState {
-    /// The latest epoch, and the cluster that it was seen of.
+    /// The highest epoch seen, and the id of the cluster that reported it.
     current_cluster: Option<(u64, String)>,
     /// Whether a majority of the nodes has ever reported one cluster.
     confirmed: bool,
@@ -81,12 +86,12 @@ struct FenceState {
     older: BTreeMap<SequenceName, SequenceState>,
 }
 
-/// What a client knows of a sequence by what it was granted.
+/// What earlier grants have shown about a sequence.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SequenceState {
-    /// The highest value so far: what is asked for from now on has to be above it.
+    /// The highest id granted so far. Every later request must get higher ids.
     pub(super) highest: Option<u64>,
-    /// Whether it had a cache.
+    /// Whether the latest grant came from a cached sequence.
     pub(super) cached: bool,
 }
 
@@ -96,7 +101,8 @@ impl Fence {
         Self { pinned, seen }
     }
 
-    /// Returns a copy for a forked child. Never blocks: the copy is empty if another thread held the lock at the fork.
+    /// Returns a copy for a forked child. Never blocks: the copy is empty if another thread held
+    /// the lock at the fork.
     pub(super) fn after_fork(&self) -> Self {
         let seen = self.seen.try_lock().map(|seen| seen.clone());
         Self {
@@ -109,22 +115,22 @@ impl Fence {
         self.pinned.as_deref()
     }
 
-    /// Whether this is the client's current cluster, and the client has accepted grants.
+    /// Returns whether this is the client's current cluster and the client has accepted grants.
     pub(super) fn has_grants_from(&self, cluster: &str) -> bool {
         let seen = self.lock();
         let current = seen.current_cluster.as_ref();
         !seen.recent.is_empty() && current.is_some_and(|(_, current)| current == cluster)
     }
 
-    /// Whether this cluster differs from the client's current one and has no higher epoch.
+    /// Returns whether this cluster differs from the client's current one and has no higher epoch.
     pub(super) fn is_foreign(&self, epoch: u64, cluster: &str) -> bool {
         let seen = self.lock();
         let current = seen.current_cluster.as_ref();
         current.is_some_and(|(highest, current)| epoch <= *highest && current != cluster)
     }
 
-    /// Records the cluster that the nodes reported. Unless its epoch is higher, it does not replace a cluster that has granted
-    /// ids, and a minority's report does not replace a majority's.
+    /// Records the cluster that the nodes reported. Unless its epoch is higher, it does not replace
+    /// a cluster that has granted ids, and a minority's report does not replace a majority's.
     pub(super) fn expect_cluster(&self, epoch: u64, cluster: &str, by: ReportedBy) {
         let has_majority = by == ReportedBy::Majority;
         let mut seen = self.lock();
@@ -135,7 +141,7 @@ impl Fence {
         seen.remember_cluster(epoch, cluster);
     }
 
-    /// What the grants so far say of a sequence.
+    /// Returns what earlier grants have shown about a sequence.
     pub(super) fn sequence_state(&self, sequence: &SequenceName) -> SequenceState {
         let seen = self.lock();
         let known = seen.recent.get(sequence);
@@ -151,10 +157,12 @@ impl Fence {
         }
     }
 
-    /// Lets a grant through where it is above what had been granted when it was asked for.
+    /// Accepts and records a grant if it is above `previous_highest`, the highest id known when the
+    /// request was sent.
     ///
     /// # Errors
-    /// [`ClientError::Fenced`] where it is not, or is of a past epoch or another cluster.
+    /// [`ClientError::Fenced`] if the grant is not above that id, or comes from an older epoch or
+    /// another cluster.
     pub(super) fn admit(
         &self,
         grant: Grant,
@@ -174,7 +182,7 @@ impl Fence {
     }
 
     fn lock(&self) -> MutexGuard<'_, FenceState> {
-        // Nothing panics while it is changed.
+        // Poisoning is harmless, because no update can panic halfway.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -182,7 +190,7 @@ impl Fence {
 impl FenceState {
     fn violation(&self, grant: &Grant, previous_highest: Option<u64>) -> Option<FenceReason> {
         match &self.current_cluster {
-            // Epochs never fall, however long an answer was under way.
+            // Epochs never decrease, so even a delayed response from an older epoch is rejected.
             Some((epoch, _)) if grant.epoch() < *epoch => {
                 return Some(FenceReason::OldEpoch { seen: *epoch });
             }
@@ -233,7 +241,7 @@ mod tests {
         "photos".parse().unwrap()
     }
 
-    /// Ten values from `first` on.
+    /// Returns a grant of 10 ids that starts at `first`.
     fn grant(first: u64, epoch: u64, cluster: &str) -> Grant {
         grant_of(&name(), first, epoch, cluster)
     }
@@ -307,7 +315,7 @@ mod tests {
         let late = fence.admit(grant(100, 6, "a"), previous_highest);
 
         assert_eq!(reason(late), FenceReason::OldEpoch { seen: 7 });
-        // And a later one is what a restore makes.
+        // A restore produces a higher epoch, which is accepted.
         fence.admit(grant(11, 8, "c"), Some(10)).unwrap();
     }
 

@@ -1,9 +1,9 @@
-//! What a worker gets.
+//! The results of leasing ids and of creating a sequence.
 
 use crate::sequence::{IdForm, Range, RangeCount, SequenceName};
 use crate::wire::{GrantBody, SequenceBody};
 
-/// A range that is the worker's own: nobody else gets a value of it, ever.
+/// A range of ids granted exclusively to the caller. The cluster never grants any of them again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     body: GrantBody,
@@ -11,17 +11,19 @@ pub struct Grant {
     node: Option<u64>,
 }
 
-/// The answer to a creation.
+/// The result of creating a sequence.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Created {
-    /// False where it was there before with the same settings. A dry run does not tell: false.
+    /// Whether this call created the sequence. False if it already existed with the same settings,
+    /// and always false in a dry run.
     pub fresh: bool,
-    /// What it is now.
+    /// The sequence's current settings and state.
     pub sequence: SequenceBody,
 }
 
 impl Grant {
-    /// The grant in a node's answer, or `None` where the answer is not one to this request.
+    /// Converts a response body to a grant. Returns `None` if the body is inconsistent or does not
+    /// match the request.
     pub(super) fn from_response(
         body: GrantBody,
         node: Option<u64>,
@@ -36,73 +38,74 @@ impl Grant {
         matches_request.then_some(Self { body, range, node })
     }
 
-    /// The values.
+    /// Returns the granted ids as a range.
     #[must_use]
     pub fn range(&self) -> Range {
         self.range
     }
 
-    /// The lowest value.
+    /// Returns the lowest id.
     #[must_use]
     pub fn first(&self) -> u64 {
         self.range.first()
     }
 
-    /// The highest value.
+    /// Returns the highest id, which is part of the grant.
     #[must_use]
     pub fn last(&self) -> u64 {
         self.range.last()
     }
 
-    /// The distance between neighbours.
+    /// Returns the step between consecutive ids.
     #[must_use]
     pub fn increment(&self) -> u64 {
         self.range.increment().get()
     }
 
-    /// How many values.
+    /// Returns the number of ids.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.body.count
     }
 
-    /// How values of this sequence are written in JSON, of whichever size.
+    /// Returns whether this sequence's ids are JSON numbers or strings. The form is the same for
+    /// small and large ids.
     #[must_use]
     pub fn id_form(&self) -> IdForm {
         self.body.first.form()
     }
 
-    /// Generation of the cluster's history.
+    /// Returns the cluster's epoch, which increases when the cluster is restored.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.body.epoch
     }
 
-    /// The cluster's id.
+    /// Returns the id of the cluster that issued the grant.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.body.cluster
     }
 
-    /// The term of the leader that granted.
+    /// Returns the Raft term of the leader that issued the grant.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.body.term
     }
 
-    /// The log index of the grant.
+    /// Returns the Raft log index of the grant, or of the reservation if the sequence is cached.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.body.index
     }
 
-    /// The node that answered, as its `Highwater-Node` header says.
+    /// Returns the id of the node that responded, from the `Highwater-Node` header.
     #[must_use]
     pub fn node(&self) -> Option<u64> {
         self.node
     }
 
-    /// The answer as it was received.
+    /// Returns the response body as received.
     #[must_use]
     pub fn body(&self) -> &GrantBody {
         &self.body

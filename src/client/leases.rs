@@ -1,4 +1,8 @@
-//! Lease requests. Every grant passes the fence before the caller sees it.
+//! Lease requests.
+//!
+//! This module chooses the idempotency key and hands the request to the retry loop in `call`. It
+//! checks that the response matches the request, and passes every grant through the fence before
+//! the caller sees it.
 
 use reqwest::Method;
 
@@ -19,13 +23,18 @@ enum Purpose<'a> {
 }
 
 impl Client {
-    /// Leases the next `count` values of a sequence, under a key of its own: a lost answer costs time and no value. Of a cached
-    /// sequence, where a key would cost time, it leases without one as soon as it knows: a lost answer costs its values.
+    /// Leases the next `count` ids of a sequence.
+    ///
+    /// The client attaches a random idempotency key, so a retry after a lost response returns the
+    /// same range and wastes no ids. Once a grant shows that the sequence is cached, the client
+    /// omits the key, because a keyed lease needs a commit. A lost response then leaves a gap.
     ///
     /// # Errors
-    /// [`ClientError::Unknown`] where the deadline passed and the range may have been granted: the values are then used by
-    /// nobody, and leasing again gives others. [`ClientError::Fenced`] where a restored or another cluster granted what must not
-    /// be used. The other errors say that nothing was granted.
+    /// - [`ClientError::Unknown`] if the range may have been granted but was not received. Those
+    ///   ids become a gap, and a new lease returns different ones.
+    /// - [`ClientError::Fenced`] if a restored or different cluster granted ids that must not be
+    ///   used.
+    /// - [`ClientError::Refused`] or [`ClientError::Unavailable`] if nothing was granted.
     pub async fn lease(
         &self,
         sequence: &SequenceName,
@@ -34,11 +43,14 @@ impl Client {
         self.send_lease(sequence, count, Purpose::Range).await
     }
 
-    /// Leases under a key of the caller's, who can then ask for the same range again, also from another process.
+    /// Leases the next `count` ids with the caller's idempotency key. A retry with the same key
+    /// returns the same range, even from another process. See [`IdempotencyKey`] for how long a key
+    /// is valid.
     ///
     /// # Errors
-    /// As for [`Client::lease`], but that leasing again with the same key gives the range that may have been granted.
-    /// Refused with `key_reused` where the key was used for another count.
+    /// As for [`Client::lease`], except that after [`ClientError::Unknown`] a retry with the same
+    /// key returns the range that may have been granted. The cluster rejects the request with
+    /// `key_reused` if the key was used with a different count.
     pub async fn lease_keyed(
         &self,
         sequence: &SequenceName,
@@ -48,7 +60,8 @@ impl Client {
         self.send_lease(sequence, count, Purpose::Keyed(key)).await
     }
 
-    /// Leases a range above `highest` for a handle. Returns a rate quota as [`ClientError::Refused`] if a smaller lease would help.
+    /// Leases a range above `highest` for a handle. Returns a rate quota as
+    /// [`ClientError::Refused`] if a smaller lease would help.
     pub(super) async fn lease_for_refill(
         &self,
         sequence: &SequenceName,
@@ -73,7 +86,8 @@ impl Client {
         let post = |effect| Request::new(Method::POST, path, effect).with_body(&body);
         let request = match purpose {
             Purpose::Keyed(key) => post(Effect::Idempotent).with_key(key.clone()),
-            // Nothing of it is in the log, so there is nothing to be found again under a key.
+            // An idempotency key would force a commit. A plain cached lease writes nothing to the
+            // log.
             _ if known.cached => post(Effect::Cached),
             _ => post(Effect::Keyed).with_key(IdempotencyKey::random()),
         };
@@ -90,7 +104,7 @@ impl Client {
             }
         })?;
         let node = response.node_id();
-        // Under a key of the caller's the same range is given again, however long ago it was granted first.
+        // A replay of the caller's key returns the original range, which may be below later grants.
         let is_replay = matches!(purpose, Purpose::Keyed(_)) && response.is_replay();
         let previous_highest = previous_highest.filter(|_| !is_replay);
         let grant =
@@ -98,10 +112,12 @@ impl Client {
         self.accept(grant, previous_highest)
     }
 
-    /// Leases from several sequences in one commit: all of it or nothing. A sequence may be named more than once.
+    /// Leases from several sequences atomically: either all leases are granted in one commit, or
+    /// none is. A sequence may appear more than once. The grants are in request order.
     ///
     /// # Errors
-    /// As for [`Client::lease`]. A refusal tells which of the leases was refused: [`ClientError::position`].
+    /// As for [`Client::lease`]. If the cluster rejects one of the leases,
+    /// [`ClientError::position`] returns its index.
     pub async fn lease_all(
         &self,
         leases: &[(SequenceName, RangeCount)],
@@ -138,7 +154,8 @@ impl Client {
             .collect()
     }
 
-    /// Passes a grant through the fence. A grant from another cluster triggers a new check of the node list.
+    /// Passes a grant through the fence. A grant from another cluster triggers a new check of the
+    /// node list.
     fn accept(&self, grant: Grant, previous_highest: Option<u64>) -> Result<Grant, ClientError> {
         let shared = self.shared();
         let passed = shared.fence.admit(grant, previous_highest);

@@ -1,4 +1,4 @@
-//! Who the cluster's members are, and changes of them.
+//! Cluster membership: listing and changing members.
 
 use reqwest::Method;
 
@@ -8,7 +8,8 @@ use crate::wire::{
     AdmitBody, AdmittedBody, MemberBody, MemberChangedBody, MembersBody, ReplaceBody,
 };
 
-/// Reads and changes the members: see [`Client::members`]. Each change names a state to reach, so to repeat it is safe.
+/// Membership operations, returned by [`Client::members`]. Each change specifies a target state, so
+/// it is safe to retry.
 #[derive(Debug, Clone, Copy)]
 pub struct Members<'a> {
     client: &'a Client,
@@ -19,56 +20,64 @@ impl<'a> Members<'a> {
         Self { client }
     }
 
-    /// All nodes of the membership, by id.
+    /// Returns all members, ordered by id.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] where no node answers.
+    /// [`ClientError::Unavailable`] if no node responds.
     pub async fn list(self) -> Result<Vec<MemberBody>, ClientError> {
         let request = Request::new(Method::GET, PATH.to_owned(), Effect::None);
         let response = self.client.call(request).await?;
         response.parse_body(|body: MembersBody| Some(body.members))
     }
 
-    /// Asks for an id for a data directory, which gets the same one however often it asks.
+    /// Requests a node id for a new node. Repeated requests for the same data directory return the
+    /// same id.
     ///
     /// # Errors
-    /// [`ClientError`]. Refused where the cluster has as many nodes as it may.
+    /// Any [`ClientError`]. [`ClientError::Refused`] if the cluster already has the maximum number
+    /// of nodes.
     pub async fn admit(self, node: &AdmitBody) -> Result<AdmittedBody, ClientError> {
         let request = Request::new(Method::POST, PATH.to_owned(), Effect::Idempotent);
         let response = self.client.call(request.with_body(node)).await?;
         response.parse_body(Some)
     }
 
-    /// Has a learner vote. True where it did not.
+    /// Promotes a learner to voter. Returns `false` if the node was already a voter.
     ///
     /// # Errors
-    /// [`ClientError`]. Unavailable as long as it lacks entries.
+    /// Any [`ClientError`]. [`ClientError::Unavailable`] if the learner has not caught up with the
+    /// log.
     pub async fn promote(self, node: u64) -> Result<bool, ClientError> {
         self.change(Method::POST, format!("{PATH}/{node}/promote"))
             .await
     }
 
-    /// Makes a voter a learner. True where it was none.
+    /// Demotes a voter to learner. Returns `false` if the node was already a learner.
     ///
     /// # Errors
-    /// [`ClientError`]. Refused where too few voters would answer then.
+    /// Any [`ClientError`]. [`ClientError::Refused`] if too few reachable voters would remain for a
+    /// quorum.
     pub async fn demote(self, node: u64) -> Result<bool, ClientError> {
         self.change(Method::POST, format!("{PATH}/{node}/demote"))
             .await
     }
 
-    /// Removes a node for good: its id is never used again. True where it was there.
+    /// Removes a node permanently. Its id is never reused. Returns `false` if the node was already
+    /// removed.
     ///
     /// # Errors
-    /// [`ClientError`]. Refused where too few voters would answer then.
+    /// Any [`ClientError`]. [`ClientError::Refused`] if too few reachable voters would remain for a
+    /// quorum.
     pub async fn remove(self, node: u64) -> Result<bool, ClientError> {
         self.change(Method::DELETE, format!("{PATH}/{node}")).await
     }
 
-    /// Has a learner vote instead of a node that is removed for good, which may be dead. True where it was not so.
+    /// Promotes the learner `with` to voter and permanently removes `node`, which may be down.
+    /// Returns `false` if the replacement was already complete.
     ///
     /// # Errors
-    /// [`ClientError`]. Refused where too few voters would answer then, unavailable as long as the learner lacks entries.
+    /// Any [`ClientError`]. [`ClientError::Refused`] if too few reachable voters would remain for a
+    /// quorum. [`ClientError::Unavailable`] if the learner has not caught up with the log.
     pub async fn replace(self, node: u64, with: u64) -> Result<bool, ClientError> {
         let path = format!("{PATH}/{node}/replace");
         let request = Request::new(Method::POST, path, Effect::Idempotent);

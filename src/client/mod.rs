@@ -1,9 +1,4 @@
-//! The worker's library: leases ranges from whichever node answers.
-//!
-//! It knows the cluster only by its HTTP API. What it guarantees is about outcomes: an error says whether the
-//! request certainly did not happen. A lease whose answer was lost is sent again under its key, to the next node, so that
-//! it is granted once; the caller hears of it only where the deadline passes. A grant that cannot follow what this client was
-//! granted before is refused: [`ClientError::Fenced`].
+//! The client library: leases ids from a Highwater cluster over its HTTP API.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -18,8 +13,19 @@
 //! # }
 //! ```
 //!
-//! [`Client::sequence`] gives values one by one out of ranges that it leases ahead; [`Client::lease`] leases a range. A program's
-//! tests need no cluster: [`FakeCluster`].
+//! - [`Client::sequence`] returns a handle that serves ids one at a time from ranges that it leases
+//!   in the background.
+//! - [`Client::lease`] leases one range directly.
+//! - [`FakeCluster`] replaces the cluster in an application's tests.
+//!
+//! # Retries and errors
+//!
+//! The client retries a failed request on the next node until the deadline. A lease keeps its
+//! idempotency key across retries, so it is granted at most once. Leases from cached sequences omit
+//! the key for speed, so a lost response can leave a gap.
+//!
+//! Every error reports whether the request may have been applied: see [`ClientError::outcome`]. The
+//! client rejects a grant that contradicts its earlier grants with [`ClientError::Fenced`].
 
 #[cfg(feature = "cli")]
 mod admin;
@@ -81,48 +87,56 @@ use call::{Effect, Request};
 use per_process::PerProcess;
 use state::State;
 
-/// Sizes of a handle's ranges. The largest is what a sequence gives at once by default.
+/// The default limits on a handle's range size. The upper limit equals a sequence's default
+/// `max_lease`.
 const RANGE_SIZES: RangeInclusive<u32> = 10..=1_000_000;
 
-/// Calls a cluster's nodes. One is enough for a process; its clones are the same one.
+/// A client for one cluster.
+///
+/// One client is enough for a process. Clones are cheap and share connections and all other state.
 #[derive(Debug, Clone)]
 pub struct Client {
     state: Arc<PerProcess<State>>,
     deadline: Duration,
-    /// What answers instead of nodes.
+    /// The in-memory cluster that replaces the network, if any.
     fake: Option<FakeCluster>,
 }
 
 impl Client {
-    /// Starts to describe a client.
+    /// Returns a builder for configuring a client.
     #[must_use]
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
 
-    /// The addresses it calls: those it was given, and then those it has learned.
+    /// Returns the known node addresses: the configured ones first, then those learned from the
+    /// cluster.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeUrl> {
         self.shared().nodes.known().iter().cloned().collect()
     }
 
-    /// A handle to a sequence, which gives its values out of memory and leases them ahead, in ranges of 10 to 1,000,000 values:
-    /// as many as are used in ten seconds. It has to be there already, unless the nodes create what is leased from.
+    /// Opens a handle that serves a sequence's ids from memory and leases more in the background.
     ///
-    /// Of a worker that dies, at most two ranges are lost: a gap. A forked child can keep using the client and its handles: it
-    /// ignores the parent's buffered ids and leases its own.
+    /// The handle sizes each range to last about 10 seconds, between 10 and 1,000,000 ids. The
+    /// sequence must already exist, unless the nodes create sequences on their first lease.
+    ///
+    /// If the process crashes, at most two ranges are lost, which leaves a gap. A forked child can
+    /// keep using the client and its handles: it ignores the parent's buffered ids and leases its
+    /// own.
     ///
     /// # Errors
-    /// [`OpenError`] where that is no name, or the machine gives no thread to fetch on. Whether there is such a sequence is
-    /// told with the first value.
+    /// [`OpenError`] if the name is invalid or the background thread cannot be started. A sequence
+    /// that does not exist is reported by the first request for an id, not here.
     pub fn sequence(&self, name: &str) -> Result<Sequence, OpenError> {
         self.sequence_sized(name, RANGE_SIZES)
     }
 
-    /// The same, with ranges of these sizes.
+    /// Opens a handle like [`Client::sequence`], with `sizes` as the limits on the number of ids
+    /// per range.
     ///
     /// # Errors
-    /// As for [`Client::sequence`], and where the sizes leave none.
+    /// As for [`Client::sequence`], and [`OpenError::Sizes`] if `sizes` is empty or includes 0.
     pub fn sequence_sized(
         &self,
         name: &str,
@@ -131,16 +145,18 @@ impl Client {
         Sequence::open(self, name.parse()?, sizes)
     }
 
-    /// Calls [`Sequence::discard`] on each of this client's handles to the sequence, and returns the dropped ids.
+    /// Calls [`Sequence::discard`] on each of this client's handles to the sequence, and returns
+    /// the dropped ids.
     pub fn discard(&self, sequence: &SequenceName) -> Vec<Range> {
         self.shared().handles.discard(sequence)
     }
 
-    /// Asks who the members are, and calls them as well from now on, beside the addresses that were given. A client with a
-    /// handle does so by itself each minute.
+    /// Fetches the cluster's members and uses their addresses in addition to the configured ones.
+    /// After its first [`Sequence`] handle is opened, a client does this automatically once a
+    /// minute.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] where no node answers.
+    /// [`ClientError::Unavailable`] if no node responds.
     pub async fn learn_members(&self) -> Result<(), ClientError> {
         let members = self.cluster().await?.members;
         let first = self.first_node();
@@ -160,22 +176,25 @@ impl Client {
         self.shared().nodes.known().first().clone()
     }
 
-    /// Changes of sequences, for real or to see what they would do.
+    /// Returns the operations that create or modify sequences. With [`Run::Dry`], they only report
+    /// what they would do.
     #[must_use]
     pub fn changes(&self, run: Run) -> Changes<'_> {
         Changes::new(self, run)
     }
 
-    /// Reads of sequences, up to date or as the asked node has them.
+    /// Returns the operations that read sequences with the given consistency.
     #[must_use]
     pub fn reads(&self, consistency: Consistency) -> Reads<'_> {
         Reads::new(self, consistency)
     }
 
-    /// [`Changes::create_sequence`], for real.
+    /// Creates a sequence, or succeeds if it exists with the same settings. Safe to retry. See
+    /// [`Changes::create_sequence`].
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened. To repeat it is safe.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
     pub async fn create_sequence(
         &self,
         sequence: &SequenceName,
@@ -186,10 +205,11 @@ impl Client {
             .await
     }
 
-    /// [`Changes::alter_sequence`], for real.
+    /// Changes a sequence's settings. Safe to retry. See [`Changes::alter_sequence`].
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened. To repeat it is safe.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
     pub async fn alter_sequence(
         &self,
         sequence: &SequenceName,
@@ -200,10 +220,11 @@ impl Client {
             .await
     }
 
-    /// [`Changes::retire_sequence`], for real.
+    /// Retires a sequence. Safe to retry. See [`Changes::retire_sequence`].
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened. To repeat it is safe.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
     pub async fn retire_sequence(
         &self,
         sequence: &SequenceName,
@@ -211,10 +232,12 @@ impl Client {
         self.changes(Run::Real).retire_sequence(sequence).await
     }
 
-    /// [`Changes::advance`], for real.
+    /// Raises a sequence's high-water mark to at least `to`. Safe to retry. See
+    /// [`Changes::advance`].
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened. To repeat it is safe.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
     pub async fn advance(
         &self,
         sequence: &SequenceName,
@@ -223,18 +246,20 @@ impl Client {
         self.changes(Run::Real).advance(sequence, to).await
     }
 
-    /// [`Changes::import`], for real.
+    /// Creates or advances several sequences in one commit. Safe to retry. See [`Changes::import`].
     ///
     /// # Errors
-    /// [`ClientError`], which says whether it may have happened. To repeat it is safe.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the import may have been
+    /// applied.
     pub async fn import(&self, sequences: &[ImportBody]) -> Result<Vec<ImportedBody>, ClientError> {
         self.changes(Run::Real).import(sequences).await
     }
 
-    /// [`Reads::sequence`], up to date.
+    /// Returns a sequence's settings and state, using a linearizable read. See [`Reads::sequence`].
     ///
     /// # Errors
-    /// [`ClientError::Refused`] where there is none of this name.
+    /// [`ClientError::Refused`] if the sequence does not exist. [`ClientError::Unavailable`] if no
+    /// node serves the read.
     pub async fn show_sequence(
         &self,
         sequence: &SequenceName,
@@ -244,20 +269,22 @@ impl Client {
             .await
     }
 
-    /// [`Reads::list_sequences`], up to date.
+    /// Returns one page of sequences, using a linearizable read. See [`Reads::list_sequences`].
     ///
     /// # Errors
-    /// [`ClientError`] where no node answers.
+    /// [`ClientError::Unavailable`] if no node serves the read.
     pub async fn list_sequences(&self, query: &ListQuery) -> Result<SequencesBody, ClientError> {
         self.reads(Consistency::Linearizable)
             .list_sequences(query)
             .await
     }
 
-    /// Has whoever leads hand over to this voter, or to whichever is fit where none is named. Tells who leads then.
+    /// Transfers leadership to the voter `to`, or to any healthy voter if `to` is `None`. Returns
+    /// the new leader. Safe to retry.
     ///
     /// # Errors
-    /// [`ClientError`], which says whether another may lead later. To repeat it is safe.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the transfer may still take
+    /// place.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<TransferredBody, ClientError> {
         let path = "/v1/cluster/transfer-leader".to_owned();
         let request = Request::new(Method::POST, path, Effect::Idempotent);
@@ -265,16 +292,16 @@ impl Client {
         answer.parse_body(Some)
     }
 
-    /// The cluster's members, and changes of them.
+    /// Returns the operations that list and change the cluster's members.
     #[must_use]
     pub fn members(&self) -> Members<'_> {
         Members::new(self)
     }
 
-    /// What the cluster knows of itself.
+    /// Returns the cluster's status: its id, leader and members.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] where no node answers.
+    /// [`ClientError::Unavailable`] if no node responds.
     pub async fn cluster(&self) -> Result<ClusterBody, ClientError> {
         let path = "/v1/cluster".to_owned();
         let request = Request::new(Method::GET, path, Effect::None);
@@ -282,9 +309,9 @@ impl Client {
     }
 }
 
-/// JSON of a body of ours.
+/// Serializes a body as JSON.
 fn to_json(body: &impl Serialize) -> Vec<u8> {
-    // Our bodies hold strings and integers only, which always have a JSON form.
+    // Serialization cannot fail: the bodies contain only strings and integers.
     serde_json::to_vec(body).unwrap_or_default()
 }
 

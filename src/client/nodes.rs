@@ -1,4 +1,7 @@
-//! The addresses of a cluster's nodes, and in which order a call asks them.
+//! Node addresses, and the order in which a call tries them.
+//!
+//! `Nodes` holds the configured addresses and those learned from the cluster. Each call creates a
+//! `Rotation`, which tracks the backoff of each node and picks the next one to try.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -13,22 +16,23 @@ use tokio::time::Instant;
 
 use super::{NODES_MAX, Setback, SetbackReason, Spread};
 
-/// After a first setback a node is left alone for about this long, if it names no time itself.
+/// The backoff after a node's first failure, unless the node sends `Retry-After`.
 const BACKOFF_FIRST: Duration = Duration::from_millis(20);
-/// The longest that a node is left alone, if it names no time itself: some elections.
+/// The longest backoff, unless the node sends `Retry-After`. It is on the order of an election's
+/// duration.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Where a node's API is reached: `http://host:port` or `https://host:port`.
+/// The address of a node's HTTP API: `http://host:port` or `https://host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeUrl(Url);
 
 impl NodeUrl {
-    /// Whether it is called over TLS.
+    /// Returns whether the address uses TLS.
     pub(super) fn is_secure(&self) -> bool {
         self.0.scheme() == "https"
     }
 
-    /// A node of the same cluster, which is called in the same way.
+    /// Returns the URL of another node at `address`, with the same scheme.
     pub(super) fn with_address(&self, address: &str) -> Option<Self> {
         format!("{}://{address}", self.0.scheme()).parse().ok()
     }
@@ -40,14 +44,14 @@ impl NodeUrl {
     }
 }
 
-/// Where an address leads.
+/// The hosts from which an address is reachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AddressScope {
-    /// To whichever machine asks.
+    /// Only the node's own host.
     Loopback,
-    /// Anywhere.
+    /// Any host.
     Network,
-    /// A node that listens on all its machine's addresses says none of them.
+    /// A wildcard address such as `0.0.0.0`, which identifies no host.
     Unspecified,
 }
 
@@ -98,7 +102,7 @@ impl fmt::Display for NodeUrl {
     }
 }
 
-/// A text that is no node's address.
+/// An error for a string that is not a valid node address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a node's address: {reason}")]
 pub struct NodeUrlError {
@@ -116,7 +120,7 @@ enum NodeUrlFault {
     Parts,
 }
 
-/// All nodes, and where the next call begins.
+/// A client's nodes, and the position at which the next call starts.
 #[derive(Debug)]
 pub(super) struct Nodes {
     configured: NodeList,
@@ -127,7 +131,7 @@ pub(super) struct Nodes {
     begin: AtomicUsize,
 }
 
-/// The nodes of one moment, at least one.
+/// A non-empty snapshot of the node list.
 #[derive(Debug, Clone)]
 pub(super) struct NodeList {
     first: NodeUrl,
@@ -145,7 +149,7 @@ impl NodeList {
 }
 
 impl Nodes {
-    /// `None` without an address.
+    /// Returns `None` if `urls` is empty.
     pub(super) fn new(urls: Vec<NodeUrl>, spread: Spread) -> Option<Self> {
         let mut urls = urls.into_iter();
         let configured = NodeList {
@@ -191,7 +195,7 @@ impl Nodes {
         Arc::new(NodeList { first, rest })
     }
 
-    /// Whether the user listed this node.
+    /// Returns whether the user configured this node.
     pub(super) fn is_configured(&self, node: &NodeUrl) -> bool {
         self.configured.iter().any(|configured| configured == node)
     }
@@ -209,13 +213,14 @@ impl Nodes {
         }
     }
 
-    /// Returns the given nodes, followed by the learned ones.
+    /// Returns the configured nodes, followed by the learned ones.
     pub(super) fn known(&self) -> Arc<NodeList> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(&known)
     }
 
-    /// The addresses of the cluster's members, which are asked beside those that were given; those of former members are not.
+    /// Replaces the learned addresses with those of the current members. The configured addresses
+    /// always remain.
     pub(super) fn learn(&self, members: impl IntoIterator<Item = NodeUrl>) {
         let mut known = self.configured.clone();
         let is_local = self
@@ -225,7 +230,7 @@ impl Nodes {
         for member in members {
             let is_reachable = match member.scope() {
                 AddressScope::Network => true,
-                // On another machine that is somebody else.
+                // A remote node's loopback address would lead to some other process on this host.
                 AddressScope::Loopback => is_local,
                 AddressScope::Unspecified => false,
             };
@@ -237,7 +242,7 @@ impl Nodes {
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(known);
     }
 
-    /// The order of one call.
+    /// Returns the node order for one call.
     pub(super) fn rotation<'a>(&'a self, known: &'a NodeList) -> Rotation<'a> {
         let begin = match self.spread {
             Spread::Sticky => self.begin.load(Ordering::Relaxed),
@@ -266,7 +271,7 @@ impl Nodes {
     }
 }
 
-/// One call's way over the nodes.
+/// The node order and backoff state of one call.
 #[derive(Debug)]
 pub(super) struct Rotation<'a> {
     nodes: &'a Nodes,
@@ -274,29 +279,29 @@ pub(super) struct Rotation<'a> {
     others: Vec<Candidate<'a>>,
 }
 
-/// Whether a call has another node to ask.
+/// Whether a call has another node to try.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fallback {
-    /// It has not.
+    /// There is only one node.
     None,
-    /// It has: a part of its time is theirs.
+    /// There are other nodes, so an attempt must leave time for them.
     Available,
 }
 
-/// A node as one call sees it.
+/// One node's state within a call.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate<'a> {
     index: usize,
-    /// Where it stands in this call's order.
+    /// The node's position in this call's order.
     rank: usize,
     pub(super) url: &'a NodeUrl,
-    /// It asked to be left alone until then, or had a setback.
+    /// The earliest time for the next attempt, set by `Retry-After` or by backoff.
     pub(super) not_before: Instant,
     failures: u32,
 }
 
 impl Candidate<'_> {
-    /// Whether this call has already tried the node.
+    /// Returns whether this call has already tried the node.
     pub(super) fn is_retry(&self) -> bool {
         0 < self.failures
     }
@@ -310,7 +315,8 @@ impl Candidate<'_> {
 }
 
 impl<'a> Rotation<'a> {
-    /// The node to ask next, and from when on: another one at once, as long as there is one without a setback.
+    /// Returns the node that can be tried soonest. A node that has not failed yet can be tried
+    /// immediately.
     pub(super) fn next(&self) -> Candidate<'a> {
         let first = |one: Candidate<'a>, other: &Candidate<'a>| {
             if (other.not_before, other.rank) < (one.not_before, one.rank) {
@@ -322,7 +328,7 @@ impl<'a> Rotation<'a> {
         self.others.iter().fold(self.head, first)
     }
 
-    /// Whether there is another node to ask.
+    /// Returns whether there is another node to try.
     pub(super) fn others(&self) -> Fallback {
         if self.others.is_empty() {
             Fallback::None
@@ -331,19 +337,19 @@ impl<'a> Rotation<'a> {
         }
     }
 
-    /// The node answered: later calls begin here.
+    /// Records that the node responded, so that later sticky calls start with it.
     pub(super) fn record_response(&self, candidate: Candidate<'a>) {
         self.nodes.begin_at(candidate.index);
     }
 
-    /// The node did not serve this call: it is asked again last, and not before the time it named.
+    /// Records a failed attempt. The node is tried again only after `retry_after` or its backoff.
     pub(super) fn record_failure(
         &mut self,
         candidate: Candidate<'a>,
         retry_after: Option<Duration>,
     ) {
         let wait = retry_after.unwrap_or_else(|| backoff(candidate.failures));
-        // Workers that failed together shall not come back together.
+        // Add jitter, so that workers that failed together do not retry together.
         let wait = wait.mul_f64(rand::rng().random_range(1.0..1.25));
         let left = Candidate {
             not_before: Instant::now() + wait,
@@ -358,7 +364,7 @@ impl<'a> Rotation<'a> {
     }
 }
 
-/// How long a node is left alone after so many setbacks.
+/// Returns the backoff for a node that has failed `failures` times before.
 pub(super) fn backoff(failures: u32) -> Duration {
     let doubled = BACKOFF_FIRST.saturating_mul(1 << failures.min(10));
     doubled.min(BACKOFF_MAX)
@@ -381,7 +387,7 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    /// Who is called where these were given, and then these were learned.
+    /// Returns the known addresses of a client that has learned each member list in turn.
     fn known(configured: &[&str], learned: &[&[&str]]) -> Vec<String> {
         let nodes = Nodes::new(urls(configured), Spread::Sticky).unwrap();
         for members in learned {
@@ -398,7 +404,7 @@ mod tests {
             ["http://a:1", "http://b:1", "http://c:1", "http://d:1"]
         );
 
-        // One that left is called no more, unless it was given.
+        // A former member is dropped unless it was configured.
         let later = known(&["a:1"], &[&["b:1", "c:1"], &["c:1"], &[]]);
         assert_eq!(later, ["http://a:1"]);
     }

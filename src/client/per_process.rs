@@ -1,8 +1,9 @@
 //! A value that a forked child replaces instead of using.
 //!
-//! A child inherits its parent's memory but none of its other threads. An inherited lock may be held forever, and inherited
-//! sockets and buffered ids still belong to the parent. The child therefore creates its own value and never drops the inherited
-//! one: a destructor could block on a lock or remove a socket from the parent's epoll instance.
+//! A child inherits its parent's memory but none of its other threads. An inherited lock may be
+//! held forever, and inherited sockets and buffered ids still belong to the parent. The child
+//! therefore creates its own value and never drops the inherited one: a destructor could block on a
+//! lock or remove a socket from the parent's epoll instance.
 //!
 //! This module takes no locks, so a fork may happen at any point in it.
 
@@ -34,19 +35,21 @@ impl<T> PerProcess<T> {
         }
     }
 
-    /// The id of the process that created the first value.
+    /// Returns the id of the process that created the first value.
     pub(super) fn first_process(&self) -> u32 {
         self.process
     }
 
-    /// Returns this process's value, or `None` in a child that has not created one yet. Makes no system call.
+    /// Returns this process's value, or `None` in a child that has not created one yet. Makes no
+    /// system call.
     #[inline]
     pub(super) fn get(&self) -> Option<&T> {
         let last = self.last();
         (!last.saw_fork()).then_some(&*last.value)
     }
 
-    /// Returns this process's value. A child creates it from the inherited value, on which `replace` must not block.
+    /// Returns this process's value. A child creates it from the inherited value, on which
+    /// `replace` must not block.
     ///
     /// # Errors
     /// The error of `replace`. The next call tries again.
@@ -80,7 +83,8 @@ impl<T> PerProcess<T> {
         }
     }
 
-    /// Also compares process ids, because a raw `clone` system call runs no fork handlers.
+    /// Returns whether this process inherited the value. Also compares process ids, because a raw
+    /// `clone` system call runs no fork handlers.
     fn is_inherited(&self) -> bool {
         self.saw_fork() || process::id() != self.process
     }

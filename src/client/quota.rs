@@ -1,17 +1,17 @@
 //! Reads the limit from a `quota` error.
 //!
-//! Nodes report the limit only in the error's text, and a token with a lease scope cannot query its own limits. Callers must
-//! handle `None`, because the text may change.
+//! Nodes report the limit only in the error's text, and a token with a lease scope cannot query its
+//! own limits. Callers must handle `None`, because the text may change.
 
 use crate::wire::{Problem, ProblemCode};
 
-/// Returns the exceeded rate, from "more than 100 values a second".
+/// Parses the exceeded rate from text such as "more than 100 values a second".
 pub(super) fn ids_per_second(problem: &Problem) -> Option<u32> {
     let (number, unit) = number_after("more than ", problem)?;
     (problem.retryable && matches!(unit, "values" | "ids")).then_some(number)
 }
 
-/// Returns the largest allowed lease, from "lease at most 50 at once".
+/// Parses the largest allowed lease from text such as "lease at most 50 at once".
 pub(super) fn lease_max(problem: &Problem) -> Option<u32> {
     number_after("at most ", problem).map(|(number, _)| number)
 }

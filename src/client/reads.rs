@@ -1,4 +1,4 @@
-//! Reads of sequences, up to date or as the asked node has them.
+//! Linearizable and local reads of sequences.
 
 use std::num::NonZeroU32;
 
@@ -9,30 +9,32 @@ use super::{Client, ClientError};
 use crate::sequence::SequenceName;
 use crate::wire::{SequenceBody, SequencesBody};
 
-/// How fresh a read is.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// It shows everything that was answered before it was sent.
+    /// The read reflects every operation that completed before it was sent.
     #[default]
     Linearizable,
-    /// It shows what the asked node has applied, which may be old. It is answered without a leader, too.
+    /// The read returns the state that the responding node has applied, which may be stale. It also
+    /// succeeds when the cluster has no leader.
     Local,
 }
 
-/// Which sequences to list, in the order of their names.
+/// Filters and pagination for listing sequences. Results are ordered by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListQuery {
-    /// Only names that begin so.
+    /// List only names that start with this prefix.
     pub prefix: Option<SequenceName>,
-    /// Only names after this one.
+    /// List only names that sort after this one.
     pub after: Option<SequenceName>,
-    /// At most so many; the node's default is 100 and its limit 1,000.
+    /// The maximum number of results, up to 1,000. The default is 100.
     pub limit: Option<NonZeroU32>,
-    /// Only those that have used up 80 % of their values, or will have used up all within 30 days.
+    /// List only sequences that have used 80% of their ids or are projected to be exhausted within
+    /// 30 days.
     pub near_end: bool,
 }
 
-/// Reads of one consistency: see [`Client::reads`].
+/// Read operations at one consistency level, returned by [`Client::reads`].
 #[derive(Debug, Clone, Copy)]
 pub struct Reads<'a> {
     client: &'a Client,
@@ -47,19 +49,21 @@ impl<'a> Reads<'a> {
         }
     }
 
-    /// A sequence's settings and how far it has come.
+    /// Returns a sequence's settings and state.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] where there is none of this name.
+    /// [`ClientError::Refused`] if the sequence does not exist. [`ClientError::Unavailable`] if no
+    /// node serves the read.
     pub async fn sequence(self, sequence: &SequenceName) -> Result<SequenceBody, ClientError> {
         let request = self.request(format!("/v1/sequences/{sequence}"));
         self.client.call(request).await?.parse_body(Some)
     }
 
-    /// One page of sequences, retired ones too. Its `next` is the `after` of the following page.
+    /// Returns one page of sequences, including retired ones. To get the following page, pass the
+    /// result's `next` as [`ListQuery::after`].
     ///
     /// # Errors
-    /// [`ClientError`] where no node answers.
+    /// [`ClientError::Unavailable`] if no node serves the read.
     pub async fn list_sequences(self, query: &ListQuery) -> Result<SequencesBody, ClientError> {
         let mut request = self.request("/v1/sequences".to_owned());
         let ListQuery {

@@ -1,27 +1,30 @@
-//! How often a client may ask again: a cluster that comes back is not to be met by everything that failed meanwhile at once.
+//! Limits a client's retry rate, so that a recovering cluster does not receive all failed requests
+//! at once.
 //!
-//! A token bucket in its virtual-scheduling form, the generic cell rate algorithm of ITU-T I.371: one moment says how far the
-//! retries are ahead of their rate.
+//! The limiter is a token bucket in its virtual-scheduling form, the generic cell rate algorithm
+//! (GCRA) of ITU-T I.371. A single timestamp records how far the retries are ahead of the allowed
+//! rate.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// So many retries are made at once after a time without any: every call of a large worker asks another node when one dies.
+/// The burst size. It is large because all in-flight calls of a worker retry together when a node
+/// fails.
 const RETRIES_MAX: u32 = 1_000;
-/// From then on one is made each so often.
+/// The interval between retries once the burst is used up.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The retries of a client, over all its calls.
+/// The retry rate limiter shared by all calls of a client.
 #[derive(Debug, Default)]
 pub(super) struct RetryLimiter {
-    /// When all of them will be there again.
+    /// The time at which the bucket is full again.
     full_at: Mutex<Option<Instant>>,
 }
 
 impl RetryLimiter {
-    /// From when on this retry may be made.
+    /// Reserves one retry and returns the earliest time at which it may be sent.
     pub(super) fn reserve(&self, now: Instant) -> Instant {
         let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
         let next = full_at.map_or(now, |full_at| full_at.max(now)) + RETRY_INTERVAL;
@@ -45,7 +48,7 @@ mod tests {
         assert!(from.iter().take(1_000).all(Duration::is_zero));
         let millis = |millis| Duration::from_millis(millis);
         assert_eq!(from[1_000..], [millis(1), millis(2), millis(3)]);
-        // A second later they are all there again.
+        // The bucket refills in about one second.
         let later = now + Duration::from_secs(2);
         assert_eq!(retries.reserve(later), later);
     }

@@ -1,4 +1,4 @@
-//! A client's mutable state, and what a forked child keeps of it.
+//! A client's mutable state, and the parts of it that a forked child keeps.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -41,8 +41,6 @@ pub(super) struct State {
 }
 
 impl State {
-    /// # Errors
-    /// [`BuildError::Http`] if the HTTP client cannot be set up.
     pub(super) fn new(shared: Arc<Shared>, deadline: Duration) -> Result<Self, BuildError> {
         let connections = Connections::new(deadline, &shared.security)?;
         Ok(Self::with_connections(shared, Ok(connections)))

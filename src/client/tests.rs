@@ -1,4 +1,4 @@
-//! The client against nodes that answer what a test wants: what is asked again, what never is.
+//! Tests of retries, failover and error classification against stub nodes with scripted responses.
 
 mod node_list;
 
@@ -14,10 +14,10 @@ use super::*;
 use crate::sequence::RangeCount;
 use crate::wire::{MemberBody, MemberRole, Number, Problem, ProblemOutcome};
 
-/// What a stub does with one request.
+/// A stub's reaction to one request.
 #[derive(Clone)]
 enum Reply {
-    /// Answers.
+    /// Sends a complete response.
     Http {
         status: u16,
         headers: String,
@@ -25,15 +25,15 @@ enum Reply {
     },
     /// Reads the request and closes the connection.
     Close,
-    /// Begins an answer with this status, and closes the connection.
+    /// Starts a response with this status, then closes the connection.
     Truncated(u16),
-    /// Reads the request and never answers.
+    /// Reads the request and never responds.
     Hang,
-    /// Begins an answer, with this of its body, and never ends it.
+    /// Sends this part of the body, then stalls.
     Stall(&'static str),
 }
 
-/// What a stub was asked.
+/// A request that a stub received.
 #[derive(Clone)]
 struct RecordedRequest {
     /// The request line.
@@ -41,7 +41,7 @@ struct RecordedRequest {
     key: Option<String>,
 }
 
-/// A node that answers from a list, the last entry for ever.
+/// A fake node that responds from a script and repeats the last entry.
 struct Stub {
     address: SocketAddr,
     requests: Arc<Mutex<Vec<RecordedRequest>>>,
@@ -49,7 +49,8 @@ struct Stub {
     _task: JoinSet<()>,
 }
 
-/// The replies to the cluster check's requests, and how many there were. These requests are not recorded as `Asked`.
+/// The replies to the cluster check's requests, and how many there were. These requests are not
+/// recorded as a `RecordedRequest`.
 struct Probes {
     replies: VecDeque<Reply>,
     count: usize,
@@ -116,7 +117,7 @@ impl Stub {
             .collect()
     }
 
-    /// The request keys of those requests that had one.
+    /// Returns the idempotency keys of the requests that had one.
     fn keys(&self) -> Vec<String> {
         let requests = self.requests.lock().unwrap();
         requests
@@ -171,7 +172,7 @@ async fn serve(
     }
 }
 
-/// What is asked, with the whole request read.
+/// Reads one complete request.
 async fn read_request(stream: &mut TcpStream) -> Option<RecordedRequest> {
     let mut bytes = Vec::new();
     loop {
@@ -207,7 +208,7 @@ fn granted() -> Reply {
     }
 }
 
-/// The same of three other values.
+/// Returns a grant of 3 ids that starts at `first`.
 fn granted_from(first: u64, headers: &str) -> Reply {
     Reply::Http {
         status: 201,
@@ -247,7 +248,7 @@ fn unknown(status: u16) -> Reply {
     problem_reply(problem(status, "timed_out", ProblemOutcome::Unknown), "")
 }
 
-/// An address where nothing listens: it was free a moment ago.
+/// Returns an address that was free a moment ago, so that nothing listens on it.
 async fn unused_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap().to_string()
@@ -294,7 +295,7 @@ async fn node_timeout_is_shorter_than_client_deadline() {
     assert!((500..2_000).contains(&millis), "{millis}");
 }
 
-/// The deadline that the node was given, in milliseconds.
+/// Returns the `timeout` parameter of a request line, in milliseconds.
 fn timeout_ms(requests: &str) -> u64 {
     let millis = requests
         .strip_prefix("POST /v1/sequences/photos/leases?timeout=")
@@ -302,7 +303,7 @@ fn timeout_ms(requests: &str) -> u64 {
     millis.unwrap().parse().unwrap()
 }
 
-// etcd-io/etcd#8980: however long the deadline is, a node that says nothing is left soon.
+// However long the deadline is, the client must move on quickly from an unresponsive node.
 #[tokio::test]
 async fn attempt_budget_doubles_with_each_node() {
     let busy = [
@@ -384,11 +385,11 @@ async fn single_node_is_retried_after_not_applied() {
     assert_eq!(stub.requests().len(), 3);
 }
 
-/// What says nothing of whether the request happened.
+/// Returns the replies that leave the outcome of a request unknown.
 fn ambiguous_replies() -> [Reply; 6] {
     [
         Reply::Close,
-        // Whether it happened would have stood in what did not come.
+        // The missing part of the body would have contained the outcome.
         Reply::Truncated(503),
         Reply::Truncated(201),
         unknown(504),
@@ -433,7 +434,8 @@ async fn keyed_lease_sends_the_callers_key() {
     assert_eq!(stub.keys(), ["order 17", "order 17"]);
 }
 
-// yugabyte/yugabyte-db#16137: what was leased before a restore outlives it in those who leased it.
+// Workers keep the ids that they leased before a restore, so a second grant of those ids must be
+// rejected.
 #[tokio::test]
 async fn duplicate_range_is_fenced_without_retry() {
     let stub = Stub::start([granted_from(4, ""), granted_from(4, "")]).await;
@@ -495,7 +497,7 @@ async fn lease_all_fences_each_grant() {
 async fn malformed_success_is_unknown_without_retry() {
     for body in [
         "{}",
-        // Another range than was asked for.
+        // This range differs from the requested one.
         "{\"sequence\":\"photos\",\"first\":1,\"last\":4,\"count\":4,\"increment\":1,\"epoch\":1,\
           \"cluster\":\"c\",\"term\":2,\"index\":17}",
     ] {
@@ -511,7 +513,8 @@ async fn malformed_success_is_unknown_without_retry() {
     }
 }
 
-// I5: what was sent before may still be on its way, and find the sequence there.
+// The earlier attempt may still be in flight and may find the sequence, so the client must not
+// report "not applied" (I5, a rejected request changes nothing).
 #[tokio::test]
 async fn rejection_after_lost_response_is_unknown() {
     let stub = Stub::start([Reply::Close]).await;
@@ -522,7 +525,7 @@ async fn rejection_after_lost_response_is_unknown() {
     assert_eq!(error.outcome(), ProblemOutcome::Unknown);
     assert_eq!(error.problem().unwrap().code, "unknown_sequence");
 
-    // Whoever chose the key.
+    // This also holds for a key that the caller chose.
     let (name, key) = ("photos".parse().unwrap(), "order 17".parse().unwrap());
     let client = client_for(&[&stub, &other]);
     let keyed = client.lease_keyed(&name, RangeCount::constant(3), &key);
@@ -624,7 +627,7 @@ async fn retry_after_is_honored() {
 
     let error = lease(&hurried).await.unwrap_err();
 
-    // Its second later is after the deadline: it is not asked again, and the caller does not wait for nothing.
+    // `Retry-After` ends after the deadline, so the call fails without waiting or retrying.
     assert!(matches!(
         error,
         ClientError::Unavailable { attempts: 1, .. }
@@ -759,7 +762,7 @@ fn builder_rejects_invalid_node_count_and_deadline() {
     );
 }
 
-/// An answer with this body.
+/// Returns a response with this status and body.
 fn http_reply(status: u16, body: &str) -> Reply {
     Reply::Http {
         status,
@@ -936,7 +939,8 @@ async fn truncated_backup_reports_lost_connection() {
     assert!(error.to_string().contains("lost the connection"), "{error}");
 }
 
-/// A node that answers every request when all of a crowd have come, and counts the connections that stay open.
+/// The node responds only after the whole burst has arrived, so each call opens its own connection.
+/// The test then counts the connections that the client closes.
 #[tokio::test]
 async fn idle_connections_are_limited_after_a_burst() {
     const BURST: usize = 20;

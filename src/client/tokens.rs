@@ -1,4 +1,4 @@
-//! Who may ask for what.
+//! Token management: listing, creating, rotating and revoking access tokens.
 
 use reqwest::Method;
 
@@ -9,14 +9,15 @@ use crate::wire::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 
 const PATH: &str = "/v1/tokens";
 
-/// Reads and changes the cluster's tokens: see [`Client::tokens`]. It needs an admin's token itself.
+/// Token management operations, returned by [`Client::tokens`]. They require a token with the
+/// `admin` scope.
 #[derive(Debug, Clone, Copy)]
 pub struct Tokens<'a> {
     client: &'a Client,
 }
 
 impl Client {
-    /// Who may ask for what, and changes of that.
+    /// Returns the operations that list, create, rotate and revoke access tokens.
     #[must_use]
     pub fn tokens(&self) -> Tokens<'_> {
         Tokens { client: self }
@@ -24,29 +25,32 @@ impl Client {
 }
 
 impl Tokens<'_> {
-    /// All of them, expired ones too, by name.
+    /// Returns all tokens, including expired ones, ordered by name.
     ///
     /// # Errors
-    /// [`ClientError`].
+    /// [`ClientError::Refused`] without the `admin` scope. [`ClientError::Unavailable`] if no node
+    /// responds.
     pub async fn list(self) -> Result<Vec<TokenBody>, ClientError> {
         let request = Request::new(Method::GET, PATH.to_owned(), Effect::None);
         let response = self.client.call(request).await?;
         response.parse_body(|body: TokensBody| Some(body.tokens))
     }
 
-    /// The token of this name.
+    /// Returns the token with this name.
     ///
     /// # Errors
-    /// [`ClientError`].
+    /// [`ClientError::Refused`] if the token does not exist. [`ClientError::Unavailable`] if no
+    /// node responds.
     pub async fn get(self, name: &TokenName) -> Result<TokenBody, ClientError> {
         let request = Request::new(Method::GET, format!("{PATH}/{name}"), Effect::None);
         self.client.call(request).await?.parse_body(Some)
     }
 
-    /// Makes a token, or gives one that is there another secret.
+    /// Creates a token, or rotates the secret of an existing one.
     ///
     /// # Errors
-    /// [`ClientError`]. Refused where another token has the name or the secret.
+    /// Any [`ClientError`]. [`ClientError::Refused`] if another token already has this name or
+    /// secret.
     pub async fn put(
         self,
         name: &TokenName,
@@ -57,10 +61,12 @@ impl Tokens<'_> {
         response.parse_body(Some)
     }
 
-    /// Ends a token. Once this is answered, no node that is in touch with the cluster takes it any more.
+    /// Revokes a token. Once this call returns, every node in contact with the cluster rejects the
+    /// token. The result lists the nodes that did not confirm the revocation in time.
     ///
     /// # Errors
-    /// [`ClientError`].
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the token may have been
+    /// revoked.
     pub async fn revoke(self, name: &TokenName) -> Result<RevokedTokenBody, ClientError> {
         let request = Request::new(Method::DELETE, format!("{PATH}/{name}"), Effect::Idempotent);
         self.client.call(request).await?.parse_body(Some)

@@ -1,5 +1,5 @@
-//! How a request gets to a node: over a connection, to a cluster in memory, or over the network of a simulated
-//! machine.
+//! Delivers a request over a real connection, to a `FakeCluster`, or over the simulated network in
+//! tests.
 
 use hyper_util::client::legacy::Error as HttpsError;
 use reqwest::{RequestBuilder, Response};
@@ -8,12 +8,12 @@ use super::FakeCluster;
 use super::answer::root_cause;
 use super::connections::Connections;
 
-/// Why there is no answer.
+/// The reason that a request got no response.
 #[derive(Debug)]
 pub(crate) enum SendError {
-    /// There was no connection: nothing was sent.
+    /// The connection failed, so nothing was sent.
     NotConnected { cause: String },
-    /// It may have been sent.
+    /// The request may have been sent.
     Lost { cause: String },
 }
 
@@ -39,7 +39,7 @@ impl From<HttpsError> for SendError {
     }
 }
 
-/// Sends a request and waits for the head of its answer.
+/// Sends a request and waits for the response headers.
 pub(super) async fn send(
     request: RequestBuilder,
     connections: &Connections,
@@ -70,7 +70,8 @@ pub(crate) mod simulated {
 
     const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
-    /// Each request has a connection of its own, so what a network loses of one is lost to no other.
+    /// Sends a request on its own connection, so that a network fault on one request does not
+    /// affect others.
     pub(crate) async fn send(request: Request) -> Result<Response, SendError> {
         let not_connected = |cause: &dyn ToString| SendError::NotConnected {
             cause: cause.to_string(),
@@ -94,7 +95,7 @@ pub(crate) mod simulated {
                 body.collect().await?.to_bytes(),
             ))
         };
-        // The connection ends with its exchange, which drops the sender.
+        // The exchange drops the sender when it completes, which closes the connection.
         let (response, _) = tokio::join!(exchange, connection);
         Ok(response.map_err(lost)?.into())
     }

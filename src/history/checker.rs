@@ -1,4 +1,6 @@
-//! Reads all sources, judges their lines together, and reads once more for the lines that show a violation.
+//! The checker's entry point. The first pass evaluates the lines of all sources together. The
+//! second pass fetches the lines that demonstrate each violation, and reduces them to a minimal
+//! witness.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,14 +10,17 @@ use super::read::{LineReader, ReadError};
 use super::report::{Report, Violation, Witness};
 use super::source::Source;
 
-/// What lines may take of memory before they go to temporary files.
+/// The default memory budget, beyond which lines spill to temporary files.
 const MEMORY_BYTES: usize = 256 * 1024 * 1024;
-/// After how many lines it is told how many were read.
+/// The number of lines between progress reports.
 const PROGRESS_INTERVAL_LINES: u64 = 10_000;
-/// What the lines of a witness may take.
+/// The memory budget for evaluating the lines of one witness.
 const WITNESS_BYTES: usize = 4 * 1024;
 
-/// The checker: first all lines, then the verdict. It is exact in memory that is bounded.
+/// A checker for histories.
+///
+/// Add sources with [`Checker::source`], then call [`Checker::check`]. The checker examines every
+/// line, and spills to temporary files to keep its memory use bounded.
 #[derive(Debug)]
 pub struct Checker {
     gap_rule: GapRule,
@@ -24,7 +29,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A checker that has seen nothing.
+    /// Creates a checker with no sources.
     #[must_use]
     pub fn new(gap_rule: GapRule) -> Self {
         Self {
@@ -34,36 +39,39 @@ impl Checker {
         }
     }
 
-    /// Has lines go to temporary files where they take more memory than this.
+    /// Sets the memory budget, beyond which lines spill to temporary files. The default is 256 MiB.
     #[must_use]
     pub fn memory_bytes(mut self, memory_bytes: usize) -> Self {
         self.memory_bytes = memory_bytes;
         self
     }
 
-    /// Adds what holds lines, of the same workers or of others.
+    /// Adds a source. The lines of all sources form one history, whichever workers recorded them.
     #[must_use]
     pub fn source(mut self, source: Source) -> Self {
         self.sources.push(source);
         self
     }
 
-    /// Judges all lines. O(n log n) in their number, but for the search that explains gaps, which is bounded.
+    /// Checks the history and returns a report. Takes O(n log n) time for n lines, plus a bounded
+    /// search to explain gaps.
     ///
     /// # Errors
-    /// [`CheckError`] where not all lines can be read, or not be put aside.
+    /// [`CheckError`] if a source cannot be read, a line is invalid, or the temporary files cannot
+    /// be used.
     pub fn check(self) -> Result<Report, CheckError> {
         self.check_telling(&|_lines| {})
     }
 
-    /// The same, and tells now and then how many lines were read.
+    /// Checks the history like [`Checker::check`], and periodically calls `tell` with the number of
+    /// lines read.
     ///
     /// # Errors
     /// As for [`Checker::check`].
     pub fn check_telling(mut self, tell: &dyn Fn(u64)) -> Result<Report, CheckError> {
         let mut evaluator = Evaluator::new(self.gap_rule, self.memory_bytes);
         let mut entry = 0;
-        // Up to where the entries of each source go.
+        // The entry number at which each source ends.
         let mut ends = Vec::with_capacity(self.sources.len());
         for source in &mut self.sources {
             let name = source.name().to_owned();
@@ -96,7 +104,7 @@ impl Checker {
         Ok(report)
     }
 
-    /// The lines that were found to show something.
+    /// Reads the sources again and returns the lines that the violations refer to.
     fn lines(
         &mut self,
         found: &[RawViolation],
@@ -151,7 +159,7 @@ fn spill_error(source: io::Error) -> CheckError {
     }
 }
 
-/// Leaves out what is not needed to show this.
+/// Removes lines from a witness until each remaining line is needed to reproduce the violation.
 fn minimize_witness(
     gap_rule: GapRule,
     found: &RawViolation,
@@ -163,7 +171,7 @@ fn minimize_witness(
         fewer.remove(index);
         if reproduces(gap_rule, found, &fewer) {
             lines = fewer;
-            // One that was needed beside it may go as well.
+            // Start over, because the removal may have made an earlier line unnecessary.
             index = 0;
         } else {
             index += 1;
@@ -184,31 +192,31 @@ fn reproduces(gap_rule: GapRule, found: &RawViolation, lines: &[Witness]) -> boo
     evaluated.is_ok_and(|(_, others)| others.iter().any(is_same))
 }
 
-/// Why a history cannot be judged.
+/// An error that prevents a history from being checked.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// A source is not there.
+    /// A source cannot be opened.
     #[error("{name} cannot be opened")]
     Open {
-        /// The source.
+        /// The name of the source.
         name: String,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A source cannot be read, or holds what is no history.
+    /// A source cannot be read or contains an invalid line.
     #[error("{name}")]
     Read {
-        /// The source.
+        /// The name of the source.
         name: String,
-        /// What is wrong where.
+        /// The error and its line number.
         source: ReadError,
     },
-    /// Lines cannot be put aside.
+    /// Temporary files cannot be created, written or read.
     #[error("temporary files of {directory} cannot be used: name another directory in TMPDIR", directory = directory.display())]
     Aside {
-        /// Where they were to be.
+        /// The directory for temporary files.
         directory: std::path::PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }

@@ -1,37 +1,39 @@
-//! Can the requests without an answer have taken exactly the missing values? An exact search with a bounded effort.
+//! Decides whether requests with an unknown outcome can account exactly for the missing ids. The
+//! search is exact but has a step limit.
 //!
-//! Each gap is to be the sum of some requests' counts, and each request is used once at most. A request that may lie in
-//! a gap may lie in all higher ones, so the gaps are taken upwards and the requests left over are a mere count
-//! of each size.
+//! Each gap must equal the sum of some requests' counts, and each request may be used at most once.
+//! A request that can lie in one gap can also lie in every higher gap. The search therefore visits
+//! gaps in increasing order, and tracks only how many unused requests of each count remain.
 
 use std::collections::BTreeMap;
 
-/// Steps for one question. A history in which a kill leaves a dozen requests open needs some hundred.
+/// The step limit for one search. A crash that leaves a dozen requests in flight needs a few
+/// hundred steps.
 const STEPS_PER_SEARCH: u64 = 200_000;
-/// Steps for all gaps of one sequence together: some seconds at the worst.
+/// The step limit for all gaps of one sequence, which takes a few seconds at worst.
 const STEPS_PER_SEQUENCE: u64 = 20_000_000;
 
-/// One gap, in rising order.
+/// One gap to explain. Gaps are listed in increasing order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct GapDemand {
-    /// How many values are missing.
+    /// The number of missing ids.
     pub(super) values: u64,
-    /// The counts of the requests that may lie here and in no lower gap.
+    /// The counts of the requests that can lie in this gap but in no lower one.
     pub(super) candidates: Vec<u32>,
 }
 
 /// Whether a gap is explained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Explanation {
-    /// Together with the gaps below it that are.
+    /// The gap is explained, together with all explained gaps below it.
     Found,
-    /// In no way.
+    /// No combination of requests explains the gap.
     Impossible,
-    /// Not found out within the bound on the search.
+    /// The search reached its step limit.
     Undecided,
 }
 
-/// For each gap, whether it is explained together with the explained gaps below it.
+/// Returns, for each gap, whether it can be explained together with the explained gaps below it.
 pub(super) fn explain(demands: &[GapDemand]) -> Vec<Explanation> {
     let mut budget = STEPS_PER_SEQUENCE;
     let mut left = Pool::default();
@@ -45,8 +47,9 @@ pub(super) fn explain(demands: &[GapDemand]) -> Vec<Explanation> {
             values: demand.values,
             candidates: Vec::new(),
         }];
-        // Most gaps are explained by what is left over, whatever the gaps below have taken. Where not, the gaps
-        // below may have taken the wrong ones; but first it must be possible at all.
+        // The requests that lower gaps left unused explain most gaps. If they do not, a lower gap
+        // may have taken the wrong requests. Before reassigning them all, check that this gap can
+        // be explained in isolation.
         let mut explanation = search(&alone, &mut left, &mut budget);
         if explanation != Explanation::Found {
             explanation = search(&alone, &mut all.clone(), &mut budget);
@@ -67,7 +70,8 @@ pub(super) fn explain(demands: &[GapDemand]) -> Vec<Explanation> {
     explanations
 }
 
-/// The explained gaps and one more. What arrives at a gap that is passed over arrives at the next.
+/// Returns the explained gaps followed by the gap at `position`. The candidates of a skipped gap
+/// carry over to the next gap.
 fn with_explained(demands: &[GapDemand], explained: &[usize], position: usize) -> Vec<GapDemand> {
     let mut chosen = Vec::with_capacity(explained.len() + 1);
     let mut candidates = Vec::new();
@@ -83,7 +87,7 @@ fn with_explained(demands: &[GapDemand], explained: &[usize], position: usize) -
     chosen
 }
 
-/// How many requests of each count there are.
+/// The number of unused requests of each count.
 #[derive(Debug, Clone, Default)]
 struct Pool(BTreeMap<u32, u64>);
 
@@ -115,16 +119,16 @@ impl Pool {
     }
 }
 
-/// A decision that can be taken back.
+/// A search decision that backtracking can undo.
 enum Step {
-    /// A request of this count was put into the gap at hand.
+    /// A request of this count was assigned to the current gap.
     Assign(u32),
-    /// The gap at hand was full, and the next one was begun.
+    /// The current gap was filled, and the search moved to the next one.
     Next,
 }
 
-/// Fills the gaps in order, the largest requests first. On success the pool holds what is left over, else what it
-/// held before.
+/// Fills the gaps in order by backtracking, trying the largest requests first. On success, `pool`
+/// holds the unused requests. Otherwise it is unchanged.
 fn search(demands: &[GapDemand], pool: &mut Pool, budget: &mut u64) -> Explanation {
     let mut bound = STEPS_PER_SEARCH.min(*budget);
     let mut steps: Vec<Step> = Vec::new();
@@ -134,7 +138,7 @@ fn search(demands: &[GapDemand], pool: &mut Pool, budget: &mut u64) -> Explanati
     pool.add(&first.candidates);
     let mut position = 0;
     let mut missing = first.values;
-    // Within one gap the counts fall, so that no set is tried in two orders.
+    // Counts within one gap never increase, so that no set is tried in two orders.
     let mut limit = u64::MAX;
     loop {
         if bound == 0 {
@@ -224,7 +228,8 @@ mod tests {
 
     #[test]
     fn search_reassigns_requests_from_lower_gaps() {
-        // Largest first takes the 4 for the gap of 4; only 1 + 3 leaves it to the second.
+        // A greedy choice fills the first gap with the 4. Only 1 + 3 leaves the 4 for the second
+        // gap.
         assert_eq!(
             explain(&demands(&[(4, &[4, 3, 1]), (4, &[])])),
             [Explanation::Found, Explanation::Found]
@@ -249,7 +254,7 @@ mod tests {
 
     #[test]
     fn gap_is_undecided_at_the_step_limit() {
-        // Even counts, an odd gap: every subset would have to be tried.
+        // With even counts and an odd gap, the search would have to try every subset.
         let even: Vec<u32> = (1..200).map(|half| half * 2).collect();
 
         let explanations = explain(&demands(&[(9_999, &even), (2, &[])]));

@@ -1,29 +1,29 @@
-//! How often a rule is broken, and the lines that show it first.
+//! Counts the violations of one rule and keeps the earliest as an example.
 
 use super::op::Op;
 
-/// What was found of one rule in one sequence.
+/// The violations of one rule in one sequence.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// How often it is broken.
+    /// The number of violations.
     pub(super) count: u64,
-    /// The case that shows it first.
+    /// The earliest violation.
     pub(super) example: Option<Example>,
 }
 
-/// A case that shows a broken rule.
+/// One violation of a rule.
 #[derive(Debug)]
 pub(super) struct Example {
-    /// What is wrong, in words.
+    /// A description of the violation.
     pub(super) text: String,
-    /// The lines that show it, perhaps more than are needed.
+    /// The entry numbers of the lines that demonstrate it, not yet minimized.
     pub(super) entries: Vec<u64>,
-    /// When the last of them was known.
+    /// The time at which the last of those lines completed.
     visible_ns: u64,
 }
 
 impl Findings {
-    /// Counts one case, and shows it where it comes before the one shown so far.
+    /// Counts a violation, and keeps it as the example if it is the earliest so far.
     pub(super) fn add(&mut self, lines: &[&Op], text: impl FnOnce() -> String) {
         self.count = self.count.saturating_add(1);
         let visible_ns = lines.iter().map(|op| op.received_ns).max().unwrap_or(0);
@@ -39,7 +39,7 @@ impl Findings {
         });
     }
 
-    /// Adds what was found of the same rule in another way.
+    /// Adds the violations of the same rule that another sweep found.
     pub(super) fn merge(&mut self, other: Self) {
         self.count = self.count.saturating_add(other.count);
         if let Some(case) = other.example {
@@ -56,7 +56,8 @@ impl Findings {
 }
 
 impl Example {
-    /// Of cases that were visible at once that of the earlier lines comes first, in whatever order they are found.
+    /// Returns the sort key. Entry numbers break ties, so the result does not depend on the order
+    /// of discovery.
     fn rank(&self) -> (u64, &[u64]) {
         (self.visible_ns, &self.entries)
     }

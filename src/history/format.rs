@@ -1,5 +1,8 @@
-//! A line as text. The format has versions, because histories are kept: version 1 is a lease, version 2 says in `op` what
-//! it is. A lease is written as version 1 for ever, so that one lease has one form.
+//! The JSON encoding of history lines.
+//!
+//! The format is versioned because histories are stored. Version 1 encodes a lease. Version 2
+//! encodes the other operations and names them in `op`. A lease is always written as version 1, so
+//! it has exactly one encoding.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -10,12 +13,12 @@ use super::line::{
 use crate::sequence::{RangeCount, SequenceName};
 
 impl Line {
-    /// Reads one line, without its line break.
+    /// Parses one line, given without its line break.
     ///
     /// # Errors
-    /// [`LineError`] where the text is not a line of version 1 or 2.
+    /// [`LineError`] if the text is not a valid line of version 1 or 2.
     pub fn parse(text: &str) -> Result<Self, LineError> {
-        // Nearly every line is a lease.
+        // Try a lease first, because nearly every line is one.
         match serde_json::from_str::<LeaseRecord>(text) {
             Ok(lease) if lease.v == LEASE_VERSION => lease.try_into(),
             Ok(lease) => Err(LineError::other_version(lease.v)),
@@ -46,10 +49,10 @@ impl Line {
         }
     }
 
-    /// The line as text, without a line break.
+    /// Returns the line as JSON, without a line break.
     #[must_use]
     pub fn to_json(&self) -> String {
-        // Strings and integers always have a JSON form.
+        // Serializing strings and integers cannot fail.
         serde_json::to_string(self).unwrap_or_default()
     }
 }
@@ -79,14 +82,14 @@ impl Serialize for Line {
     }
 }
 
-/// What every version begins with. Other versions may have other fields.
+/// The fields that identify a line's version and operation. All other fields are ignored.
 #[derive(Deserialize)]
 struct Head {
     v: serde_json::Value,
     op: Option<serde_json::Value>,
 }
 
-/// The line as it is written: flat, so that any tool can read it.
+/// The JSON form of a lease. It is flat, so that any tool can read it.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct LeaseRecord {
@@ -194,7 +197,7 @@ struct ReadRecord {
     sequence: SequenceName,
     sent_ns: u64,
     received_ns: u64,
-    // A mark that was left out is not a mark that is not there.
+    // The field is required: null means that there is no mark, and an omitted field is an error.
     #[serde(deserialize_with = "given")]
     high: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -353,12 +356,12 @@ impl TryFrom<AdvanceRecord> for Line {
     }
 }
 
-/// A number or null, but not nothing.
+/// Deserializes a required field that may be null.
 fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     Option::deserialize(deserializer)
 }
 
-/// A number or null where it stands there.
+/// Deserializes an optional field, distinguishing null from an omitted field.
 fn maybe_given<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Option<u64>>, D::Error> {

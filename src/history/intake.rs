@@ -1,4 +1,7 @@
-//! From lines to operations, in all orders that the rules need. What is wrong with a line by itself is found here.
+//! Converts lines to operations and sorts them by value, send time and receive time for the sweeps.
+//!
+//! This stage also detects lines that are malformed in isolation, and merges lines that share an
+//! idempotency key into one request.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -13,10 +16,10 @@ use super::op::{Op, OpKind};
 use super::sorter::{SortedStream, Sorter};
 use crate::sequence::SequenceName;
 
-/// How many sorters share the memory.
+/// The number of sorters that share the memory budget.
 const SORTERS: usize = 4;
 
-/// Takes lines in any order.
+/// Accepts lines in any order and feeds the sorters.
 #[derive(Debug)]
 pub(super) struct Ingester {
     numbers: BTreeMap<SequenceName, u32>,
@@ -25,24 +28,25 @@ pub(super) struct Ingester {
     by_sent: Sorter,
     by_received: Sorter,
     by_key: Sorter,
-    /// Two secret hashes of 64 bits: nobody makes two keys that are taken for one.
+    /// Two randomly keyed 64-bit hashers. Together they make it infeasible to construct colliding
+    /// idempotency keys.
     hashes: [RandomState; 2],
 }
 
-/// What is known of one sequence when all lines were taken.
+/// The summary of one sequence after all lines have been ingested.
 #[derive(Debug)]
 pub(super) struct SequenceSummary {
     pub(super) name: SequenceName,
     pub(super) lattice: Lattice,
     pub(super) lines: LineCounts,
-    /// Whether a read showed a cache.
+    /// Whether any read reported that the sequence is cached.
     pub(super) cached: bool,
-    /// Grants and advances that are not what was asked for.
+    /// Grants and advances whose result does not match the request.
     pub(super) malformed: Findings,
     pub(super) key_conflicts: Findings,
 }
 
-/// How many lines say what.
+/// The number of lines of each kind.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LineCounts {
     pub(super) grants: u64,
@@ -53,19 +57,19 @@ pub(super) struct LineCounts {
     pub(super) advances: u64,
 }
 
-/// All operations, in the orders that the rules need.
+/// The sorted streams of operations that the sweeps consume.
 #[derive(Debug)]
 pub(super) struct SortedStreams {
-    /// What took values or showed marks.
+    /// Completed operations, ordered by the ids that they cover or report.
     pub(super) by_value: SortedStream,
-    /// All.
+    /// All operations, ordered by send time.
     pub(super) by_sent: SortedStream,
-    /// What was answered.
+    /// Completed operations, ordered by receive time.
     pub(super) by_received: SortedStream,
 }
 
 impl Ingester {
-    /// With so much memory for operations; what does not fit goes to temporary files.
+    /// Creates an ingester that spills operations to temporary files beyond `memory_bytes`.
     pub(super) fn new(memory_bytes: usize) -> Self {
         let sorter = |rank| Sorter::new(rank, memory_bytes / SORTERS);
         Self {
@@ -79,7 +83,7 @@ impl Ingester {
         }
     }
 
-    /// Takes the line that has this number over all sources.
+    /// Adds a line. `entry` is its index across all sources.
     pub(super) fn add(&mut self, entry: u64, line: &Line) -> io::Result<()> {
         let number = self.number(&line.sequence);
         let Some(sequence) = usize::try_from(number)
@@ -102,7 +106,7 @@ impl Ingester {
             let [high, low] = &self.hashes;
             let hash =
                 (u128::from(high.hash_one(key)) << 64) | u128::from(low.hash_one(key.as_str()));
-            // 0 stands for no key.
+            // 0 is reserved for "no key".
             op.key = hash.max(1);
             return self.by_key.add(op);
         }
@@ -135,7 +139,8 @@ impl Ingester {
         Ok(())
     }
 
-    /// All that was taken, each request once.
+    /// Merges the retries of each idempotency key, and returns the sequence summaries and the
+    /// sorted operations.
     pub(super) fn sorted(mut self) -> io::Result<(Vec<SequenceSummary>, SortedStreams)> {
         let by_key = mem::replace(&mut self.by_key, Sorter::new(Op::by_key, 0));
         let mut by_key = by_key.sorted()?;
@@ -171,7 +176,8 @@ impl Ingester {
 }
 
 impl SequenceSummary {
-    /// Counts the line. None where it bears on nothing else.
+    /// Counts a line and converts it to an operation. Returns `None` if the line is malformed or
+    /// was not applied.
     fn ingest_operation(&mut self, base: Op, operation: &Operation) -> Option<Op> {
         match operation {
             Operation::Lease { count, outcome, .. } => match *outcome {
@@ -234,7 +240,7 @@ impl SequenceSummary {
         match outcome {
             AdvanceOutcome::Advanced { previous, high } => {
                 self.lines.advances += 1;
-                // One that changes nothing only shows the mark.
+                // An advance that changes nothing is equivalent to a read.
                 let kind = if previous == Some(high) {
                     OpKind::Read
                 } else {
@@ -267,7 +273,8 @@ impl SequenceSummary {
         }
     }
 
-    /// Whether it can be of this sequence, when all lines were taken. Else it is counted.
+    /// Returns whether the operation fits the sequence's lattice, and records it as malformed if
+    /// not. Call it only after all lines have been ingested.
     fn check_lattice(&mut self, op: &Op) -> bool {
         let conflict = self.lattice_conflict(op).copied();
         if let Some(conflict) = conflict {
@@ -276,7 +283,7 @@ impl SequenceSummary {
         conflict.is_none()
     }
 
-    /// The line that shows why this grant is none of the sequence's.
+    /// Returns the operation that shows this grant to be off the sequence's lattice, if it is.
     pub(super) fn lattice_conflict(&self, op: &Op) -> Option<&Op> {
         if op.kind == OpKind::Grant {
             self.lattice.conflict(op)
@@ -285,7 +292,7 @@ impl SequenceSummary {
         }
     }
 
-    /// Counts what is not what was asked for.
+    /// Records `op` as malformed, with `reference` as supporting evidence.
     pub(super) fn record_malformed(&mut self, reference: &Op, op: &Op) {
         let name = &self.name;
         self.malformed.add(&[reference, op], || {

@@ -1,4 +1,7 @@
-//! Judges lines, in whatever order they come.
+//! Runs all rules over a history. Lines may arrive in any order.
+//!
+//! `ingest` sorts the lines. For each sequence, `order` then sweeps the operations by time and
+//! `values` sweeps them by id.
 
 use std::io;
 
@@ -9,33 +12,35 @@ use super::report::{Report, ViolationKind};
 use super::{order, values};
 use crate::sequence::SequenceName;
 
-/// How many violations are shown. All are counted.
+/// The maximum number of violations listed in a report. All violations are counted.
 const VIOLATIONS_SHOWN_MAX: usize = 100;
 
-/// What a gap between grants means.
+/// How the checker treats gaps between grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GapRule {
-    /// Sequences without a cache, and every request of theirs is in the history: a gap that no request without an answer
-    /// explains is a lost grant.
+    /// Every gap must be explained by requests with an unknown outcome, and any other gap is a lost
+    /// grant. Use this rule if the history contains every request to its sequences.
+    ///
+    /// A sequence that a read reports as cached is always checked as [`GapRule::Allowed`].
     MustBeExplained,
-    /// Sequences with a cache, or others leased too: gaps are counted only, and what a read shows may be above what is
-    /// granted later. What a read shows to have a cache is judged like this whatever the rule is.
+    /// Gaps are counted but are not violations, and a read may report a mark above later grants.
+    /// Use this rule for cached sequences, or if clients outside the history also leased ids.
     Allowed,
 }
 
-/// Takes all lines, then judges.
+/// Collects lines and then evaluates all rules.
 #[derive(Debug)]
 pub(super) struct Evaluator {
     rule: GapRule,
     ingester: Ingester,
 }
 
-/// A broken rule, and the lines that show it, perhaps more than are needed.
+/// A violation and the lines that demonstrate it, not yet minimized.
 #[derive(Debug)]
 pub(super) struct RawViolation {
     pub(super) kind: ViolationKind,
     pub(super) sequence: SequenceName,
-    /// How often in this sequence.
+    /// The number of violations of this kind in this sequence.
     pub(super) count: u64,
     pub(super) text: String,
     pub(super) entries: Vec<u64>,
@@ -49,12 +54,12 @@ impl Evaluator {
         }
     }
 
-    /// Takes the line that has this number over all sources.
+    /// Adds a line. `entry` is its index across all sources.
     pub(super) fn add(&mut self, entry: u64, line: &Line) -> io::Result<()> {
         self.ingester.add(entry, line)
     }
 
-    /// Counts all violations, and gives those that are shown.
+    /// Returns a report with all counts, and the violations to list in it.
     pub(super) fn evaluate(self) -> io::Result<(Report, Vec<RawViolation>)> {
         let (mut sequences, mut streams) = self.ingester.sorted()?;
         let mut report = Report::default();

@@ -1,32 +1,34 @@
-//! I4: a request key makes several lines one request. The lines of one key come together, in the order of sending.
+//! Checks idempotency (I4): all lines with the same idempotency key are one request and must get
+//! one range. The lines of a key arrive together, ordered by send time.
 
 use std::time::Duration;
 
 use super::findings::Findings;
 use super::op::{Op, OpKind};
 
-/// How long a request key is kept at least. Later the same key may be another request.
+/// The minimum time for which a cluster remembers an idempotency key. After it, the same key may
+/// start a new request.
 const KEY_WINDOW: Duration = Duration::from_mins(10);
 
-/// The lines of one request key.
+/// The lines of one idempotency key.
 #[derive(Debug, Default)]
 pub(super) struct KeyGroup {
-    /// Its ranges: one where all is well.
+    /// The distinct ranges granted for the key. There is normally at most one.
     grants: Vec<Op>,
     open: Vec<Op>,
 }
 
-/// What a line says that those before did not.
+/// Whether a line repeats an earlier grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Occurrence {
-    /// What became of the request, or another range than before.
+    /// The line has an unknown outcome or a new range.
     First,
-    /// The same range as before.
+    /// The line has the same range as an earlier one.
     Replay,
 }
 
 impl KeyGroup {
-    /// Takes the next line.
+    /// Adds the next line of the key.
     pub(super) fn add(&mut self, line: Op) -> Occurrence {
         if line.kind == OpKind::OpenLease {
             self.open.push(line);
@@ -40,7 +42,8 @@ impl KeyGroup {
             self.grants.push(line);
             return Occurrence::First;
         };
-        // A replay: the range was given no later than its first answer says, and asked for with its first question.
+        // Merge the replay: the grant happened after the earliest send and before the earliest
+        // response.
         if line.received_ns < same.received_ns {
             *same = Op {
                 sent_ns: same.sent_ns,
@@ -50,15 +53,17 @@ impl KeyGroup {
         Occurrence::Replay
     }
 
-    /// The requests that they are, each once.
+    /// Returns the distinct requests of the key. Records a conflict if the key got two ranges
+    /// within the window.
     pub(super) fn into_requests(mut self, name: &str, conflicts: &mut Findings) -> Vec<Op> {
         let mut requests: Vec<Op> = Vec::new();
         for open in self.open {
             let mut resolved = false;
             for grant in &mut self.grants {
                 resolved |= within_window(grant, &open);
-                // It may be the one that was granted, however long ago, because keys may be kept for longer. One of another
-                // count is not: the grant would have been refused.
+                // This attempt may be the one that was granted, however old it is, because a
+                // cluster may keep keys longer than the window. An attempt with a different count
+                // cannot be: the later request would have been rejected.
                 if open.count == grant.count {
                     grant.sent_ns = grant.sent_ns.min(open.sent_ns);
                 }
@@ -88,7 +93,8 @@ impl KeyGroup {
     }
 }
 
-/// Whether both certainly happened within the window, if they did.
+/// Returns whether both operations certainly fall within one key window, if they were applied at
+/// all.
 fn within_window(one: &Op, other: &Op) -> bool {
     let from = one.sent_ns.min(other.sent_ns);
     let to = one.received_ns.max(other.received_ns);

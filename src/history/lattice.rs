@@ -1,32 +1,34 @@
-//! The values that a sequence can grant: `start + k·increment`, as its first lease and its reads show them.
+//! The lattice of a sequence: the ids `start + k·increment` that it can grant, inferred from its
+//! first grant and its reads.
 
 use std::num::NonZeroU64;
 
 use super::op::Op;
 use crate::sequence::{Range, RangeCount};
 
-/// What the lines say of a sequence's values.
+/// The inferred start and increment of a sequence.
 #[derive(Debug, Default)]
 pub(super) struct Lattice {
-    /// The grant that was sent first: all others are on its lattice.
+    /// The grant with the earliest send time, and its increment. All other grants must be on its
+    /// lattice.
     reference: Option<(Op, NonZeroU64)>,
-    /// A read from before the first grant, and the first value that it names.
+    /// A read from before the first grant, and the start value that it reported.
     start: Option<(Op, u64)>,
 }
 
-/// Values between two marks.
+/// The ids between two marks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MissingIds {
-    /// The lowest.
+    /// The lowest id.
     pub(super) first: u64,
-    /// The highest.
+    /// The highest id.
     pub(super) last: u64,
-    /// How many.
+    /// The number of ids.
     pub(super) values: u64,
 }
 
 impl Lattice {
-    /// Takes a grant that is a range.
+    /// Adds a well-formed grant.
     pub(super) fn add_grant(&mut self, grant: &Op, increment: NonZeroU64) {
         let first = |op: &Op| (op.sent_ns, op.entry);
         if self
@@ -37,14 +39,15 @@ impl Lattice {
         }
     }
 
-    /// Takes a read that found no mark. A name that was created again may have had several starts: the lowest counts.
+    /// Adds a read that found no mark. A recreated sequence may have had several start values, and
+    /// the lowest one applies.
     pub(super) fn add_start(&mut self, read: &Op, start: u64) {
         if self.start.is_none_or(|(_, lowest)| start < lowest) {
             self.start = Some((*read, start));
         }
     }
 
-    /// The line to blame where this grant is none of the sequence's.
+    /// Returns the operation that shows this grant to be off the lattice, if it is.
     pub(super) fn conflict(&self, grant: &Op) -> Option<&Op> {
         let (reference, increment) = self.reference.as_ref()?;
         if grant.increment != increment.get() {
@@ -59,14 +62,15 @@ impl Lattice {
         (below_start || is_off).then_some(origin_op)
     }
 
-    /// The values above one mark, up to another. None also where no grant tells how far apart values are.
+    /// Returns the ids above `from` and up to `to`. Returns `None` if there are none, or if no
+    /// grant has revealed the increment.
     pub(super) fn between(&self, from: Option<u64>, to: Option<u64>) -> Option<MissingIds> {
         let (reference, increment) = self.reference.as_ref()?;
         let start = self.start.map(|(_, start)| start);
         let origin = start.unwrap_or(reference.first());
         let lowest = from.map_or(Some(0), |from| from.checked_add(1))?;
         let lowest = lowest.max(start.unwrap_or(0));
-        // Both remainders are below the increment, so that neither step wraps around.
+        // Both remainders are below the increment, so neither branch overflows.
         let (wanted, actual) = (origin % *increment, lowest % *increment);
         let up = if actual <= wanted {
             wanted - actual
@@ -82,19 +86,19 @@ impl Lattice {
         })
     }
 
-    /// Whether a grant tells how far apart values are.
+    /// Returns whether a grant has revealed the increment.
     pub(super) fn is_known(&self) -> bool {
         self.reference.is_some()
     }
 
-    /// The lines that tell which values there are.
+    /// Returns the operations from which the lattice was inferred.
     pub(super) fn evidence(&self) -> impl Iterator<Item = &Op> {
         let reference = self.reference.iter().map(|(reference, _)| reference);
         reference.chain(self.start.iter().map(|(read, _)| read))
     }
 }
 
-/// The increment of what is a range of so many values.
+/// Returns the increment if `first`, `last` and `increment` form a range of exactly `count` ids.
 pub(super) fn range_increment(
     count: RangeCount,
     (first, last, increment): (u64, u64, u64),

@@ -1,103 +1,107 @@
-//! One line of a history: one request as its worker saw it, and what became of it.
+//! One line of a history: a request and its outcome, as the worker observed them.
 
 use crate::sequence::{RangeCount, SequenceName};
 
-/// The version of leases.
+/// The format version of lease lines.
 pub(super) const LEASE_VERSION: u64 = 1;
-/// The version of everything else.
+/// The format version of all other lines.
 pub(super) const VERSION: u64 = 2;
 
-/// One request as its worker saw it.
+/// One request and its outcome, as the worker observed them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// Who asked.
+    /// The name of the worker that sent the request.
     pub worker: String,
-    /// The node that answered, or was asked last; none where no node was reached.
+    /// The node that responded, or the last node tried. `None` if no node was reached.
     pub node: Option<u64>,
-    /// Of which sequence.
+    /// The sequence that the request addressed.
     pub sequence: SequenceName,
-    /// Before the request was sent first: nanoseconds of the machine's CLOCK_MONOTONIC.
+    /// The time just before the first attempt, in nanoseconds of the machine's `CLOCK_MONOTONIC`.
     pub sent_ns: u64,
-    /// After the answer came, or was given up: nanoseconds of the same clock.
+    /// The time just after the response arrived or the worker gave up, on the same clock as
+    /// `sent_ns`.
     pub received_ns: u64,
-    /// What was asked, and what was answered.
+    /// The request and its outcome.
     pub operation: Operation,
 }
 
-/// What was asked, and what was answered.
+/// A request and its outcome.
 ///
-/// The numbers are kept as they were received, also where they cannot be right: to find that is the checker's work.
+/// Numbers are stored as received, even if they are inconsistent. Detecting that is the checker's
+/// job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// A range was asked for.
+    /// A request for a range of ids.
     Lease {
-        /// How many values.
+        /// The number of ids requested.
         count: RangeCount,
-        /// The request key, where the request had one.
+        /// The idempotency key, if the request had one.
         key: Option<String>,
-        /// What the answer said.
+        /// The outcome of the request.
         outcome: LeaseOutcome,
     },
-    /// The high-water mark was asked for, up to date. A read without an answer says nothing, and is no line.
+    /// A linearizable read of the high-water mark. A failed read carries no information and is not
+    /// recorded.
     Read(Mark),
-    /// The same, when every other request of the history had ended.
+    /// A linearizable read sent after every other request in the history had finished.
     FinalRead(Mark),
-    /// The mark was to be raised.
+    /// A request to raise the high-water mark.
     Advance {
-        /// To at least this.
+        /// The requested minimum for the mark.
         to: u64,
-        /// What the answer said.
+        /// The outcome of the request.
         outcome: AdvanceOutcome,
     },
 }
 
-/// What a read showed.
+/// The result of a read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// The high-water mark, none before the first grant.
+    /// The high-water mark, or `None` before the first grant.
     pub high: Option<u64>,
-    /// The sequence's first value. Where there is no mark yet, grants begin with it.
+    /// The sequence's first id. Required if `high` is `None`, because grants then start here.
     pub start: Option<u64>,
-    /// Whether the sequence had a cache: then gaps need no explanation, and its mark may be ahead of later grants.
+    /// Whether the sequence was cached. If so, gaps need no explanation and the mark may be above
+    /// later grants.
     pub cached: bool,
 }
 
-/// What became of a lease, as far as its worker can know.
+/// The outcome of a lease, as far as the worker knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseOutcome {
-    /// A range was given.
+    /// The worker received a range.
     Granted {
-        /// Its lowest value.
+        /// The lowest id.
         first: u64,
-        /// Its highest value.
+        /// The highest id.
         last: u64,
-        /// The distance between neighbours.
+        /// The step between consecutive ids.
         increment: u64,
     },
-    /// It certainly did not happen.
+    /// The lease was certainly not applied.
     NotApplied,
-    /// It may have happened, or may still happen.
+    /// The lease may have been applied, or may still be applied.
     Unknown,
 }
 
-/// What became of an advance, as far as its worker can know.
+/// The outcome of an advance, as far as the worker knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AdvanceOutcome {
-    /// The mark is at least where it was to be.
+    /// The mark is now at or above the requested value.
     Advanced {
-        /// The mark before.
+        /// The mark before the advance.
         previous: Option<u64>,
-        /// The mark after.
+        /// The mark after the advance.
         high: u64,
     },
-    /// It certainly did not happen.
+    /// The advance was certainly not applied.
     NotApplied,
-    /// It may have happened, or may still happen.
+    /// The advance may have been applied, or may still be applied.
     Unknown,
 }
 
 impl Line {
-    /// What became of the lease, where it is one.
+    /// Returns the outcome if this line is a lease, and `None` otherwise.
     #[must_use]
     pub fn lease(&self) -> Option<LeaseOutcome> {
         match &self.operation {
@@ -106,63 +110,63 @@ impl Line {
         }
     }
 
-    /// Whether it is a lease that was granted.
+    /// Returns whether this line is a granted lease.
     #[must_use]
     pub fn is_grant(&self) -> bool {
         matches!(self.lease(), Some(LeaseOutcome::Granted { .. }))
     }
 }
 
-/// Why a text is not a line of a history.
+/// An error from parsing a history line.
 #[derive(Debug, thiserror::Error)]
 pub enum LineError {
-    /// Not the JSON object that its version is.
+    /// The text is not a JSON object with the fields that its version requires.
     #[error("this is not a history line of version {LEASE_VERSION} or {VERSION}")]
     Syntax {
-        /// What is wrong where.
+        /// The underlying JSON error.
         source: serde_json::Error,
     },
-    /// Written by another program version.
+    /// The line has an unsupported format version.
     #[error(
         "history version {found} is not known here: this program reads leases of version {LEASE_VERSION} and other \
          operations of version {VERSION}"
     )]
     Version {
-        /// The version given.
+        /// The version in the line.
         found: String,
     },
-    /// No operation of version 2.
+    /// A version 2 line has a missing or unknown `op`.
     #[error(
         "op {found} is not known in version {VERSION}: use read, final_read or advance; a lease is of version \
          {LEASE_VERSION} and has none"
     )]
     Operation {
-        /// The operation given.
+        /// The `op` in the line.
         found: String,
     },
-    /// A grant without its numbers.
+    /// A granted lease lacks `first`, `last` or `increment`.
     #[error("the outcome is granted, but first, last or increment is missing")]
     RangeMissing,
-    /// Numbers without a grant.
+    /// A lease that was not granted has `first`, `last` or `increment`.
     #[error("first, last and increment belong to the outcome granted only")]
     RangeGiven,
-    /// An advance without its numbers.
+    /// A successful advance lacks `previous` or `high`.
     #[error("the outcome is advanced, but previous or high is missing")]
     MarksMissing,
-    /// Numbers without an advance.
+    /// An unsuccessful advance has `previous` or `high`.
     #[error("previous and high belong to the outcome advanced only")]
     MarksGiven,
-    /// A read before the first grant that does not say where grants begin.
+    /// A read has neither a mark nor a `start`.
     #[error("high is null, but start is missing: it is the sequence's first value")]
     StartMissing,
-    /// No clock runs backwards that way.
+    /// The receive time is before the send time.
     #[error(
         "received at {received_ns} ns, before it was sent at {sent_ns} ns: both must be one machine's CLOCK_MONOTONIC"
     )]
     Clock {
-        /// When it was sent.
+        /// The send time.
         sent_ns: u64,
-        /// When the answer came.
+        /// The receive time.
         received_ns: u64,
     },
 }

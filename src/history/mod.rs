@@ -1,9 +1,12 @@
-//! What workers saw, and whether a sequencer may have answered so.
+//! The history format and its checker, which verifies that a correct cluster could have produced
+//! what the workers observed.
 //!
-//! A history is a list of lines, one a request: what was asked, when it was sent, when the answer came, and what it
-//! said. The checker decides from them alone whether the invariants held; it trusts no node. It is shared by
-//! the demo, `highwater verify` and the chaos runs, and knows nothing of any of them. No I/O but the sources it
-//! is given, and temporary files for what memory does not hold.
+//! A history has one line per request, with the request, its outcome, and the times at which it was
+//! sent and completed. The checker decides from these lines alone whether the invariants held, and
+//! trusts no node. The demo, `highwater verify` and the chaos runs all use it.
+//!
+//! Its only I/O is reading the given sources and spilling to temporary files if the history does
+//! not fit in memory.
 //!
 //! ```
 //! use highwater::history::{Checker, GapRule, Source, Verdict};

@@ -1,66 +1,66 @@
-//! What the rules care about in a line: how it moved a sequence's mark, and when. It has a fixed size, can be sorted in
-//! several orders, and has a short form for temporary files.
+//! The fixed-size form of a line that the rules work on: its effect on a sequence's high-water
+//! mark, and its time interval. Operations have several sort orders and a compact encoding for
+//! temporary files.
 
 use std::io::{self, Read, Write};
 
 /// One operation on one sequence's high-water mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Op {
-    /// The sequence's number.
+    /// The sequence's index in the history.
     pub(super) sequence: u32,
-    /// What it is.
     pub(super) kind: OpKind,
-    /// How many values were asked for, where some were.
+    /// The number of ids requested, or 0 if this is not a lease.
     pub(super) count: u32,
-    /// The distance between the values granted, else 0.
+    /// The step between granted ids, or 0 if this is not a grant.
     pub(super) increment: u64,
-    /// The highest mark that there may have been before it.
+    /// The highest possible mark before the operation.
     pub(super) low: Option<u64>,
-    /// The mark after it.
+    /// The mark after the operation.
     pub(super) high: Option<u64>,
-    /// Before this it did not happen.
+    /// The earliest time at which the operation can have taken effect.
     pub(super) sent_ns: u64,
-    /// After this it had happened, and somebody knew.
+    /// The time at which the worker received the response or gave up.
     pub(super) received_ns: u64,
-    /// The line that says so, counted over all sources.
+    /// The index of the operation's line across all sources.
     pub(super) entry: u64,
-    /// Which request key it has, 0 for none.
+    /// The hash of the idempotency key, or 0 if there is none.
     pub(super) key: u128,
 }
 
-/// What an operation is.
+/// The kind of an operation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum OpKind {
-    /// A range was granted: the mark was below its first value, and is its last.
+    /// A range was granted. The mark moved from below its first id to its last id.
     #[default]
     Grant,
-    /// The mark rose from `low` to `high`, and nobody was given what lies between.
+    /// The mark rose from `low` to `high`, and the ids in between were skipped.
     Advance,
-    /// The mark was `high`.
+    /// A read observed the mark `high`.
     Read,
-    /// The mark was `high` when all else had ended.
+    /// A read observed the mark `high` after all other requests had finished.
     FinalRead,
-    /// A lease of `count` values that may have happened.
+    /// A lease of `count` ids with an unknown outcome.
     OpenLease,
-    /// The mark may have been raised to `high`.
+    /// An advance to `high` with an unknown outcome.
     OpenAdvance,
 }
 
-/// Where an operation stands in an order; the smallest comes first.
+/// A sort key. Operations are sorted in ascending order.
 pub(super) type SortKey = (u32, u128, u128, u64);
 
 impl Op {
-    /// The lowest value of a grant.
+    /// Returns the lowest id of a grant.
     pub(super) fn first(&self) -> u64 {
         self.low.map_or(0, |low| low.saturating_add(1))
     }
 
-    /// The highest value of a grant.
+    /// Returns the highest id of a grant.
     pub(super) fn last(&self) -> u64 {
         self.high.unwrap_or(0)
     }
 
-    /// Along the values: what took lower ones comes first, and a read after what it shows.
+    /// Returns the key for sorting by id. A read sorts after the operation that produced its mark.
     pub(super) fn by_value(&self) -> SortKey {
         (
             self.sequence,
@@ -78,12 +78,13 @@ impl Op {
         (self.sequence, self.received_ns.into(), 0, self.entry)
     }
 
-    /// All lines of one request key together, in the order of sending.
+    /// Returns the key for grouping by idempotency key, and by send time within a group.
     pub(super) fn by_key(&self) -> SortKey {
         (self.sequence, self.key, self.sent_ns.into(), self.entry)
     }
 
-    /// Writes it as what differs from the operation before it in the file: neighbours are much alike.
+    /// Writes the operation as a delta from the previous one. Neighbors in a sorted run are
+    /// similar, so deltas are short.
     pub(super) fn write(&self, before: &Self, to: &mut impl Write) -> io::Result<()> {
         let kind = match self.kind {
             OpKind::Grant => 0,
@@ -110,7 +111,7 @@ impl Op {
         Ok(())
     }
 
-    /// Reads what [`Op::write`] wrote.
+    /// Reads an operation that [`Op::write`] encoded.
     pub(super) fn read(before: &Self, from: &mut impl Read) -> io::Result<Self> {
         let kind = match read_varint(from)? {
             0 => OpKind::Grant,
@@ -159,7 +160,7 @@ impl Default for Op {
     }
 }
 
-/// A mark as a number: none is below all others.
+/// Encodes an optional mark as an integer, with `None` below all marks.
 fn encode_mark(mark: Option<u64>) -> u128 {
     mark.map_or(0, |mark| u128::from(mark) + 1)
 }
@@ -170,7 +171,8 @@ fn decode_mark(number: u128) -> io::Result<Option<u64>> {
         .map_err(|_too_large| io::ErrorKind::InvalidData.into())
 }
 
-/// A difference of either sign as a number that is small where the difference is.
+/// Returns the zigzag encoding of `now - before`, which is small for small differences of either
+/// sign.
 fn difference(now: u128, before: u128) -> u128 {
     if before <= now {
         (now - before) << 1
@@ -192,7 +194,8 @@ fn narrow<T: TryFrom<u128>>(difference: u128, before: u128) -> io::Result<T> {
         .map_err(|_too_large| io::Error::from(io::ErrorKind::InvalidData))
 }
 
-/// Seven bits a byte, the lowest first; the highest bit says that more follow.
+/// Writes a LEB128 varint: 7 bits per byte, least significant first, with the high bit set if more
+/// bytes follow.
 fn write_varint(mut number: u128, to: &mut impl Write) -> io::Result<()> {
     loop {
         let [low, ..] = number.to_le_bytes();

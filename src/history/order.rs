@@ -1,4 +1,8 @@
-//! I2, I3, I6: what was answered before another request was sent lies below it. One sweep over sends and receipts.
+//! Checks ordering (I2), durability (I3) and linearizable reads (I6) in one sweep over send and
+//! receive times.
+//!
+//! If one request completed before another was sent, the later request must not observe or start
+//! from a lower mark.
 
 use std::io;
 
@@ -7,39 +11,41 @@ use super::findings::Findings;
 use super::intake::{SequenceSummary, SortedStreams};
 use super::op::{Op, OpKind};
 
-/// What the times of a sequence's requests come to.
+/// The results of the time sweep for one sequence.
 #[derive(Debug, Default)]
 pub(super) struct OrderFindings {
-    /// Grants that are not above what was granted or advanced to before they were sent.
+    /// Grants that are not above a grant or advance that completed before they were sent.
     pub(super) order: Findings,
-    /// Final reads below what was granted or advanced to before.
+    /// Final reads below an earlier grant or advance.
     pub(super) lost: Findings,
-    /// Reads below what was acknowledged or shown before, and what is not above an earlier read.
+    /// Reads below an earlier acknowledged write or read, and grants that are not above an earlier
+    /// read.
     pub(super) reads: Findings,
-    /// The requests without an answer, in the order of sending.
+    /// The requests with an unknown outcome, ordered by send time.
     pub(super) open: Vec<OpenRequest>,
 }
 
-/// A request that may have happened.
+/// A request with an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OpenRequest {
-    /// It happened above this mark, which was known before it was sent.
+    /// The highest mark known before the request was sent. The request can have taken effect only
+    /// above it.
     pub(super) floor: Option<u64>,
-    /// What it would have done.
+    /// The request's effect if it was applied.
     pub(super) kind: OpenKind,
 }
 
-/// What a request without an answer would have done.
+/// The possible effect of a request with an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OpenKind {
-    /// Taken so many values.
+    /// It took this many ids.
     Lease(u32),
-    /// Raised the mark to this.
+    /// It raised the mark to this value.
     Advance(u64),
 }
 
 impl OpenRequest {
-    /// What was known when an advance was sent, and to where.
+    /// Returns the floor and target of an advance, or `None` for a lease.
     pub(super) fn advance(&self) -> Option<(Option<u64>, Option<u64>)> {
         match self.kind {
             OpenKind::Advance(to) => Some((self.floor, Some(to))),
@@ -48,7 +54,7 @@ impl OpenRequest {
     }
 }
 
-/// Goes through one sequence's requests by time.
+/// Sweeps one sequence's operations in time order.
 pub(super) fn sweep_by_time(
     rule: GapRule,
     (number, sequence): (u32, &SequenceSummary),
@@ -70,7 +76,8 @@ pub(super) fn sweep_by_time(
             .highest_read
             .as_ref()
             .filter(|op| later.low < op.high);
-        // With a cache a mark is ahead of grants, and gaps need no explanation.
+        // A cached sequence is not dense: its mark runs ahead of its grants, and its gaps need no
+        // explanation.
         let is_dense = rule == GapRule::MustBeExplained;
         match (later.kind, highest_write, highest_read) {
             (OpKind::OpenLease, ..) if is_dense => findings.open.push(OpenRequest {
@@ -113,22 +120,23 @@ pub(super) fn sweep_by_time(
             (OpKind::Advance | OpKind::Read | OpKind::FinalRead, None, None) => {}
         }
     }
-    // What was received after the last was sent came before nothing.
+    // Skip the responses that arrived after the last send. They precede no request.
     while streams.by_received.next_of(number)?.is_some() {}
     Ok(findings)
 }
 
-/// The highest marks answered before an instant that only rises.
+/// The operations with the highest marks among those completed before the sweep's current time.
 #[derive(Debug, Default)]
 struct Frontier {
-    /// By a grant or an advance.
+    /// The highest grant or advance.
     highest_write: Option<Op>,
-    /// By a read.
+    /// The highest read.
     highest_read: Option<Op>,
 }
 
 impl Frontier {
-    /// Of equal instants the clock does not tell which came first: only earlier ones count.
+    /// Consumes the responses received strictly before `sent_ns`. Events with equal timestamps
+    /// count as concurrent.
     fn advance_to(
         &mut self,
         sent_ns: u64,

@@ -1,15 +1,16 @@
-//! Reads a history from whatever holds it, line by line, each with its number.
+//! Reads and parses a history line by line.
 
 use std::io::{self, BufRead, Read};
 
 use super::{Line, LineError};
 
-/// The longest line. Ours are a quarter of a kilobyte, and a request key is bounded.
+/// The maximum length of a line in bytes. A typical line has about 250 bytes, and idempotency keys
+/// have a limited length.
 pub const LINE_BYTES_MAX: u64 = 64 * 1024;
 
-/// The lines of a history, each with its number from 1 on.
+/// Returns an iterator over the lines of a history and their line numbers, starting at 1.
 ///
-/// The first error is the last item: a history is judged whole or not at all.
+/// The iterator ends after the first error, because a partial history cannot be checked.
 pub fn read_history(source: impl BufRead) -> impl Iterator<Item = Result<(u64, Line), ReadError>> {
     let mut reader = LineReader::new(source);
     let mut ended = false;
@@ -23,7 +24,7 @@ pub fn read_history(source: impl BufRead) -> impl Iterator<Item = Result<(u64, L
     })
 }
 
-/// The lines of a history as they stand there.
+/// A line reader that counts lines and limits their length.
 pub(super) struct LineReader<R> {
     source: R,
     text: String,
@@ -39,7 +40,7 @@ impl<R: BufRead> LineReader<R> {
         }
     }
 
-    /// The next line, read and understood.
+    /// Reads and parses the next line.
     pub(super) fn next_line(&mut self) -> Result<Option<(u64, Line)>, ReadError> {
         let Some((number, text)) = self.next_text()? else {
             return Ok(None);
@@ -48,7 +49,8 @@ impl<R: BufRead> LineReader<R> {
         Ok(Some((number, line)))
     }
 
-    /// The line of this number, which was read before. What lies between is not looked at.
+    /// Skips to line `number` and parses it, without parsing the skipped lines. The line must have
+    /// existed in the first pass.
     pub(super) fn line(&mut self, number: u64) -> Result<Line, ReadError> {
         while self.number + 1 < number && self.next_text()?.is_some() {}
         match self.next_line()? {
@@ -57,7 +59,7 @@ impl<R: BufRead> LineReader<R> {
         }
     }
 
-    /// The next line without its line break, as it stands there.
+    /// Returns the next line's number and raw text, without the line break.
     pub(super) fn next_text(&mut self) -> Result<Option<(u64, &str)>, ReadError> {
         let number = self.number.saturating_add(1);
         self.number = number;
@@ -78,35 +80,35 @@ impl<R: BufRead> LineReader<R> {
     }
 }
 
-/// Why a history cannot be read.
+/// An error from reading a history.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The medium failed, or the bytes are not UTF-8.
+    /// Reading failed, or the data is not valid UTF-8.
     #[error("line {number} cannot be read")]
     Io {
-        /// The line's number.
+        /// The line number.
         number: u64,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// No worker of ours writes such a line.
+    /// A line is longer than [`LINE_BYTES_MAX`].
     #[error("line {number} is longer than {LINE_BYTES_MAX} bytes: this is not a history")]
     TooLong {
-        /// The line's number.
+        /// The line number.
         number: u64,
     },
-    /// It was there when the history was read first.
+    /// A line that existed in the first pass is missing in the second.
     #[error("line {number} is gone: the history was changed while it was read")]
     Changed {
-        /// The line's number.
+        /// The line number.
         number: u64,
     },
-    /// The line is there, and is not a line of a history.
+    /// A line is not a valid history line.
     #[error("line {number}")]
     Line {
-        /// The line's number.
+        /// The line number.
         number: u64,
-        /// What is wrong with it.
+        /// The parse error.
         source: LineError,
     },
 }
@@ -161,7 +163,7 @@ mod tests {
         );
     }
 
-    /// Never ends, never breaks a line.
+    /// An endless reader that never yields a line break.
     struct BufReaderOfSpaces;
 
     impl Read for BufReaderOfSpaces {

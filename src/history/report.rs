@@ -1,4 +1,5 @@
-//! What the checker found: counts, and for each kind of violation the smallest set of lines that shows it.
+//! The checker's report: counts, and a minimal set of lines that demonstrates each kind of
+//! violation.
 
 use std::fmt;
 
@@ -10,101 +11,109 @@ use super::order::OrderFindings;
 use super::values::ValueFindings;
 use crate::sequence::SequenceName;
 
-/// Whether the history is one that a correct sequencer can have caused.
+/// Whether a correct cluster could have produced the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It is.
+    /// The checker found no violation.
     Holds,
-    /// It is not.
+    /// The history violates at least one invariant.
     Violated,
 }
 
-/// What the checker found.
+/// The result of checking a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// How many sequences the history names.
+    /// The number of sequences in the history.
     pub sequences: u64,
-    /// How many leases were granted.
+    /// The number of granted leases, excluding replays.
     pub grants: u64,
-    /// How many answers gave the range of a grant once more, under its key.
+    /// The number of responses that repeated an earlier grant for the same idempotency key.
     pub replays: u64,
-    /// How many lines are reads.
+    /// The number of reads.
     pub reads: u64,
-    /// How many lines are advances that were answered.
+    /// The number of successful advances.
     pub advances: u64,
-    /// How many lines say that nothing happened.
+    /// The number of requests that were certainly not applied.
     pub not_applied: u64,
-    /// How many lines say that nothing is known.
+    /// The number of requests with an unknown outcome.
     pub unknown: u64,
-    /// Grants that share a value with a grant below or beside them (I1).
+    /// The number of grants and advances that overlap another one (I1, uniqueness).
     pub overlaps: u64,
-    /// Grants that do not lie above all that was answered before they were sent (I2).
+    /// The number of grants that are not above every grant and advance that completed before they
+    /// were sent (I2, ordering).
     pub order_violations: u64,
-    /// Final reads below what was acknowledged (I3).
+    /// The number of final reads below an acknowledged grant or advance (I3, durability).
     pub lost: u64,
-    /// Grants of a request key that got another range before (I4).
+    /// The number of grants whose idempotency key had already received a different range (I4,
+    /// idempotency).
     pub key_conflicts: u64,
-    /// Reads of what was not the mark, and grants that are not above what a read had shown (I6).
+    /// The number of reads with a stale or impossible mark, and of grants that are not above an
+    /// earlier read (I6, linearizable reads).
     pub read_violations: u64,
-    /// Grants that are no range, not of the count asked for, or off the sequence's lattice, and advances to elsewhere.
+    /// The number of results that do not match their request. These are grants with an invalid
+    /// range, the wrong count, or ids that do not fit the sequence's start and increment, and
+    /// advances that left the wrong mark.
     pub malformed: u64,
-    /// Gaps between grants, explained or not.
+    /// The number of gaps between grants, whether explained or not.
     pub gaps: u64,
-    /// Gaps that no set of requests without an answer explains: lost grants. None where gaps are allowed.
+    /// The number of gaps that no set of requests with an unknown outcome explains. Each one is a
+    /// lost grant. Always 0 if gaps are allowed.
     pub gaps_unexplained: u64,
-    /// Gaps for which the search for an explanation was given up. They do not count against the verdict.
+    /// The number of gaps that the checker could neither explain nor rule out. They do not affect
+    /// the verdict.
     pub gaps_undecided: u64,
-    /// For each sequence and kind one violation, the earliest.
+    /// The earliest violation of each kind in each sequence, up to 100 in total.
     pub violations: Vec<Violation>,
 }
 
-/// A broken rule and the lines that show it.
+/// A violated invariant and the lines that demonstrate it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which rule.
+    /// The kind of violation.
     pub kind: ViolationKind,
-    /// Of which sequence.
+    /// The affected sequence.
     pub sequence: SequenceName,
-    /// What is wrong, in words.
+    /// A description of the violation.
     pub text: String,
-    /// The lines that show it. They do so alone, and no less than all of them does.
+    /// A minimal set of lines that demonstrates the violation. No line can be removed from it.
     pub witnesses: Vec<Witness>,
 }
 
-/// Which rule is broken.
+/// The kind of a violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ViolationKind {
-    /// I1: a value was granted twice.
+    /// An id was granted twice, or was both granted and skipped by an advance (I1, uniqueness).
     Overlap,
-    /// I2: a later request got a lower range.
+    /// A later request received a lower range (I2, ordering).
     Order,
-    /// I3: an acknowledged grant is above the final mark.
+    /// An acknowledged grant is above the final mark (I3, durability).
     Lost,
-    /// I4: a request key got two ranges.
+    /// One idempotency key received two different ranges (I4, idempotency).
     Key,
-    /// I6: a read showed what was not the mark, or was forgotten.
+    /// A read returned a stale or impossible mark, or a later grant was not above it (I6,
+    /// linearizable reads).
     Read,
-    /// An answer that is not what was asked for.
+    /// A response does not match its request.
     Malformed,
-    /// Dense: a gap that no request without an answer explains.
+    /// A gap is not explained by any requests with an unknown outcome.
     Gap,
 }
 
-/// A line and where it stands.
+/// A history line and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Witness {
-    /// The name of its source.
+    /// The name of the source that contains the line.
     pub source: String,
-    /// Its number there, from 1 on.
+    /// The line number within the source, starting at 1.
     pub number: u64,
-    /// The line itself.
+    /// The parsed line.
     pub line: Line,
 }
 
 impl Report {
-    /// The judgement as one word.
+    /// Returns [`Verdict::Holds`] if all violation counts are 0.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let broken = [
@@ -147,7 +156,7 @@ impl Report {
         self.gaps_undecided += by_value.undecided;
     }
 
-    /// The lines of all violations that are shown, each once, in the order in which they were given.
+    /// Returns the witness lines of all listed violations in order, without duplicates.
     pub fn witnesses(&self) -> Vec<&Witness> {
         let mut seen = std::collections::BTreeSet::new();
         let all = self

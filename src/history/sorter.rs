@@ -1,4 +1,5 @@
-//! Sorts more operations than memory holds: sorted runs in a temporary file, which are merged when they are read.
+//! An external merge sort for operations. It spills sorted runs to a temporary file and merges them
+//! while reading.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,15 +11,15 @@ use std::sync::Arc;
 
 use super::op::{Op, SortKey};
 
-/// What is read of a run at once.
+/// The read buffer size for each run.
 const READ_BYTES: usize = 32 * 1024;
 const WRITE_BYTES: usize = 256 * 1024;
 
-/// Takes operations in any order.
+/// Collects operations in any order.
 #[derive(Debug)]
 pub(super) struct Sorter {
     sort_key: fn(&Op) -> SortKey,
-    /// So many are held in memory.
+    /// The number of operations kept in memory before they spill.
     buffered_max: usize,
     buffered: Vec<Op>,
     spilled: Option<Spilled>,
@@ -27,12 +28,12 @@ pub(super) struct Sorter {
 #[derive(Debug)]
 struct Spilled {
     file: BufWriter<File>,
-    /// Where each run ends. The first begins at 0.
+    /// The file offset at which each run ends. The first run starts at 0.
     ends: Vec<u64>,
 }
 
 impl Sorter {
-    /// By this rank, with so many bytes of memory.
+    /// Creates a sorter with the given sort key and memory budget.
     pub(super) fn new(sort_key: fn(&Op) -> SortKey, memory_bytes: usize) -> Self {
         Self {
             sort_key,
@@ -42,7 +43,7 @@ impl Sorter {
         }
     }
 
-    /// Takes one.
+    /// Adds an operation, and first spills a run if memory is full.
     pub(super) fn add(&mut self, op: Op) -> io::Result<()> {
         if self.buffered.len() == self.buffered_max {
             self.spill()?;
@@ -70,7 +71,7 @@ impl Sorter {
         Ok(())
     }
 
-    /// All that it took, in order.
+    /// Returns all operations in sorted order.
     pub(super) fn sorted(mut self) -> io::Result<SortedStream> {
         self.buffered.sort_unstable_by_key(self.sort_key);
         let mut runs = vec![Run::InMemory(self.buffered.into_iter())];
@@ -105,7 +106,8 @@ impl Sorter {
     }
 }
 
-/// A file that goes with its last user, also where this process is killed: it has no name.
+/// Creates an unlinked temporary file. It disappears when it is closed, even if the process is
+/// killed.
 pub(super) fn scratch_file() -> io::Result<File> {
     let name = format!("highwater-verify-{:032x}", rand::random::<u128>());
     let path = std::env::temp_dir().join(name);
@@ -119,7 +121,7 @@ pub(super) fn scratch_file() -> io::Result<File> {
     Ok(file)
 }
 
-/// Gives operations in order.
+/// A sorted stream of operations, merged from all runs.
 #[derive(Debug)]
 pub(super) struct SortedStream {
     sort_key: fn(&Op) -> SortKey,
@@ -128,12 +130,12 @@ pub(super) struct SortedStream {
 }
 
 impl SortedStream {
-    /// The next one, which stays the next.
+    /// Returns the next operation without consuming it.
     pub(super) fn peek(&self) -> Option<&Op> {
         self.heads.peek().map(|Reverse(head)| &head.op)
     }
 
-    /// The next one.
+    /// Consumes and returns the next operation.
     pub(super) fn next(&mut self) -> io::Result<Option<Op>> {
         let Some(mut head) = self.heads.peek_mut() else {
             return Ok(None);
@@ -150,7 +152,7 @@ impl SortedStream {
         Ok(Some(op))
     }
 
-    /// The next one where it is of this sequence.
+    /// Consumes and returns the next operation if it belongs to this sequence.
     pub(super) fn next_of(&mut self, sequence: u32) -> io::Result<Option<Op>> {
         if self.peek().is_some_and(|next| next.sequence == sequence) {
             self.next()
@@ -213,7 +215,7 @@ impl Run {
     }
 }
 
-/// A part of a file that several read at once.
+/// A byte range of a shared file, with its own read position.
 #[derive(Debug)]
 struct FileSlice {
     file: Arc<File>,

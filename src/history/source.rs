@@ -1,4 +1,5 @@
-//! What holds a history. It is read twice: once to judge it, and once more for the lines that show a violation.
+//! History sources. The checker reads a source twice: once to evaluate it, and again to fetch the
+//! lines that demonstrate violations.
 
 use std::fmt;
 use std::fs::File;
@@ -9,7 +10,7 @@ use super::sorter::scratch_file;
 
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// What holds a history.
+/// A named input that contains history lines.
 pub struct Source {
     name: String,
     text: Text,
@@ -18,13 +19,14 @@ pub struct Source {
 enum Text {
     Path(PathBuf),
     Memory(Vec<u8>),
-    /// Can be read once, so what is read of it is copied.
+    /// A stream can be read only once, so the first pass copies it to a temporary file.
     Stream(Box<dyn Read>),
     Copied(File),
 }
 
 impl Source {
-    /// A file. Where it is none that can be read twice, such as a pipe, it is copied into a temporary file meanwhile.
+    /// Creates a source that reads a file. If the path is not a regular file, such as a pipe, the
+    /// checker copies the data to a temporary file while reading it.
     #[must_use]
     pub fn file(path: &Path) -> Self {
         Self {
@@ -33,7 +35,8 @@ impl Source {
         }
     }
 
-    /// What comes from somewhere, and is copied into a temporary file meanwhile.
+    /// Creates a source that reads a stream. The checker copies the data to a temporary file while
+    /// reading it.
     pub fn stream(name: impl Into<String>, stream: impl Read + 'static) -> Self {
         Self {
             name: name.into(),
@@ -41,7 +44,7 @@ impl Source {
         }
     }
 
-    /// A text in memory.
+    /// Creates a source from text in memory.
     pub fn text(name: impl Into<String>, text: impl Into<Vec<u8>>) -> Self {
         Self {
             name: name.into(),
@@ -49,13 +52,13 @@ impl Source {
         }
     }
 
-    /// What it is called where its lines are named.
+    /// Returns the name that identifies this source in reports and errors.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its bytes from the first on, for the first or the second time.
+    /// Returns a reader positioned at the start, for the first or the second pass.
     pub(super) fn open(&mut self) -> io::Result<Box<dyn BufRead + '_>> {
         if let Text::Path(path) = &self.text {
             let file = File::open(path)?;
@@ -91,7 +94,7 @@ impl fmt::Debug for Source {
     }
 }
 
-/// Copies what is read of it.
+/// A reader that copies everything it reads to a file.
 struct TeeReader {
     stream: Box<dyn Read>,
     copy: BufWriter<File>,

@@ -1,4 +1,5 @@
-//! The checker is itself checked: here by planted faults, in `reference` against a slow judge on random histories.
+//! Tests of the checker on histories with injected faults. `reference` also compares it with a
+//! brute-force checker on random histories.
 
 mod large;
 mod reference;
@@ -7,7 +8,7 @@ mod witness;
 use super::*;
 use crate::sequence::{RangeCount, SequenceName};
 
-/// A line of worker `w`, node 1, sequence `s`.
+/// Returns a lease line for worker `w`, node 1 and sequence `s`.
 fn line(sent_ns: u64, received_ns: u64, count: u64, outcome: LeaseOutcome) -> Line {
     Line {
         worker: "w".to_owned(),
@@ -73,7 +74,7 @@ fn final_read(times: (u64, u64), high: u64) -> Line {
     operation(times, Operation::FinalRead(mark))
 }
 
-/// A read before the first grant.
+/// Returns a read from before the first grant.
 fn empty_read(times: (u64, u64), start: u64) -> Line {
     let start = Some(start);
     let mark = Mark {
@@ -106,7 +107,7 @@ fn check(lines: &[Line]) -> Report {
     check_by(GapRule::MustBeExplained, lines)
 }
 
-/// The kinds found, with the numbers of the lines that show them.
+/// Returns the kind and the witness line numbers of each violation.
 fn reported(report: &Report) -> Vec<(ViolationKind, Vec<u64>)> {
     report
         .violations
@@ -619,7 +620,7 @@ fn grants_off_the_lattice_are_malformed() {
     );
 }
 
-// Keys are told apart by hashes that are others in each run.
+// Idempotency keys are sorted by a hash that is seeded differently in each run.
 #[test]
 fn witness_of_simultaneous_violations_is_deterministic() {
     let lines = [
@@ -683,7 +684,8 @@ fn attempt_resolved_by_keyed_retry_explains_no_gap() {
 
 #[test]
 fn keyed_retry_may_return_range_of_first_attempt() {
-    // The first was granted 1..=3 and its answer lost; another lease was answered before the retry was sent.
+    // The first attempt was granted 1..=3, but its response was lost. Another lease completed
+    // before the retry was sent.
     let report = check(&[
         keyed(unknown((1, 2), 3), "k"),
         grant((2, 3), 4, 6),
@@ -702,7 +704,7 @@ fn same_key_with_different_count_is_a_separate_request() {
         keyed(grant((4, 5), 1, 3), "k"),
     ]);
 
-    // Nothing but the 2 was asked for before 4..=6 was answered.
+    // Only the request for 2 ids was sent before the grant of 4..=6 completed.
     assert_eq!(report.order_violations, 1);
 }
 
@@ -720,7 +722,7 @@ fn two_ranges_for_one_key_conflict_within_the_window() {
         let inside: Report = history(10 * MINUTE - 1, 10 * MINUTE + 1, count);
         assert_eq!(inside.key_conflicts, 1);
         assert_eq!(reported(&inside), [(ViolationKind::Key, vec![1, 2])]);
-        // It may have been carried out when the key was forgotten.
+        // The second request may have been applied after the key expired.
         let outside = history(10 * MINUTE, 10 * MINUTE + 2, count);
         assert_eq!(outside.verdict(), Verdict::Holds);
     }

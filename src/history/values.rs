@@ -1,8 +1,10 @@
-//! I1, and dense: values that were granted twice, marks that nothing leads to, and values that nobody was given. One sweep
-//! along the values.
+//! Checks uniqueness (I1) and density in one sweep over the ids. It finds overlapping grants, marks
+//! that no request can have produced, and gaps.
 //!
-//! Each gap must be the ranges of requests without an answer, or it is a lost grant: a range given under an answer that said
-//! otherwise, or under no line at all. A read splits a gap in two, because the mark stood there.
+//! Each gap must consist of the ranges of requests with an unknown outcome. Otherwise it is a lost
+//! grant: the cluster granted the range but reported a failure, or the request is missing from the
+//! history. A read splits a gap in two, because a range must have ended at the mark that it
+//! observed.
 
 use std::io;
 
@@ -14,32 +16,32 @@ use super::lattice::MissingIds;
 use super::op::{Op, OpKind};
 use super::order::{OpenKind, OpenRequest};
 
-/// What the values of a sequence come to.
+/// The results of the id sweep for one sequence.
 #[derive(Debug, Default)]
 pub(super) struct ValueFindings {
-    /// Grants and advances that share a value with one below or beside them.
+    /// Grants and advances that overlap an earlier one in id order.
     pub(super) overlaps: Findings,
-    /// Reads of a mark that no request leads to.
+    /// Reads of a mark that no request can have produced.
     pub(super) marks: Findings,
-    /// All gaps.
+    /// The total number of gaps.
     pub(super) gaps: u64,
-    /// Those that no set of unanswered requests explains.
+    /// Gaps that no set of requests with an unknown outcome explains.
     pub(super) unexplained: Findings,
-    /// Those for which the search was given up: counted as explained.
+    /// The number of gaps that could be neither explained nor ruled out. They are not violations.
     pub(super) undecided: u64,
 }
 
-/// Values that no grant or advance covers.
+/// Ids that no grant or advance covers.
 #[derive(Debug)]
 struct Gap {
     missing: MissingIds,
-    /// The marks between which it lies.
+    /// The marks below and above the gap.
     marks: (Option<u64>, Option<u64>),
-    /// What shows them.
+    /// The operations that establish those marks.
     neighbors: (Op, Op),
 }
 
-/// Goes through one sequence's values from below.
+/// Sweeps one sequence's operations in increasing id order.
 pub(super) fn sweep_by_value(
     rule: GapRule,
     (number, sequence): (u32, &mut SequenceSummary),
@@ -66,12 +68,13 @@ struct Sweep<'a> {
     rule: GapRule,
     sequence: &'a mut SequenceSummary,
     open: &'a [OpenRequest],
-    /// Advances without an answer: what was known when they were sent, and to where.
+    /// The floor and target of each advance with an unknown outcome.
     advances: Vec<(Option<u64>, Option<u64>)>,
     findings: ValueFindings,
-    /// What reached highest so far.
+    /// The grant or advance that reaches highest so far.
     covered: Option<Op>,
-    /// The highest mark so far, and what shows it. None where nothing tells where the history begins.
+    /// The highest mark so far and the operation that established it. `None` until an operation
+    /// reveals where the history starts.
     mark: Option<(Option<u64>, Op)>,
     gaps: Vec<Gap>,
 }
@@ -83,7 +86,8 @@ impl Sweep<'_> {
             return;
         }
         match op.kind {
-            // A cache is part of the mark before it is granted. Before the first grant there is none.
+            // The mark of a cached sequence includes reserved ids that are not granted yet, so such
+            // reads are skipped. A read that found no mark is always exact.
             OpKind::Read | OpKind::FinalRead
                 if self.rule == GapRule::MustBeExplained || op.high.is_none() =>
             {
@@ -118,7 +122,7 @@ impl Sweep<'_> {
         }
     }
 
-    /// The mark was exactly this.
+    /// Handles an operation that observed an exact mark.
     fn observe_mark(&mut self, observed: Option<u64>, op: Op) {
         let Some((mark, by)) = self.mark else {
             self.mark = Some((observed, op));
@@ -151,7 +155,7 @@ impl Sweep<'_> {
         self.mark = Some((observed, op));
     }
 
-    /// Nothing covers what lies between the mark so far and this one.
+    /// Records a gap if any ids lie between the current mark and `to`.
     fn record_gap(&mut self, to: Option<u64>, op: Op) {
         let Some((from, by)) = self.mark else {
             return;
@@ -169,7 +173,8 @@ impl Sweep<'_> {
     }
 
     fn finish(mut self) -> ValueFindings {
-        // Who passed over a gap is not known, so nobody's request is needed for it.
+        // An advance with an unknown outcome may have skipped a gap. Such a gap is undecided and
+        // consumes no leases.
         let (skipped, gaps): (Vec<Gap>, Vec<Gap>) = std::mem::take(&mut self.gaps)
             .into_iter()
             .partition(|gap| self.may_be_skipped_by_advance(gap));
@@ -196,10 +201,11 @@ impl Sweep<'_> {
         self.findings
     }
 
-    /// What each gap needs, and which unanswered requests may have taken it but none of the gaps below: a request lies above
-    /// all that was answered before it was sent (I2), so what may lie in a gap may lie in every higher one.
+    /// Returns the size of each gap and the unknown-outcome leases that first become candidates for
+    /// it. A lease lies above everything that completed before it was sent (I2, ordering), so a
+    /// candidate for one gap is also a candidate for every higher gap.
     fn demands(&self, gaps: &[Gap]) -> Vec<GapDemand> {
-        // The floor rises with the time of sending, as the gaps rise.
+        // The requests are ordered by send time, so their floors increase along with the gaps.
         let mut candidates = self.open.iter().peekable();
         let demand = |gap: &Gap| {
             let mut counts = Vec::new();
@@ -216,7 +222,7 @@ impl Sweep<'_> {
         gaps.iter().map(demand).collect()
     }
 
-    /// Whether an advance without an answer may have ended there.
+    /// Returns whether an advance with an unknown outcome may have ended inside this gap.
     fn may_be_skipped_by_advance(&self, gap: &Gap) -> bool {
         let (from, to) = gap.marks;
         let ends_here = |(floor, high): &(Option<u64>, Option<u64>)| {

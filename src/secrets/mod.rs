@@ -1,4 +1,7 @@
-//! Secrets: they come from files that nobody else reads, and are shown by nothing here, not even by `Debug`.
+//! Reads and writes secret files.
+//!
+//! A secret file must not be accessible to other users. Nothing in this module prints a secret, not
+//! even in `Debug` output or errors.
 
 mod token;
 
@@ -14,20 +17,18 @@ use std::io::Write as _;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-/// The largest file that is read as a secret. Keys and chains of certificates are smaller.
+/// The maximum number of bytes read from a secret file. Keys and certificate chains are smaller.
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
 
-/// What a secret's file holds, without the space around it.
-///
-/// # Errors
-/// [`SecretError`] where it cannot be read, or others can read it too.
+/// Returns the contents of a secret file without surrounding whitespace. Fails if other users can
+/// access the file.
 pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
     let unreadable = |source| SecretError::Unreadable {
         path: path.to_path_buf(),
         source,
     };
     let file = File::open(path).map_err(unreadable)?;
-    // Of the open file, which nobody can put another one in place of.
+    // Check the open file rather than the path, so that the file cannot be swapped after the check.
     if let Some(mode) = insecure_mode(&file.metadata().map_err(unreadable)?) {
         let path = path.to_path_buf();
         return Err(SecretError::Open { path, mode });
@@ -38,10 +39,7 @@ pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
     Ok(text.trim().to_owned())
 }
 
-/// The same of a token's file.
-///
-/// # Errors
-/// [`SecretError`] as above, and where it holds no token.
+/// Reads a secret file and parses it as a token.
 pub(crate) fn read_token(path: &Path) -> Result<TokenSecret, SecretError> {
     let text = read(path)?;
     text.parse().map_err(|source| SecretError::NoToken {
@@ -50,10 +48,8 @@ pub(crate) fn read_token(path: &Path) -> Result<TokenSecret, SecretError> {
     })
 }
 
-/// The token that the file holds. Where there is no file, one is made with a new token, which only its owner can read.
-///
-/// # Errors
-/// [`SecretError`] where it can be neither read nor made.
+/// Returns the token in a file. If the file does not exist, creates it with a new token and
+/// owner-only permissions.
 #[cfg(feature = "server")]
 pub(crate) fn read_or_create_token(path: &Path) -> Result<TokenSecret, SecretError> {
     match read_token(path) {
@@ -62,7 +58,7 @@ pub(crate) fn read_or_create_token(path: &Path) -> Result<TokenSecret, SecretErr
         read => return read,
     }
     match StagedSecret::write(path, TokenSecret::generate().reveal())?.install() {
-        // Another node was quicker.
+        // Another node created the file first.
         Err(SecretError::Unwritable { source, .. })
             if source.kind() == io::ErrorKind::AlreadyExists => {}
         installed => installed?,
@@ -70,7 +66,8 @@ pub(crate) fn read_or_create_token(path: &Path) -> Result<TokenSecret, SecretErr
     read_token(path)
 }
 
-/// A secret that is written beside its place, whole, for its owner alone. It goes again unless it is put there.
+/// A secret written to an owner-only temporary file next to its destination. Dropping this value
+/// removes the temporary file.
 #[cfg(feature = "server")]
 #[derive(Debug)]
 pub(crate) struct StagedSecret {
@@ -80,10 +77,7 @@ pub(crate) struct StagedSecret {
 
 #[cfg(feature = "server")]
 impl StagedSecret {
-    /// Writes it.
-    ///
-    /// # Errors
-    /// [`SecretError::Unwritable`].
+    /// Writes the secret to a temporary file and fsyncs it.
     pub(crate) fn write(path: &Path, secret: &str) -> Result<Self, SecretError> {
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{:016x}", rand::random::<u64>()));
@@ -99,19 +93,14 @@ impl StagedSecret {
         Ok(staged)
     }
 
-    /// Puts it in its place, where nothing is yet.
-    ///
-    /// # Errors
-    /// [`SecretError::Unwritable`], also where something is: that stays.
+    /// Installs the secret at its destination. Fails if the destination exists, and leaves that
+    /// file unchanged.
     pub(crate) fn install(self) -> Result<(), SecretError> {
-        // A link, unlike a renamed file, replaces nothing.
+        // Unlike a rename, a hard link never replaces an existing file.
         fs::hard_link(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
     }
 
-    /// Puts it in its place, also where there is something: whoever reads it finds one or the other.
-    ///
-    /// # Errors
-    /// [`SecretError::Unwritable`].
+    /// Atomically replaces the destination, so that a reader sees either the old or the new secret.
     #[cfg(feature = "cli")]
     pub(crate) fn replace(self) -> Result<(), SecretError> {
         fs::rename(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
@@ -128,12 +117,12 @@ impl StagedSecret {
 #[cfg(feature = "server")]
 impl Drop for StagedSecret {
     fn drop(&mut self) {
-        // Where it was renamed there is none. Where it stays, it is as private.
+        // Ignore errors: the file is gone after a rename, and a leftover file is still owner-only.
         drop(fs::remove_file(&self.temp_path));
     }
 }
 
-/// A new file that only its owner can read.
+/// Creates a new file with owner-only permissions.
 #[cfg(feature = "server")]
 fn create_private(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
@@ -143,8 +132,9 @@ fn create_private(path: &Path) -> io::Result<File> {
     options.open(path)
 }
 
-/// The mode of a secret's file that others can do something with; `None` where nobody but its owner can. A file of root's may be
-/// read by its group: so a service is given what it cannot change.
+/// Returns the file's mode if users other than the owner can access it, and `None` otherwise. A
+/// file owned by root may be group-readable, so that a service can read a secret that it cannot
+/// modify.
 #[cfg(unix)]
 pub(crate) fn insecure_mode(metadata: &fs::Metadata) -> Option<u32> {
     use std::os::unix::fs::MetadataExt as _;
@@ -158,42 +148,42 @@ pub(crate) fn insecure_mode(_metadata: &fs::Metadata) -> Option<u32> {
     None
 }
 
-/// Why a secret's file is of no use.
+/// An error from reading or writing a secret file.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
-    /// It is not there, or the system refuses it.
+    /// The file does not exist or cannot be read.
     #[error("{} cannot be read", path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It cannot be made.
+    /// The file cannot be created or written.
     #[error("{} cannot be written", path.display())]
     Unwritable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Others may have read it.
+    /// The file is accessible to other users, so the secret may have leaked.
     #[error(
         "{} is a secret that others can read (its mode is {mode:o}): chmod 600 it, and replace the secret if others may have seen it",
         path.display()
     )]
     Open {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Who can.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// It holds something else.
+    /// The file does not contain a valid token.
     #[error("{} holds no token", path.display())]
     NoToken {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong, without the text itself.
+        /// The parse error, which does not include the file's contents.
         source: TokenSecretError,
     },
 }
@@ -235,7 +225,7 @@ mod tests {
         for (mode, others) in [
             (0o600, false),
             (0o400, false),
-            // Root gives its group what it cannot change.
+            // Group read access is allowed only if root owns the file.
             (0o640, owner != 0),
             (0o660, true),
             (0o604, true),

@@ -1,4 +1,5 @@
-//! The text of a token: `hwt_`, 256 random bits, and a checksum by which scanners tell a token that leaked from any other text.
+//! The token format: `hwt_`, 256 random bits and a checksum. The prefix and checksum let secret
+//! scanners recognize a leaked token.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,20 +7,21 @@ use std::str::FromStr;
 use rand::rngs::OsRng;
 use rand::{Rng as _, TryRngCore as _};
 
-/// By which a token is known wherever it turns up.
+/// The prefix that identifies a string as a Highwater token.
 pub(crate) const PREFIX: &str = "hwt_";
-/// 256 bits in digits of base 62.
+/// The number of base-62 digits for 256 random bits.
 const RANDOM_DIGITS: usize = 43;
-/// 32 bits in digits of base 62.
+/// The number of base-62 digits for the 32-bit checksum.
 const CHECK_DIGITS: usize = 6;
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// A token as it is shown to a node. Whoever has it may do what it is good for.
+/// The secret text of a bearer token. Anyone who holds it has the token's permissions. Its `Debug`
+/// output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenSecret(Box<str>);
 
 impl TokenSecret {
-    /// A new one, which nobody can guess.
+    /// Generates a token with 256 random bits from the operating system.
     #[must_use]
     pub fn generate() -> Self {
         // A forked child would repeat the output of its parent's thread-local generator.
@@ -28,20 +30,20 @@ impl TokenSecret {
         Self(format!("{PREFIX}{random}{check}").into())
     }
 
-    /// The text itself, for whoever it is meant for.
+    /// Returns the secret text. Do not log it.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// All that a cluster knows of it.
+    /// Returns the token's hash. The cluster stores only this, never the secret.
     #[cfg(feature = "server")]
     pub(crate) fn hash(&self) -> [u8; 32] {
         hash_of(self.reveal())
     }
 }
 
-/// BLAKE3 of a text that may be a token.
+/// Returns the BLAKE3 hash of a string, which need not be a valid token.
 #[cfg(feature = "server")]
 pub(crate) fn hash_of(text: &str) -> [u8; 32] {
     *blake3::hash(text.as_bytes()).as_bytes()
@@ -69,13 +71,13 @@ impl FromStr for TokenSecret {
     }
 }
 
-/// Why a text is no token. It does not repeat the text.
+/// An error from parsing a token. It never includes the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenSecretError {
-    /// It begins otherwise.
+    /// The text does not start with `hwt_`.
     #[error("a token begins with {PREFIX}: highwater token create makes one")]
     Prefix,
-    /// It is cut off or mistyped.
+    /// The length or checksum is wrong, so the token is truncated or mistyped.
     #[error("the token's checksum does not match: copy the whole of it again")]
     Check,
 }
@@ -84,14 +86,14 @@ fn check_digits(random: &str) -> String {
     encode_base62(crc_32(random.as_bytes()).to_be_bytes(), CHECK_DIGITS)
 }
 
-/// A number, its highest byte first, in so many digits.
+/// Encodes a big-endian number as exactly `digits` base-62 digits.
 fn encode_base62<const BYTES: usize>(mut number: [u8; BYTES], digits: usize) -> String {
     let mut text = vec!['0'; digits];
     for place in text.iter_mut().rev() {
         let mut rest = 0;
         for byte in &mut number {
             let value = rest * 256 + u16::from(*byte);
-            // Less than 256, because the rest was less than 62.
+            // The quotient is below 256, because the previous remainder was below 62.
             *byte = u8::try_from(value / 62).unwrap_or(u8::MAX);
             rest = value % 62;
         }
@@ -101,7 +103,7 @@ fn encode_base62<const BYTES: usize>(mut number: [u8; BYTES], digits: usize) -> 
     text.into_iter().collect()
 }
 
-/// The checksum of zip and PNG, which scanners know.
+/// Returns the CRC-32 used by zip and PNG, which secret scanners support.
 fn crc_32(bytes: &[u8]) -> u32 {
     let bits = |remainder: u32, _| (remainder >> 1) ^ (0xedb8_8320 * (remainder & 1));
     let step = |crc: u32, byte: &u8| (0..8).fold(crc ^ u32::from(*byte), bits);
@@ -114,7 +116,7 @@ mod tests {
 
     #[test]
     fn token_has_prefix_random_bits_and_checksum() {
-        // The check value of the catalogue of checksums.
+        // The standard check value of CRC-32.
         assert_eq!(crc_32(b"123456789"), 0xcbf4_3926);
         assert_eq!(encode_base62([0; 32], RANDOM_DIGITS), "0".repeat(43));
         assert_eq!(encode_base62(61_u32.to_be_bytes(), 6), "00000z");

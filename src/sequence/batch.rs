@@ -1,91 +1,95 @@
-//! Batches: what one node sends to the leader as one, and what becomes of it.
+//! Batches of commands, and the results of applying them.
 //!
-//! These types are stored and sent with a positional codec: a change of order or type is a change of format.
+//! A node's batcher collects commands into a [`Batch`] and sends it to the leader, which proposes
+//! one or more batches as a log entry. Applying the entry yields an [`EntryOutcome`], whose parts
+//! travel back to the batchers.
+//!
+//! These types are stored and sent with a positional codec: changing the order or type of a field
+//! or variant changes the format.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Outcome};
 
-/// The identity under which a node's batches are counted: the index of the entry that opened it, 0 for none.
+/// The id of a session: the log index of the entry that opened it, or 0 for no session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct SessionId(u64);
 
 impl SessionId {
-    /// A batch outside any session: applied as often as it is committed.
+    /// No session. Such a batch is not deduplicated: it is applied each time it is committed.
     pub(crate) const NONE: Self = Self(0);
 
-    /// The session that the entry at this index opens.
+    /// Returns the id of the session opened by the entry at this index.
     pub(crate) fn opened_at(index: u64) -> Self {
         Self(index)
     }
 
-    /// As a number, for what compares tables.
+    /// Returns the id as a number, for the state hash.
     pub(super) fn get(self) -> u64 {
         self.0
     }
 }
 
-/// Who opens a session: a node in one of its lives.
+/// The owner of a session: one process of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin {
-    /// The node's id.
     pub(crate) node: u64,
-    /// Chosen at random by each life.
+    /// A random value that each process picks at startup.
     pub(crate) nonce: u128,
 }
 
-/// Which entry: its log index, and the term of the leadership that proposed it.
+/// The id of a log entry: its index, and the term in which it was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EntryId {
-    /// The term.
     pub(crate) term: u64,
-    /// The log index.
     pub(crate) index: u64,
 }
 
-/// BLAKE3 of a batch's encoded commands, cut to 128 bits: the same number must mean the same commands.
+/// The BLAKE3 hash of a batch's encoded commands, truncated to 128 bits. It detects a batch number
+/// that is reused for different commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct BatchHash(pub(crate) [u8; 16]);
 
-/// What one node collected while its previous batch was in flight. Once it may have been appended it is frozen byte for
-/// byte, so that it can be sent again.
+/// The commands that one node sends to the leader together. Once a batch may have been appended to
+/// the log, its bytes must not change, so that it can be retried safely.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Batch {
-    /// Whose counting `number` and `ack` belong to (Raft dissertation §6.3).
+    /// The session to which `number` and `ack` refer (Raft dissertation §6.3).
     pub(crate) session: SessionId,
-    /// Rises by one with each batch of the session.
+    /// Increases by one with each batch of the session.
     pub(crate) number: u64,
-    /// All numbers up to this one are answered at the origin: their outcomes may be forgotten.
+    /// The origin waits for no batch up to this number, so their results can be discarded.
     pub(crate) ack: u64,
-    /// Guards `number` against being used for other commands.
+    /// Detects the reuse of `number` for different commands.
     pub(crate) hash: BatchHash,
-    /// Applied in this order, each by itself.
+    /// Applied in order. Each command succeeds or is rejected independently.
     pub(crate) commands: Vec<Command>,
 }
 
-/// What became of a batch.
+/// The outcome of one batch of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BatchOutcome {
-    /// It is applied, by this entry or by an earlier one.
+    /// The batch was applied, by this entry or by an earlier one.
     Applied(BatchResult),
-    /// This entry changed nothing: the batch's session is over, or its origin waits for it no more.
+    /// This entry did not apply the batch, because its session has ended or its origin no longer
+    /// waits for it.
     Stale,
 }
 
-/// The outcomes of an applied batch.
+/// The result of an applied batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BatchResult {
-    /// The entry that applied it.
+    /// The entry that applied the batch.
     pub(crate) entry: EntryId,
-    /// One for each of its commands, in order.
+    /// One outcome per command, in order.
     pub(crate) outcomes: Vec<Outcome>,
 }
 
-/// The outcomes of one entry.
+/// The result of applying one log entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EntryOutcome {
-    /// Parallel to the entry's batches.
+    /// One outcome per batch of the entry, in order.
     pub(crate) batches: Vec<BatchOutcome>,
 }

@@ -1,6 +1,11 @@
-//! What a log entry asks of the table, and what the table answers.
+//! The commands of the state machine, and their outcomes.
 //!
-//! These types are stored and sent with a positional codec: a change of order or type is a change of format.
+//! Each write request becomes one [`Command`], which travels to the leader in a batch and is
+//! committed to the log. Every replica applies it to its table and computes the same [`Outcome`],
+//! from which the node that received the request builds the response.
+//!
+//! These types are stored and sent with a positional codec: changing the order or type of a field
+//! or variant changes the format.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,133 +15,128 @@ use super::{
     TokenChange, TokenId, TokenName, WindowParts,
 };
 
-/// One change of the table.
+/// One operation on the table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// Give the next `count` values.
+    /// Grants the next `count` values of a sequence.
     Grant {
-        /// Of which sequence.
         sequence: SequenceName,
-        /// How many.
         count: RangeCount,
     },
-    /// Make a sequence, or find it there with the same settings.
+    /// Creates a sequence. Also succeeds if it already exists with the same settings.
     Create {
-        /// Its name.
         sequence: SequenceName,
-        /// Its settings for ever, but for those that can be altered.
+        /// The initial settings. Only some of them can be altered later.
         settings: Settings,
     },
-    /// Raise the mark to at least `to`; never lower it.
+    /// Raises the high-water mark to at least `to`. Never lowers it.
     Advance {
-        /// Of which sequence.
         sequence: SequenceName,
-        /// No value up to this one is granted afterwards.
+        /// No value at or below this one is granted afterwards.
         to: u64,
     },
-    /// Change settings, but never what was granted.
+    /// Changes a sequence's settings. Existing grants are not affected.
     Alter {
-        /// Of which sequence.
         sequence: SequenceName,
-        /// What is to be different.
         changes: Changes,
     },
-    /// End the sequence: nothing is granted until it is created again, and then only above its mark.
-    Retire {
-        /// Which sequence.
-        sequence: SequenceName,
-    },
-    /// Give several ranges at once, all of them or none.
+    /// Retires a sequence. It grants nothing until it is created again, and then continues above
+    /// its mark.
+    Retire { sequence: SequenceName },
+    /// Grants several ranges atomically: all of them or none.
     GrantAll {
-        /// Which, in order. A later one sees what an earlier one took.
+        /// The leases, in order. Each one sees the effect of those before it.
         parts: GrantParts,
-        /// What a sequence that is not there is created with; `None`: it is refused.
+        /// The settings for auto-creating a missing sequence. If `None`, a missing sequence is an
+        /// error.
         create: Option<Settings>,
     },
-    /// [`Command::GrantAll`] under a request key.
+    /// [`Command::GrantAll`] with an idempotency key.
     GrantAllKeyed {
-        /// What makes a repetition the same request.
+        /// Identifies retries of this request.
         key: RequestKey,
-        /// Which, in order.
+        /// The leases, in order.
         parts: GrantParts,
-        /// What a sequence that is not there is created with; `None`: it is refused.
+        /// The settings for auto-creating a missing sequence. If `None`, a missing sequence is an
+        /// error.
         create: Option<Settings>,
     },
-    /// [`Command::Advance`] under a request key.
+    /// [`Command::Advance`] with an idempotency key.
     AdvanceKeyed {
-        /// What makes a repetition the same request.
+        /// Identifies retries of this request.
         key: RequestKey,
-        /// Of which sequence.
         sequence: SequenceName,
-        /// No value up to this one is granted afterwards.
+        /// No value at or below this one is granted afterwards.
         to: u64,
     },
-    /// Open a session. For an origin that has one it changes nothing, so it can be sent again.
+    /// Opens a session. Safe to retry: it changes nothing if the origin already has one.
     OpenSession {
-        /// Whose batches it will count.
+        /// The process whose batches the session deduplicates.
         origin: Origin,
     },
-    /// Give a node its id, before it becomes a member. One that has an id keeps it, so it can ask again.
-    Admit {
-        /// Who it is.
-        node: NodeInfo,
-    },
-    /// Make sequences that are not there, and raise the marks of all; each by itself. It is one command, because a value
-    /// granted between a creation and its advance would be one that was granted before the import.
+    /// Assigns an id to a node before it becomes a member. Safe to retry: a node that has an id
+    /// keeps it.
+    Admit { node: NodeInfo },
+    /// Creates the listed sequences that are missing and raises the marks of all of them. Each part
+    /// succeeds or is rejected independently.
+    ///
+    /// Creating and advancing must be one command. A grant between the two would repeat a value
+    /// that was issued before the import.
     Import {
-        /// Which, in order.
+        /// The sequences, in order.
         parts: ImportParts,
     },
-    /// Let the log hold the commands of this feature level, for ever. Proposed where every member knows it.
+    /// Permanently allows the commands of a feature level in the log. It is proposed only if every
+    /// member supports that level.
     RaiseLevel {
-        /// At least.
+        /// The minimum level afterwards.
         to: FeatureLevel,
     },
-    /// Raise the mark over a window of the sequence's `cache` values, or `count` where that is more: all that is left, where
-    /// fewer are. Who proposed it grants from the window.
+    /// Reserves a window by raising the mark. The window holds `cache` or `count` values, whichever
+    /// is more, but no more than remain. The leader that proposed the command then grants from the
+    /// window.
     Reserve {
-        /// Of which sequence.
         sequence: SequenceName,
-        /// Values of the lease that it is for.
+        /// The size of the lease that triggered the reservation.
         count: RangeCount,
     },
-    /// Give several ranges at once, all of them or none, of which some were taken out of windows: those are given only where
-    /// the window's reservation is the latest command on its sequence.
+    /// Grants several ranges atomically, some of which the leader has taken from windows. Such a
+    /// range is granted only if its window's reservation is still the latest command on the
+    /// sequence.
     GrantFromWindows {
-        /// What makes a repetition the same request, where it has a key.
+        /// The request's idempotency key, if any.
         key: Option<RequestKey>,
-        /// Which, in order.
+        /// The leases, in order.
         parts: WindowParts,
-        /// What a sequence that is not there is created with; `None`: it is refused.
+        /// The settings for auto-creating a missing sequence. If `None`, a missing sequence is an
+        /// error.
         create: Option<Settings>,
     },
-    /// Change who may ask for what.
+    /// Changes the set of tokens.
     Token(TokenChange),
-    /// [`Command::Grant`] to whoever showed a token: refused where that is revoked by now, at whichever node it was shown.
+    /// [`Command::Grant`] for a client that presented a token. It is rejected if the token has been
+    /// revoked by the time it is applied, whichever node authenticated the client.
     GrantWithToken {
-        /// What was shown.
         token: TokenId,
-        /// Of which sequence.
         sequence: SequenceName,
-        /// How many.
         count: RangeCount,
     },
-    /// [`Command::GrantTaken`] in the same way.
+    /// [`Command::GrantFromWindows`] for a client that presented a token. It is rejected if the
+    /// token has been revoked by the time it is applied.
     GrantAllWithToken {
-        /// What was shown.
         token: TokenId,
-        /// What makes a repetition the same request, where it has a key.
+        /// The request's idempotency key, if any.
         key: Option<RequestKey>,
-        /// Which, in order.
+        /// The leases, in order.
         parts: WindowParts,
-        /// What a sequence that is not there is created with; `None`: it is refused.
+        /// The settings for auto-creating a missing sequence. If `None`, a missing sequence is an
+        /// error.
         create: Option<Settings>,
     },
-    /// Stop applying the advance of a restore to new names.
+    /// Stops applying the advance of a restore to new names.
     FinishRestore,
-    /// Set how many names a token may create.
+    /// Sets how many names a token may create.
     LimitNames {
-        /// The token.
         token: TokenName,
         /// The limit, which includes the names already counted.
         limit: u64,
@@ -144,7 +144,8 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// The lease, to be granted only as long as this token is there. What is no lease stays as it is.
+    /// Attaches a token to a lease, so that the lease is rejected if the token is revoked before it
+    /// is applied. Returns other commands unchanged.
     pub(crate) fn with_token(self, token: Option<TokenId>) -> Self {
         let Some(token) = token else { return self };
         let (key, parts, create) = match self {
@@ -171,114 +172,115 @@ impl Command {
     }
 }
 
-/// A request key, and which request it was first given to (I4).
+/// An idempotency key and the request that used it, both as hashes (idempotency, I4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RequestKey {
-    /// Names the key: 128 bits of BLAKE3 of who asks, for which operation on which names, and the key's text.
+    /// Identifies the key: a 128-bit BLAKE3 hash of the caller, the operation, the sequence names
+    /// and the key's text.
     pub(crate) id: u128,
-    /// 128 bits of BLAKE3 of the whole request: another one may not use the key.
+    /// A 128-bit BLAKE3 hash of the whole request. A different request must not reuse the key.
     pub(crate) request: u128,
 }
 
-/// What [`Command::Alter`] changes. What is `None` stays.
+/// The settings that [`Command::Alter`] changes. A field that is `None` keeps its value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Changes {
-    /// Immutable: anything but the present value is refused.
+    /// Immutable: any value other than the current one is rejected.
     pub(crate) start: Option<u64>,
-    /// Immutable: anything but the present value is refused.
+    /// Immutable: any value other than the current one is rejected.
     pub(crate) increment: Option<u64>,
-    /// The new bound, at or above the mark, on the same side of 2^53 − 1.
+    /// The new maximum. It must be at or above the mark, and on the same side of 2^53 − 1 as the
+    /// old one.
     pub(crate) max_value: Option<u64>,
-    /// Values reserved ahead.
+    /// The number of values to reserve ahead.
     pub(crate) cache: Option<u64>,
-    /// The most values of one lease.
+    /// The maximum number of values per lease.
     pub(crate) max_lease: Option<RangeCount>,
 }
 
-/// A range given.
+/// A granted range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Grant {
-    /// Its values.
     pub(crate) range: Range,
     /// How the sequence's values are written in JSON.
     pub(crate) id_form: IdForm,
 }
 
-/// The table's answer to one command.
+/// The result of applying one command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
-    /// The range given.
+    /// The range was granted.
     Granted(Grant),
-    /// The sequence is there, with the settings asked for.
+    /// The sequence exists with the requested settings.
     Created {
-        /// False where it was there before.
+        /// False if it already existed.
         fresh: bool,
-        /// What it is now.
+        /// The sequence's current state.
         sequence: Sequence,
     },
-    /// The mark is at least where it was asked to be.
+    /// The mark is at or above the requested value.
     Advanced {
-        /// The mark before.
+        /// The mark before the command.
         previous: Option<u64>,
-        /// The mark now.
+        /// The mark after the command.
         high: Option<u64>,
         /// How the sequence's values are written in JSON.
         id_form: IdForm,
     },
-    /// Nothing changed (I5).
+    /// The command was rejected and changed nothing (I5).
     Refused(Refusal),
-    /// The settings are what they were asked to be.
+    /// The sequence has the requested settings.
     Altered {
-        /// What the sequence is now.
+        /// The sequence's new state.
         sequence: Sequence,
     },
     /// The sequence is retired.
     Retired {
-        /// What it is now.
+        /// The sequence's new state.
         sequence: Sequence,
     },
-    /// All the ranges asked for, in their order.
+    /// All requested ranges were granted.
     GrantedAll {
-        /// One for each part.
+        /// One grant per part, in order.
         grants: Vec<Grant>,
     },
-    /// One part was refused, so nothing changed (I5).
+    /// One part was rejected, so the whole command changed nothing (I5).
     RefusedAt {
-        /// Which part, counted from 0.
+        /// The zero-based index of the rejected part.
         position: u32,
-        /// Why.
         refusal: Refusal,
     },
-    /// The request was answered before, under the same key. Nothing changed.
+    /// The request was already applied under the same idempotency key. Nothing changed.
     Replayed {
-        /// The entry that applied it.
+        /// The entry that first applied it.
         entry: EntryId,
-        /// What it was answered.
+        /// The original reply.
         reply: KeyedReply,
     },
-    /// The origin's session is open.
+    /// The result of opening a session.
     Opened {
-        /// The session; `None`: the entry has opened another origin's, and an entry can open one.
+        /// The origin's session. `None` if this entry already opened one for another origin: an
+        /// entry can open only one.
         session: Option<SessionId>,
     },
-    /// The node is known.
+    /// The node has an id.
     Admitted {
-        /// Under this id, for ever.
+        /// The node's permanent id.
         id: u64,
     },
-    /// What became of each sequence of an import.
+    /// The results of an import.
     Imported {
-        /// One for each part, in order.
+        /// One result per part, in order.
         parts: Vec<ImportOutcome>,
     },
-    /// The log may hold the commands of this feature level.
+    /// The feature level is at least the requested one.
     LevelRaised {
-        /// The one in use, which may be later than the one asked for.
+        /// The current level, which may be higher than requested.
         level: FeatureLevel,
     },
-    /// A window is reserved.
+    /// A window was reserved.
     Reserved(Reservation),
-    /// The tokens are as they were to be.
+    /// The token change was applied, or was already in effect.
     TokensChanged,
     /// No restore is pending.
     RestoreFinished {
@@ -289,16 +291,16 @@ pub(crate) enum Outcome {
     NamesLimited(NameShare),
 }
 
-/// What a request under a key was answered; refusals are not kept.
+/// The reply that is stored for an idempotency key. Rejections are not stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeyedReply {
-    /// The ranges given, in the order of the leases.
+    /// The granted ranges, in the order of the leases.
     Granted(Vec<Grant>),
-    /// Where the mark was, and where it is.
+    /// The result of an advance.
     Advanced {
-        /// The mark before.
+        /// The mark before the advance.
         previous: Option<u64>,
-        /// The mark then.
+        /// The mark right after the advance.
         high: Option<u64>,
         /// How the sequence's values are written in JSON.
         id_form: IdForm,

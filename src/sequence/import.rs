@@ -1,6 +1,7 @@
-//! What an import asks of the table for each of its sequences, and what it is answered.
+//! The parts of an import command, and the outcome of each.
 //!
-//! These types are stored and sent with a positional codec: a change of order or type is a change of format.
+//! These types are stored and sent with a positional codec: changing the order or type of a field
+//! or variant changes the format.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,18 +10,17 @@ use super::{IMPORT_PARTS_MAX, IdForm, Refusal, SequenceName, Settings};
 /// One sequence of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ImportPart {
-    /// Its name.
     pub(crate) sequence: SequenceName,
-    /// What it is created with where it is not there.
+    /// The settings to create the sequence with if it does not exist.
     pub(crate) settings: Settings,
-    /// Which of these it must have where it is there.
+    /// The settings that must match if the sequence exists.
     pub(crate) named: NamedSettings,
-    /// No value up to this one is granted afterwards.
+    /// No value at or below this one is granted afterwards.
     pub(crate) at_least: u64,
 }
 
 impl ImportPart {
-    /// Whether a sequence with these settings is the one that is meant.
+    /// Returns whether `settings` agrees with every setting that the request specified.
     pub(super) fn matches_settings(&self, settings: &Settings) -> bool {
         let NamedSettings(named) = self.named;
         let pairs = self.settings.numbers().into_iter().zip(settings.numbers());
@@ -31,7 +31,8 @@ impl ImportPart {
     }
 }
 
-/// Which settings a request names: start, increment, `max_value`, cache, `max_lease`.
+/// Flags for the settings that a request specifies, in the order `start`, `increment`, `max_value`,
+/// `cache`, `max_lease`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct NamedSettings(pub(crate) [bool; 5]);
@@ -42,7 +43,7 @@ pub(crate) struct NamedSettings(pub(crate) [bool; 5]);
 pub(crate) struct ImportParts(Vec<ImportPart>);
 
 impl ImportParts {
-    /// The sequences in their order.
+    /// Iterates over the parts in order.
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &ImportPart> {
         self.0.iter()
     }
@@ -66,28 +67,28 @@ impl From<ImportParts> for Vec<ImportPart> {
     }
 }
 
-/// No sequences, or too many for one import.
+/// The error for an import with no sequences or too many.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{found} sequences are not 1 to {IMPORT_PARTS_MAX}")]
 pub(crate) struct ImportPartsError {
     found: usize,
 }
 
-/// What became of one sequence of an import.
+/// The outcome of importing one sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ImportOutcome {
-    /// Its mark is at least where it was asked to be.
+    /// The mark is at or above the requested value.
     Done {
-        /// False where it was there before.
+        /// False if the sequence already existed.
         fresh: bool,
-        /// The mark before.
+        /// The mark before the import.
         previous: Option<u64>,
-        /// The mark now.
+        /// The mark after the import.
         high: Option<u64>,
-        /// How its values are written in JSON.
+        /// How the sequence's values are written in JSON.
         id_form: IdForm,
     },
-    /// Nothing of it changed (I5).
+    /// The part was rejected, and its sequence is unchanged (I5).
     Refused(Refusal),
 }
 
@@ -192,7 +193,7 @@ mod tests {
         assert!(before.iter().eq(table.iter()));
     }
 
-    // I5: each is answered by itself, and what is refused is as it was.
+    // Parts are independent, and a rejected part changes nothing (I5).
     #[test]
     fn rejected_parts_change_nothing_and_others_are_imported() {
         let mut table = Table::default();

@@ -1,8 +1,9 @@
-//! The feature level: which commands the log of a cluster may hold.
+//! Feature levels, which determine the commands that a cluster's log may contain.
 //!
-//! A node that applies a command it does not know cannot go on, and one that leaves it out holds another state (I8). So a command that
-//! came later is only proposed once the log itself says so: [`Command::RaiseLevel`] is a command that every program
-//! knows, and stops those that do not know the level that it names.
+//! A node cannot apply a command that it does not support, and skipping the command would make its
+//! state diverge (determinism, I8). A newer command is therefore proposed only after the log has
+//! raised the level. Every version understands [`Command::RaiseLevel`], and a node exits if it does
+//! not support the level that the command names.
 
 use std::fmt;
 
@@ -10,45 +11,44 @@ use serde::{Deserialize, Serialize};
 
 use super::Command;
 
-/// A number that rises by one whenever the log may hold something new.
+/// A version number that increases by one whenever the log may contain something new.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct FeatureLevel(u32);
 
 impl FeatureLevel {
-    /// Every command up to [`Command::Admit`], and the one that raises the level.
+    /// Every command up to [`Command::Admit`], and [`Command::RaiseLevel`].
     pub(crate) const FIRST: Self = Self(1);
-    /// [`Command::Import`].
+    /// Adds [`Command::Import`].
     pub(crate) const IMPORTS: Self = Self(2);
-    /// [`Command::Reserve`], [`Command::GrantTaken`], and sequences with a cache. They are in the same release as imports.
+    /// Adds [`Command::Reserve`], [`Command::GrantFromWindows`] and cached sequences. Released
+    /// together with imports.
     pub(crate) const CACHES: Self = Self::IMPORTS;
-    /// [`Command::Token`], and the leases of those who show one. They are in the same release as well.
+    /// Adds [`Command::Token`] and leases that carry a token. Released together with imports.
     pub(crate) const TOKENS: Self = Self::IMPORTS;
-    /// Rules for new names: the advance of a restore, and per-token limits. Snapshots have version 6.
+    /// Adds rules for new names: the advance of a restore, and per-token limits. Snapshots have
+    /// version 6.
     pub(crate) const NEW_NAMES: Self = Self(3);
-    /// The latest that this program knows.
+    /// The highest level that this binary supports.
     pub(crate) const LATEST: Self = Self::NEW_NAMES;
 
-    /// The level of this number; there is no level 0.
+    /// Returns the level with this number, or `None` for 0.
     pub(crate) fn from_number(number: u32) -> Option<Self> {
         Some(Self(number)).filter(|level| Self::FIRST <= *level)
     }
 
-    /// The same, if this program knows it.
+    /// Returns the level with this number if this binary supports it.
     #[cfg(feature = "cli")]
     pub(crate) fn supported(number: u32) -> Option<Self> {
         Self::from_number(number).filter(|level| *level <= Self::LATEST)
     }
 
-    /// As a number.
     pub(crate) const fn get(self) -> u32 {
         self.0
     }
 
-    /// Whether a node that knows levels up to this one can be part of a cluster at that one.
-    ///
-    /// # Errors
-    /// [`LaterLevel`] where it cannot.
+    /// Checks that a node that supports levels up to `self` can take part in a cluster at level
+    /// `found`.
     pub(crate) fn check(self, found: Self) -> Result<(), UnsupportedLevel> {
         if found <= self {
             return Ok(());
@@ -58,8 +58,9 @@ impl FeatureLevel {
 }
 
 impl Command {
-    /// The feature level from which on the log may hold it. Whoever adds a command adds a level, unless the latest one was in
-    /// no release yet.
+    /// Returns the lowest feature level at which the log may contain this command.
+    ///
+    /// A new command needs a new level, unless the latest level has not been released yet.
     pub(crate) fn required_level(&self) -> FeatureLevel {
         match self {
             Self::Reserve { .. } | Self::GrantFromWindows { .. } => FeatureLevel::CACHES,
@@ -94,15 +95,15 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
-/// A cluster's log holds, or may hold, what a node does not know.
+/// The error for a cluster whose feature level is higher than this node supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster is at feature level {found}, and this node knows levels up to {known}: start the version that the other nodes \
      run, without --feature-level-max"
 )]
 pub(crate) struct UnsupportedLevel {
-    /// The cluster's.
+    /// The cluster's level.
     pub(crate) found: FeatureLevel,
-    /// The latest that the node knows, or is told to know.
+    /// The highest level that the node supports, or is configured to support.
     pub(crate) known: FeatureLevel,
 }

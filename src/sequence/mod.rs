@@ -1,8 +1,10 @@
-//! The pure core: names, ranges, commands and the table they are applied to.
+//! The deterministic state machine: the table of sequences, its commands and their value types.
 //!
-//! Everything here is a function of its arguments. There is no I/O, clock, randomness or async below this
-//! line, so that every replica which applies the same log holds the same state (I8). What is Raft, disk or
-//! HTTP lives in the layers above.
+//! The store passes each committed log entry to `Table::apply`, which updates the table and returns
+//! one outcome per command.
+//!
+//! This module uses no I/O, clock, randomness or async code, so every replica that applies the same
+//! log holds the same state (determinism, I8). Raft, storage and HTTP belong to the layers above.
 
 #[cfg(feature = "server")]
 mod batch;
@@ -64,10 +66,11 @@ pub use token::{Scope, ScopeError, Scopes, ScopesError, TokenLimits, TokenName, 
 #[cfg(feature = "server")]
 pub(crate) use window::{Reservation, Window};
 
-/// The most sequences of one import: with the longest names they are half a batch, and less than a request's body.
+/// The maximum number of sequences in one import. With the longest names they fill half a batch and
+/// fit in one request body.
 pub const IMPORT_PARTS_MAX: usize = 128;
 
-/// Batches for the tests of what carries them.
+/// Helpers for tests that build and apply batches.
 #[cfg(all(test, feature = "server"))]
 pub(crate) mod testing {
     use super::{
@@ -75,7 +78,7 @@ pub(crate) mod testing {
         SessionId,
     };
 
-    /// The place of the entry at this index.
+    /// Returns the position of the entry at this index, in term 1 and with no elapsed time.
     pub(crate) fn at(index: u64) -> Position {
         Position {
             entry: EntryId { term: 1, index },
@@ -83,7 +86,7 @@ pub(crate) mod testing {
         }
     }
 
-    /// What the commands of each batch were answered: nothing where it is stale.
+    /// Returns the command outcomes of each batch. A stale batch has none.
     pub(crate) fn outcomes(applied: EntryOutcome) -> Vec<Vec<Outcome>> {
         let outcomes = |batch| match batch {
             BatchOutcome::Applied(result) => result.outcomes,
@@ -92,7 +95,7 @@ pub(crate) mod testing {
         applied.batches.into_iter().map(outcomes).collect()
     }
 
-    /// A batch outside any session.
+    /// Builds a batch without a session.
     pub(crate) fn batch(commands: Vec<Command>) -> Batch {
         Batch {
             session: SessionId::NONE,

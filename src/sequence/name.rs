@@ -1,4 +1,4 @@
-//! The name of a sequence: what a worker writes into a URL, parsed once at the edge.
+//! Sequence names, validated once where they enter the system.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -7,12 +7,13 @@ use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use smol_str::SmolStr;
 
-/// The longest name, in bytes.
+/// The maximum length of a sequence name, in bytes.
 pub const NAME_LENGTH_MAX: usize = 128;
 
-/// A sequence's name: `[A-Za-z0-9][A-Za-z0-9._:-]{0,127}`.
+/// A valid sequence name: `[A-Za-z0-9][A-Za-z0-9._:-]{0,127}`.
 ///
-/// The alphabet needs no escaping in a URL, a file or a shell, and the first byte keeps `..` and options out.
+/// These characters need no escaping in a URL, a file or a shell. The rule for the first character
+/// excludes `..` and names that look like command-line options.
 ///
 /// ```
 /// use highwater::SequenceName;
@@ -26,7 +27,7 @@ pub const NAME_LENGTH_MAX: usize = 128;
 pub struct SequenceName(SmolStr);
 
 impl SequenceName {
-    /// The name as text.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -65,14 +66,15 @@ impl PartialOrd for SequenceName {
     }
 }
 
-/// As text, without a copy: every request's command is written once on its way.
+/// Serializes as a string without copying, because every request's command is encoded.
 impl Serialize for SequenceName {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)
     }
 }
 
-/// Without a copy where the text can be lent: every node reads the name of every grant.
+/// Deserializes from a borrowed string where possible, because every node decodes the name of every
+/// grant.
 impl<'de> Deserialize<'de> for SequenceName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Text;
@@ -111,33 +113,34 @@ impl fmt::Debug for SequenceName {
     }
 }
 
-/// Why a text is not a sequence's name.
+/// The reason why a string is not a valid sequence name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// The text has no byte.
+    /// The string is empty.
     #[error(
         "a sequence name is empty: use 1 to {NAME_LENGTH_MAX} letters, digits, '.', '_', ':' or '-'"
     )]
     Empty,
-    /// The text is longer than [`NAME_LENGTH_MAX`] bytes.
+    /// The string is longer than [`NAME_LENGTH_MAX`] bytes.
     #[error("a sequence name of {length} bytes is too long: use at most {NAME_LENGTH_MAX}")]
     TooLong {
-        /// The text's length in bytes.
+        /// The string's length in bytes.
         length: usize,
     },
-    /// The text has a character that no name has at this place.
+    /// The string contains a character that is not allowed at its position.
     #[error(
         "a sequence name has {found:?} at byte {at}: use letters and digits, and after the first also '.', '_', ':' and '-'"
     )]
     Character {
-        /// The first character that does not fit.
+        /// The first invalid character.
         found: char,
-        /// Its place, in bytes from 0.
+        /// Its zero-based byte offset.
         at: usize,
     },
 }
 
-/// How often names were compared: what a look into a table of them costs, whatever the machine.
+/// Counts name comparisons, so that tests can measure the cost of a lookup independently of the
+/// machine.
 #[cfg(all(test, feature = "server"))]
 pub(crate) mod comparisons {
     use std::cell::Cell;
@@ -150,7 +153,7 @@ pub(crate) mod comparisons {
         COUNTED.set(COUNTED.get() + 1);
     }
 
-    /// Those of this thread that the work makes.
+    /// Runs `work` and returns the number of comparisons it made on this thread.
     pub(crate) fn measure(work: impl FnOnce()) -> u64 {
         let before = COUNTED.get();
         work();

@@ -1,65 +1,62 @@
-//! Leases that are one command, and how many those may be.
+//! The parts of a command that grants several leases atomically.
 //!
-//! These types are stored and sent with a positional codec: a change of order or type is a change of format.
+//! These types are stored and sent with a positional codec: changing the order or type of a field
+//! or variant changes the format.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Range, RangeCount, SequenceName};
 
-/// The most leases of one command: with the longest names they are still one batch.
+/// The maximum number of leases in one command. With the longest names they still fit in one batch.
 pub(crate) const GRANT_PARTS_MAX: usize = 256;
 
-/// One lease of several.
+/// One lease of a multi-lease command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GrantPart {
-    /// Of which sequence.
     pub(crate) sequence: SequenceName,
-    /// How many.
     pub(crate) count: RangeCount,
 }
 
-/// A range that a leader took out of a window, for one lease and no other.
+/// A range that the leader took from a window for exactly one lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WindowRange {
-    /// The log index of the window's reservation.
+    /// The log index of the entry that reserved the window.
     pub(crate) index: u64,
-    /// The values.
     pub(crate) range: Range,
 }
 
-/// One lease of several, with what was taken for it.
+/// One lease of a multi-lease command, with the range taken from a window for it, if any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WindowPart {
-    /// What is asked for.
     pub(crate) part: GrantPart,
-    /// What it is given; `None`: what comes next above the mark.
+    /// The range to grant. If `None`, the lease gets the next values above the mark.
     pub(crate) taken: Option<WindowRange>,
 }
 
-/// Leases that are one command: 1 to [`GRANT_PARTS_MAX`].
+/// The leases of one command: 1 to [`GRANT_PARTS_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<P>", into = "Vec<P>")]
 pub(crate) struct Parts<P: Clone>(Vec<P>);
 
-/// Those that take what comes next.
+/// Leases that all get the next values above the mark.
 pub(crate) type GrantParts = Parts<GrantPart>;
-/// Those of which some take what was reserved.
+/// Leases that may carry a range taken from a window.
 pub(crate) type WindowParts = Parts<WindowPart>;
 
 impl<P: Clone> Parts<P> {
-    /// The leases in their order.
+    /// Iterates over the leases in order.
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &P> + Clone {
         self.0.iter()
     }
 
-    /// One new part for each of these, in the same order.
+    /// Converts each part, preserving the order.
     pub(crate) fn map<Q: Clone>(&self, convert: impl FnMut(&P) -> Q) -> Parts<Q> {
         Parts(self.0.iter().map(convert).collect())
     }
 }
 
 impl GrantParts {
-    /// The same, each of which takes what comes next.
+    /// Converts to [`WindowParts`] in which no lease carries a range from a window.
     pub(super) fn into_window_parts(self) -> WindowParts {
         let parts = self.0.into_iter();
         Parts(parts.map(|part| WindowPart { part, taken: None }).collect())
@@ -90,7 +87,7 @@ impl<P: Clone> From<Parts<P>> for Vec<P> {
     }
 }
 
-/// No leases, or too many for one command.
+/// The error for a command with no leases or too many.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{found} leases are not 1 to {GRANT_PARTS_MAX}")]
 pub(crate) struct GrantPartsError {

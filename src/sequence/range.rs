@@ -1,29 +1,29 @@
-//! Ranges: how many values are asked for, and which are given.
+//! Ranges of ids, and the number of values that a lease requests.
 
 use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
 
 use serde::{Deserialize, Serialize};
 
-/// How many values one lease asks for: 1 to 2^32 − 1.
+/// The number of values that one lease requests: 1 to 2^32 − 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RangeCount(NonZeroU32);
 
 impl RangeCount {
-    /// One value.
+    /// A count of 1.
     pub const ONE: Self = Self(NonZeroU32::MIN);
 
-    /// The count as a number.
+    /// Returns the count as a number.
     #[must_use]
     pub const fn get(self) -> u32 {
         self.0.get()
     }
 
-    /// A count known when it is written.
+    /// Creates a count from a constant.
     ///
     /// # Panics
-    /// With 0, which at a constant is an error of compilation.
+    /// Panics if `count` is 0. In a constant expression, that is a compile error.
     #[must_use]
     #[expect(
         clippy::expect_used,
@@ -52,7 +52,8 @@ impl fmt::Display for RangeCount {
     }
 }
 
-/// The values `first, first + increment, …, last`: never empty, never past 2^64 − 1.
+/// The values `first, first + increment, …, last`. A range is never empty and never exceeds 2^64 −
+/// 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Range {
     first: u64,
@@ -61,7 +62,8 @@ pub struct Range {
 }
 
 impl Range {
-    /// The `count` values from `first` on, or `None` where they do not fit below 2^64.
+    /// Returns the range of `count` values that starts at `first`, or `None` if it would exceed
+    /// 2^64 − 1.
     #[must_use]
     pub fn starting_at(first: u64, count: RangeCount, increment: NonZeroU64) -> Option<Self> {
         let span = u64::from(count.get() - 1).checked_mul(increment.get())?;
@@ -73,10 +75,11 @@ impl Range {
         })
     }
 
-    /// The range that holds exactly `first..=last` in steps of `increment`.
+    /// Returns the range `first..=last` in steps of `increment`.
     ///
     /// # Errors
-    /// [`RangeError::Bounds`] where `last` is below `first` or not on the lattice of `first`.
+    /// Returns [`RangeError::Bounds`] if `last` is below `first`, or if `last - first` is not a
+    /// multiple of `increment`.
     pub fn from_bounds(first: u64, last: u64, increment: NonZeroU64) -> Result<Self, RangeError> {
         let is_aligned = last
             .checked_sub(first)
@@ -96,31 +99,31 @@ impl Range {
         }
     }
 
-    /// The lowest value.
+    /// Returns the lowest value.
     #[must_use]
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// The highest value.
+    /// Returns the highest value.
     #[must_use]
     pub fn last(&self) -> u64 {
         self.last
     }
 
-    /// The distance between neighbours.
+    /// Returns the step between consecutive values.
     #[must_use]
     pub fn increment(&self) -> NonZeroU64 {
         self.increment
     }
 
-    /// How many values, or 2^64 − 1 where they are all that there are.
+    /// Returns the number of values. It saturates at 2^64 − 1 for the range that holds every `u64`.
     #[must_use]
     pub fn count(&self) -> u64 {
         ((self.last - self.first) / self.increment).saturating_add(1)
     }
 
-    /// All of its values, rising.
+    /// Iterates over the values in ascending order.
     pub fn values(&self) -> impl Iterator<Item = u64> + use<> {
         let Self {
             first,
@@ -138,23 +141,23 @@ impl fmt::Display for Range {
     }
 }
 
-/// Why numbers are not a range or its count.
+/// The reason why a range or a count is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     /// The count is 0 or above 2^32 − 1.
     #[error("{count} is not a count: lease 1 to {max} values at once", max = u32::MAX)]
     Count {
-        /// What was asked for.
+        /// The requested count.
         count: u64,
     },
-    /// The bounds are not two ends of one lattice.
+    /// `last` cannot be reached from `first` in steps of `increment`.
     #[error("{first}..={last} is not a range in steps of {increment}")]
     Bounds {
-        /// The lower end given.
+        /// The given lower bound.
         first: u64,
-        /// The upper end given.
+        /// The given upper bound.
         last: u64,
-        /// The step given.
+        /// The given step.
         increment: NonZeroU64,
     },
 }

@@ -1,6 +1,7 @@
-//! Why the table does not do what it is asked. Nothing changes then (I5).
+//! The reasons for which the table rejects a command. A rejected command changes nothing (I5).
 //!
-//! These types are stored and sent with a positional codec: a change of order or type is a change of format.
+//! These types are stored and sent with a positional codec: changing the order or type of a field
+//! or variant changes the format.
 
 use std::fmt;
 
@@ -8,122 +9,114 @@ use serde::{Deserialize, Serialize};
 
 use super::{IdForm, RangeCount};
 
-/// Why the table did not do what it was asked.
+/// The reason why the table rejected a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// A name that was never created: a typing error must not start a second number space.
+    /// The sequence was never created. A typo must not start a second id space.
     #[error("no such sequence: create it first")]
     UnknownSequence,
-    /// The name is there with other settings.
+    /// The sequence exists with different settings.
     #[error("the sequence exists with other settings")]
     SequenceExists,
-    /// The count is above the sequence's `max_lease`.
+    /// The count exceeds the sequence's `max_lease`.
     #[error("a lease of {requested} values is too large: lease at most {limit} at once")]
     LeaseTooLarge {
-        /// The count asked for.
+        /// The requested count.
         requested: RangeCount,
         /// The sequence's `max_lease`.
         limit: RangeCount,
     },
-    /// The whole range does not fit below `max_value`.
+    /// The requested range does not fit entirely at or below `max_value`.
     #[error("{requested} values do not fit: {left} are left up to max_value")]
     Exhausted {
-        /// The count asked for.
+        /// The requested count.
         requested: RangeCount,
-        /// How many could still be granted.
+        /// The number of values that remain.
         left: u32,
     },
-    /// The mark asked for is above `max_value`.
+    /// The requested mark is above `max_value`.
     #[error("cannot advance to {to}: max_value is {max_value}")]
     AboveMaximum {
-        /// The mark asked for.
+        /// The requested mark.
         to: u64,
-        /// The sequence's bound.
+        /// The sequence's maximum.
         max_value: u64,
     },
-    /// The name is retired: it keeps its mark and gives nothing.
+    /// The sequence is retired. It keeps its mark and grants nothing.
     #[error("the sequence is retired: create it again, and it continues above its mark")]
     Retired,
-    /// `start` and `increment` are the lattice that all grants lie on.
+    /// `start` and `increment` cannot change, because they define the values of all grants.
     #[error("{setting} is {fixed} for the sequence's whole life: it cannot become {requested}")]
     ImmutableSetting {
-        /// Which one.
         setting: FixedSetting,
-        /// What it is.
+        /// The current value.
         fixed: u64,
-        /// What it was to be.
+        /// The requested value.
         requested: u64,
     },
-    /// The bound asked for is on the other side of 2^53 − 1: readers would find ids of another JSON type.
+    /// The requested maximum is on the other side of 2^53 − 1, which would change the JSON type of
+    /// the ids.
     #[error("max_value cannot become {max_value}: {}", id_form_advice(*id_form))]
     FormFixed {
-        /// The bound asked for.
+        /// The requested maximum.
         max_value: u64,
-        /// How the sequence's values are written, and stay.
+        /// The sequence's current JSON form.
         id_form: IdForm,
     },
-    /// The bound asked for is below what is granted.
+    /// The requested maximum is below the high-water mark.
     #[error("max_value {max_value} is below the high-water mark: use {high} or more")]
     BelowGranted {
-        /// The bound asked for.
+        /// The requested maximum.
         max_value: u64,
-        /// The mark.
+        /// The high-water mark.
         high: u64,
     },
-    /// The bound asked for leaves no value at all.
+    /// The requested maximum is below `start`, so no value could be granted.
     #[error("max_value {max_value} is below start {start}: no value could be granted")]
     BelowStart {
-        /// The bound asked for.
+        /// The requested maximum.
         max_value: u64,
         /// The sequence's first value.
         start: u64,
     },
-    /// The table is full. Retired names count: their marks are kept for ever.
+    /// The table is full. Retired sequences count, because their marks are kept permanently.
     #[error("the cluster holds {limit} sequences, retired ones among them: use one that is there")]
-    TooManySequences {
-        /// How many fit.
-        limit: u64,
-    },
-    /// The key was given to another request.
+    TooManySequences { limit: u64 },
+    /// The idempotency key was used for a different request.
     #[error("the request key was used for another request: use a new key for each")]
     KeyReused,
-    /// All keys that fit are so young that their requests may be on their way.
+    /// The store of idempotency keys is full, and the oldest keys are too recent to evict: their
+    /// requests may still be retried.
     #[error("{limit} keyed grants of the last {seconds} s are kept already")]
     TooManyKeys {
-        /// How many fit.
+        /// The maximum number of grants stored for keys.
         limit: u64,
-        /// How long none is forgotten.
+        /// The minimum time for which a key is retained.
         seconds: u64,
     },
-    /// No further node has room.
+    /// The cluster has the maximum number of nodes.
     #[error("the cluster knows {limit} nodes, and no more fit: remove one that is not needed")]
-    TooManyNodes {
-        /// How many do.
-        limit: u64,
-    },
-    /// The range was taken out of a window that is no more.
+    TooManyNodes { limit: u64 },
+    /// The range was taken from a window that has since closed.
     #[error("the sequence was changed since the values were taken for this lease")]
     WindowClosed,
-    /// What was shown is no token any more.
+    /// The presented token has been revoked.
     #[error("{UNAUTHENTICATED}")]
     Revoked,
-    /// The name is another token's.
+    /// A different token has this name.
     #[error("the token exists: rotate it to give it another secret, or use another name")]
     TokenExists,
-    /// The secret is another token's, or was this one's.
+    /// The secret belongs to another token, or is this token's previous secret.
     #[error("the secret is known already: make a new one for each token and rotation")]
     TokenReused,
-    /// Nobody has this name.
+    /// No token has this name.
     #[error("no such token")]
     UnknownToken,
-    /// No further token has room.
+    /// The cluster has the maximum number of tokens.
     #[error(
         "the cluster holds {limit} tokens, expired ones among them: revoke one that is not needed"
     )]
-    TooManyTokens {
-        /// How many fit.
-        limit: u64,
-    },
+    TooManyTokens { limit: u64 },
     /// A restore would exhaust a new sequence.
     #[error(
         "the cluster was restored, and this sequence may have granted ids up to {high}: none are left below max_value {max_value}"
@@ -140,7 +133,7 @@ pub(crate) enum Refusal {
         /// The token's limit.
         limit: u64,
     },
-    /// The remaining room in the name table is reserved.
+    /// The remaining space in the name table is reserved for admins.
     #[error("only an admin token may create sequences beyond the first {limit}")]
     NamesReserved {
         /// The table size at which the reserve begins.
@@ -148,15 +141,16 @@ pub(crate) enum Refusal {
     },
 }
 
-/// What everybody is told who shows no token that counts, whatever the reason: it would help those who guess.
+/// The message for every authentication failure. It does not give the reason, which would help an
+/// attacker who guesses tokens.
 pub(crate) const UNAUTHENTICATED: &str = "this needs a token, and none that is valid now was shown";
 
-/// A setting that never changes.
+/// A setting that cannot be altered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum FixedSetting {
     /// The first value.
     Start,
-    /// The distance between neighbours.
+    /// The step between consecutive values.
     Increment,
 }
 

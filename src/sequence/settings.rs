@@ -1,4 +1,5 @@
-//! What a sequence is created with, as in SQL's `CREATE SEQUENCE` (ISO/IEC 9075-2, sequence generators).
+//! The settings of a sequence, modeled on SQL's `CREATE SEQUENCE` (ISO/IEC 9075-2, sequence
+//! generators).
 
 use std::num::NonZeroU64;
 
@@ -6,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::RangeCount;
 
-/// 2^53 − 1: the highest integer that a JSON number carries exactly everywhere (RFC 8259 §6).
+/// 2^53 − 1, the largest integer that all JSON implementations represent exactly (RFC 8259 §6).
 pub const NUMBER_SAFE_MAX: u64 = (1 << 53) - 1;
 
-/// A sequence's settings. Values are those of the lattice `start + k·increment` up to `max_value`.
+/// The settings of a sequence. Its values are `start + k·increment` for k = 0, 1, 2, …, up to
+/// `max_value`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "RawSettings")]
 pub struct Settings {
@@ -21,13 +23,13 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// `max_lease` unless told otherwise: one lease cannot burn a number space by a typing error.
+    /// The default `max_lease`. It keeps a typo in one lease from exhausting the sequence.
     pub const MAX_LEASE_DEFAULT: RangeCount = RangeCount::constant(1_000_000);
 
-    /// Settings from their parts.
+    /// Creates settings without a cache.
     ///
     /// # Errors
-    /// [`SettingsError`] where no value could ever be granted.
+    /// Returns [`SettingsError`] if `increment` is 0 or `max_value` is below `start`.
     pub fn new(
         start: u64,
         increment: u64,
@@ -44,43 +46,45 @@ impl Settings {
         .try_into()
     }
 
-    /// These settings with so many values reserved ahead; 0 for none.
+    /// Returns these settings with `cache` values reserved ahead. 0 disables caching.
     #[must_use]
     pub fn with_cache(self, cache: u64) -> Self {
         Self { cache, ..self }
     }
 
-    /// The first value.
+    /// Returns the first value.
     #[must_use]
     pub fn start(&self) -> u64 {
         self.start
     }
 
-    /// The distance between neighbours.
+    /// Returns the step between consecutive values.
     #[must_use]
     pub fn increment(&self) -> NonZeroU64 {
         self.increment
     }
 
-    /// No value above this is ever granted.
+    /// Returns the maximum. No value above it is ever granted.
     #[must_use]
     pub fn max_value(&self) -> u64 {
         self.max_value
     }
 
-    /// How many values a leader reserves ahead; 0: every grant is committed by itself.
+    /// Returns the number of values that the leader reserves ahead. With 0, every grant is
+    /// committed to the log.
     #[must_use]
     pub fn cache(&self) -> u64 {
         self.cache
     }
 
-    /// The most values one lease may ask for.
+    /// Returns the maximum number of values per lease.
     #[must_use]
     pub fn max_lease(&self) -> RangeCount {
         self.max_lease
     }
 
-    /// How this sequence's values are written in JSON, for its whole life.
+    /// Returns how the sequence's values are written in JSON. Altering a sequence never changes
+    /// this.
     #[must_use]
     pub fn id_form(&self) -> IdForm {
         if self.max_value <= NUMBER_SAFE_MAX {
@@ -90,7 +94,8 @@ impl Settings {
         }
     }
 
-    /// These settings with another bound, cache and largest lease, where they leave any value at all.
+    /// Returns these settings with the changes to `max_value`, `cache` and `max_lease` applied, or
+    /// `None` if the new maximum is below `start`.
     #[cfg(feature = "server")]
     pub(crate) fn altered(&self, changes: &super::Changes) -> Option<Self> {
         let max_value = changes.max_value.unwrap_or(self.max_value);
@@ -102,7 +107,7 @@ impl Settings {
         })
     }
 
-    /// All of them, in a fixed order, for what compares tables.
+    /// Returns all settings as numbers in a fixed order, for hashing and comparison.
     #[cfg(feature = "server")]
     pub(super) fn numbers(&self) -> [u64; 5] {
         let Self {
@@ -116,7 +121,8 @@ impl Settings {
         [*start, increment.get(), *max_value, *cache, max_lease]
     }
 
-    /// The smallest value of the lattice above `high`, or `None` where it is above `max_value`.
+    /// Returns the sequence's smallest value above the mark `high`, or `None` if that would exceed
+    /// `max_value`.
     #[must_use]
     pub fn next_above(&self, high: Option<u64>) -> Option<u64> {
         let next = match high {
@@ -132,7 +138,8 @@ impl Settings {
         (next <= self.max_value).then_some(next)
     }
 
-    /// How many values are left above `high`: 0 to 2^64, hence u128.
+    /// Returns the number of values that remain above the mark `high`. It can be 2^64, hence
+    /// `u128`.
     #[must_use]
     pub fn remaining_above(&self, high: Option<u64>) -> u128 {
         match self.next_above(high) {
@@ -154,32 +161,33 @@ impl Default for Settings {
     }
 }
 
-/// How a value is written in JSON. Clients that read numbers as doubles would round a larger one.
+/// How ids are written in JSON. Large ids are strings, because clients that parse numbers as
+/// doubles would round them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IdForm {
-    /// As a number.
+    /// As a JSON number.
     Number,
-    /// As a string of digits.
+    /// As a JSON string of decimal digits.
     Text,
 }
 
-/// Why settings make no sequence.
+/// The reason why settings are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// An increment of 0 would grant one value for ever.
+    /// The increment is 0, which would grant the same value repeatedly.
     #[error("increment is 0: use 1 or more")]
     Increment,
     /// `max_value` is below `start`.
     #[error("max_value {max_value} is below start {start}: no value could be granted")]
     Empty {
-        /// The first value asked for.
+        /// The requested first value.
         start: u64,
-        /// The bound asked for.
+        /// The requested maximum.
         max_value: u64,
     },
 }
 
-/// The wire's and the log's view of [`Settings`], before it is checked.
+/// [`Settings`] as decoded from a request or the log, before validation.
 #[derive(Deserialize)]
 struct RawSettings {
     start: u64,

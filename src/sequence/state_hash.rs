@@ -1,11 +1,14 @@
-//! One number for the whole table: nodes that applied the same log have the same one (I8).
+//! A hash of the whole table. Nodes that have applied the same log have the same hash, so comparing
+//! hashes detects divergence (determinism, I8).
 //!
-//! Each part has a hash of its own, and the table's is their sum, so a changed sequence costs two hashes however
-//! many others there are, and the order of insertion means nothing. The hashed bytes are written by hand: a change of
-//! any layout elsewhere must not look like a change of state.
+//! Each part of the table is hashed separately, and the table's hash is the sum. Changing a
+//! sequence therefore costs two hashes regardless of the table's size, and insertion order does not
+//! matter. The hashed bytes are laid out by hand, so that a change to another format cannot look
+//! like a change of state.
 //!
-//! The hash is XXH3, whose values are fixed by its specification. It is to find a node that went wrong, and not one that lies, and
-//! every node computes two for nearly each grant where sequences are many.
+//! The function is XXH3, whose output is fixed by its specification. It has to detect a faulty
+//! node, not a malicious one. It also has to be fast: with many sequences, every node computes two
+//! hashes for almost every grant.
 
 use std::fmt;
 
@@ -18,7 +21,7 @@ use super::table::{
 };
 use super::{BatchHash, BatchResult, SequenceName, SessionId, TokenLimits, TokenName, Window};
 
-/// 128 bits over the table, written as 32 hexadecimal digits.
+/// A 128-bit hash of the table, displayed as 32 hexadecimal digits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct StateHash(u128);
@@ -35,24 +38,22 @@ impl fmt::Debug for StateHash {
     }
 }
 
-/// A part of the table that has a hash of its own.
+/// A part of the table that is hashed separately.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Part<'a> {
-    /// A sequence.
     Sequence(&'a SequenceName, &'a Sequence),
-    /// A session, less its answers.
+    /// A session, without its stored results.
     Session(SessionId, &'a Session),
-    /// What one of its batches was answered.
+    /// The stored result of one batch of a session.
     BatchResult(SessionId, u64, &'a BatchHash, &'a BatchResult),
-    /// A request key.
+    /// An idempotency key.
     Key(&'a StoredReply),
-    /// A node under its id.
+    /// A node and its id.
     Node(u64, &'a KnownNode),
     /// A sequence's window.
     Window(&'a SequenceName, &'a Window),
-    /// A token.
     Token(&'a TokenName, &'a Token),
-    /// How often the tokens were changed, where they were.
+    /// The number of token changes. It is included only if it is not 0.
     TokenChanges(u64),
     /// A restore step at this position, for one name or for all others.
     RestoreStep(Option<&'a SequenceName>, usize, RestoreStep),
@@ -60,22 +61,22 @@ pub(super) enum Part<'a> {
     NameShare(&'a TokenName, NameShare),
 }
 
-/// The sum of all parts' hashes.
+/// The wrapping sum of the hashes of all parts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct PartsSum(u128);
 
 impl PartsSum {
-    /// A part came.
+    /// Adds a part to the sum.
     pub(super) fn add(&mut self, part: Part<'_>) {
         self.0 = self.0.wrapping_add(part.hash());
     }
 
-    /// A part that was added, as it was then, is not there any more.
+    /// Removes a part from the sum. The part must have the value with which it was added.
     pub(super) fn remove(&mut self, part: Part<'_>) {
         self.0 = self.0.wrapping_sub(part.hash());
     }
 
-    /// The hash of these parts and what the table holds beside them, the next node id among it.
+    /// Combines the sum with the table's header and the next node id into the state hash.
     pub(super) fn finish(self, header: TableHeader, next_node: u64) -> StateHash {
         let TableHeader {
             epoch,
@@ -130,7 +131,8 @@ impl Part<'_> {
     }
 }
 
-// Taken apart field by field, so that a new field does not compile before it has its place here.
+// These functions destructure exhaustively, so a new field does not compile until it is handled
+// here.
 fn sequence_hash(name: &SequenceName, sequence: &Sequence) -> u128 {
     let Sequence {
         settings,
@@ -163,7 +165,8 @@ fn session_hash(id: SessionId, session: &Session) -> u128 {
     layout.hash()
 }
 
-/// The outcomes follow from the commands, which are the batch's hash, and from the table at that entry.
+/// Hashes a stored batch result. The outcomes are omitted: they follow from the commands, which the
+/// batch hash covers, and from the table at that entry.
 fn batch_result_hash(id: SessionId, number: u64, hash: &BatchHash, result: &BatchResult) -> u128 {
     let BatchResult { entry, outcomes: _ } = result;
     let mut layout = Layout::new(b'A');
@@ -175,7 +178,8 @@ fn batch_result_hash(id: SessionId, number: u64, hash: &BatchHash, result: &Batc
     layout.hash()
 }
 
-/// The answer follows from the request and from the table at that entry.
+/// Hashes an idempotency key. The reply is omitted: it follows from the request and from the table
+/// at that entry.
 fn key_hash(stored: &StoredReply) -> u128 {
     let StoredReply {
         key,
@@ -260,14 +264,15 @@ fn token_hash(name: &TokenName, token: &Token) -> u128 {
     layout.hash()
 }
 
-/// Bytes from which their parts can be told again: numbers have eight, texts and options say what follows.
+/// An unambiguous byte encoding of a part. Numbers take 8 bytes, strings have a length prefix, and
+/// options have a presence flag.
 struct Layout(Vec<u8>);
 
 impl Layout {
-    /// Room for a sequence with the longest name.
+    /// The initial capacity, enough for a sequence with the longest name.
     const BYTES: usize = 256;
 
-    /// Begins with what kind of thing it is.
+    /// Starts an encoding with the tag byte for the kind of part.
     fn new(kind: u8) -> Self {
         let mut layout = Self(Vec::with_capacity(Self::BYTES));
         layout.byte(kind);
@@ -292,7 +297,7 @@ impl Layout {
         self.bytes(&[byte]);
     }
 
-    /// So many as the kind of thing has.
+    /// Appends raw bytes, whose length the reader must be able to infer.
     fn bytes(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
@@ -330,7 +335,8 @@ mod tests {
         table
     }
 
-    /// The layout, byte for byte: a change here makes nodes of two versions look different with the same state.
+    /// Pins the layout byte for byte. If it changed, nodes of two versions would appear to diverge
+    /// despite having the same state.
     #[test]
     fn state_hash_matches_golden_layout() {
         let header = TableHeader {
@@ -360,7 +366,7 @@ mod tests {
         assert_eq!(table.state_hash().to_string(), format!("{sum:032x}"));
     }
 
-    /// Each differs from the default in one field.
+    /// Returns headers that each differ from the default in one field.
     fn other_headers() -> [TableHeader; 3] {
         let header = TableHeader::default();
         [

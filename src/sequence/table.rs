@@ -1,7 +1,18 @@
-//! The table of sequences, and the one function that changes it.
+//! The table: the state that Raft replicates. It holds the sequences, windows, sessions,
+//! idempotency keys, nodes and tokens.
 //!
-//! Step 5 of the walk: entries arrive in log order, and every replica computes the same outcomes and the same
-//! next table from them (I8). Grants of one sequence are handed out upwards and never twice (I1, I2).
+//! The store's state machine calls [`Table::apply`] with the batches of each committed entry, in
+//! log order. The outcomes go back through the leader's proposer to the nodes that sent the
+//! batches, and from there to the clients. The table lives in memory, and is recovered from a
+//! snapshot and the log.
+//!
+//! Invariants:
+//!
+//! - Every replica computes the same outcomes and the same next state from an entry (determinism,
+//!   I8).
+//! - A sequence's high-water mark only rises, so values are granted at most once and in increasing
+//!   order (uniqueness, I1; ordering, I2).
+//! - A rejected command changes nothing (I5).
 
 mod applying;
 mod keys;
@@ -43,30 +54,31 @@ use applying::EntryApplier;
 use nodes::Nodes;
 use sequences::Sequences;
 
-/// The most sequences, retired ones among them: each takes some hundred bytes at every node, and nobody's memory may
-/// grow with other people's typing errors (I9).
+/// The maximum number of sequences, including retired ones. Each takes a few hundred bytes on every
+/// node, and clients' typos must not grow memory without limit (bounded resources, I9).
 pub(crate) const SEQUENCES_MAX: usize = 1_000_000;
 
-/// The longest step of state time that one entry may make, in milliseconds.
+/// The most that one entry can advance state time, in milliseconds.
 const STATE_TIME_STEP_MAX_MS: u32 = 60_000;
 
-/// Where an entry stands: in the log, and in time.
+/// The position of an entry in the log and in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// Which entry it is.
     pub(crate) entry: EntryId,
-    /// By the proposing leader's monotonic clock; 0 for its first proposal.
+    /// The time since the previous proposal, by the proposing leader's monotonic clock. It is 0 for
+    /// a leader's first proposal.
     pub(crate) elapsed_ms: u32,
 }
 
-/// What the table holds beside its sequences.
+/// The table's global fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TableHeader {
-    /// Generation of the cluster's history; a restore raises it.
+    /// The generation of the cluster's history. A restore increases it.
     pub(crate) epoch: u64,
-    /// The sum of all entries' elapsed time. It only orders expiry; it is nobody's clock.
+    /// State time: the sum of the elapsed times of all entries. It is used only for expiry and is
+    /// not a wall clock.
     pub(crate) state_time_ms: u64,
-    /// Which commands the log may hold. It never falls.
+    /// Determines which commands the log may contain. It never decreases.
     pub(crate) level: FeatureLevel,
 }
 
@@ -80,14 +92,15 @@ impl Default for TableHeader {
     }
 }
 
-/// The replicated state. A clone shares structure with the original and costs next to nothing.
+/// The replicated state. Cloning is cheap, because a clone shares structure with the original.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     header: TableHeader,
     sequences: Sequences,
-    /// Which of them have a cache. Every lease asks, and most tables have few: those are found sooner than one of a million.
+    /// The names of the cached sequences. Every lease checks this set, and it is usually much
+    /// smaller, and so faster to search, than `sequences`.
     cached: OrdSet<SequenceName>,
-    /// Of the sequences whose latest command is a reservation.
+    /// The open windows. A sequence has one while its latest command is a reservation.
     windows: OrdMap<SequenceName, Window>,
     sessions: Sessions,
     keys: Keys,
@@ -95,12 +108,13 @@ pub(crate) struct Table {
     tokens: Tokens,
     name_shares: OrdMap<TokenName, NameShare>,
     restore_steps: RestoreSteps,
-    /// Follows these, entry by entry.
+    /// The sum of the hashes of all parts above, updated with each entry.
     sum: PartsSum,
 }
 
 impl Table {
-    /// Applies one entry's batches in order, each once. Each command succeeds or is refused by itself.
+    /// Applies the batches of one entry in order, skipping those that their session has already
+    /// applied. Each command succeeds or is rejected independently.
     pub(crate) fn apply(&mut self, position: Position, batches: &[Batch]) -> EntryOutcome {
         let step = u64::from(position.elapsed_ms.min(STATE_TIME_STEP_MAX_MS));
         self.header.state_time_ms = self.header.state_time_ms.saturating_add(step);
@@ -123,44 +137,44 @@ impl Table {
         EntryOutcome { batches }
     }
 
-    /// What the command would be answered, were it applied now. Changes nothing.
+    /// Returns the outcome that the command would have now, without changing the table.
     pub(crate) fn dry_run(&self, command: &Command) -> Outcome {
         let mut copy = self.clone();
         let placeholder = EntryId { term: 0, index: 0 };
         EntryApplier::new(&mut copy, placeholder).apply_command(command)
     }
 
-    /// The hash of all of it: the same on every node that applied the same entries (I8).
+    /// Returns the hash of the whole table. It is equal on all nodes that have applied the same
+    /// entries (determinism, I8).
     pub(crate) fn state_hash(&self) -> StateHash {
         self.sum.finish(self.header, self.nodes.next())
     }
 
-    /// The state beside the sequences.
     pub(crate) fn header(&self) -> TableHeader {
         self.header
     }
 
-    /// The sequence of this name.
+    /// Returns the sequence with this name.
     pub(crate) fn get(&self, name: &SequenceName) -> Option<Sequence> {
         self.sequences.get(name)
     }
 
-    /// Whether the sequence is there, not retired, and has a cache.
+    /// Returns whether the sequence exists, is not retired and has a cache.
     pub(crate) fn is_cached(&self, name: &SequenceName) -> bool {
         self.cached.contains(name)
     }
 
-    /// All sequences in the order of their names.
+    /// Iterates over all sequences in name order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&SequenceName, Sequence)> {
         self.sequences.iter()
     }
 
-    /// How many sequences there are.
+    /// Returns the number of sequences, including retired ones.
     pub(crate) fn len(&self) -> usize {
         self.sequences.len()
     }
 
-    /// An empty table to be filled from a snapshot.
+    /// Creates an empty table, to be filled from a snapshot.
     pub(crate) fn with_header(header: TableHeader) -> Self {
         Self {
             header,
@@ -168,8 +182,8 @@ impl Table {
         }
     }
 
-    /// Copies sequences, tokens, name shares, restore steps and the feature level into a new epoch. Drops sessions, windows,
-    /// nodes and idempotency keys.
+    /// Copies sequences, tokens, name shares, restore steps and the feature level into a new epoch.
+    /// Drops sessions, windows, nodes and idempotency keys.
     pub(crate) fn restored(&self, epoch: u64) -> Self {
         let header = TableHeader {
             epoch,
@@ -195,12 +209,12 @@ impl Table {
         restored
     }
 
-    /// All windows in the order of their sequences' names.
+    /// Iterates over all windows in name order.
     pub(crate) fn windows(&self) -> impl ExactSizeIterator<Item = (&SequenceName, &Window)> {
         self.windows.iter()
     }
 
-    /// The sequence has this window now, or none.
+    /// Sets or removes the window of a sequence.
     pub(crate) fn set_window(&mut self, name: &SequenceName, window: Option<Window>) {
         let before = match window {
             Some(window) => {
@@ -214,13 +228,13 @@ impl Table {
         }
     }
 
-    /// Puts back one sequence of a snapshot.
+    /// Inserts a sequence from a snapshot.
     pub(crate) fn restore(&mut self, name: SequenceName, sequence: Sequence) {
         let before = self.sequences.insert(name.clone(), sequence.clone());
         self.update_derived_state(&name, before.as_ref(), Some(&sequence));
     }
 
-    /// What is counted over all sequences follows one of them.
+    /// Updates the state hash and the set of cached names after a sequence has changed.
     fn update_derived_state(
         &mut self,
         name: &SequenceName,
@@ -241,44 +255,42 @@ impl Table {
         }
     }
 
-    /// Where the first marks stand in memory.
+    /// Returns the memory address of the first page of marks.
     #[cfg(test)]
     pub(crate) fn address_of_marks(&self) -> usize {
         self.sequences.address_of_marks()
     }
 
-    /// Ends all sessions.
+    /// Removes all sessions.
     #[cfg(test)]
     pub(crate) fn clear_sessions(&mut self) {
         self.sessions.retain_nodes(|_| false, &mut self.sum);
     }
 
-    /// All sessions.
     pub(crate) fn sessions(&self) -> &Sessions {
         &self.sessions
     }
 
-    /// Puts back one session of a snapshot.
+    /// Inserts a session from a snapshot.
     pub(crate) fn restore_session(&mut self, id: SessionId, session: Session) {
         self.sessions.restore(id, session, &mut self.sum);
     }
 
-    /// All request keys.
+    /// Returns the idempotency keys.
     pub(crate) fn keys(&self) -> &Keys {
         &self.keys
     }
 
-    /// Puts back one key of a snapshot.
+    /// Inserts an idempotency key from a snapshot.
     pub(crate) fn restore_key(&mut self, stored: StoredReply) {
         self.keys.restore(stored, &mut self.sum);
     }
 
-    /// All nodes that have an id.
     pub(crate) fn nodes(&self) -> &Nodes {
         &self.nodes
     }
 
-    /// Puts back the nodes of a snapshot, and the next id.
+    /// Loads the nodes and the next node id from a snapshot.
     pub(crate) fn restore_nodes(
         &mut self,
         next: u64,
@@ -287,12 +299,11 @@ impl Table {
         self.nodes.restore(next, nodes, &mut self.sum);
     }
 
-    /// All tokens.
     pub(crate) fn tokens(&self) -> &Tokens {
         &self.tokens
     }
 
-    /// Puts back the tokens of a snapshot, and how often they were changed.
+    /// Loads the tokens and their change count from a snapshot.
     pub(crate) fn restore_tokens(
         &mut self,
         changes: u64,
@@ -301,14 +312,15 @@ impl Table {
         self.tokens.restore(changes, tokens, &mut self.sum);
     }
 
-    /// A membership is committed: only these nodes are members, and the sessions of others end.
+    /// Applies a committed membership, and removes the sessions of nodes that are not in it.
     pub(crate) fn set_members(&mut self, members: BTreeMap<u64, NodeInfo>) {
         let is_member = |node| members.contains_key(&node);
         self.sessions.retain_nodes(is_member, &mut self.sum);
         self.nodes.set_members(&members, &mut self.sum);
     }
 
-    /// The sequences whose names begin with `prefix` and come after `after`, in the order of their names.
+    /// Iterates in name order over the sequences whose names start with `prefix` and sort after
+    /// `after`.
     pub(crate) fn page(
         &self,
         prefix: Option<&SequenceName>,
@@ -333,7 +345,8 @@ impl Table {
         missing.len()
     }
 
-    /// Whether one more sequence fits beside `fresh` others that are about to come.
+    /// Checks that one more sequence fits, in addition to `staged` others that are about to be
+    /// inserted.
     fn check_capacity(&self, staged: usize) -> Result<(), Refusal> {
         if self.len() + staged < SEQUENCES_MAX {
             Ok(())

@@ -1,4 +1,4 @@
-//! What a token is called, and what it is good for. Its text is a secret, and nothing here knows it.
+//! The names, scopes and limits of API tokens. This module never handles a token's secret.
 
 use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -9,12 +9,12 @@ use smol_str::SmolStr;
 
 use super::{NameError, SequenceName};
 
-/// The longest name of a token, in bytes.
+/// The maximum length of a token name, in bytes.
 const TOKEN_NAME_LENGTH_MAX: usize = 64;
-/// The most scopes of one token: enough for the sequences of one application.
+/// The maximum number of scopes per token, enough for the sequences of one application.
 const SCOPES_MAX: usize = 16;
 
-/// A token's name: `[A-Za-z0-9][A-Za-z0-9._-]{0,63}`. It is no secret.
+/// A valid token name: `[A-Za-z0-9][A-Za-z0-9._-]{0,63}`. The name is not secret.
 ///
 /// ```
 /// use highwater::TokenName;
@@ -29,7 +29,7 @@ const SCOPES_MAX: usize = 16;
 pub struct TokenName(SmolStr);
 
 impl TokenName {
-    /// The name as text.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -75,7 +75,7 @@ impl fmt::Display for TokenName {
     }
 }
 
-/// A text that is no token's name.
+/// The error for a string that is not a valid token name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} is no name of a token: use 1 to {TOKEN_NAME_LENGTH_MAX} letters, digits, '.', '_' or '-', and begin with a letter \
@@ -85,7 +85,7 @@ pub struct TokenNameError {
     text: String,
 }
 
-/// What a token is good for, written `read`, `lease:photos`, `lease:photos*` or `admin`.
+/// A permission of a token, written as `read`, `lease:photos`, `lease:photos*` or `admin`.
 ///
 /// ```
 /// use highwater::Scope;
@@ -98,18 +98,19 @@ pub struct TokenNameError {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Scope {
-    /// To read everything but backups and tokens.
+    /// Allows reading everything except backups and tokens.
     Read,
-    /// To lease from this sequence, and read it.
+    /// Allows leasing from and reading this sequence.
     Lease(SequenceName),
-    /// The same for all whose names begin so; `None`: for all.
+    /// Allows leasing from and reading every sequence whose name has this prefix. `None` matches
+    /// all sequences.
     LeasePrefix(Option<SequenceName>),
-    /// Everything.
+    /// Allows everything.
     Admin,
 }
 
 impl Scope {
-    /// Whether it is enough to lease from this sequence.
+    /// Returns whether this scope allows leasing from `sequence`.
     #[must_use]
     pub fn leases(&self, sequence: &SequenceName) -> bool {
         match self {
@@ -169,44 +170,44 @@ impl fmt::Display for Scope {
     }
 }
 
-/// A text that is no scope.
+/// The error for a string that is not a valid scope.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScopeError {
-    /// Nothing of the kind.
+    /// The string is not one of the known forms.
     #[error("{text:?} is no scope: use read, lease:NAME, lease:PREFIX* or admin")]
     Unknown {
-        /// What was given.
+        /// The rejected string.
         text: String,
     },
-    /// What it names is no sequence.
+    /// The sequence name or prefix is invalid.
     #[error("a scope names no sequence, because {0}")]
     Name(#[from] NameError),
 }
 
-/// What one token is good for: 1 to 16 scopes, of which one is enough.
+/// The 1 to 16 scopes of a token. An operation is allowed if any of them allows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Scope>", into = "Vec<Scope>")]
 pub struct Scopes(Vec<Scope>);
 
 impl Scopes {
-    /// Them, in the order in which they were given.
+    /// Iterates over the scopes in the order in which they were given.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Scope> {
         self.0.iter()
     }
 
-    /// Whether everything is allowed.
+    /// Returns whether the scopes allow everything.
     #[must_use]
     pub fn administer(&self) -> bool {
         self.0.contains(&Scope::Admin)
     }
 
-    /// Whether everything may be read, but backups and tokens.
+    /// Returns whether the scopes allow reading everything except backups and tokens.
     #[must_use]
     pub fn read(&self) -> bool {
         self.administer() || self.0.contains(&Scope::Read)
     }
 
-    /// Whether this sequence may be leased from.
+    /// Returns whether the scopes allow leasing from `sequence`.
     #[must_use]
     pub fn lease(&self, sequence: &SequenceName) -> bool {
         self.0.iter().any(|scope| scope.leases(sequence))
@@ -246,7 +247,7 @@ impl fmt::Display for Scopes {
     }
 }
 
-/// No scope, or too many.
+/// The error for an empty list of scopes, or one that is too long.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{found} scopes are not 1 to {SCOPES_MAX}: use a prefix, such as lease:photos*, or several tokens"
@@ -255,18 +256,18 @@ pub struct ScopesError {
     found: usize,
 }
 
-/// How much whoever shows a token may ask of a node. What is not said is not limited.
+/// The limits that each node applies to the clients of a token. An omitted limit means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "an object")]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenLimits {
-    /// Requests in a second.
+    /// Maximum requests per second.
     pub requests_per_second: Option<NonZeroU32>,
-    /// Values leased in a second.
+    /// Maximum ids leased per second.
     pub ids_per_second: Option<NonZeroU64>,
-    /// Values of one lease.
+    /// Maximum ids per lease.
     pub lease_max: Option<NonZeroU32>,
-    /// Connections at once.
+    /// Maximum concurrent connections.
     pub connections: Option<NonZeroU32>,
 }
 
@@ -318,7 +319,8 @@ mod tests {
     fn permissions_are_union_of_scopes() {
         let name = |text: &str| text.parse::<SequenceName>().unwrap();
         let (photos, photos_2, albums) = (name("photos"), name("photos2"), name("albums"));
-        // What, and whether it may administer, read, and lease from each of the three.
+        // Each row has the scopes, then whether they allow admin, read, and a lease from each of
+        // the three sequences.
         for (given, allowed) in [
             (&["read"][..], [false, true, false, false, false]),
             (&["admin"], [true; 5]),

@@ -1,33 +1,36 @@
-//! Windows: values that a leader has reserved in the log, and grants from memory afterwards (cached sequences).
+//! Windows of cached sequences: ranges that the leader reserves in the log and then grants from
+//! memory.
 //!
-//! These types are stored and sent with a positional codec: a change of order or type is a change of format.
+//! These types are stored and sent with a positional codec: changing the order or type of a field
+//! or variant changes the format.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Command, IdForm, Outcome, Range, RangeCount, SequenceName};
 
-/// A window in the table: there as long as no other command on its sequence came after the reservation. It ends at the mark.
+/// An open window, from `first` up to the sequence's mark. Any other command that succeeds on the
+/// sequence closes it, except a grant from the window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Window {
-    /// The log index of the reservation.
+    /// The log index of the entry that reserved the window.
     pub(crate) index: u64,
-    /// Its lowest value.
+    /// The window's lowest value.
     pub(crate) first: u64,
 }
 
-/// The values that a reservation came to, and what they are granted by.
+/// A reserved range, with the settings that the leader needs to grant from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reservation {
-    /// The values.
     pub(crate) range: Range,
     /// How the sequence's values are written in JSON.
     pub(crate) id_form: IdForm,
-    /// The most values of one lease.
+    /// The maximum number of values per lease.
     pub(crate) max_lease: RangeCount,
 }
 
 impl Command {
-    /// Names each sequence that has no window after this command: a window ends with whatever else befalls its sequence.
+    /// Calls `close` for each sequence whose window this command closes if it succeeds. That is
+    /// every sequence it touches, other than by a reservation or a grant from the window.
     pub(crate) fn for_each_closed_window(&self, mut close: impl FnMut(&SequenceName)) {
         match self {
             Self::Grant { sequence, .. }
@@ -57,7 +60,7 @@ impl Command {
 }
 
 impl Outcome {
-    /// Whether the command changed nothing.
+    /// Returns whether the command was rejected or replayed, and so changed nothing.
     pub(crate) fn is_unchanged(&self) -> bool {
         matches!(
             self,
@@ -91,7 +94,7 @@ mod tests {
             .remove(0)
     }
 
-    /// A table with this sequence, made by the entry 1.
+    /// Returns a table in which entry 1 has created the sequence.
     fn table(settings: Settings) -> Table {
         let mut table = Table::default();
         let sequence = name();
@@ -99,7 +102,7 @@ mod tests {
         table
     }
 
-    /// One value after the other up to `max_value`, at most 50 a lease.
+    /// Returns settings with start 1, increment 1 and at most 50 values per lease.
     fn settings(cache: u64, max_value: u64) -> Settings {
         let settings = Settings::new(1, 1, max_value, count(50)).unwrap();
         settings.with_cache(cache)
@@ -131,7 +134,7 @@ mod tests {
         }
     }
 
-    /// A lease of what was taken out of the window that the entry `index` reserved.
+    /// Builds a lease of a range from the window that entry `index` reserved.
     fn take(key: Option<RequestKey>, index: u64, first: u64, last: u64) -> Command {
         let part = GrantPart {
             sequence: name(),
@@ -255,7 +258,8 @@ mod tests {
                 sequence: name(),
                 count: RangeCount::ONE,
             },
-            // Below the mark: no value up to there is granted afterwards, though the mark stays.
+            // An advance below the mark leaves the mark unchanged, but must still prevent later
+            // grants at or below `to`.
             Command::Advance {
                 sequence: name(),
                 to: 5,

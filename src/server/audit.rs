@@ -1,4 +1,8 @@
-//! The audit log (`--audit-log FILE`): who changed what, whom this node refused, and how it lived, one JSON object a line.
+//! The audit log (`--audit-log FILE`): admin actions, denied requests and node lifecycle events, as
+//! one JSON object per line.
+//!
+//! Recording an event never blocks. If the disk cannot keep up, events are dropped and a later line
+//! reports how many.
 
 mod event;
 mod file;
@@ -16,14 +20,14 @@ use self::file::RotatingFile;
 pub(crate) use self::grants::{GrantLog, GrantRecord, GrantedRange, Requester};
 use self::queue::{LogRecord, Queue};
 
-/// The most lines that wait for the disk.
+/// Maximum events queued for the writer.
 const QUEUE_MAX: usize = 1_024;
-/// The most refusals that are written within a minute: whoever is refused decides how many there are, and must not push the rest
-/// out of the log.
+/// Maximum refusals logged per minute. Untrusted clients control their number and must not be able
+/// to push other events out of the log.
 const REFUSALS_PER_MINUTE_MAX: u32 = 120;
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Where events go in. Clones are of the same log; the default is none, and keeps nothing.
+/// A handle to the audit log. Clones share the log. The default handle discards events.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Audit {
     log: Option<Arc<Log>>,
@@ -35,7 +39,7 @@ struct Log {
     refusals: Mutex<RefusalLimiter>,
 }
 
-/// Refusals of the present minute.
+/// A fixed-window rate limiter for logged refusals.
 #[derive(Debug, Default)]
 struct RefusalLimiter {
     since: Option<Instant>,
@@ -56,10 +60,7 @@ impl RefusalLimiter {
 }
 
 impl Audit {
-    /// The log in this file, which is made where it is not there.
-    ///
-    /// # Errors
-    /// Where it cannot be written.
+    /// Opens the log at `path`, creating the file if necessary, and starts its writer thread.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let (queue, writer) = Queue::new(QUEUE_MAX, RotatingFile::open(path)?);
         writer.start()?;
@@ -69,12 +70,12 @@ impl Audit {
         })
     }
 
-    /// Whether there is a log.
+    /// Returns true if an audit log is configured.
     pub(crate) const fn is_enabled(&self) -> bool {
         self.log.is_some()
     }
 
-    /// Tells the log what happened, without waiting for anything.
+    /// Queues an event without blocking. Calls `event` only if the log is enabled.
     pub(crate) fn record(&self, event: impl FnOnce() -> Event) {
         let Some(log) = &self.log else { return };
         let event = event();
@@ -85,7 +86,7 @@ impl Audit {
         }
     }
 
-    /// Waits until everything told so far is written, but not for a disk that hangs.
+    /// Waits until all queued events are written, but gives up if the disk hangs.
     pub(crate) async fn flush(&self) {
         if let Some(log) = &self.log {
             log.queue.flush().await;
@@ -95,29 +96,23 @@ impl Audit {
 
 impl Log {
     fn admit_refusal(&self) -> bool {
-        // Nothing panics while it is held.
+        // Nothing panics while the lock is held.
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         refusals.try_acquire(Instant::now())
     }
 }
 
-/// The log for a verb that does one thing and ends.
+/// A synchronous audit log, for subcommands that do one operation and exit.
 #[derive(Debug)]
 pub(crate) struct AuditFile(RotatingFile);
 
 impl AuditFile {
-    /// The log in this file, which is made where it is not there.
-    ///
-    /// # Errors
-    /// Where it cannot be written.
+    /// Opens the log at `path`, creating the file if necessary.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         RotatingFile::open(path).map(Self)
     }
 
-    /// Appends the event, and waits for the disk.
-    ///
-    /// # Errors
-    /// Where it was not written.
+    /// Appends the event and fsyncs the file.
     pub(crate) fn append(&mut self, event: &Event) -> io::Result<()> {
         self.0.append(&json_line(SystemTime::now(), event)?)
     }
@@ -196,7 +191,7 @@ mod tests {
         let written = lines.iter().filter(|line| line["event"] == "peer_refused");
         assert_eq!(written.count(), REFUSALS_PER_MINUTE_MAX as usize);
         assert_eq!(lines.last().unwrap()["event"], "leader");
-        // The writer may have told of some before all had come.
+        // The writer may have reported the omitted refusals across several lines.
         let omitted = lines.iter().filter_map(|line| line["refusals"].as_u64());
         assert_eq!(omitted.sum::<u64>(), 7);
     }
@@ -222,7 +217,7 @@ mod tests {
         let audit = Audit {
             log: Some(Arc::new(Log { queue, refusals })),
         };
-        // Nobody writes yet, as where the disk hangs.
+        // The writer is not running yet, which simulates a hung disk.
         for term in 0..QUEUE_MAX as u64 + 3 {
             audit.record(|| leader_event(term));
         }

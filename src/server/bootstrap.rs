@@ -1,10 +1,13 @@
-//! Decides whether a node may start a new cluster. A node that lost its data must not, because it would repeat ids (I1).
+//! Decides whether a node may start a new cluster. A node that lost its data must not, because it
+//! would repeat ids (uniqueness, I1).
 //!
-//! An empty directory looks the same on a first start and after a lost volume, so there are two defenses:
+//! An empty directory looks the same on a first start and after a lost volume, so there are two
+//! defenses:
 //!
 //! - The operator can forbid bootstrapping ([`BootstrapGuard`]).
-//! - A new cluster's nodes are on probation. A node listens for the peers of an older cluster before it first serves, and
-//!   exits if one dials it during probation. It stores the conflict, so it also refuses every later start.
+//! - A new cluster's nodes are on probation. A node listens for the peers of an older cluster
+//!   before it first serves, and exits if one dials it during probation. It stores the conflict, so
+//!   it also refuses every later start.
 //!
 //! After probation, a dial from another cluster is only rejected and logged.
 
@@ -21,8 +24,8 @@ use super::store::{BootstrapState, DataDir, ForeignDial, FormationRecord, Identi
 use super::types::{ClusterId, NodeId};
 use super::{Node, ServerError, host};
 
-/// How long one process of a new cluster's node must run before dials from other clusters stop being fatal. It is uptime
-/// and not wall-clock time, because a stopped node cannot be dialed.
+/// How long one process of a new cluster's node must run before dials from other clusters stop
+/// being fatal. It is uptime and not wall-clock time, because a stopped node cannot be dialed.
 const PROBATION: Duration = Duration::from_secs(600);
 
 /// Why a node must not run from its data directory.
@@ -76,7 +79,6 @@ pub(crate) enum BootstrapError {
         path: PathBuf,
         /// The new cluster.
         own: ClusterId,
-        /// The dial.
         dial: ForeignDial,
     },
 }
@@ -84,17 +86,15 @@ pub(crate) enum BootstrapError {
 /// How the node gets its id.
 pub(super) enum StartMode {
     Known(InitialMembers),
-    /// The cluster of these nodes assigns it.
+    /// The node joins through these nodes, and their cluster assigns the id.
     Join(JoinConfig),
 }
 
 /// Opens the data directory if the configuration allows this node to run from it.
-///
-/// # Errors
-/// [`ServerError`] if the directory is unusable or a guard rejects it.
 pub(super) fn open_directory(config: &Config) -> Result<DataDir, ServerError> {
     if DataDir::is_new(&config.data_dir) {
-        // Nothing is created for a start that is refused: the path may be the mount point of a missing volume.
+        // Nothing is created for a start that is refused: the path may be the mount point of a
+        // missing volume.
         check(config, None, None)?;
     }
     let dir = DataDir::open(&config.data_dir)?;
@@ -136,13 +136,14 @@ fn check(
     }
 }
 
-/// The state that a directory should have, given the state found in it.
+/// Returns the state that a directory should have, given the state found in it.
 fn next_state(
     config: &Config,
     identity: &Identity,
     found: Option<BootstrapState>,
 ) -> Option<BootstrapState> {
-    // The system picks a new port at each start, so no peer can know this address from an earlier one.
+    // The system picks a new port at each start, so no peer can know this address from an earlier
+    // one.
     let has_ephemeral_peer_port =
         config.mode == ClusterMode::Standalone && config.peer_listen.port() == 0;
     let probation = (!has_ephemeral_peer_port).then_some(BootstrapState::Probation);
@@ -159,8 +160,9 @@ fn next_state(
 }
 
 impl Node {
-    /// Brings the `bootstrap` file up to date. Called before the directory enters a cluster, so that a crash cannot skip
-    /// probation, and afterwards, so that the permission of `highwater init` is used only once.
+    /// Brings the `bootstrap` file up to date. Called before the directory enters a cluster, so
+    /// that a crash cannot skip probation, and afterwards, so that the permission of
+    /// `highwater init` is used only once.
     pub(super) fn update_bootstrap_state(&mut self) -> Result<(), ServerError> {
         let found = self.dir.bootstrap_state()?;
         let next = next_state(&self.config, self.dir.identity(), found);
@@ -171,8 +173,8 @@ impl Node {
         Ok(())
     }
 
-    /// Forms the cluster if necessary and opens the store. On probation, waits long enough for any running peer of an
-    /// older cluster to dial this node.
+    /// Forms the cluster if necessary and opens the store. On probation, waits long enough for any
+    /// running peer of an older cluster to dial this node.
     pub(super) async fn form_and_open(
         &mut self,
         plan: &InitialMembers,
@@ -184,7 +186,8 @@ impl Node {
         let redial = consensus::redial_time(self.config.timing, self.sockets.peers.ip()?);
         let deadline = Instant::now() + redial;
         let store = Store::open_async(&self.dir, self.config.level_max).await?;
-        // A restarted member of a larger cluster does not wait: it cannot grant alone, and its peers need it back.
+        // A restarted member of a larger cluster does not wait: it cannot grant alone, and its
+        // peers need it back.
         let must_wait = store.vote.is_none() || record.members.len() == 1;
         if self.on_probation
             && must_wait
@@ -208,12 +211,13 @@ impl Node {
         pending().await
     }
 
-    /// Whether the directory is to become part of a cluster that has other nodes.
+    /// Returns whether the node needs other nodes before its directory can become part of a
+    /// cluster.
     pub(super) fn waits_for_others(&self) -> bool {
         self.dir.identity().formation.is_none() && self.config.mode != ClusterMode::Standalone
     }
 
-    /// Returns the formation plan, or the nodes to join through.
+    /// Returns the initial members, or the nodes to join through.
     pub(super) fn start_mode(&self) -> StartMode {
         match &self.config.mode {
             ClusterMode::Standalone => StartMode::Known(self.single_member_plan(NodeId::from(1))),
@@ -258,7 +262,8 @@ async fn store_conflict(dir: &DataDir, own: ClusterId, dial: ForeignDial) -> Boo
     BootstrapError::Conflict { path, own, dial }
 }
 
-/// Writes the state outside the runtime. If that fails, the directory stays on probation, which is safe.
+/// Writes the state on a blocking thread. If that fails, the directory stays on probation, which is
+/// safe.
 async fn store_state(dir: &DataDir, state: Option<BootstrapState>) {
     let dir = dir.clone();
     if let Ok(Err(error)) = host::blocking(move || dir.set_bootstrap_state(state)).await {

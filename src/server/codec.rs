@@ -1,35 +1,29 @@
-//! The only file that names the codec: bincode's legacy layout, byte-identical to bincode 1.3.
+//! The binary codec for stored and sent data: bincode's legacy layout, byte-identical to bincode
+//! 1.3.
 //!
-//! bincode is no longer maintained (RUSTSEC-2025-0141). Its legacy layout is small, fixed and documented, so
-//! another implementation can take over here without a change of what is on disk.
+//! Only this module uses bincode, which is no longer maintained (RUSTSEC-2025-0141). The layout is
+//! small, fixed and documented, so another implementation can replace bincode without changing the
+//! stored format.
 
 use bincode::config::{self, Configuration, Fixint, Limit, LittleEndian};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Bytes that are not one whole value of the expected type.
+/// The error for bytes that are not exactly one value of the expected type.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DecodeError {
-    /// More bytes than any value of the type may have.
+    /// The input exceeds the size limit.
     #[error("{length} bytes are more than the {limit} allowed")]
-    TooLong {
-        /// How many there are.
-        length: usize,
-        /// How many are allowed.
-        limit: usize,
-    },
+    TooLong { length: usize, limit: usize },
     /// The bytes do not follow the type's layout.
     #[error("the bytes do not decode")]
     Layout(#[source] bincode::error::DecodeError),
-    /// A value, and then more.
+    /// Extra bytes follow the value.
     #[error("{trailing} bytes follow the value")]
-    Trailing {
-        /// How many.
-        trailing: usize,
-    },
+    Trailing { trailing: usize },
 }
 
-/// The value's bytes.
+/// Encodes a value.
 #[expect(
     clippy::expect_used,
     reason = "writing to memory fails only for types whose lengths are unknown, and we have none"
@@ -38,10 +32,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, config::legacy()).expect("our types encode")
 }
 
-/// The value that these bytes are, which may not be more than `LIMIT`.
-///
-/// # Errors
-/// [`DecodeError`] where they are not exactly one value.
+/// Decodes exactly one value from at most `LIMIT` bytes.
 pub(crate) fn decode<T: DeserializeOwned, const LIMIT: usize>(
     bytes: &[u8],
 ) -> Result<T, DecodeError> {
@@ -91,7 +82,8 @@ mod tests {
         }
     }
 
-    /// The format of batches, byte for byte: a change here is a new format version, not a new expectation.
+    /// The batch format, byte for byte. A mismatch needs a new format version; do not just update
+    /// this value.
     const BATCH_GOLDEN: &str = "\
         0000000000000000 0200000000000000 0100000000000000 09090909090909090909090909090909 \
         0300000000000000 \
@@ -100,7 +92,7 @@ mod tests {
         0000000000000000 40420f00 \
         02000000 0200000000000000 6162 0500000000000000";
 
-    /// The commands that came later, each appended to the format.
+    /// Returns a batch with the commands `Alter`, `Retire` and `GrantAll`.
     fn later_batch() -> Batch {
         let sequence: crate::SequenceName = "ab".parse().unwrap();
         let part = GrantPart {
@@ -143,7 +135,7 @@ mod tests {
         05000000 0100000000000000 0200000000000000 6162 03000000 01 \
         0100000000000000 0100000000000000 ffffffffffff1f00 0000000000000000 40420f00";
 
-    /// Those of sessions, request keys and nodes.
+    /// Returns a batch with the commands for idempotency keys, sessions and nodes.
     fn session_batch() -> Batch {
         let sequence: crate::SequenceName = "ab".parse().unwrap();
         let part = GrantPart {
@@ -189,7 +181,7 @@ mod tests {
         08000000 0400000000000000 06000000000000000000000000000000 \
         09000000 07000000000000000000000000000000 0100000000000000 61 0200000000000000 6263";
 
-    /// The one of imports.
+    /// Returns a batch with an import.
     fn import_batch() -> Batch {
         let part = ImportPart {
             sequence: "ab".parse().unwrap(),
@@ -211,7 +203,7 @@ mod tests {
         0100000000000000 0100000000000000 ffffffffffff1f00 0000000000000000 40420f00 \
         0001000001 0500000000000000";
 
-    /// Those of windows.
+    /// Returns a batch with the commands for windows.
     fn window_batch() -> Batch {
         let sequence: crate::SequenceName = "ab".parse().unwrap();
         let part = GrantPart {

@@ -1,4 +1,6 @@
-//! What a node is told when it starts: addresses, directory, timing, and the cluster file.
+//! A node's configuration: addresses, data directory, timing, security and cluster file.
+//!
+//! The command line builds a [`Config`], and the node reads it at startup.
 
 mod bootstrap;
 mod cluster_file;
@@ -28,102 +30,104 @@ use crate::browsers::WebOrigin;
 use crate::secrets::SecretError;
 use crate::sequence::FeatureLevel;
 
-/// The API's address unless told otherwise.
+/// The default API address.
 pub(crate) const API_LISTEN_DEFAULT: &str = "127.0.0.1:7101";
-/// The peers' address unless told otherwise.
+/// The default peer address.
 pub(crate) const PEER_LISTEN_DEFAULT: &str = "127.0.0.1:7201";
-/// The heartbeats that can be asked for, in milliseconds.
+/// The allowed heartbeat intervals, in milliseconds.
 const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 10..=10_000;
 
-/// Everything a node is told.
+/// The configuration of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Config {
-    /// Where all its durable state is.
+    /// The directory that holds all durable state.
     pub(crate) data_dir: PathBuf,
-    /// How it comes into a cluster.
+    /// How the node becomes part of a cluster.
     pub(crate) mode: ClusterMode,
-    /// Whether it may start a new cluster.
+    /// Whether the node may start a new cluster.
     pub(crate) bootstrap: BootstrapGuard,
-    /// Where it listens for workers; the members' file says where they reach it.
+    /// The address to listen on for clients. The address that they connect to comes from the
+    /// cluster file.
     pub(crate) api_listen: Address,
-    /// Where it listens for those who look after the cluster; `None`: with the workers.
+    /// The address to listen on for operators. If `None`, they use the API address.
     pub(crate) admin_listen: Option<Address>,
-    /// Where it listens for peers.
+    /// The address to listen on for peers.
     pub(crate) peer_listen: Address,
-    /// What protects the two.
+    /// TLS for clients, and authentication for peers.
     pub(crate) security: SecurityConfig,
-    /// Whether it may listen where strangers reach it and nothing protects it.
+    /// Whether the node may listen on a non-loopback address without being secured.
     pub(crate) exposure: Exposure,
-    /// Raft's time limits.
+    /// The Raft timeouts.
     pub(crate) timing: Timing,
-    /// Whether a lease makes the sequence that it names.
+    /// Whether a lease creates a missing sequence.
     pub(crate) auto_create: AutoCreate,
-    /// The free space below which nothing is proposed.
+    /// The free space below which the node stops proposing writes.
     pub(crate) disk_free_min: FreeSpaceThreshold,
-    /// After how many entries a snapshot is taken.
+    /// The number of entries between snapshots.
     pub(crate) snapshot_interval: SnapshotInterval,
-    /// The latest feature level that it claims to know.
+    /// The highest feature level that the node advertises.
     pub(crate) level_max: FeatureLevel,
-    /// How many threads serve.
+    /// The number of runtime threads.
     pub(crate) threads: Threads,
-    /// What may be leased here by everybody together.
+    /// Limits on leases at this node, shared by all clients.
     pub(crate) quotas: Vec<QuotaRule>,
     /// The origins of web pages that may send requests.
     pub(crate) allowed_origins: Vec<WebOrigin>,
-    /// Where it is told who changed what, if anywhere.
+    /// The file that records who changed what, if any.
     pub(crate) audit_log: Option<PathBuf>,
-    /// Where it is told who got which values.
+    /// The file that records who was granted which values, if any.
     pub(crate) grant_log: Option<PathBuf>,
-    /// The file of the first admin's token; with one, everybody needs a token.
+    /// The file with the initial admin token. If it is set, clients need a token.
     pub(crate) admin_token_file: Option<PathBuf>,
 }
 
-/// How a node comes into a cluster, as long as its directory is in none.
+/// How a node becomes part of a cluster, if its data directory does not belong to one yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClusterMode {
-    /// It is a cluster by itself.
+    /// The node forms a single-node cluster.
     Standalone,
-    /// It forms one with the others of its cluster file.
+    /// The node forms a cluster with the other nodes in its cluster file.
     Formation {
-        /// Which of them it is.
+        /// This node's id.
         node: NodeId,
-        /// All of them.
+        /// All initial members, including this node.
         members: BTreeMap<NodeId, MemberConfig>,
     },
-    /// It asks a cluster to be admitted.
+    /// The node joins an existing cluster.
     Join(JoinConfig),
 }
 
-/// Whom a new node asks for its id.
+/// The cluster that a new node contacts to get its id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JoinConfig {
-    /// The API of some of the cluster's nodes.
+    /// The API URLs of some of the cluster's nodes.
     pub(crate) urls: Vec<String>,
-    /// The authorities whose certificates these may have, where not those that the system believes.
+    /// The CA certificates for verifying those nodes. If `None`, the system trust store is used.
     pub(crate) ca_file: Option<PathBuf>,
 }
 
-/// What a lease of a sequence that is not there does at this node.
+/// How this node handles a lease of a sequence that does not exist.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum AutoCreate {
-    /// It is refused: a typing error must not start a second number space.
+    /// Rejects the lease, so that a typo cannot start a second id space.
     #[default]
     Off,
-    /// It makes the sequence, with the default settings.
+    /// Creates the sequence with the default settings.
     On,
 }
 
 /// A member's addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberConfig {
-    /// Where workers reach it.
+    /// The address for clients.
     pub(crate) api: Address,
-    /// Where its peers reach it.
+    /// The address for peers.
     pub(crate) peer: Address,
 }
 
 impl Config {
-    /// A node that listens there, and is a durable cluster of one unless told otherwise.
+    /// Returns the default configuration of a single-node cluster with this directory and these
+    /// addresses.
     #[must_use]
     pub(crate) fn new(data_dir: PathBuf, api_listen: Address, peer_listen: Address) -> Self {
         Self {
@@ -149,10 +153,7 @@ impl Config {
         }
     }
 
-    /// The same with these quotas.
-    ///
-    /// # Errors
-    /// [`ConfigError::TooManyQuotas`].
+    /// Sets the quota rules. Fails if there are too many.
     pub(crate) fn set_quotas(&mut self, quotas: Vec<QuotaRule>) -> Result<(), ConfigError> {
         let found = quotas.len();
         if QUOTA_RULES_MAX < found {
@@ -162,10 +163,8 @@ impl Config {
         Ok(())
     }
 
-    /// A member of the cluster that the file describes, listening where the file says.
-    ///
-    /// # Errors
-    /// [`ConfigError`] where the file has no such node.
+    /// Returns the configuration of one member of a cluster file, listening on the addresses in
+    /// that file. Fails if the file does not list the node.
     pub(crate) fn member(
         file: &ClusterFile,
         node: NodeId,
@@ -189,10 +188,8 @@ impl Config {
         })
     }
 
-    /// Where to bind for one of the two listeners.
-    ///
-    /// # Errors
-    /// [`ConfigError`] where the address does not resolve, or is open to strangers without leave.
+    /// Resolves the address to bind for a listener. Also fails if the listener would be exposed and
+    /// `--insecure` is not set.
     pub(crate) fn bind_address(&self, kind: ListenerKind) -> Result<SocketAddr, ConfigError> {
         let listen = self.listen_address(kind);
         let unresolved = |source| ConfigError::Unresolved {
@@ -208,153 +205,102 @@ impl Config {
     }
 }
 
-/// Why a node cannot be started as told.
+/// An invalid configuration.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
-    /// The file cannot be read.
+    /// The cluster file cannot be read.
     #[error("{} cannot be read: name the cluster file with --cluster", path.display())]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The file can be read and not used.
+    Unreadable { path: PathBuf, source: io::Error },
+    /// The cluster file is readable but invalid.
     #[error("{}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        source: Box<Self>,
-    },
-    /// It is not TOML of the expected shape.
+    File { path: PathBuf, source: Box<Self> },
+    /// The file is not TOML of the expected shape.
     #[error("{reason} (highwater serve --help shows a cluster file)")]
     Syntax {
-        /// What the parser says.
+        /// The parser's message.
         reason: String,
     },
-    /// Too few or too many members.
+    /// The file lists too few or too many nodes.
     #[error("{found} nodes are named: name 1 to {NODES_MAX}, best 3 or 5")]
-    NodeCount {
-        /// How many there are.
-        found: usize,
-    },
-    /// An id that is none.
+    NodeCount { found: usize },
+    /// A node has id 0.
     #[error("node id 0 is no id: number the nodes from 1 on")]
     ZeroId,
-    /// An id stands twice.
+    /// Two nodes have the same id.
     #[error("node id {id} is given twice: every node needs its own")]
-    DuplicateId {
-        /// The id.
-        id: NodeId,
-    },
-    /// An address stands twice.
+    DuplicateId { id: NodeId },
+    /// Two listeners have the same address.
     #[error("address {address} is given twice: every listener needs its own")]
-    DuplicateAddress {
-        /// The address.
-        address: Address,
-    },
-    /// An address that the system would choose, which the other nodes could not know.
+    DuplicateAddress { address: Address },
+    /// An address has port 0. The system would choose the port, and the other nodes could not know
+    /// it.
     #[error("address {address} has port 0: the other nodes must know the port, so choose one")]
-    NoPort {
-        /// The address.
-        address: Address,
-    },
-    /// The file has no such node.
+    NoPort { address: Address },
+    /// The cluster file does not list this node.
     #[error("the cluster file has no node {node}, only {known}: correct --node or the file")]
     UnknownNode {
-        /// The id asked for.
+        /// The requested id.
         node: NodeId,
         /// The ids in the file.
         known: String,
     },
-    /// A heartbeat out of bounds.
+    /// The heartbeat interval is out of range.
     #[error("a heartbeat of {millis} ms is out of bounds: use {} to {} ms", HEARTBEAT_MS.start(), HEARTBEAT_MS.end())]
-    Heartbeat {
-        /// What was asked for.
-        millis: u64,
-    },
-    /// A floor that no disk has.
+    Heartbeat { millis: u64 },
+    /// The free-space threshold is out of range.
     #[error("a disk floor of {mib} MiB is out of bounds: use 0 (none) to {DISK_FREE_MIB_MAX} MiB")]
-    FreeSpaceThreshold {
-        /// What was asked for.
-        mib: u64,
-    },
-    /// An interval out of bounds.
+    FreeSpaceThreshold { mib: u64 },
+    /// The snapshot interval is out of range.
     #[error("a snapshot every {entries} entries is out of bounds: use {} to {}", SNAPSHOT_ENTRIES.start(), SNAPSHOT_ENTRIES.end())]
-    SnapshotInterval {
-        /// What was asked for.
-        entries: u64,
-    },
-    /// A number of threads out of bounds.
+    SnapshotInterval { entries: u64 },
+    /// The number of threads is out of range.
     #[error("{threads} threads are out of bounds: use {} to {}", THREADS.start(), THREADS.end())]
-    Threads {
-        /// What was asked for.
-        threads: usize,
-    },
-    /// More quotas than are looked at for each lease.
+    Threads { threads: usize },
+    /// There are too many quota rules to check on every lease.
     #[error("{found} quotas are too many: give at most {QUOTA_RULES_MAX}, with prefixes")]
-    TooManyQuotas {
-        /// How many were given.
-        found: usize,
-    },
-    /// A level that this program does not know.
+    TooManyQuotas { found: usize },
+    /// This binary does not support the feature level.
     #[error(
         "feature level {level} is out of bounds: use 1 to {}",
         FeatureLevel::LATEST
     )]
-    FeatureLevel {
-        /// What was asked for.
-        level: u32,
-    },
-    /// A secret's file is of no use.
+    FeatureLevel { level: u32 },
+    /// A secret file is unusable.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// The host of an address is not known.
+    /// The host of an address does not resolve.
     #[error("address {address} does not resolve: correct its host, or make this machine know it")]
-    Unresolved {
-        /// The address.
-        address: Address,
-        /// What the resolver says.
-        source: io::Error,
-    },
-    /// The API's address is open to strangers.
+    Unresolved { address: Address, source: io::Error },
+    /// The API or admin address is not loopback and is not secured with TLS and tokens.
     #[error(
         "address {address} is not loopback, and nothing protects it: give the node both a certificate, with \
          --tls-cert and --tls-key, and an --admin-token-file, or accept the risk with --insecure"
     )]
-    ApiExposed {
-        /// The address.
-        address: Address,
-    },
-    /// The peers' address is.
+    ApiExposed { address: Address },
+    /// The peer address is not loopback, and peers are not authenticated.
     #[error(
         "address {address} is not loopback, and nothing protects it: give all nodes one --cluster-secret-file, or \
          certificates with --peer-tls-cert, or accept the risk with --insecure"
     )]
-    PeersExposed {
-        /// The address.
-        address: Address,
-    },
+    PeersExposed { address: Address },
 }
 
-/// Raft's time limits. One setting, the heartbeat, scales them all.
+/// The Raft timeouts, all derived from the heartbeat interval.
 ///
-/// The ratios are those measured not to elect without need: an election time-out of 3 to 6 heartbeats, a leader
-/// that checks its quorum every 12 (openraft asks for at least twice the longest election time-out).
+/// The ratios are chosen to avoid needless elections. The election timeout is 3 to 6 heartbeats.
+/// The leader checks its quorum every 12, because openraft requires at least twice the longest
+/// election timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Timing {
     heartbeat: Duration,
 }
 
 impl Timing {
-    /// The heartbeat unless told otherwise.
+    /// The default heartbeat interval.
     pub(crate) const HEARTBEAT_DEFAULT: Duration = Duration::from_millis(40);
 
-    /// Limits for this heartbeat interval.
-    ///
-    /// # Errors
-    /// [`ConfigError`] where it is below 10 ms, which a busy machine cannot keep, or above 10 s.
+    /// Returns the timeouts for this heartbeat interval. Fails below 10 ms, which a busy machine
+    /// cannot sustain, and above 10 s.
     pub(crate) fn from_heartbeat_ms(millis: u64) -> Result<Self, ConfigError> {
         if !HEARTBEAT_MS.contains(&millis) {
             return Err(ConfigError::Heartbeat { millis });
@@ -364,25 +310,25 @@ impl Timing {
         })
     }
 
-    /// How often a leader shows that it is there.
+    /// Returns the interval between the leader's heartbeats.
     #[must_use]
     pub(crate) const fn heartbeat(self) -> Duration {
         self.heartbeat
     }
 
-    /// The shortest silence after which a follower stands for election.
+    /// Returns the minimum election timeout.
     #[must_use]
     pub(crate) fn election_min(self) -> Duration {
         self.heartbeat * 3
     }
 
-    /// The longest silence after which a follower stands for election.
+    /// Returns the maximum election timeout.
     #[must_use]
     pub(crate) fn election_max(self) -> Duration {
         self.heartbeat * 6
     }
 
-    /// How often a leader checks that a quorum still answers (CheckQuorum).
+    /// Returns how often the leader checks that it can still reach a quorum (CheckQuorum).
     #[must_use]
     pub(crate) fn quorum_check(self) -> Duration {
         self.heartbeat * 12
@@ -443,7 +389,7 @@ mod tests {
                 TWO.replace("id = 2", "id = 0"),
                 "node id 0 is no id: number the nodes from 1 on".to_owned(),
             ),
-            // The same listener twice, another node's, and the same in other letters.
+            // An address repeated within a node, across nodes, and in a different spelling.
             (
                 TWO.replace("7202", "7102"),
                 "address 127.0.0.1:7102 is given twice: every listener needs its own".to_owned(),

@@ -1,4 +1,8 @@
-//! What a node runs behind its ports: Raft, what proposes to it and keeps it, and the service that the API shows.
+//! Starts the tasks behind a node's listeners and connects them.
+//!
+//! [`Engine::start`] spawns the batcher, the proposer, the tasks for cached sequences, Raft and the
+//! maintenance tasks. It returns the [`Service`] that the API calls. A write flows from the service
+//! through the batcher and the leader's proposer into Raft.
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -13,31 +17,32 @@ use super::store::{FormationRecord, RateTracker, SnapshotInbox};
 use super::tasks::Tasks;
 use super::types::{Incarnation, LogId};
 
-/// Raft, built and not running yet, and what is known of the node's place.
+/// A Raft instance that is built but not yet running, with everything needed to start the node's
+/// tasks.
 pub(crate) struct Engine {
     pub(crate) consensus: Consensus,
     pub(crate) plan: InitialMembers,
     pub(crate) record: FormationRecord,
     pub(crate) incarnation: Incarnation,
-    /// Where the leader's snapshots are received.
+    /// Receives snapshots from the leader.
     pub(crate) snapshots: SnapshotInbox,
-    /// The last entry that the store held.
+    /// The last log entry in the store at startup.
     pub(crate) last_log_id_at_start: Option<LogId>,
     pub(crate) auto_create: AutoCreate,
     pub(crate) quotas: Quotas,
-    /// Cancelled once the node is asked to end.
+    /// Cancelled when a graceful shutdown begins.
     pub(crate) stopping: CancellationToken,
-    /// Where all of it runs.
+    /// The group in which all tasks are spawned.
     pub(crate) tasks: Tasks,
-    /// Who leads is told there, and here.
+    /// Records leader changes, as does `events`.
     pub(crate) audit: Audit,
     pub(crate) events: Events,
-    /// Who got what is told there.
+    /// Records which client was granted which values.
     pub(crate) grant_log: GrantLog,
 }
 
 impl Engine {
-    /// Starts everything. Peers are answered from before Raft runs.
+    /// Starts all tasks and returns the service. Peer requests are served from before Raft starts.
     pub(crate) fn start(self, inbound: &watch::Sender<Option<Inbound>>) -> Service {
         let consensus = &self.consensus;
         let (proposals, queue) = Proposer::queue();
@@ -84,7 +89,7 @@ impl Engine {
         }
     }
 
-    /// What goes on as long as the node runs.
+    /// Spawns the maintenance tasks, which run for the life of the node.
     fn spawn_maintenance_tasks(&self) {
         let (consensus, tasks) = (&self.consensus, &self.tasks);
         tasks.spawn(consensus.clone().maintain_peer_connections());
@@ -111,7 +116,7 @@ impl Engine {
         let (consensus, plan) = (self.consensus.clone(), self.plan.clone());
         let started_with = self.last_log_id_at_start;
         self.tasks.spawn(async move {
-            // The only error is Raft's end, which ends the process.
+            // This fails only if Raft has stopped, and then the process exits.
             if consensus.wait_for_recovery(started_with).await.is_ok() {
                 tracing::info!("recovered");
                 consensus.warn_about_non_members(&plan);

@@ -1,4 +1,5 @@
-//! Why a node does not start, or ends by itself: one line each, with the way out.
+//! The errors that keep a node from starting or make it exit. Each message is one line and says how
+//! to fix the problem.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,78 +12,61 @@ use super::protection::SecurityError;
 use super::store::{DirectoryLost, FailureReceiver, StoreError, StoreFailure};
 use super::types::Address;
 
-/// Why a node did not start, or ended.
+/// The reason why a node failed to start or had to exit.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServerError {
-    /// It was told something that cannot be.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A file that is to protect it does not.
+    /// A certificate, key or secret file is unusable.
     #[error(transparent)]
     Security(#[from] SecurityError),
-    /// A listener's address cannot be had.
+    /// A listener's address cannot be bound.
     #[error("{kind} address {address} cannot be listened on: {}", way_out_of(*kind, source))]
     Bind {
-        /// What the listener is for.
         kind: ListenerKind,
-        /// The address asked for.
+        /// The configured address.
         address: Address,
-        /// Why.
         source: io::Error,
     },
-    /// The system lets it open too few files.
+    /// The limit on open files is too low.
     #[error(
         "this process may open {found} files at once, and a node needs {needed}: raise the limit, with ulimit -n or LimitNOFILE"
     )]
     OpenFiles {
-        /// How many it may.
+        /// The current limit.
         found: u64,
-        /// How many it needs at least.
+        /// The minimum limit.
         needed: u64,
     },
-    /// Its data directory was refused.
+    /// The data directory was rejected.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Its data directory disappeared while it ran.
+    /// The data directory disappeared while the node was running.
     #[error(transparent)]
     DirectoryLost(#[from] DirectoryLost),
-    /// It must not start, or keep running, a new cluster.
+    /// The node must not start, or keep running, a new cluster.
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    /// It cannot be part of the cluster.
+    /// The node cannot be part of the cluster.
     #[error(transparent)]
     Formation(#[from] FormationError),
-    /// It cannot join the cluster.
+    /// The node cannot join the cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
     /// Raft did not start.
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
-    /// The file that tells where the node listens cannot be written.
+    /// `ready.json`, which lists the node's addresses, cannot be written.
     #[error("{} cannot be written: look at its disk and how that is mounted", path.display())]
-    Ready {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The file of the audit log cannot be had.
+    Ready { path: PathBuf, source: io::Error },
+    /// The audit log cannot be opened.
     #[error("audit log {} cannot be written: correct --audit-log, or give its directory to the user that runs this node", path.display())]
-    AuditLog {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The file of the grant log cannot be had.
+    AuditLog { path: PathBuf, source: io::Error },
+    /// The grant log cannot be opened.
     #[error("grant log {} cannot be written: correct --grant-log, or give its directory to the user that runs this node", path.display())]
-    GrantLog {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The disk took no more.
+    GrantLog { path: PathBuf, source: io::Error },
+    /// The disk is full.
     #[error(
         "the disk of {} is full: free some, then start the node again",
         path.display()
@@ -90,10 +74,10 @@ pub(crate) enum ServerError {
     DiskFull {
         /// The data directory.
         path: PathBuf,
-        /// What the system says.
         source: io::Error,
     },
-    /// The disk failed. What it was given last may be on it or not, and a later success would prove nothing.
+    /// The disk failed. The last write may or may not be durable, and a later successful write
+    /// would not show which.
     #[error(
         "the disk of {} failed: look at it, then start the node again",
         path.display()
@@ -101,25 +85,25 @@ pub(crate) enum ServerError {
     Disk {
         /// The data directory.
         path: PathBuf,
-        /// What the system says.
         source: io::Error,
     },
-    /// A peer knows that it must not be this node.
+    /// A peer rejected this node's identity.
     #[error(transparent)]
     RejectedByPeer(#[from] Box<RejectedByPeer>),
-    /// Its state is not the others'.
+    /// This node's state differs from that of the other nodes.
     #[error(transparent)]
     Diverged(#[from] DivergenceError),
-    /// Raft ended while the node ran.
+    /// Raft stopped while the node was running.
     #[error("raft ended: {reason}; restart the node, and look at its disk if it ends again")]
     RaftStopped {
-        /// What ended it.
+        /// Why it stopped.
         reason: String,
     },
 }
 
 impl ServerError {
-    /// What Raft says when it cannot start; if the store ended first, why that did.
+    /// Converts an error from starting Raft. If the store failed first, returns that failure
+    /// instead.
     pub(crate) fn raft(
         error: ConsensusError,
         failed: Option<&mut FailureReceiver>,
@@ -131,19 +115,19 @@ impl ServerError {
         }
     }
 
-    /// What the system says of this audit log.
+    /// Returns a function that wraps an I/O error of the audit log at `path`.
     pub(crate) fn audit_log(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
         |source| Self::AuditLog { path, source }
     }
 
-    /// What the system says of this grant log.
+    /// Returns a function that wraps an I/O error of the grant log at `path`.
     pub(crate) fn grant_log(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
         |source| Self::GrantLog { path, source }
     }
 
-    /// What ended the store in this data directory.
+    /// Converts the failure that stopped the store in this data directory.
     pub(crate) fn store(path: &Path, failure: StoreFailure) -> Self {
         match failure {
             StoreFailure::Disk(source) => Self::disk(path, source),
@@ -151,7 +135,7 @@ impl ServerError {
         }
     }
 
-    /// The error that ended the writing into this data directory.
+    /// Converts a write error in this data directory, distinguishing a full disk from a failed one.
     fn disk(path: &Path, source: io::Error) -> Self {
         let path = path.to_path_buf();
         match source.kind() {
@@ -163,7 +147,7 @@ impl ServerError {
     }
 }
 
-/// What helps where the operating system refused an address.
+/// Returns advice for an address that cannot be bound.
 fn way_out_of(kind: ListenerKind, error: &io::Error) -> String {
     let first = match error.kind() {
         io::ErrorKind::AddrInUse => "stop what listens there",
@@ -192,7 +176,8 @@ mod tests {
     use crate::server::types::{ClusterId, Incarnation, Leadership, LogId, NodeId, Vote};
 
     const PAGE: &str = include_str!("../../docs/a-node-refuses-to-start.md");
-    /// With what the page replaces the long end of most lines, and random ids.
+    /// The placeholders that the page uses for the long advice that ends most messages, and for
+    /// random ids.
     const PLACEHOLDERS: [(&str, &str); 5] = [
         (
             "put the whole directory back as it last was, or replace the node by a new one",
@@ -204,7 +189,8 @@ mod tests {
         ("00000000000000000000000000000004", "OTHER INCARNATION"),
     ];
 
-    /// Samples of an enum. A new variant does not compile before it has one.
+    /// Defines a function that returns samples of an enum. A new variant does not compile until it
+    /// is listed.
     macro_rules! samples {
         ($name:ident, $error:ty, $($variant:pat => [$($sample:expr),*]),+ $(,)?) => {
             fn $name() -> Vec<$error> {
@@ -268,7 +254,7 @@ mod tests {
             own: own(),
             other: other(),
         }],
-        // The store's own, which are told for themselves.
+        // Store errors have their own samples.
         FormationError::Store(_) => [],
         FormationError::Initialize { .. } => [FormationError::Initialize { reason: "REASON".to_owned() }],
     }
@@ -386,7 +372,7 @@ mod tests {
         ServerError::RaftStopped { .. } => [ServerError::RaftStopped { reason: "REASON".to_owned() }],
     }
 
-    /// The line that a node ends with, shortened as the page does.
+    /// Returns the error's exit message, with the page's placeholders substituted.
     fn quoted(error: &dyn Error) -> String {
         let mut line = error.to_string();
         let mut cause = error.source();

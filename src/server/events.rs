@@ -1,7 +1,8 @@
-//! What happened to this node and its cluster lately, for whoever watches: the newest [`EVENTS_MAX`].
+//! A buffer of the latest [`EVENTS_MAX`] node and cluster events, which `GET /v1/events` streams to
+//! operators.
 //!
-//! Whoever notices something tells it and goes on. No reader is waited for, and none has a queue of its own: one that is slower than
-//! what happens misses the oldest.
+//! Publishing never waits for a reader. Readers have no queue of their own, so a slow reader misses
+//! the oldest events.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,84 +15,84 @@ use tokio::sync::watch;
 
 use crate::sequence::SequenceName;
 
-/// How many are kept: some days of a cluster that is well, and an hour of one that is not.
+/// Number of events retained: a few days on a healthy cluster, or an hour on an unhealthy one.
 const EVENTS_MAX: usize = 256;
 
-/// Something that an operator wants to see when it happens. It tells no secrets: `read` is enough to see it.
+/// An event of interest to an operator. It must hold no secrets, because the `read` scope is enough
+/// to see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(crate) enum Event {
-    /// This node serves.
+    /// This node started serving.
     Started {
-        /// Its id.
+        /// The node id.
         node: u64,
-        /// The program's.
+        /// The binary's version.
         version: &'static str,
     },
-    /// This node was asked to end, and hands over what it does.
+    /// This node began a graceful shutdown.
     Draining {
-        /// Its id.
+        /// The node id.
         node: u64,
     },
-    /// Another leadership than before, as this node knows it.
+    /// This node observed a new leader or term.
     Leader {
-        /// Who leads.
+        /// The leader's node id.
         leader: u64,
-        /// Since which term.
+        /// The term in which it was elected.
         term: u64,
     },
-    /// A node is a member now, or votes now, or does not any more.
+    /// A node joined the cluster, or was promoted or demoted.
     Member {
-        /// Its id.
+        /// The member's node id.
         node: u64,
-        /// Whether it votes.
+        /// Whether the member is a voter.
         votes: bool,
     },
-    /// A node is no member any more.
+    /// A node was removed from the cluster.
     MemberLeft {
-        /// Its id.
+        /// The removed node's id.
         node: u64,
     },
     /// This node cannot reach another member.
     MemberUnreachable {
-        /// Its id.
+        /// The member's node id.
         node: u64,
     },
-    /// This node reaches that member again.
+    /// This node can reach a previously unreachable member again.
     MemberReachable {
-        /// Its id.
+        /// The member's node id.
         node: u64,
     },
-    /// So much of a sequence is used up, as its leader sees.
+    /// The leader found that a sequence has crossed a usage threshold.
     NearExhaustion {
-        /// Which.
         sequence: SequenceName,
-        /// In hundredths of all its values.
+        /// The threshold, as a percentage of all the sequence's values.
         used_percent: u8,
-        /// When it ends, if it goes on so.
+        /// Time until exhaustion at the current rate.
         exhausted_in_seconds: Option<u64>,
     },
-    /// A sequence is used up more than ten times as fast as over the last day, as its leader sees.
+    /// The leader found that a sequence is being used more than 10 times as fast as over the last
+    /// day.
     BurnRate {
-        /// Which.
         sequence: SequenceName,
-        /// Values that it gives a second.
+        /// The current usage rate.
         ids_per_second: u64,
     },
-    /// A write or a sync of this node's disk took long, and all grants waited for it.
+    /// A write or fsync on this node was slow and delayed all grants.
     DiskSlow {
-        /// How long, in milliseconds.
+        /// The duration in milliseconds.
         took_ms: u64,
     },
-    /// Less is free on this node's disk than its floor.
+    /// Free space on this node's disk is below the threshold.
     DiskFull,
-    /// This node's disk has not carried out a write or a sync for seconds.
+    /// A write or fsync on this node has been pending for seconds.
     DiskStuck,
-    /// This node's disk is as it should be again.
+    /// This node's disk is healthy again.
     DiskFit,
 }
 
-/// Something that happened, and when: an event here, or a line of the audit log.
+/// An event with its timestamp. The audit and grant logs use it too.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Timestamped<E> {
     #[serde(serialize_with = "as_text")]
@@ -105,7 +106,7 @@ fn as_text<S: Serializer>(at: &SystemTime, serializer: S) -> Result<S::Ok, S::Er
     serializer.serialize_str(&text.map_err(ser::Error::custom)?)
 }
 
-/// Where events go in. Clones are of the same list.
+/// A handle for publishing and reading events. Clones share the buffer.
 #[derive(Debug, Clone)]
 pub(crate) struct Events {
     buffer: Arc<watch::Sender<EventBuffer>>,
@@ -113,10 +114,11 @@ pub(crate) struct Events {
 
 #[derive(Debug)]
 struct EventBuffer {
-    /// When this process made it, in milliseconds: numbers mean nothing to another one.
+    /// The buffer's creation time in milliseconds. It prefixes event ids, because event numbers are
+    /// valid only within one process.
     created_ms: u128,
     newest: VecDeque<Timestamped<Event>>,
-    /// How many were told before these.
+    /// The number of older events evicted from the buffer.
     evicted: u64,
     is_closed: bool,
 }
@@ -137,7 +139,7 @@ impl Default for Events {
 }
 
 impl Events {
-    /// Tells it to whoever watches now, or later.
+    /// Appends an event and wakes the readers. Evicts the oldest event if the buffer is full.
     pub(crate) fn publish(&self, event: Event) {
         let at = SystemTime::now();
         self.buffer.send_modify(|buffer| {
@@ -149,12 +151,13 @@ impl Events {
         });
     }
 
-    /// There will be no more: readers end once they have read all.
+    /// Closes the buffer. Readers stop after the last event.
     pub(crate) fn close(&self) {
         self.buffer.send_modify(|buffer| buffer.is_closed = true);
     }
 
-    /// Reads on after the event with this id; from the oldest on, where that is none of this process.
+    /// Returns a reader that starts after the event `id`, or at the oldest event if `id` is absent
+    /// or from another process.
     pub(crate) fn subscribe_after(&self, id: Option<&str>) -> Reader {
         let buffer = self.buffer.subscribe();
         let read = id.and_then(|id| {
@@ -168,7 +171,7 @@ impl Events {
 }
 
 impl EventBuffer {
-    /// The first event from this number on, with its own.
+    /// Returns the first retained event whose number is at least `number`, with its number.
     fn first_from(&self, number: u64) -> Option<(u64, &Timestamped<Event>)> {
         let number = number.max(self.evicted);
         let at = usize::try_from(number - self.evicted).ok()?;
@@ -176,7 +179,7 @@ impl EventBuffer {
     }
 }
 
-/// Reads events, one after another.
+/// A cursor over the events.
 #[derive(Debug)]
 pub(crate) struct Reader {
     buffer: watch::Receiver<EventBuffer>,
@@ -184,11 +187,12 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// The next one and its id, once there is one; none after the last.
+    /// Waits for the next event and returns it with its id. Returns `None` after the last event of
+    /// a closed buffer.
     pub(crate) async fn next(&mut self) -> Option<(String, Timestamped<Event>)> {
         let next = self.next;
         let is_ready = |buffer: &EventBuffer| buffer.first_from(next).is_some() || buffer.is_closed;
-        // An error would be a node without its list, which has ended.
+        // This fails only if the buffer was dropped, which means that the node has stopped.
         let buffer = self.buffer.wait_for(is_ready).await.ok()?;
         let (number, event) = buffer.first_from(next)?;
         self.next = number + 1;
@@ -206,7 +210,7 @@ mod tests {
         Event::Leader { leader: 1, term }
     }
 
-    /// What can be read without waiting.
+    /// Returns all events that are available without waiting.
     fn read(reader: &mut Reader) -> Vec<(String, Event)> {
         let next = || reader.next().now_or_never().flatten();
         let read = std::iter::from_fn(next);
@@ -232,7 +236,7 @@ mod tests {
         assert_eq!(read(&mut events.subscribe_after(Some(&other))), all);
     }
 
-    // I9: whoever does not read costs nothing.
+    // Bounded resources (I9): a reader that does not read holds no memory.
     #[test]
     fn slow_reader_misses_evicted_events() {
         let events = Events::default();

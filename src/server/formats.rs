@@ -1,7 +1,8 @@
-//! Layouts of what openraft keeps in our store and sends between our nodes.
+//! The stored and sent formats of openraft's types.
 //!
-//! They are ours, so that openraft's may change between its versions. The codec is positional: a change of
-//! order or type here is a new format version with a test that reads the old bytes.
+//! Highwater defines its own formats, so that openraft's can change between versions. The codec is
+//! positional: changing the order or type of a field needs a new format version, and a test that
+//! reads the old bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,14 +16,14 @@ use super::types::{
     Entry, Leadership, LogId, Member, Membership, NodeId, Payload, Proposal, StoredMembership, Vote,
 };
 
-/// A leadership: a term and the node that leads in it.
+/// A leadership: a term and its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct LeadershipFormat {
     term: u64,
     node: NodeId,
 }
 
-/// As in a log id: `T3-N2` is node 2 in term 3.
+/// Formats as in a log id: `T3-N2` is node 2 in term 3.
 impl fmt::Display for LeadershipFormat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "T{}-N{}", self.term, self.node)
@@ -44,7 +45,7 @@ impl From<LeadershipFormat> for Leadership {
     }
 }
 
-/// A log id, ordered as Raft orders them.
+/// A log id, in Raft's order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct LogIdFormat {
     leadership: LeadershipFormat,
@@ -66,7 +67,7 @@ impl From<LogIdFormat> for LogId {
     }
 }
 
-/// A vote: for whom, and whether a quorum granted it. Ordered as Raft orders them.
+/// A vote, in Raft's order: the term and candidate, and whether a quorum has granted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct VoteFormat {
     leadership: LeadershipFormat,
@@ -88,7 +89,8 @@ impl From<VoteFormat> for Vote {
     }
 }
 
-/// A membership: one set of voters, or two while it changes, and every node's description.
+/// A membership: one set of voters, or two in a joint configuration, and the description of every
+/// node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipFormat {
     voters: Vec<BTreeSet<NodeId>>,
@@ -154,12 +156,12 @@ impl TryFrom<StoredMembershipFormat> for StoredMembership {
     }
 }
 
-/// What an entry carries.
+/// The payload of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PayloadFormat {
-    /// Nothing: a new leader's first entry.
+    /// The empty entry that a new leader appends first.
     Blank,
-    /// Workers' batches.
+    /// Batches of commands.
     Proposal(Proposal),
     /// A new membership.
     Membership(MembershipFormat),

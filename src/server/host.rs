@@ -1,7 +1,7 @@
-//! The machine below a node: its network, and threads that may wait for its disk.
+//! The node's access to the machine: TCP connections, and threads for blocking work.
 //!
-//! In the simulation (tests/sim) one thread does everything in an order that its seed decides, and the network has no
-//! sockets.
+//! The simulation replaces both. There, a single thread runs everything in an order determined by
+//! the seed, and the network uses no real sockets.
 
 use std::fmt;
 use std::future::Future;
@@ -14,11 +14,11 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::types::Address;
 
-/// How much less of the processor background work gets: about a tenth of what anybody else does who wants it at that time. It has
-/// to end: the log grows until a snapshot is built.
+/// The nice value of background threads, which gives them about 10% of a competing thread's CPU
+/// time. They must not starve, because the log grows until a snapshot is built.
 const NICENESS: i32 = 10;
 
-/// Whether this thread is a simulated machine.
+/// Returns whether this thread runs in the simulation.
 pub(crate) fn is_simulated() -> bool {
     #[cfg(test)]
     return turmoil::in_simulation();
@@ -26,10 +26,8 @@ pub(crate) fn is_simulated() -> bool {
     false
 }
 
-/// Does what may wait for the disk on a thread of its own.
-///
-/// # Errors
-/// Where the work panicked, which has ended the process.
+/// Runs work that may block on the disk on a blocking thread. Fails only if the work panics, in
+/// which case the process is exiting.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
@@ -41,10 +39,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
         .map_err(io::Error::other)
 }
 
-/// Does what takes long on a thread of this name, which leaves the processor to those for whom somebody waits.
-///
-/// # Errors
-/// Where no thread can be started.
+/// Runs long work on a new low-priority thread with this name, so that it yields the CPU to
+/// requests. Fails if the thread cannot be started.
 pub(crate) async fn in_background<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -54,18 +50,19 @@ pub(crate) async fn in_background<T: Send + 'static>(
     }
     let thread = std::thread::Builder::new().name(name.to_owned());
     let thread = thread.spawn(move || {
-        // Linux counts it for the thread alone. Where it is not allowed the thread only takes more.
+        // On Linux the nice value is per thread. If the call fails, the thread just runs at normal
+        // priority.
         rustix::process::nice(NICENESS).ok();
         work()
     })?;
     blocking(move || thread.join().unwrap_or_else(|panic| resume_unwind(panic))).await
 }
 
-/// Where bytes come from.
+/// The read half of a connection.
 pub(crate) trait ReadStream: AsyncRead + Send + Unpin + fmt::Debug {}
 impl<T: AsyncRead + Send + Unpin + fmt::Debug> ReadStream for T {}
 
-/// Where bytes go to.
+/// The write half of a connection.
 pub(crate) trait WriteStream: AsyncWrite + Send + Unpin + fmt::Debug {}
 impl<T: AsyncWrite + Send + Unpin + fmt::Debug> WriteStream for T {}
 
@@ -74,12 +71,12 @@ impl<T: AsyncWrite + Send + Unpin + fmt::Debug> WriteStream for T {}
 pub(crate) struct Socket {
     pub(crate) reads: Box<dyn ReadStream>,
     pub(crate) writes: Box<dyn WriteStream>,
-    /// The other end.
+    /// The remote address.
     pub(crate) peer: SocketAddr,
 }
 
 impl Socket {
-    /// A connection that is read and written by these.
+    /// Creates a connection from its read and write halves.
     pub(crate) fn new(
         (reads, writes): (impl ReadStream + 'static, impl WriteStream + 'static),
         peer: SocketAddr,
@@ -92,9 +89,6 @@ impl Socket {
     }
 
     /// Connects to an address.
-    ///
-    /// # Errors
-    /// The network's.
     pub(crate) async fn connect(to: &Address) -> io::Result<Self> {
         #[cfg(test)]
         if is_simulated() {
@@ -110,7 +104,8 @@ impl TryFrom<TcpStream> for Socket {
     type Error = io::Error;
 
     fn try_from(stream: TcpStream) -> io::Result<Self> {
-        // A heartbeat that waits for the previous one's acknowledgement comes too late.
+        // Disable Nagle's algorithm: a heartbeat that waits for the previous one's acknowledgment
+        // arrives too late.
         stream.set_nodelay(true)?;
         let peer = stream.peer_addr()?;
         Ok(Self::new(stream.into_split(), peer))
@@ -127,12 +122,9 @@ impl TryFrom<turmoil::net::TcpStream> for Socket {
     }
 }
 
-/// Where others connect to.
+/// A source of incoming connections.
 pub(crate) trait SocketListener: Send + 'static {
-    /// The next connection.
-    ///
-    /// # Errors
-    /// The network's. The next call may succeed.
+    /// Accepts the next connection. After an error, the next call may succeed.
     fn next(&mut self) -> impl Future<Output = io::Result<Socket>> + Send;
 }
 

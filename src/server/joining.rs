@@ -1,5 +1,9 @@
-//! How a node with an empty directory becomes part of a cluster that is there: it asks any of its nodes for an id, as often as
-//! it takes. Its directory is one node however often it asks, so a lost answer costs nothing.
+//! Joins an existing cluster with an empty data directory.
+//!
+//! The node requests an id from any of the `--join` nodes and retries until it gets one. The
+//! request is idempotent, because the directory's incarnation identifies the node, so a lost
+//! response is harmless. On later starts, the node checks that the `--join` nodes do not conflict
+//! with the cluster in its directory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,21 +20,21 @@ use crate::client::{BuildError, Client, ClientError};
 use crate::secrets::TokenSecret;
 use crate::wire::{AdmitBody, AdmittedBody, AdmittedMemberBody};
 
-/// How long the nodes are asked before it is said that none answers.
+/// The deadline for one request to the `--join` nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two rounds of questions.
+/// The pause between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a node cannot join.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    /// The nodes to ask are described wrongly.
+    /// The client for the `--join` nodes cannot be built, for example because a URL is invalid.
     #[error(transparent)]
     Urls(#[from] BuildError),
-    /// The cluster does not take it.
+    /// The cluster rejected the node.
     #[error("the cluster does not admit this node: {reason}")]
     Refused {
-        /// In its words.
+        /// The cluster's explanation.
         reason: String,
     },
     /// The directory holds a one-node cluster of its own, probably from a start without `--join`.
@@ -65,17 +69,15 @@ pub(crate) enum JoinError {
         /// The cluster that responded.
         other: String,
     },
-    /// The answer makes no sense.
+    /// The cluster's response is invalid.
     #[error(
         "the cluster's answer is not understood, because {reason}: run the same version of highwater on all nodes"
     )]
-    InvalidResponse {
-        /// In words.
-        reason: String,
-    },
+    InvalidResponse { reason: String },
 }
 
-/// It shows the first admin's token, which all nodes have.
+/// Builds a client for the `--join` nodes. It presents the initial admin token, which all nodes
+/// share.
 fn client(
     JoinConfig { urls, ca_file }: &JoinConfig,
     token: Option<&TokenSecret>,
@@ -91,7 +93,7 @@ fn client(
 }
 
 impl Node {
-    /// Waits until a cluster has given this directory an id, and keeps that.
+    /// Waits until the cluster assigns an id to this node, and stores it in the data directory.
     pub(super) async fn join(
         &mut self,
         join_config: &JoinConfig,
@@ -111,7 +113,8 @@ impl Node {
         Ok(plan)
     }
 
-    /// Gives the `--join` nodes a short time to respond before a node that is alone in its own cluster serves.
+    /// Gives the `--join` nodes a short time to respond before a node that is alone in its own
+    /// cluster serves.
     ///
     /// # Errors
     /// [`JoinError::NeverJoined`] if they belong to another cluster.
@@ -155,8 +158,9 @@ impl Node {
         if other == own.to_string() {
             return Ok(());
         }
-        // Old members would serve beside their restored successor and repeat its ids (I1). A node
-        // that lost its data starts at the first epoch, so it can never stop a member this way.
+        // Old members would serve alongside their restored successor and repeat its ids
+        // (uniqueness, I1). A node that lost its data starts at the first epoch, so it can never
+        // stop a member this way.
         if self.config.bootstrap.cluster_id.is_none() && consensus.tables().epoch() < epoch {
             return Err(JoinError::Superseded { own, other });
         }
@@ -167,8 +171,9 @@ impl Node {
         Ok(())
     }
 
-    /// Whether this node runs regardless of `--join`. A member does, because the node at that address may be the one that
-    /// lost its data. A node that created its own cluster and is still alone in it was probably meant to join.
+    /// Returns whether this node runs regardless of `--join`. A member does, because the node at
+    /// that address may be the one that lost its data. A node that created its own cluster and is
+    /// still alone in it was probably meant to join.
     async fn ignores_join(&self, consensus: &Consensus) -> bool {
         let record = self.dir.identity().formation.as_ref();
         if !matches!(self.config.mode, ClusterMode::Join(_))
@@ -181,10 +186,8 @@ impl Node {
     }
 }
 
-/// Asks these nodes until one has admitted this one. What comes back is to be kept before anything else is done.
-///
-/// # Errors
-/// [`JoinError`] where asking again would not help.
+/// Requests admission until a node grants it. Fails only if retrying cannot help. The caller must
+/// persist the returned record before it does anything else.
 async fn admitted(
     (join_config, token): (&JoinConfig, Option<&TokenSecret>),
     own: Member,
@@ -200,7 +203,8 @@ async fn admitted(
     let mut throttle = LogThrottle::default();
     let pinned = config.bootstrap.cluster_id;
     loop {
-        // Checked before the request too, so that the wrong cluster is not left with a learner that never starts.
+        // Checked before the request too, so that the wrong cluster is not left with a learner that
+        // never starts.
         let admitted = match pinned {
             None => client.members().admit(&body).await,
             Some(_) => match client.cluster().await {
@@ -221,7 +225,7 @@ async fn admitted(
                     reason: problem.detail,
                 });
             }
-            // That it may have been admitted makes no difference: it asks again.
+            // An unknown outcome is safe to retry, because admission is idempotent.
             Err(ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. }) => {
                 last.to_string()
             }

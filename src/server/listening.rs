@@ -1,4 +1,7 @@
-//! What a node's listeners are served with, and its way to other nodes' listeners.
+//! Starts the servers on a node's bound sockets, and creates its connections to peers.
+//!
+//! Client and admin connections go to the HTTP API, which is where a lease enters the node. Peer
+//! connections go to the consensus layer.
 
 use std::sync::Arc;
 
@@ -12,11 +15,12 @@ use super::store::{FormationRecord, Identity};
 use super::{Node, ServerError};
 use crate::browsers::BrowserPolicy;
 
-/// Connections of those who look after the cluster: people and monitoring, whom workers cannot keep out.
+/// The connection limit of the admin listener. It is separate, so that clients cannot lock out
+/// operators and monitoring.
 const ADMIN_CONNECTIONS_MAX: usize = 64;
 
 impl Node {
-    /// Answers the other nodes, from before Raft runs.
+    /// Starts serving peers. This happens before Raft runs.
     pub(super) fn serve_peers(
         &self,
         plan: &InitialMembers,
@@ -37,13 +41,14 @@ impl Node {
             audit: self.audit.clone(),
             foreign_dials: self.foreign_dials.clone(),
         };
-        // It is set once: a node has one plan.
+        // The id is set only once, because this method runs once per node.
         self.id.set(plan.node).ok();
         self.tasks.spawn(port.serve(listener));
         Ok(())
     }
 
-    /// Answers workers, from before there is anything to serve.
+    /// Starts serving the API. This happens before the service exists, so early requests get a
+    /// `starting` error.
     pub(super) fn serve_api(&self) -> Result<(), ServerError> {
         let api = Api::new(
             Arc::clone(&self.id),
@@ -84,7 +89,7 @@ impl Node {
         Ok(())
     }
 
-    /// Browsers may reach this node under the host names of its configuration.
+    /// Returns the browser policy, which allows the host names in this node's configuration.
     fn browser_policy(&self) -> BrowserPolicy {
         let config = &self.config;
         let reached_at = self.sockets.advertised_addresses();
@@ -103,7 +108,7 @@ impl Node {
         }
     }
 
-    /// The connections to the other nodes.
+    /// Creates the pool of connections to the other nodes.
     pub(super) fn peers(&self, record: &FormationRecord, boot_info: BootInfo) -> Peers {
         let local = LocalNode {
             cluster: record.cluster,

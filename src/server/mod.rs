@@ -1,7 +1,19 @@
-//! A node: what it is made of, in which order that starts, and in which order it stops.
+//! A Highwater node: its components, and the order in which they start and stop.
 //!
-//! The modules stand in the order of a request's walk: `api` parses it, `batcher` puts it into a batch, `consensus`
-//! has the batch committed, `store` makes it durable and applies it.
+//! A lease passes through these modules:
+//!
+//! - `api` accepts the connection, authenticates and parses the request, and turns it into a
+//!   command.
+//! - `batcher` collects commands into batches, and delivers each batch to the leader.
+//! - `consensus` proposes the batches as a Raft entry, and replicates the entry to a quorum.
+//! - `store` makes the entry durable. Once it is committed, the store applies it to the table,
+//!   which computes the grant.
+//!
+//! The outcome returns along the same path. A lease of a cached sequence is normally served from a
+//! window in the leader's memory, and only the window's reservation goes through the log.
+//!
+//! [`run`] starts the listeners first, then the store, Raft and the service. At shutdown it drains
+//! client requests before it stops Raft and closes the store.
 
 pub(crate) mod api;
 pub(crate) mod audit;
@@ -65,21 +77,20 @@ use self::tasks::Tasks;
 use self::types::NodeId;
 use crate::secrets::{self, TokenSecret};
 
-/// How long open requests are waited for at the end.
+/// How long a graceful shutdown waits for in-flight requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same at the end of a node that cannot go on: it can serve none of them, only say so.
+/// How long a failed node waits for in-flight requests. It can only respond to them with errors.
 const DRAIN_TIMEOUT_FAILED: Duration = Duration::from_millis(500);
 
-/// How long Raft may take to end: it waits for a write that is under way, and a disk that hangs never ends that.
+/// How long to wait for Raft to stop. Raft waits for any write in progress, which never finishes on
+/// a hung disk.
 const RAFT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the store may take to close its files.
+/// How long to wait for the store to close its files.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a node until `stop` resolves.
-///
-/// # Errors
-/// [`ServerError`] where the node must not or cannot run on; the process should end with exit code 1.
+/// Runs a node until `stop` resolves. Returns an error if the node cannot or must not continue; the
+/// process should then exit with code 1.
 pub(crate) async fn run(config: Config, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
     let mut node = Node::listen(config)?;
     let (audit, grant_log) = (node.audit.clone(), node.grant_log.clone());
@@ -124,7 +135,7 @@ pub(crate) async fn run(config: Config, stop: impl Future<Output = ()>) -> Resul
     ended
 }
 
-/// A node whose listeners are open and whose directory is locked.
+/// A node whose sockets are bound and whose data directory is locked.
 struct Node {
     /// This node's id, once it is known.
     id: Arc<OnceLock<NodeId>>,
@@ -138,13 +149,13 @@ struct Node {
     audit: Audit,
     events: Events,
     grant_log: GrantLog,
-    /// The first admin's, in the node's own file.
+    /// The initial admin token, from the node's token file.
     admin_token: Option<TokenSecret>,
-    /// For workers' connections; none where they are not over TLS.
+    /// TLS for client connections, if configured.
     tls: Option<ApiTls>,
-    /// What connections to and from peers pass first.
+    /// Authenticates connections to and from peers.
     peer_auth: PeerAuth,
-    /// Cancelled once the node is asked to end.
+    /// Cancelled when a graceful shutdown begins.
     stopping: CancellationToken,
     failed: Option<FailureReceiver>,
     closed: Option<StoreClosed>,
@@ -152,15 +163,15 @@ struct Node {
     /// Whether the cluster is so new that a dial from another cluster stops this node.
     on_probation: bool,
     foreign_dials: ForeignDials,
-    /// Serves workers, and ends by itself once their connections are drained.
+    /// The tasks of the API listeners. They finish once their connections are drained.
     api_tasks: Tasks,
-    /// Everything behind it.
+    /// All other tasks.
     tasks: Tasks,
 }
 
 impl Node {
     fn listen(config: Config) -> Result<Self, ServerError> {
-        // What was told wrongly is refused before anything is made.
+        // Validate the configuration before creating the data directory.
         let connections_max = open_files::connections_max()?;
         let admin_token = config.admin_token_file.as_deref();
         let admin_token = admin_token.map(secrets::read_or_create_token);
@@ -205,8 +216,8 @@ impl Node {
         })
     }
 
-    /// Starts everything from the outside in: what answers `starting`, then the cluster's forming or the joining of one, the
-    /// store, Raft, and at last the service.
+    /// Starts the node from the outside in: the listeners, which respond with `starting`; cluster
+    /// formation or joining; the store; Raft; and finally the service.
     async fn start(&mut self) -> Result<(Consensus, InitialMembers), ServerError> {
         self.sockets.warn_of_exposure();
         let (identity, identity_receiver) = watch::channel(self.dir.identity().clone());
@@ -217,7 +228,7 @@ impl Node {
         }
         self.serve_api()?;
         self.tasks.spawn(supervisor::ping_watchdog());
-        // From here on something is written.
+        // The steps from here on write to the disk.
         let space = DiskSpace::of(&self.dir)?;
         space.wait_for_space().await;
         self.update_bootstrap_state()?;
@@ -235,7 +246,8 @@ impl Node {
         };
         let (record, store) = self.form_and_open(&plan, &identity).await?;
         self.directory_watch = Some(store.watch_directory(&self.dir).await?);
-        // A directory that is refused is left as it was, so this comes after all that may refuse it.
+        // A rejected directory must be left unchanged, so this write comes after every check that
+        // can reject it.
         self.sockets.write_ready_file(self.dir.path(), plan.node)?;
         supervisor::notify_ready(&format!("node {}", plan.node));
         self.report_started(plan.node, &record);
@@ -278,8 +290,9 @@ impl Node {
         Ok((consensus, plan))
     }
 
-    /// Sees a new cluster through its first membership. Resolves when the node cannot go on: its store cannot write, its
-    /// Raft has ended (I10), or it cannot be part of the cluster.
+    /// Initializes the first membership of a new cluster, then waits for a fatal error. Examples
+    /// are a store that cannot write, a stopped Raft (liveness or exit, I10), and a node that
+    /// cannot be part of the cluster.
     async fn wait_for_failure(
         &mut self,
         (consensus, plan): &(Consensus, InitialMembers),
@@ -306,7 +319,7 @@ impl Node {
             }
         };
         let error = tokio::select! {
-            // A disk that failed ends Raft too: the first reason is the one to tell.
+            // A disk failure also stops Raft. Poll in order, so that the root cause is reported.
             biased;
             failure = failed => ServerError::store(self.dir.path(), failure),
             reason = consensus.wait_for_stop() => ServerError::RaftStopped { reason },
@@ -321,31 +334,36 @@ impl Node {
         | ServerError::DiskFull { .. }
         | ServerError::DirectoryLost(_) = error
         {
-            // A disk that failed is not asked to close anything.
+            // Do not wait for the store to close on a failed disk.
             self.closed = None;
         }
         error
     }
 
-    /// Stops from the outside in: no new requests, the open ones answered while Raft still runs, then Raft.
+    /// Stops the node from the outside in: stops accepting requests, finishes in-flight requests
+    /// while Raft still runs, then stops Raft.
     async fn stop(self, consensus: Option<Consensus>, drain: Duration) {
         self.events.close();
         self.http.graceful_shutdown(Some(drain));
         self.api_tasks.finish().await;
         self.service.send_replace(None);
-        // What serves peers ends before Raft: a stream that loses its Raft would be an error to openraft.
+        // Stop the peer tasks before Raft, because openraft treats a stream that outlives its Raft
+        // as an error.
         self.tasks.stop().await;
         if let Some(consensus) = consensus {
-            // Elapsed: the disk hangs. Nothing is acknowledged any more, so nothing is lost.
+            // A timeout means that the disk hangs. The node acknowledges nothing any more, so
+            // nothing is lost.
             drop(tokio::time::timeout(RAFT_TIMEOUT, consensus.shutdown()).await);
         }
         if let Some(closed) = self.closed {
-            // Elapsed: all that was acknowledged is on disk already, so an unclosed store loses nothing.
+            // A timeout is safe: everything acknowledged is already durable, even if the store is
+            // not closed.
             drop(tokio::time::timeout(CLOSE_TIMEOUT, closed.wait()).await);
         }
     }
 
-    /// Who this is, where, and within which bounds: what is looked for first when something is wrong.
+    /// Reports the node's identity, addresses and limits, which an operator needs first when
+    /// troubleshooting.
     fn report_started(&self, node: NodeId, record: &FormationRecord) {
         let (node, version) = (node.get(), env!("CARGO_PKG_VERSION"));
         let reached_at = self.sockets.advertised_addresses();

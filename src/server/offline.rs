@@ -1,4 +1,5 @@
-//! What is done where no node runs: with directories and backups, and to tell of the API.
+//! The operations that the command line uses without a running node: on data directories and
+//! backups, and the OpenAPI document.
 
 pub(crate) use super::api::OPENAPI;
 pub(crate) use super::store::{

@@ -1,28 +1,27 @@
-//! How many API connections fit into the files that the system lets this process open.
+//! Derives the API connection limit from the process's limit on open files.
 //!
-//! Connections share that limit with the store and the peers. Were it used up by workers, a snapshot could not be written
-//! and the node would end; so workers get what is left.
+//! Connections share that limit with the store and the peers. If clients used it up, the node could
+//! not write a snapshot and would exit. Clients therefore get only what remains after a reserve.
 
 use rustix::process::{Resource, getrlimit};
 
 use super::ServerError;
 use super::api::CONNECTIONS_MAX;
 
-/// For everything but API connections: at most 192 of peers and their handshakes, four to each of eight peers, the store's
-/// and snapshots' files.
+/// The file descriptors reserved for everything except API connections: up to 192 inbound peer
+/// connections and handshakes, 4 connections to each of 8 peers, and the files of the store and its
+/// snapshots.
 const RESERVED_FILES: u64 = 512;
-/// Fewer connections serve nobody well.
+/// The lowest connection limit at which a node is useful.
 const CONNECTIONS_MIN: u64 = 64;
 
-/// How many API connections there may be at once.
-///
-/// # Errors
-/// [`ServerError::OpenFiles`] where the limit is too low for a node.
+/// Returns the maximum number of concurrent API connections. Fails if the limit on open files is
+/// too low for a node.
 pub(super) fn connections_max() -> Result<usize, ServerError> {
     connections_for_limit(getrlimit(Resource::Nofile).current)
 }
 
-/// Within a limit of open files, or without one.
+/// Returns the connection limit for this limit on open files, where `None` means unlimited.
 fn connections_for_limit(limit: Option<u64>) -> Result<usize, ServerError> {
     let Some(found) = limit else {
         return Ok(CONNECTIONS_MAX);

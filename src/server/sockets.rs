@@ -1,4 +1,4 @@
-//! The addresses that a node listens on, bound before anything is made.
+//! A node's listening sockets. They are bound before the data directory is created or opened.
 
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -11,18 +11,18 @@ use super::config::{Config, Exposure, ListenerKind};
 use super::consensus::MemberAddresses;
 use super::types::{Address, NodeId};
 
-/// What a node listens with.
+/// The bound sockets of a node.
 #[derive(Debug)]
 pub(super) struct Sockets {
     pub(super) api: BoundSocket,
-    /// Where those who look after the cluster have an address of their own.
+    /// The admin socket, if operators have a separate address.
     pub(super) admin: Option<BoundSocket>,
     pub(super) peers: BoundSocket,
-    /// Those of them that strangers reach and nothing protects.
+    /// The listeners that are reachable from other machines without being secured.
     exposed: Vec<(ListenerKind, SocketAddr)>,
 }
 
-/// One of them.
+/// One bound socket.
 #[derive(Debug)]
 pub(super) struct BoundSocket {
     kind: ListenerKind,
@@ -31,9 +31,9 @@ pub(super) struct BoundSocket {
 }
 
 impl Sockets {
-    /// Binds where the node is told to.
+    /// Binds the configured addresses.
     pub(super) fn bind(config: &Config) -> Result<Self, ServerError> {
-        // All are looked at before one is bound.
+        // Validate all addresses before binding any.
         let peers_at = config.bind_address(ListenerKind::Peers)?;
         let api_at = config.bind_address(ListenerKind::Api)?;
         let admin_at = match &config.admin_listen {
@@ -54,7 +54,7 @@ impl Sockets {
         })
     }
 
-    /// Whether strangers reach one of them that nothing protects.
+    /// Returns whether any listener is exposed.
     pub(super) fn exposure(&self) -> Exposure {
         if self.exposed.is_empty() {
             Exposure::Secure
@@ -63,7 +63,7 @@ impl Sockets {
         }
     }
 
-    /// Says so in the log.
+    /// Logs a warning for each exposed listener.
     pub(super) fn warn_of_exposure(&self) {
         for (kind, at) in &self.exposed {
             let error = format!(
@@ -73,7 +73,8 @@ impl Sockets {
         }
     }
 
-    /// Where others reach this node: as it was told, or at the port that the system chose.
+    /// Returns the addresses at which others reach this node. If a configured port is 0, the bound
+    /// address is used.
     pub(super) fn advertised_addresses(&self) -> MemberAddresses {
         MemberAddresses {
             api: self.api.advertised_address(),
@@ -81,7 +82,8 @@ impl Sockets {
         }
     }
 
-    /// `ready.json` tells scripts and tests where a node listens that was given port 0.
+    /// Writes `ready.json`, from which scripts and tests learn the addresses of a node configured
+    /// with port 0.
     pub(super) fn write_ready_file(&self, dir: &Path, node: NodeId) -> Result<(), ServerError> {
         let path = dir.join("ready.json");
         let failed = |source| ServerError::Ready {
@@ -111,7 +113,7 @@ impl Sockets {
     }
 }
 
-/// What `ready.json` says.
+/// The contents of `ready.json`.
 #[derive(Serialize)]
 struct ReadyFile {
     node: u64,
@@ -139,7 +141,7 @@ impl BoundSocket {
         }
     }
 
-    /// The same socket, for whoever serves it.
+    /// Returns a non-blocking clone of the socket, for the task that serves it.
     pub(super) fn listener(&self) -> Result<TcpListener, ServerError> {
         let listener = self.listener.try_clone();
         let set = listener.and_then(|listener| {
@@ -149,7 +151,7 @@ impl BoundSocket {
         set.map_err(|source| self.bind_error(source))
     }
 
-    /// The IP address that the socket is bound to.
+    /// Returns the IP address that the socket is bound to.
     pub(super) fn ip(&self) -> Result<IpAddr, ServerError> {
         let address = self.listener.local_addr();
         address
@@ -157,7 +159,7 @@ impl BoundSocket {
             .map_err(|source| self.bind_error(source))
     }
 
-    /// It is bound, and cannot be listened on.
+    /// Wraps an error from a socket that is bound but cannot be used.
     pub(super) fn bind_error(&self, source: io::Error) -> ServerError {
         ServerError::Bind {
             kind: self.kind,

@@ -1,29 +1,32 @@
-//! What a supervisor such as systemd is told of this process, where it asks to be (`Type=notify`).
+//! Notifications to a service manager such as systemd (`Type=notify`), if it has asked for them.
 //!
-//! A node has started once it needs nothing more of its own machine: it listens, and its store is open, or it waits for the
-//! other nodes of a cluster that is not formed yet. Whoever starts one node after the other would otherwise wait for ever.
+//! A node reports readiness once it needs nothing more from its own machine: it is listening, and
+//! either its store is open or it is waiting for the other nodes of a cluster that has not formed
+//! yet. Otherwise, starting the nodes one at a time would block forever.
 
 use std::time::Duration;
 
 use sd_notify::{NotifyState, notify, watchdog_enabled};
 use tokio::time::sleep;
 
-/// The shortest time between two signs of life, however few the supervisor gives between them.
+/// The minimum interval between watchdog pings, however short the watchdog's timeout is.
 const PING_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// The node has started; `status` stands beside its name.
+/// Reports that the node has started. The service manager displays `status` next to the service's
+/// name.
 pub(super) fn notify_ready(status: &str) {
     send(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
-/// The node ends, as it was asked to.
+/// Reports that a graceful shutdown has begun.
 pub(super) fn notify_stopping() {
     send(&[NotifyState::Stopping]);
 }
 
-/// Shows a watchdog that this process still takes up work, being a task among those that serve requests and peers.
+/// Pings the watchdog periodically. The task shares the runtime with those that serve clients and
+/// peers, so a ping shows that the runtime is making progress.
 ///
-/// It says nothing of the disk and of the quorum: where those are missing another process would do no better.
+/// Pings do not depend on the disk or the quorum, because a restart would fix neither.
 pub(super) async fn ping_watchdog() {
     while let Some(watchdog_timeout) = watchdog_enabled() {
         send(&[NotifyState::Watchdog]);

@@ -1,4 +1,5 @@
-//! The node's tasks: started here, told to stop together, and waited for. No task is ever detached.
+//! Task spawning and shutdown. Every task belongs to a group that is stopped and awaited as a
+//! whole; no task is detached.
 
 use std::future::Future;
 use std::pin::pin;
@@ -8,21 +9,23 @@ use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How often a task that serves many at once lets all others run before it begins.
+/// The maximum number of times that [`yield_for_batch`] yields.
 const TURNS_MAX: usize = 16;
 
-/// Lets those come who travel together with one that has come: as often as there were of them last time, the tasks that are ready
-/// run and the sockets are looked at.
+/// Yields to the runtime so that concurrent requests can join the next batch. Yields once per
+/// request in the previous batch: at least once, at most [`TURNS_MAX`] times. Each yield runs the
+/// ready tasks and polls the sockets.
 ///
-/// Who was just answered asks again in a moment. Where the next round began at once, two crowds would take turns, each waiting
-/// for the other's round. A lone one waits for a turn of some microseconds, which no timer could measure.
+/// A client that has just received a response soon sends its next request. If the next batch
+/// started immediately, clients would split into two groups, each waiting for the other's batch. A
+/// lone request waits for one yield, a few microseconds, which is below the resolution of a timer.
 pub(crate) async fn yield_for_batch(last_batch_size: usize) {
     for _ in 0..last_batch_size.clamp(1, TURNS_MAX) {
         yield_now().await;
     }
 }
 
-/// Runs what never ends until it waits for something else than others to run.
+/// Polls a task that never finishes until it is past its yields and waits for a real event.
 #[cfg(test)]
 pub(crate) async fn poll_until_blocked(mut task: std::pin::Pin<&mut impl Future<Output = ()>>) {
     for _ in 0..=TURNS_MAX {
@@ -30,9 +33,9 @@ pub(crate) async fn poll_until_blocked(mut task: std::pin::Pin<&mut impl Future<
     }
 }
 
-/// A group of tasks with one end. Clones stand for the same group.
+/// A group of tasks that stop together. Clones refer to the same group.
 ///
-/// A panic in a task is not caught here: the process's panic hook ends the process (I10).
+/// Panics in tasks are not caught here: the panic hook exits the process (liveness or exit, I10).
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tasks {
     tracker: TaskTracker,
@@ -40,8 +43,7 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// Starts a task that runs until it ends by itself or the group is stopped, where it is dropped at its
-    /// next await.
+    /// Spawns a task. If the group is stopped first, the task is dropped at its next await point.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         self.tracker.spawn(async move {
@@ -51,13 +53,13 @@ impl Tasks {
         });
     }
 
-    /// Waits until all tasks have ended by themselves.
+    /// Waits for all tasks to finish, without cancelling them.
     pub(crate) async fn finish(&self) {
         self.tracker.close();
         self.tracker.wait().await;
     }
 
-    /// Tells all tasks to stop and waits until they have.
+    /// Cancels all tasks and waits for them to stop.
     pub(crate) async fn stop(&self) {
         self.stop.cancel();
         self.finish().await;

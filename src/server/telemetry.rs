@@ -1,8 +1,9 @@
-//! Logs: constant messages with data in fields, to standard error.
+//! Logging setup. Logs go to standard error, with constant messages and variable data in fields.
 
 use tracing_subscriber::EnvFilter;
 
-/// What is logged unless `HIGHWATER_LOG` says otherwise. openraft tells at `info` what only its authors need.
+/// The log filter if `HIGHWATER_LOG` is not set. openraft's `info` output is useful only to its
+/// developers.
 const FILTER_DEFAULT: &str = "info,openraft=error,sled=error";
 
 /// How log lines are written.
@@ -14,20 +15,20 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// Starts logging for the process. A second call changes nothing.
+/// Initializes logging for the process. Later calls have no effect.
 pub(crate) fn start(format: LogFormat) {
     let filter = EnvFilter::try_from_env("HIGHWATER_LOG")
         .unwrap_or_else(|_unset| EnvFilter::new(FILTER_DEFAULT));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        // A line that cannot be written is lost. Told on standard error, where else, that would be a panic: a full disk
-        // under the log would end the node.
+        // Drop a line that cannot be written. Reporting the failure on standard error would panic,
+        // so a full log disk would stop the node.
         .log_internal_errors(false)
         .with_writer(std::io::stderr);
     let started = match format {
         LogFormat::Text => lines.with_ansi(false).try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
     };
-    // Already started, which only tests do.
+    // This fails only if logging is already initialized, which happens only in tests.
     drop(started);
 }

@@ -1,20 +1,23 @@
-//! Traces that callers record ([W3C Trace Context](https://www.w3.org/TR/trace-context-1/)): every node that has a part in a recorded
-//! request says so in its log, with the trace's id. Nothing is sent to anybody: whoever collects the logs has the trace.
+//! Request tracing with [W3C Trace Context](https://www.w3.org/TR/trace-context-1/).
+//!
+//! If a client samples a trace, the node that serves the request and the leader that commits it
+//! each log a line with the trace id. Nothing is exported: the trace is assembled from the
+//! collected logs.
 
 use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Recorded requests of one batch of which the leader is told. The log of the node that was asked has all.
+/// Maximum spans sent to the leader with one batch. The serving node logs all of them.
 pub(crate) const TRACED_MAX: usize = 16;
 
 tokio::task_local! {
-    /// The span of the request that this task serves, where its caller records one.
+    /// The span of the request that this task is serving, if the client sampled it.
     static SERVED: Span;
 }
 
-/// A span of a trace that is recorded.
+/// A span of a sampled trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Span {
     trace: u128,
@@ -22,12 +25,12 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// That of the request which this task serves, if any.
+    /// Returns the span of the request that this task is serving, if any.
     pub(crate) fn current() -> Option<Self> {
         SERVED.try_with(|span| *span).ok()
     }
 
-    /// Serves a request that this span calls, and tells what it was and came to.
+    /// Runs `handler` in a new child span, then logs the request, its status and its duration.
     pub(crate) async fn serve<T>(
         self,
         request: &str,
@@ -53,7 +56,7 @@ impl Span {
         response
     }
 
-    /// Tells that this node, as the leader, had an entry committed for it.
+    /// Logs that this node, as leader, committed the entry for this span's request.
     pub(crate) fn log_commit(self, index: u64, took: Duration) {
         tracing::debug!(
             target: "traces",
@@ -66,8 +69,8 @@ impl Span {
     }
 }
 
-/// What a `traceparent` says, where its caller records the trace. What is not, or makes no sense, is no error: the request is served
-/// as any other.
+/// Parses the `traceparent` header of a sampled trace. Fails for an unsampled or malformed header,
+/// in which case the request is served without tracing.
 impl FromStr for Span {
     type Err = ();
 
@@ -84,7 +87,7 @@ impl FromStr for Span {
         let (version, trace, span, flags) = (digits(2)?, digits(32)?, digits(16)?, digits(2)?);
         let number = |part| u128::from_str_radix(part, 16).map_err(drop);
         let (trace, span, flags) = (number(trace)?, number(span)?, number(flags)?);
-        // A later version may say more behind what this one does.
+        // A later version may append more fields.
         let is_known = version != "ff" && (version != "00" || parts.next().is_none());
         let is_sampled = flags & 1 == 1;
         if !is_known || !is_sampled || trace == 0 || span == 0 {

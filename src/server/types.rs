@@ -1,6 +1,7 @@
-//! The words that the layers of a node share: who a node is, what a proposal is, openraft's types bound to ours.
+//! The types that all layers of a node share: identities, addresses, proposals, and openraft's
+//! types instantiated for Highwater.
 //!
-//! Stored and sent layouts are in `formats`; this file has no I/O.
+//! Their stored and sent formats are in `formats`. This module does no I/O.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,17 +11,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::sequence::{EntryOutcome, NodeInfo};
 
-/// The most commands in one batch.
+/// The maximum number of commands in a batch.
 pub(crate) const BATCH_COMMANDS_MAX: usize = 1_024;
-/// The most bytes of one encoded batch.
+/// The maximum size of an encoded batch.
 pub(crate) const BATCH_BYTES_MAX: usize = 48 * 1024;
-/// The most bytes of one stored record, so that sled never moves a value to a blob file (segment size / 80).
+/// The maximum size of a stored record. It keeps sled from moving a value to a blob file (segment
+/// size / 80).
 pub(crate) const RECORD_BYTES_MAX: usize = 64 * 1024;
-/// The most bytes of all batches of one proposal: a record less its header and lengths.
+/// The maximum total size of the batches in a proposal: a record minus its header and length
+/// fields.
 pub(crate) const PROPOSAL_BYTES_MAX: usize = RECORD_BYTES_MAX - 4 * 1024;
 
 openraft::declare_raft_types!(
-    /// openraft's types, bound to Highwater's.
+    /// openraft's type configuration for Highwater.
     pub(crate) TypeConfig:
         D = Proposal,
         R = EntryOutcome,
@@ -30,22 +33,22 @@ openraft::declare_raft_types!(
 
 /// openraft's log id: leadership and index.
 pub(crate) type LogId = openraft::LogId<Leadership>;
-/// A leadership: (term, node), always compared whole.
+/// A leadership: a term and its leader's node id. Comparisons always use both.
 pub(crate) type Leadership = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
 /// openraft's vote.
 pub(crate) type Vote = openraft::impls::Vote<Leadership>;
 /// openraft's log entry.
 pub(crate) type Entry = openraft::impls::Entry<Leadership, Payload>;
-/// What an entry carries.
+/// The payload of a log entry.
 pub(crate) type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
 /// openraft's membership.
 pub(crate) type Membership = openraft::Membership<NodeId, Member>;
-/// openraft's membership with the log id that holds it.
+/// openraft's membership, with the id of the log entry that holds it.
 pub(crate) type StoredMembership = openraft::StoredMembership<Leadership, NodeId, Member>;
-/// What openraft knows of a snapshot.
+/// openraft's snapshot metadata.
 pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<Leadership, NodeId, Member>;
 
-/// A node's number in its cluster. Never used twice.
+/// A node's id within its cluster. Ids are never reused.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -53,7 +56,6 @@ pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<Leadership, NodeI
 pub(crate) struct NodeId(u64);
 
 impl NodeId {
-    /// The id as a number.
     #[must_use]
     pub(crate) const fn get(self) -> u64 {
         self.0
@@ -80,7 +82,7 @@ impl FromStr for NodeId {
     }
 }
 
-/// 128 random bits, written as 32 hexadecimal digits.
+/// Defines a random 128-bit id type, formatted as 32 hexadecimal digits.
 macro_rules! random_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -89,7 +91,7 @@ macro_rules! random_id {
         pub(crate) struct $name(u128);
 
         impl $name {
-            /// A new one, never seen before.
+            /// Generates a new random id.
             pub(crate) fn generate() -> Self {
                 Self(rand::random())
             }
@@ -121,7 +123,7 @@ macro_rules! random_id {
     };
 }
 
-/// A text that is no such id.
+/// The error for a string that is not a valid cluster id or incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not 32 hexadecimal digits")]
 pub(crate) struct RandomIdError {
@@ -129,49 +131,51 @@ pub(crate) struct RandomIdError {
 }
 
 random_id! {
-    /// A cluster's identity, made once at formation.
+    /// A cluster's identity, generated once when the cluster forms.
     ClusterId
 }
 
 random_id! {
-    /// A data directory's identity, made once with it: the same node id with other disks is another node.
+    /// A data directory's identity, generated when the directory is created. The same node id with
+    /// another directory is a different node.
     Incarnation
 }
 
 impl Incarnation {
-    /// The one with these bits.
+    /// Creates an incarnation from its raw bits.
     pub(crate) const fn from_bits(bits: u128) -> Self {
         Self(bits)
     }
 
-    /// Its bits, for the table, which knows no node types.
+    /// Returns the raw bits, for the table, which does not depend on node types.
     pub(crate) const fn bits(self) -> u128 {
         self.0
     }
 }
 
-/// The longest address: a host name has at most 253 bytes (RFC 1035), a port five digits.
+/// The maximum length of an address: a host name has at most 253 bytes (RFC 1035), and a port has 5
+/// digits.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 260;
 
-/// Where a listener is reached: `host:port`, resolved at each connection.
+/// A listener's address as `host:port`. It is resolved for each connection.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Address(String);
 
 impl Address {
-    /// The address as `host:port`.
+    /// Returns the address as `host:port`.
     #[must_use]
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The part before the port: a name or an IP address.
+    /// Returns the host name or IP address.
     #[must_use]
     pub(crate) fn host(&self) -> &str {
         self.0.rsplit_once(':').map_or("", |(host, _)| host)
     }
 
-    /// The port; 0 lets the system choose one.
+    /// Returns the port. 0 lets the system choose one.
     #[must_use]
     pub(crate) fn port(&self) -> u16 {
         let port = self.0.rsplit_once(':').map(|(_, port)| port.parse());
@@ -180,7 +184,8 @@ impl Address {
 }
 
 impl Default for Address {
-    /// Nowhere, and still an address: what is stored must be read back.
+    /// Returns a placeholder that is still a valid address, because a stored value must decode
+    /// again.
     fn default() -> Self {
         Self("0.0.0.0:0".to_owned())
     }
@@ -236,21 +241,21 @@ impl fmt::Debug for Address {
     }
 }
 
-/// A text that is not `host:port`.
+/// The error for a string that is not `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an address: write host:port, for example 127.0.0.1:7101")]
 pub(crate) struct AddressError {
     text: String,
 }
 
-/// What the replicated membership says of a node.
+/// A node's entry in the replicated membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// Where workers reach it.
+    /// The address for clients.
     pub(crate) api: Address,
-    /// Where its peers reach it.
+    /// The address for peers.
     pub(crate) peer: Address,
-    /// Whose disks its votes are on.
+    /// The data directory that holds the node's votes.
     pub(crate) incarnation: Incarnation,
 }
 
@@ -276,12 +281,12 @@ impl TryFrom<&NodeInfo> for Member {
     }
 }
 
-/// What the leader asks Raft to replicate as one entry.
+/// The batches that the leader replicates as one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     /// Milliseconds since this leader's previous proposal, 0 for its first.
     pub(crate) elapsed_ms: u32,
-    /// Encoded batches, frozen byte for byte by their origins: they are copied, never written anew, on the way.
+    /// The batches as their origins encoded them. They are copied along the way, never re-encoded.
     pub(crate) batches: Vec<Bytes>,
 }
 

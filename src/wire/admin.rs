@@ -1,11 +1,11 @@
-//! Bodies that only the server and the command line use: the pending restore and per-token sequence limits.
+//! Bodies that only the server and the CLI use: the pending restore and per-token sequence limits.
 
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterBody, Number};
 use crate::sequence::{SequenceName, TokenName};
 
-/// The answer to `GET /v1/cluster`. What is unknown is null.
+/// The response to `GET /v1/cluster`. Unknown values are null.
 // A new field in the public `ClusterBody` would break programs that construct or destructure it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "ClusterBody"))]
@@ -21,9 +21,10 @@ pub(crate) struct ClusterStatusBody {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct RestoreBody {
-    /// True until `POST /v1/cluster/finish-restore`: every new sequence is advanced.
+    /// Whether the restore is pending. Until `POST /v1/cluster/finish-restore`, every new sequence
+    /// is advanced.
     pub(crate) pending: bool,
-    /// The distance that a new sequence skips.
+    /// The distance by which a new sequence is advanced.
     pub(crate) advance_by: Number,
     /// The percentage of its ids that a new sequence skips in addition.
     pub(crate) advance_percent: u64,
@@ -35,31 +36,33 @@ pub(crate) struct RestoreBody {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct FinishedRestoreBody {
-    /// False if no restore was pending.
+    /// Whether this request finished a restore. False if no restore was pending.
     pub(crate) changed: bool,
     /// The number of floors whose sequence has not been created yet. They stay in effect.
     pub(crate) unused_floors: u64,
-    /// The first 100 of their names.
+    /// The names of the first 100 such sequences.
     pub(crate) unused_floor_names: Vec<SequenceName>,
 }
 
-/// The body of `PUT /v1/tokens/{name}/sequence-limit`.
+/// The request body of `PUT /v1/tokens/{name}/sequence-limit`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub(crate) struct SetSequenceLimitBody {
-    /// The most sequences that the token may create through auto-create.
+    /// The maximum number of sequences that the token may create through auto-create.
     pub(crate) limit: u64,
 }
 
-/// A token's share of the sequence names. It does not restrict an admin token.
+/// A token's limit on creating sequences, and its usage. The limit does not apply to an admin
+/// token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct SequenceLimitBody {
     /// The token's name.
     pub(crate) name: TokenName,
-    /// The sequences it has created since the cluster reached feature level 3.
+    /// The number of sequences that the token has created since the cluster reached feature level
+    /// 3.
     pub(crate) created: u64,
-    /// The most sequences it may create.
+    /// The maximum number of sequences that the token may create.
     pub(crate) limit: u64,
 }

@@ -1,88 +1,91 @@
-//! Bodies of what is about the cluster and not about sequences.
+//! Bodies for cluster status, membership changes and leadership transfer.
 
 use serde::{Deserialize, Serialize};
 
-/// The answer to `GET /v1/cluster`. What is unknown is null.
+/// The response to `GET /v1/cluster`. Unknown values are null.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClusterBody {
     /// The cluster's id.
     pub cluster: String,
-    /// Generation of the cluster's history.
+    /// The cluster's epoch, which increases when the cluster is restored.
     pub epoch: u64,
-    /// The node that answers.
+    /// The id of the responding node.
     pub node: u64,
-    /// The node that leads.
+    /// The id of the leader. Null if no leader is known.
     pub leader: Option<u64>,
-    /// The term of that leader.
+    /// The leader's Raft term.
     pub term: u64,
-    /// All nodes of the membership, by id.
+    /// All members, ordered by id.
     pub members: Vec<MemberBody>,
-    /// How many more voters may be lost before grants stop; null without a leader.
+    /// The number of additional voters that can fail without losing the quorum. Null if there is no
+    /// leader.
     pub tolerates_loss_of: Option<u64>,
-    /// The feature level in use: which commands its log may hold.
+    /// The active feature level, which determines the commands that the log may contain.
     pub feature_level: u32,
 }
 
-/// A node of the cluster.
+/// The status of one cluster member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MemberBody {
-    /// Its id.
+    /// The node's id.
     pub id: u64,
-    /// What it is to Raft.
+    /// The node's Raft role.
     pub role: MemberRole,
-    /// Which data directory it has, 32 hexadecimal digits.
+    /// The id of the node's data directory, as 32 hexadecimal digits.
     pub incarnation: String,
-    /// Where workers reach it.
+    /// The address of the node's HTTP API.
     pub api: String,
-    /// Where its peers reach it.
+    /// The address on which the node accepts peer connections.
     pub peer: String,
-    /// Whether it answered the leader just now.
+    /// Whether the node responded to the leader just now.
     pub reachable: Option<bool>,
-    /// The last log index known to be on its disk.
+    /// The last log index known to be on the node's disk.
     pub match_index: Option<u64>,
-    /// How many entries it is behind the leader.
+    /// The number of log entries by which the node trails the leader.
     pub lag: Option<u64>,
-    /// The version of its program.
+    /// The node's software version.
     pub version: Option<String>,
-    /// The latest feature level that it knows.
+    /// The highest feature level that the node supports.
     pub feature_level_max: Option<u32>,
-    /// Whether strangers reach it and nothing protects it, at its operator's word.
+    /// Whether the node runs with `--insecure`, which lets it accept connections from other hosts
+    /// without TLS or authentication.
     pub insecure: Option<bool>,
-    /// The last log index that its state holds.
+    /// The last log index applied to the node's state machine.
     pub applied_index: Option<u64>,
-    /// The hash of that state, 32 hexadecimal digits: nodes at one index have one hash.
+    /// The hash of the state machine, as 32 hexadecimal digits. Nodes with the same applied index
+    /// must have the same hash.
     pub state_hash: Option<String>,
-    /// The records in its log.
+    /// The number of entries in the node's log.
     pub log_entries: Option<u64>,
-    /// Their bytes.
+    /// The size of the node's log, in bytes.
     pub log_bytes: Option<u64>,
-    /// The bytes of all records that it appended since it started.
+    /// The number of bytes appended to the log since the node started.
     pub log_bytes_appended: Option<u64>,
-    /// The last log index in its snapshot.
+    /// The last log index included in the node's snapshot.
     pub snapshot_index: Option<u64>,
-    /// How its disk is.
+    /// The health of the node's disk.
     pub disk: Option<MemberDisk>,
-    /// How long its disk takes to make something durable, in milliseconds: the median of the last seconds.
+    /// The median fsync latency over the last few seconds, in milliseconds.
     pub sync_ms: Option<f64>,
-    /// How long it runs, in seconds.
+    /// The time since the node started, in seconds.
     pub uptime_seconds: Option<u64>,
-    /// Ranges that workers were granted by way of it, a second.
+    /// The ranges granted per second to clients of this node.
     pub grants_per_second: Option<u64>,
-    /// Values in them.
+    /// The ids granted per second to clients of this node.
     pub ids_per_second: Option<u64>,
-    /// Requests that it did not serve, a second.
+    /// The requests per second that this node rejected or failed to serve.
     pub refusals_per_second: Option<u64>,
-    /// How long its leases take, in milliseconds: the median of the last seconds.
+    /// The median lease latency over the last few seconds, in milliseconds.
     pub p50_ms: Option<f64>,
-    /// What 99 of 100 leases do not take longer than.
+    /// The 99th percentile of lease latency over the last few seconds, in milliseconds.
     pub p99_ms: Option<f64>,
 }
 
 #[cfg(test)]
 impl MemberBody {
-    /// One of which nothing more is known.
+    /// Returns a test member with no optional fields set.
     pub(crate) fn unknown(id: u64, role: MemberRole) -> Self {
         Self {
             id,
@@ -114,113 +117,115 @@ impl MemberBody {
     }
 }
 
-/// The body of `POST /v1/cluster/transfer-leader`.
+/// The request body of `POST /v1/cluster/transfer-leader`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct TransferBody {
-    /// The voter that is to lead; whichever is fit, where none is named.
+    /// The id of the voter that should become leader. If omitted, the leader picks a healthy voter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
 }
 
-/// The answer to it.
+/// The response to `POST /v1/cluster/transfer-leader`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TransferredBody {
-    /// The node that leads now.
+    /// The id of the leader after the transfer.
     pub leader: u64,
 }
 
-/// The answer to `GET /v1/cluster/members`.
+/// The response to `GET /v1/cluster/members`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MembersBody {
-    /// All nodes of the membership, by id.
+    /// All members, ordered by id.
     pub members: Vec<MemberBody>,
 }
 
-/// The body of `POST /v1/cluster/members`, by which a node with an empty data directory asks for an id.
+/// The request body of `POST /v1/cluster/members`. A new node with an empty data directory sends it
+/// to obtain a node id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct AdmitBody {
-    /// Which data directory it has, 32 hexadecimal digits.
+    /// The id of the node's data directory, as 32 hexadecimal digits.
     pub incarnation: String,
-    /// Where workers reach it, as `host:port`.
+    /// The address of the node's HTTP API, as `host:port`.
     pub api: String,
-    /// Where its peers reach it, as `host:port`.
+    /// The address on which the node accepts peer connections, as `host:port`.
     pub peer: String,
-    /// The latest feature level that it knows: the first, where it does not say.
+    /// The highest feature level that the node supports. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level_max: Option<u32>,
 }
 
-/// The answer to it: what a node must know of a cluster to be part of it.
+/// The response to `POST /v1/cluster/members`: the information that a new node needs to join the
+/// cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AdmittedBody {
-    /// Its id, for ever.
+    /// The new node's permanent id.
     pub id: u64,
     /// The cluster's id.
     pub cluster: String,
-    /// The members.
+    /// The cluster's members.
     pub members: Vec<AdmittedMemberBody>,
 }
 
-/// A member as a node that joins is told of it.
+/// A cluster member, as reported to a joining node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AdmittedMemberBody {
-    /// Its id.
+    /// The node's id.
     pub id: u64,
-    /// Which data directory it has, 32 hexadecimal digits.
+    /// The id of the node's data directory, as 32 hexadecimal digits.
     pub incarnation: String,
-    /// Where workers reach it.
+    /// The address of the node's HTTP API.
     pub api: String,
-    /// Where its peers reach it.
+    /// The address on which the node accepts peer connections.
     pub peer: String,
 }
 
-/// The body of `POST /v1/cluster/members/{id}/replace`.
+/// The request body of `POST /v1/cluster/members/{id}/replace`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct ReplaceBody {
-    /// The learner that votes instead.
+    /// The id of the learner that becomes a voter in place of the removed node.
     pub with: u64,
 }
 
-/// The answer to a change of the members.
+/// The response to a membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MemberChangedBody {
-    /// Whether anything had to be done.
+    /// Whether the request changed the membership. False if it was already in the requested state.
     pub changed: bool,
 }
 
-/// What a node is to Raft.
+/// A node's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum MemberRole {
-    /// Proposes and grants.
+    /// The voter that proposes log entries and issues grants.
     Leader,
-    /// Votes and keeps a copy.
+    /// A voter that replicates the leader's log.
     Follower,
-    /// Keeps a copy, never votes or leads.
+    /// A node that replicates the log but does not vote and cannot become leader.
     Learner,
 }
 
-/// How the disk of a node is.
+/// The health of a node's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum MemberDisk {
-    /// As it should be.
+    /// The disk is healthy.
     Fit,
-    /// Less is free than its floor: the node proposes nothing.
+    /// Free space is below the configured threshold, so the node does not propose writes.
     Full,
-    /// It has not carried out a write for seconds.
+    /// A disk write has been stalled for several seconds.
     Stuck,
 }

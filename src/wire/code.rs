@@ -1,31 +1,32 @@
-//! The kinds of problems. What each means, and what to do, is in docs/errors.md.
+//! The API's error codes, each with exactly one HTTP status and one outcome. `docs/errors.md`
+//! describes their causes and fixes.
 
 use http::StatusCode;
 
 use super::{Problem, ProblemOutcome};
 
-/// Makes the kinds of a list of statuses, each with the names of its kinds.
+/// Defines `ProblemCode` from a list of error codes grouped by HTTP status.
 macro_rules! kinds {
     ($($status:ident { $($kind:ident = $name:literal,)+ })+) => {
-        /// A kind of problem, by which programs tell one from another.
+        /// A machine-readable error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum ProblemCode {
             $($($kind,)+)+
         }
 
         impl ProblemCode {
-            /// All of them, by status.
+            /// All codes, ordered by HTTP status.
             #[cfg(test)]
             pub(crate) const ALL: &[Self] = &[$($(Self::$kind,)+)+];
 
-            /// Its name, which stays the same for ever.
+            /// Returns the code's name in the API. Names never change.
             pub(crate) fn name(self) -> &'static str {
                 match self {
                     $($(Self::$kind => $name,)+)+
                 }
             }
 
-            /// The status of each answer that says it.
+            /// Returns the HTTP status of responses with this code.
             pub(crate) fn status(self) -> StatusCode {
                 match self {
                     $($(Self::$kind)|+ => StatusCode::$status,)+
@@ -120,7 +121,8 @@ kinds! {
 }
 
 impl ProblemCode {
-    /// What became of a request that is answered so (I5).
+    /// Returns whether a request that failed with this code may have been applied (I5, a rejected
+    /// request changes nothing).
     pub(crate) fn outcome(self) -> ProblemOutcome {
         match self {
             Self::TimedOut | Self::LeaderLost | Self::Fenced => ProblemOutcome::Unknown,
@@ -128,7 +130,7 @@ impl ProblemCode {
         }
     }
 
-    /// The body of an answer that says so.
+    /// Builds an error body with this code.
     pub(crate) fn problem(self, detail: String, hint: &str) -> Problem {
         let name = self.name();
         Problem {

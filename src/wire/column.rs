@@ -1,4 +1,4 @@
-//! The column that stores a sequence's values: where it ends, the sequence ends too.
+//! Database column types, which limit a sequence's `max_value` to what the column can store.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub enum Column {
 }
 
 impl Column {
-    /// The largest value that it holds.
+    /// Returns the largest value that the column can store.
     #[must_use]
     pub const fn max_value(self) -> u64 {
         match self {

@@ -1,7 +1,7 @@
 //! SQL integer type names as users write them, and the largest value of each type.
 //!
-//! The public [`Column`] enum is exhaustive and has only three types. Every other type is resolved to a `max_value` where
-//! the input is parsed, so it never reaches the log or an older node.
+//! The public [`Column`] enum is exhaustive and has only three types. Every other type is resolved
+//! to a `max_value` where the input is parsed, so it never reaches the log or an older node.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -13,14 +13,15 @@ use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, Visitor};
 
 use super::Column;
 
-/// The type of the column that stores a sequence's values, such as `integer` or `BIGINT(20) UNSIGNED`.
+/// The type of the column that stores a sequence's ids, such as `integer` or `BIGINT(20) UNSIGNED`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct ColumnType {
     max_value: u64,
 }
 
-/// An unknown type name. The message suggests no similar name, because a similar name can be a wider type.
+/// An unknown type name. The message suggests no similar name, because a similar name can be a
+/// wider type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "unknown column type: use the column's own SQL type (tinyint, smallint, mediumint, integer or bigint, optionally \
@@ -74,7 +75,8 @@ impl FromStr for ColumnType {
             "tinyint" | "int1" => (1 << 7) - 1,
             "smallint" | "int2" | "smallserial" | "serial2" => (1 << 15) - 1,
             "mediumint" | "int3" => (1 << 23) - 1,
-            // `serial` has 32 bits in PostgreSQL and 64 in MySQL. The narrower type is safe for both.
+            // `serial` has 32 bits in PostgreSQL and 64 in MySQL. The narrower type is safe for
+            // both.
             "integer" | "int" | "int4" | "serial" | "serial4" => (1 << 31) - 1,
             "bigint" | "int8" | "bigserial" | "serial8" => (1 << 63) - 1,
             _ => return Err(UnknownColumnType),

@@ -1,49 +1,51 @@
-//! `POST /v1/sequences`: many sequences at once, each with the mark that another counter has reached.
+//! Bodies for `POST /v1/sequences`, which imports several sequences with the high-water marks
+//! reached by another id generator.
 
 use serde::{Deserialize, Serialize};
 
 use super::{CreateBody, Number, Problem, given};
 
-/// One sequence of the list that is the body of `POST /v1/sequences`. A setting that is left out has its default where the
-/// sequence is created, and any value where it is there.
+/// One sequence in the request body of `POST /v1/sequences`, which is a list. An omitted setting
+/// takes its default if the sequence is created, and is not checked if the sequence already exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct ImportBody {
-    /// Its name, which the node checks, so that it can say which of the list is none.
+    /// The sequence's name. If it is invalid, the error reports this entry's position in the list.
     #[cfg_attr(test, schemars(with = "crate::sequence::SequenceName"))]
     pub sequence: String,
-    /// No value up to this one is granted afterwards.
+    /// The minimum high-water mark. After the import, only higher ids are granted.
     pub at_least: Number,
-    /// The first value.
+    /// The first id.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub start: Option<Number>,
-    /// The distance between neighbours, at least 1.
+    /// The step between consecutive ids, at least 1.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub increment: Option<Number>,
-    /// No value above it is granted.
+    /// The highest id that may be granted.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub max_value: Option<Number>,
-    /// Values that the leader reserves at once, up to 2^32 − 1; 0: every grant is committed by itself.
+    /// The number of ids that the leader reserves per commit, up to 2^32 − 1. With 0, every grant
+    /// is committed.
     #[serde(
         default,
         deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
     pub cache: Option<Number>,
-    /// The most values of one lease, up to 2^32 − 1.
+    /// The maximum number of ids in one lease, up to 2^32 − 1.
     #[serde(
         default,
         deserialize_with = "given",
@@ -53,7 +55,7 @@ pub struct ImportBody {
 }
 
 impl ImportBody {
-    /// A sequence without any settings named.
+    /// Creates an entry with all settings omitted.
     #[must_use]
     pub fn new(sequence: impl Into<String>, at_least: u64) -> Self {
         Self {
@@ -67,7 +69,7 @@ impl ImportBody {
         }
     }
 
-    /// The settings, as for a creation.
+    /// Returns the entry's settings as a [`CreateBody`].
     #[must_use]
     pub fn settings(&self) -> CreateBody {
         CreateBody {
@@ -81,44 +83,44 @@ impl ImportBody {
     }
 }
 
-/// What became of a sequence that was to be imported.
+/// The outcome of importing one sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ImportResult {
-    /// It was not there.
+    /// The sequence did not exist and was created.
     Created,
-    /// It was there, and its mark was lower.
+    /// The sequence existed, and its high-water mark was raised.
     Advanced,
-    /// It was there, with this mark or a higher one.
+    /// The sequence existed, and its high-water mark was already at or above the requested value.
     Unchanged,
-    /// It is as it was, because of a problem.
+    /// The entry was rejected, and nothing changed for this sequence.
     Refused,
 }
 
-/// The answer about one sequence of the list.
+/// The result for one sequence of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ImportedBody {
-    /// Which one.
+    /// The sequence's name.
     pub sequence: String,
-    /// What became of it.
+    /// The outcome for this sequence.
     pub result: ImportResult,
-    /// Whether anything of it is different now.
+    /// Whether the import created or advanced the sequence.
     pub changed: bool,
-    /// The mark before; null where it is refused, too.
+    /// The high-water mark before the import. Null if there was none or the entry was rejected.
     pub previous: Option<Number>,
-    /// The mark now; null where it is refused, too.
+    /// The high-water mark after the import. Null if there is none or the entry was rejected.
     pub high: Option<Number>,
-    /// Why it is refused.
+    /// The error, if the entry was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
 }
 
-/// The answer to `POST /v1/sequences`.
+/// The response to `POST /v1/sequences`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ImportsBody {
-    /// One for each sequence of the list, in its order.
+    /// One result per entry, in request order.
     pub sequences: Vec<ImportedBody>,
 }

@@ -1,4 +1,5 @@
-//! What makes several sends one request: the `Idempotency-Key` header (draft-ietf-httpapi-idempotency-key-header).
+//! The `Idempotency-Key` header, which makes retries safe
+//! (draft-ietf-httpapi-idempotency-key-header).
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,27 +7,30 @@ use std::str::FromStr;
 use rand::rngs::OsRng;
 use rand::{Rng as _, TryRngCore as _};
 
-/// The header's name.
+/// The name of the request header.
 pub(crate) const KEY_HEADER: &str = "idempotency-key";
-/// The header of an answer that was given before, under the same key.
+/// The response header that marks a replay of an earlier response to the same key.
 pub(crate) const REPLAYED_HEADER: &str = "idempotency-replayed";
-/// The longest key, in bytes.
+/// The maximum length of an idempotency key, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
-/// A request key: requests with the same key are one request, at whichever node, for ten minutes. 1 to
-/// [`IDEMPOTENCY_KEY_BYTES_MAX`] visible characters of ASCII, or spaces between them.
+/// An idempotency key. For 10 minutes, the cluster treats requests with the same key as one
+/// request, whichever node receives them.
+///
+/// A key consists of 1 to [`IDEMPOTENCY_KEY_BYTES_MAX`] printable ASCII characters, without leading
+/// or trailing spaces.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct IdempotencyKey(String);
 
 impl IdempotencyKey {
-    /// One that nobody has used: 128 random bits.
+    /// Generates a unique key from 128 random bits.
     #[must_use]
     pub fn random() -> Self {
         // A forked child would repeat the output of its parent's thread-local generator.
         Self(format!("{:032x}", OsRng.unwrap_err().random::<u128>()))
     }
 
-    /// The key as text.
+    /// Returns the key as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -53,7 +57,7 @@ impl fmt::Display for IdempotencyKey {
     }
 }
 
-/// A text that is no key.
+/// An error for a string that is not a valid idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a request key has 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters")]
 pub struct IdempotencyKeyError;

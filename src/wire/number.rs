@@ -1,4 +1,4 @@
-//! Integers as JSON has them, whoever reads it.
+//! Integers that survive any JSON parser, including those that store numbers as doubles.
 
 use std::fmt;
 
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::sequence::{IdForm, NUMBER_SAFE_MAX};
 
-/// An integer of 0 to 2^64, in JSON a number or a string of digits; never rounded.
+/// An integer from 0 to 2^64 inclusive, encoded in JSON as a number or as a string of digits. It is
+/// never rounded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Number {
     value: u128,
@@ -15,7 +16,7 @@ pub struct Number {
 }
 
 impl Number {
-    /// The integer, to be written in this form.
+    /// Creates a number that is serialized in the given form.
     #[must_use]
     pub fn new(value: impl Into<u128>, form: IdForm) -> Self {
         Self {
@@ -24,13 +25,13 @@ impl Number {
         }
     }
 
-    /// The integer, where it is at most 2^64 − 1.
+    /// Returns the value, or `None` if it does not fit in a `u64`.
     #[must_use]
     pub fn get(self) -> Option<u64> {
         u64::try_from(self.value).ok()
     }
 
-    /// How it is written, or was.
+    /// Returns the JSON form in which the number was parsed or will be serialized.
     #[must_use]
     pub fn form(self) -> IdForm {
         self.form
@@ -43,7 +44,8 @@ impl fmt::Display for Number {
     }
 }
 
-/// In the form that every reader reads exactly: a number up to 2^53 − 1, text above.
+/// Chooses a form that every JSON parser reads exactly: a number up to 2^53 − 1, and a string above
+/// that.
 impl From<u64> for Number {
     fn from(value: u64) -> Self {
         let form = if value <= NUMBER_SAFE_MAX {
@@ -125,7 +127,7 @@ mod tests {
         }
     }
 
-    // jqlang/jq#1783: never silently rounded.
+    // A large integer must never be rounded silently.
     #[test]
     fn unsafe_integer_is_parsed_exactly() {
         for json in ["9007199254740993", "\"9007199254740993\""] {

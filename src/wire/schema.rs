@@ -1,4 +1,5 @@
-//! The schemas of what stands in bodies and is more than its Rust type says, for the description of the API.
+//! Explicit JSON schemas for the OpenAPI document, for types whose constraints cannot be derived
+//! from their Rust definition.
 
 use std::borrow::Cow;
 
@@ -7,7 +8,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use super::{Column, Number};
 use crate::sequence::{Scopes, SequenceName, TokenName};
 
-/// Gives a type a name and a schema.
+/// Implements `JsonSchema` for a type with the given schema.
 macro_rules! schema {
     ($type:ident, $schema:tt) => {
         impl JsonSchema for $type {

@@ -1,70 +1,75 @@
-//! Bodies about tokens. The text of a token stands in none of them.
+//! Bodies for token management. None of them contains a token's secret.
 
 use serde::{Deserialize, Serialize};
 
 use crate::sequence::{Scopes, TokenLimits, TokenName};
 
-/// The body of `PUT /v1/tokens/{name}`: a new token with its scopes, or another secret for one that is there, with the time for which
-/// the old secret is good as well.
+/// The request body of `PUT /v1/tokens/{name}`. Set `scopes` to create a token, or
+/// `overlap_seconds` to rotate the secret of an existing token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct PutTokenBody {
-    /// The BLAKE3 hash of the token's text, in hexadecimal digits.
+    /// The BLAKE3 hash of the token's secret, in hexadecimal.
     pub hash: String,
-    /// What a new token is good for.
+    /// The scopes of a new token. Not allowed in a rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Scopes>,
-    /// How much of each node may be asked with a new token; what is left out is not limited.
+    /// The per-node quotas of a new token. An omitted quota is unlimited. Not allowed in a
+    /// rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<TokenLimits>,
-    /// When the secret ends, from now; never, where it is left out of a new token, and as long as the old one was good, where it is left
-    /// out of a rotation.
+    /// The number of seconds until the secret expires. If omitted, a new token never expires, and a
+    /// rotated secret gets the same lifetime as the old one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_seconds: Option<u64>,
-    /// For how long the old secret of a token that is there is good as well; 0: not any more.
+    /// The number of seconds for which the old secret stays valid after a rotation. With 0, it
+    /// becomes invalid immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap_seconds: Option<u64>,
 }
 
-/// What is known of a token. Times are in seconds since 1970.
+/// A token's metadata. Times are Unix timestamps in seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenBody {
-    /// Its name.
+    /// The token's name.
     pub name: TokenName,
-    /// What it is good for.
+    /// The operations that the token authorizes.
     pub scopes: Scopes,
-    /// How much of each node may be asked with it, null where that is not limited.
+    /// The token's per-node quotas. A null quota is unlimited.
     pub limits: TokenLimits,
-    /// When it was made.
+    /// The time at which the token was created.
     pub created_at: u64,
-    /// When its secret ends, null where it does not.
+    /// The time at which the current secret expires. Null if it never expires.
     pub expires_at: Option<u64>,
-    /// Until when the secret before is good too, null where there was none.
+    /// The time at which the previous secret expires. Null if the token has not been rotated.
     pub former_expires_at: Option<u64>,
-    /// When it was used last, null where it was not: to the second at the asked node, and within some minutes at others.
+    /// The time at which the token was last used. Null if it has not been used. It is accurate to
+    /// the second for the responding node, and to a few minutes for other nodes.
     pub last_used_at: Option<u64>,
-    /// The nodes that have not said in time that they know of a change; left out where all have.
+    /// The ids of the nodes that did not confirm the change in time. Omitted if all nodes confirmed
+    /// it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unconfirmed: Vec<u64>,
 }
 
-/// The answer to `GET /v1/tokens`, in the order of the names.
+/// The response to `GET /v1/tokens`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokensBody {
-    /// All of them, expired ones too.
+    /// All tokens, including expired ones, ordered by name.
     pub tokens: Vec<TokenBody>,
 }
 
-/// The answer to `DELETE /v1/tokens/{name}`.
+/// The response to `DELETE /v1/tokens/{name}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RevokedTokenBody {
-    /// Its name.
+    /// The name of the revoked token.
     pub name: TokenName,
-    /// The nodes that have not said in time that they know; left out where all have.
+    /// The ids of the nodes that did not confirm the revocation in time. Omitted if all nodes
+    /// confirmed it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unconfirmed: Vec<u64>,
 }

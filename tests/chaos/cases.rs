@@ -1,4 +1,5 @@
-//! Failures that others had with leaders, links and answers, done to us. Each is named after its report.
+//! Regression scenarios for failures reported in other distributed systems: deposed leaders, broken
+//! links and lost responses.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
@@ -14,7 +15,8 @@ use crate::world::{
     POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, start_proxy, wait_until_not_ready,
 };
 
-// pingcap/tidb#46444: a leader that was deposed without knowing it writes its old mark back when it ends.
+// A leader that does not know it was deposed must not write its stale high-water mark back at
+// shutdown.
 #[tokio::test(flavor = "multi_thread")]
 async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
     let mut world = TestCluster::new().await;
@@ -26,7 +28,8 @@ async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
     elsewhere.wait_until_granted(500).await;
     let mut values = crowd::values(&elsewhere.stop().await);
 
-    // Those at it are in the middle of a request. It is answered before the node ends, or by another node.
+    // The old leader's clients have requests in flight. Either the old leader or another node
+    // responds before the shutdown.
     world.cluster.thaw(leader).unwrap();
     values.extend(crowd::values(&at_it.stop().await));
     world
@@ -43,7 +46,7 @@ async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
     world.check(values).await;
 }
 
-// confluentinc/schema-registry#623: who is to lead before it has caught up.
+// A node that is offered leadership before it has caught up must not grant from stale state.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_leads_right_after_restart_grants_no_duplicates() {
     let mut world = TestCluster::new().await;
@@ -55,7 +58,8 @@ async fn node_that_leads_right_after_restart_grants_no_duplicates() {
         .await;
 
     world.cluster.start_all().unwrap();
-    // Refused until it answers, and waited for until it has the last entry.
+    // The transfer is rejected until the node is reachable, and then waits until the node has the
+    // last entry.
     let client = world.client();
     while client.transfer_leader(Some(back)).await.is_err() {}
     crowd.wait_until_granted(100).await;
@@ -65,7 +69,7 @@ async fn node_that_leads_right_after_restart_grants_no_duplicates() {
     world.check(crowd::values(&taken)).await;
 }
 
-// tikv/pd#4885: a leader that was, was not and is again, asked all the while.
+// A node loses and regains leadership while it receives requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn values_increase_when_leadership_moves_away_and_back() {
     let mut world = TestCluster::new().await;
@@ -86,12 +90,13 @@ async fn values_increase_when_leadership_moves_away_and_back() {
     world.check(crowd::values(&taken)).await;
 }
 
-/// It is a part of the case, and shows nothing.
+/// Sleeps between two transfers. The delay is part of the scenario, not a wait for a condition.
 async fn wait_between(gap_ms: u64) {
     sleep(Duration::from_millis(gap_ms)).await;
 }
 
-// databendlabs/openraft#2080: a leader without a quorum whose heartbeats keep one of a connected majority from voting.
+// databendlabs/openraft#2080: heartbeats from a leader without a quorum keep one member of a
+// connected majority from voting.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_connected_to_one_follower_does_not_block_election() {
     let mut world = TestCluster::with_network(ClusterSize::Five).await;
@@ -114,7 +119,7 @@ async fn leader_connected_to_one_follower_does_not_block_election() {
     watched.stop_and_check(&world).await;
 }
 
-// hashicorp/raft#502: a follower that is restarted again and again comes back each time, and nobody else has to.
+// A follower rejoins after every restart, and no other node needs a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_rejoins_after_repeated_restarts() {
     let mut world = TestCluster::new().await;
@@ -138,7 +143,7 @@ async fn follower_rejoins_after_repeated_restarts() {
     }
 
     let taken = crowd.stop().await;
-    // On a machine that does other things besides, an election is nobody's fault.
+    // Check this only in scripted runs: a busy machine can cause an unrelated election.
     if restarts.is_some() {
         let shown = world.client().cluster().await.unwrap();
         assert_eq!((shown.leader, shown.term), (Some(leader), term));
@@ -146,7 +151,8 @@ async fn follower_rejoins_after_repeated_restarts() {
     world.check(crowd::values(&taken)).await;
 }
 
-// etcd-io/etcd#18424: whoever asks again without a key after a lost answer may leave a gap, and gets nothing twice.
+// Retrying without an idempotency key after a lost response may leave a gap, but never returns a
+// duplicate.
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
     let world = TestCluster::new().await;
@@ -168,7 +174,8 @@ async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
     assert_eq!(world.high().await, granted, "nothing else is missing");
 }
 
-// Whoever hangs up before the deadline, as a client does whose own patience is shorter, leaves nothing that is waited for.
+// A client with a shorter timeout disconnects before the request's deadline. Its abandoned request
+// must not block later ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
     let mut world = TestCluster::new().await;
@@ -184,7 +191,7 @@ async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
         let path = "/v1/sequences/p/leases?timeout=300ms";
         connection.send("POST", path, "").await.unwrap();
     }
-    // When this one is told that there is no leader, the time of all others is over.
+    // By the time this request fails, the deadlines of all earlier ones have passed.
     let mut connection = Connection::open(&world.url(leader)).await.unwrap();
     let path = "/v1/sequences/p/leases?timeout=600ms";
     let last = connection.ask("POST", path, "").await.unwrap();
@@ -199,7 +206,8 @@ async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
     crowd.stop().await;
 }
 
-// Sessions stand in the log, so that a batch is applied once also where its connection is cut after the commit.
+// Sessions are replicated in the log, so a batch is applied once even if its connection is cut
+// after the commit.
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_peer_connections_cause_no_errors_or_gaps() {
     let mut world = TestCluster::with_network(ClusterSize::Three).await;
@@ -223,7 +231,7 @@ async fn dropped_peer_connections_cause_no_errors_or_gaps() {
     world.check(crowd::values(&taken)).await;
 }
 
-/// What a node said last that ended by itself.
+/// Waits until a node exits on its own and returns its last line of output.
 async fn wait_for_node_exit(world: &mut TestCluster) -> String {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -235,7 +243,8 @@ async fn wait_for_node_exit(world: &mut TestCluster) -> String {
     }
 }
 
-// It lacks what it had acknowledged, which openraft ends the leader over, and one leader after the other.
+// The node lacks entries that it had acknowledged. openraft treats this as fatal on the leader, so
+// it could crash one leader after another.
 #[tokio::test(flavor = "multi_thread")]
 async fn rolled_back_node_is_rejected_without_crashing_others() {
     let mut world = TestCluster::new().await;
@@ -259,7 +268,8 @@ async fn rolled_back_node_is_rejected_without_crashing_others() {
     copy(&kept.path().join("old"), &data);
     let others = LeaseLoad::start(&world.cluster.urls_without(rolled_back), 4);
     world.cluster.start_all().unwrap();
-    // It is told apart from one that is only behind, ends, and costs nobody else anything.
+    // The cluster distinguishes the node from one that merely lags. It exits, and the other nodes
+    // are unaffected.
     let told = wait_for_node_exit(&mut world).await;
     let expected = format!("node {rolled_back} was given an older copy of its data directory");
     assert!(told.contains(&expected), "{told}");

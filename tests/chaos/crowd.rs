@@ -1,4 +1,5 @@
-//! Those who lease one value after another, each from one node, and take nothing but grants.
+//! A load of clients that each lease single values from one node in a loop. Any response other than
+//! a grant fails the test.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,28 +11,29 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Longer than anything takes on a busy machine: what is late for it does not come.
+/// A timeout longer than any operation takes on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a condition is looked at again.
+/// The interval between checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What one lease got.
+/// The result of one lease.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TimedGrant {
-    /// Its value.
+    /// The granted value.
     pub(crate) value: u64,
-    /// When it came.
+    /// The time at which the response arrived.
     pub(crate) received_at: Instant,
-    /// How long that took.
+    /// The request's latency.
     pub(crate) latency: Duration,
 }
 
-/// The values alone.
+/// Returns the granted values.
 pub(crate) fn values(taken: &[TimedGrant]) -> Vec<u64> {
     taken.iter().map(|taken| taken.value).collect()
 }
 
-/// Every value was given once (I1), and is above those that had come before it was asked for (I2).
+/// Asserts uniqueness (I1) and ordering (I2): each value exceeds all values received before it was
+/// requested.
 pub(crate) fn check_order(mut taken: Vec<TimedGrant>) {
     let mut by_answer: Vec<(Instant, u64)> = taken
         .iter()
@@ -53,7 +55,7 @@ pub(crate) fn check_order(mut taken: Vec<TimedGrant>) {
     assert!(values.is_sorted_by(|one, next| one < next), "I1");
 }
 
-/// A running crowd. It leases from one sequence.
+/// A set of running clients that lease from one sequence.
 pub(crate) struct LeaseLoad {
     stop: CancellationToken,
     granted: Arc<AtomicU64>,
@@ -61,12 +63,12 @@ pub(crate) struct LeaseLoad {
 }
 
 impl LeaseLoad {
-    /// So many of them at each of these nodes, for values of the sequence `p`.
+    /// Starts `each` clients per node on the sequence `p`.
     pub(crate) fn start(urls: &[String], each: usize) -> Self {
         Self::start_on("p", urls, each)
     }
 
-    /// The same, for values of the cached sequence of [`World::with_cached`](crate::world::World::with_cached).
+    /// Starts `each` clients per node on the cached sequence of `TestCluster::with_cached`.
     pub(crate) fn start_cached(urls: &[String], each: usize) -> Self {
         Self::start_on("cached", urls, each)
     }
@@ -86,7 +88,7 @@ impl LeaseLoad {
         crowd
     }
 
-    /// What they got so far.
+    /// Returns the number of grants so far.
     pub(crate) fn granted(&self) -> u64 {
         self.granted.load(Ordering::Relaxed)
     }
@@ -101,7 +103,7 @@ impl LeaseLoad {
         timeout(WAIT_TIMEOUT, grown).await.expect("grants go on");
     }
 
-    /// All that they got.
+    /// Stops the clients and returns all their grants.
     pub(crate) async fn stop(self) -> Vec<TimedGrant> {
         self.stop.cancel();
         self.leasing.join_all().await.concat()
@@ -116,7 +118,7 @@ async fn lease_until(
     let mut connection = Connection::open(&url).await.unwrap();
     let mut taken: Vec<TimedGrant> = Vec::new();
     while !stop.is_cancelled() {
-        // Longer than any of this takes.
+        // The timeout is longer than any fault in these tests.
         let path = format!("/v1/sequences/{sequence}/leases?timeout=60s");
         let asked = Instant::now();
         let answer = connection.ask("POST", &path, "").await.unwrap();

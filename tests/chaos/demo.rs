@@ -1,4 +1,4 @@
-//! The demo as it is run by hand, with a shorter run: the verdict is the exit code and one JSON object.
+//! Runs a short `highwater demo` as a user would, and checks its exit code and JSON summary.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! The demo as a person sees it and takes part in it, on a terminal.
+//! Tests the interactive demo on a pseudo-terminal.
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -6,29 +6,29 @@ use crate::terminal::{Screen, Terminal};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 
-/// Runs the demo on a terminal, whose settings before and afterwards are lines of their own.
+/// Runs the demo on a terminal, and prints the terminal settings on a line before and after it.
 fn demo(arguments: &str, environment: &[(&str, &str)]) -> Terminal {
     let demo = format!("sh -c 'echo pid $$; exec {PROGRAM} demo {arguments}'");
     let command = format!("stty -g; {demo}; code=$?; stty -g; exit $code");
     Terminal::run(&command, environment)
 }
 
-/// Who leads, where it says so at the top.
+/// Returns the leader named at the top of the screen, if any.
 fn leader(sight: &Screen) -> Option<u64> {
     let row = sight.row(" Node ")?;
     let (node, rest) = row.strip_prefix(" Node ")?.split_once(' ')?;
     rest.starts_with("leads").then(|| node.parse().unwrap())
 }
 
-/// Whether a node's line says this of it, chosen or not.
+/// Returns `Some` if the node's row contains `text`, whether or not the row is selected.
 fn row_contains(sight: &Screen, node: u64, text: &str) -> Option<()> {
-    // Wider than any other line that begins with this number.
+    // The padding distinguishes the row from other lines that start with this number.
     let mut rows = [' ', '>'].into_iter();
     let row = rows.find_map(|mark| sight.row(&format!("{mark}{node}    ")))?;
     row.contains(text).then_some(())
 }
 
-/// The settings of the terminal, before and afterwards, are the same, and the screen is as it was.
+/// Asserts that the terminal settings, screen mode and cursor were restored.
 fn assert_terminal_restored(sight: &Screen) {
     let settings: Vec<&str> = sight
         .lines
@@ -43,7 +43,7 @@ fn assert_terminal_restored(sight: &Screen) {
 #[test]
 fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
     let mut terminal = demo("--duration 10m", &[]);
-    // At once, so that nobody else kills.
+    // Pause immediately, so that the demo kills no node itself.
     terminal.wait_for("the screen", |sight| sight.row(" highwater demo"));
     terminal.press("p");
     terminal.wait_for("the pause", |sight| sight.row(" nodes ")?.find("paused"));
@@ -70,7 +70,7 @@ fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
         row_contains(sight, follower, " up ")
     });
     terminal.wait_for("a leader of two", leader);
-    // Chosen once more, it is chosen no longer: all that are down.
+    // Selecting the node again deselects it, so `r` restarts every node that is down.
     terminal.press(&format!("{follower}r"));
     terminal.wait_for("the first again", |sight| {
         row_contains(sight, first, " up ")
@@ -91,7 +91,7 @@ fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
 
 #[test]
 fn screen_is_redrawn_when_window_shrinks() {
-    // A run that ends at once leaves its directory for a look.
+    // An aborted run keeps its directory for inspection.
     let directory = tempfile::tempdir().unwrap();
     let within = [("TMPDIR", directory.path().to_str().unwrap())];
     let mut terminal = Terminal::run(&format!("tty; {PROGRAM} demo --duration 10m"), &within);
@@ -112,7 +112,7 @@ fn screen_is_redrawn_when_window_shrinks() {
     });
     terminal.press("qq");
     let (status, sight) = terminal.ended();
-    // Whoever ends it at once has no verdict.
+    // An aborted run has no verdict.
     assert_eq!(status.code(), Some(1), "{}", sight.lines);
 }
 

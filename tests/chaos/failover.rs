@@ -1,6 +1,7 @@
-//! What the loss of a leader costs those who lease, measured: nobody gets an error, and how long grants pause.
+//! Tests that clients see no errors when a leader is lost, and measures how long grants pause.
 //!
-//! Here the runs are short and judge no times. `scripts/failover` makes long ones of the release binary, and judges.
+//! By default the runs are short and enforce no time limits. `scripts/failover` runs them longer
+//! against the release binary and enforces limits.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
@@ -17,10 +18,10 @@ use crate::pauses::{Pauses, report};
 use crate::settings::setting;
 use crate::world::{TestCluster, WAIT_TIMEOUT, start_proxy};
 
-/// Connections at each node that lives on, for values of each sequence.
+/// Connections per surviving node and sequence.
 const CONNECTIONS_PER_NODE: usize = 16;
 
-/// The longest pause between two grants of which the second came after this moment.
+/// Returns the longest pause between two grants, among the pauses that end after `since`.
 fn longest_pause(taken: &[TimedGrant], since: Instant) -> Duration {
     let mut times: Vec<Instant> = taken.iter().map(|taken| taken.received_at).collect();
     times.sort_unstable();
@@ -31,11 +32,11 @@ fn longest_pause(taken: &[TimedGrant], since: Instant) -> Duration {
         .expect("grants went on")
 }
 
-/// A crowd for each kind of sequence: `p`, and the cached one.
+/// One load on the plain sequence `p` and one on the cached sequence.
 struct LeaseLoads([LeaseLoad; 2]);
 
 impl LeaseLoads {
-    /// So many of each at each of these nodes.
+    /// Starts `each` clients per node and sequence.
     fn start(urls: &[String], each: usize) -> Self {
         Self([
             LeaseLoad::start(urls, each),
@@ -43,7 +44,7 @@ impl LeaseLoads {
         ])
     }
 
-    /// Waits for so many more grants of each.
+    /// Waits for `more` further grants from each sequence.
     async fn wait_until_granted(&self, more: u64) {
         let [plain, cached] = &self.0;
         tokio::join!(
@@ -59,7 +60,7 @@ impl LeaseLoads {
     }
 }
 
-/// What crowds got in many rounds.
+/// The grants and pauses of both sequences over several rounds.
 #[derive(Default)]
 struct Observations {
     taken: [Vec<TimedGrant>; 2],
@@ -79,7 +80,8 @@ impl Observations {
         }
     }
 
-    /// Of `p` no value is missing; what a leader had reserved of the other is.
+    /// Checks uniqueness and ordering. Only `p` must have no gaps, because a lost leader's cached
+    /// values are skipped.
     async fn check(&mut self, world: &TestCluster) {
         let [plain, cached] = std::mem::take(&mut self.taken);
         world.check(crowd::values(&plain)).await;
@@ -94,7 +96,7 @@ impl Observations {
     }
 }
 
-// KanishJebaMathewM/Truxify#10682: what may have been appended is sent again, and applied once.
+// A batch that may have been appended is retried and applied once.
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_the_leader_causes_no_errors_at_other_nodes() {
     let mut world = TestCluster::with_cached().await;
@@ -116,10 +118,10 @@ async fn killing_the_leader_causes_no_errors_at_other_nodes() {
     seen.report("leader killed", "FAILOVER_KILL_LIMITS");
 }
 
-/// How often a leader may be deposed before it is told to stop.
+/// The number of rounds in which the leader may be deposed before it receives SIGTERM.
 const DEPOSED_MAX: u32 = 3;
 
-// rqlite/rqlite#1132, tikv/pd#3734: who is asked to end hands over first.
+// A leader that receives SIGTERM transfers leadership before it exits.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_shutdown_transfers_leadership_without_errors() {
     let mut world = TestCluster::with_cached().await;
@@ -144,7 +146,8 @@ async fn leader_shutdown_transfers_leadership_without_errors() {
             seen.pauses(&taken, told);
             stops -= 1;
         } else {
-            // On a busy machine there may have been an election in between. It has nothing to hand over then.
+            // A busy machine may have caused an election in the meantime. The node then has no
+            // leadership to transfer.
             deposed += 1;
             assert!(!said.contains("leadership not handed over"), "{said}");
             assert!(deposed <= DEPOSED_MAX, "{said}");
@@ -157,7 +160,8 @@ async fn leader_shutdown_transfers_leadership_without_errors() {
     seen.report("leader told to stop", "FAILOVER_STOP_LIMITS");
 }
 
-/// Workers with the library, of all nodes, until told to stop. None of them may get an error.
+/// Workers that lease through the client library from all nodes until stopped. Any error fails the
+/// test.
 struct Workers {
     stop: CancellationToken,
     leasing: JoinSet<Vec<u64>>,
@@ -209,7 +213,7 @@ async fn rolling_restart_causes_no_errors_or_gaps() {
     world.check(values).await;
 }
 
-// alibaba/GraphScope#3702: the next node goes on where the dead one was.
+// The next node continues the sequence where the dead node left off.
 #[tokio::test(flavor = "multi_thread")]
 async fn keyed_retries_after_node_kill_cause_no_errors_or_gaps() {
     let mut world = TestCluster::new().await;
@@ -224,7 +228,7 @@ async fn keyed_retries_after_node_kill_cause_no_errors_or_gaps() {
     world.check(values).await;
 }
 
-/// A proxy in front of each node's API.
+/// Starts a proxy in front of each node's API.
 async fn proxies(world: &TestCluster) -> Vec<Proxy> {
     let mut proxies = Vec::new();
     for url in world.cluster.urls() {
@@ -238,12 +242,13 @@ fn client_of(proxies: &[Proxy]) -> Client {
     nodes.spread(Spread::RoundRobin).build().unwrap()
 }
 
-// The answer is lost after the commit, and the request sent again with its key at the next node.
+// The response is lost after the commit. The client retries at the next node with the same
+// idempotency key.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_with_lost_response_is_granted_once() {
     let world = TestCluster::new().await;
     let proxies = proxies(&world).await;
-    // Two of three answers that come at all.
+    // Drop about two thirds of the responses.
     for (proxy, every) in proxies.iter().zip([1, 2, 2]) {
         let every = NonZeroU64::new(every).unwrap();
         proxy.link().answers.set(FlowFault::LoseEvery(every));
@@ -268,7 +273,8 @@ async fn lease_with_lost_response_is_granted_once() {
     world.check(values).await;
 }
 
-// etcd-io/etcd#8673: a worker whose node is cut off without a word turns to another one within its deadline.
+// If a node becomes unreachable without closing its connections, the client moves to another node
+// within its deadline.
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_node_causes_no_client_errors_or_gaps() {
     let world = TestCluster::new().await;
@@ -295,7 +301,7 @@ async fn unreachable_node_causes_no_client_errors_or_gaps() {
     world.check(values).await;
 }
 
-/// For how long a leader stands still, in milliseconds.
+/// Returns the durations for which the leader is paused, in milliseconds.
 fn pause_lengths_ms() -> Vec<u64> {
     let asked = setting::<String>("FAILOVER_STANDSTILLS_MS").unwrap_or_else(|| "700".to_owned());
     asked
@@ -304,12 +310,12 @@ fn pause_lengths_ms() -> Vec<u64> {
         .collect()
 }
 
-/// Nothing shows that this is over: it is how long the node is stopped.
+/// Sleeps for a fixed time. The delay is part of the scenario, not a wait for a condition.
 async fn wait_ms(millis: u64) {
     sleep(Duration::from_millis(millis)).await;
 }
 
-// tikv/pd#1661: it stands still between a request and its answer.
+// The leader is paused between a request and its response.
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_leader_grants_no_duplicates_after_resuming() {
     let mut world = TestCluster::with_cached().await;
@@ -322,7 +328,8 @@ async fn paused_leader_grants_no_duplicates_after_resuming() {
         crowds.wait_until_granted(100).await;
         world.cluster.thaw(leader).unwrap();
         world.all_ready().await;
-        // What it had proposed was answered by another meanwhile, and it sends that once more as the leader it is again.
+        // Another leader has meanwhile served the requests that this node had proposed. As leader
+        // again, it resends them.
         let led = world.client().transfer_leader(Some(leader)).await;
         assert_eq!(led.unwrap().leader, leader);
         crowds.wait_until_granted(100).await;
@@ -333,7 +340,7 @@ async fn paused_leader_grants_no_duplicates_after_resuming() {
     seen.check(&world).await;
 }
 
-/// Latencies of one kind of time.
+/// The latencies of one phase of a test.
 #[derive(Debug, Default)]
 struct Latencies(Vec<Duration>);
 
@@ -384,7 +391,7 @@ async fn paused_follower_does_not_disrupt_other_nodes() {
     }
 }
 
-// One setting gives the election time-out: it is long enough where nobody stands for election under steady load.
+// Checks that the election timeout is long enough that steady load triggers no election.
 #[tokio::test(flavor = "multi_thread")]
 async fn steady_load_grants_every_lease_once() {
     let world = TestCluster::new().await;
@@ -401,7 +408,7 @@ async fn steady_load_grants_every_lease_once() {
         values.len()
     ));
     world.check(values).await;
-    // On a machine that does other things besides, an election is nobody's fault.
+    // Check this only in scripted runs: a busy machine can cause an unrelated election.
     if seconds.is_some() {
         assert_eq!((leads.term, leads.leader), (led.term, led.leader));
     }

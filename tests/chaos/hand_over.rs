@@ -1,4 +1,4 @@
-//! Leadership is handed over when somebody asks for it, and an attempt that fails costs nobody anything.
+//! Tests leadership transfer on request, and that a failed transfer causes no client errors.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::crowd::{self, LeaseLoad};
 use crate::settings::setting;
 use crate::world::{TestCluster, WAIT_TIMEOUT};
 
-/// Asks this node to have leadership handed over.
+/// Requests a leadership transfer at the node with this URL.
 async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
     let mut connection = Connection::open(url).await.unwrap();
     let path = "/v1/cluster/transfer-leader";
@@ -20,7 +20,7 @@ async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
     (answer, body)
 }
 
-// tikv/pd#3303: leadership goes round, and values only rise.
+// Values keep increasing while leadership rotates through the nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_under_load_moves_leadership_to_the_target() {
     let mut world = TestCluster::with_cached().await;
@@ -55,7 +55,8 @@ async fn transfer_under_load_moves_leadership_to_the_target() {
     crowd::check_order(of_cached.stop().await);
 }
 
-// openraft's own transfer mutes a leader whose successor does not come: ours leads on.
+// With openraft's own transfer, the leader stops serving if its successor never takes over.
+// Highwater's leader must continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_to_unresponsive_node_keeps_the_leader() {
     let mut world = TestCluster::new().await;
@@ -81,7 +82,8 @@ async fn transfer_to_unresponsive_node_keeps_the_leader() {
     world.check(crowd::values(&taken)).await;
 }
 
-// One that lags behind, however far, and whether it takes over at last or not.
+// The cluster must keep serving however far the target lags, and whether or not it eventually takes
+// over.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_to_lagging_voter_keeps_cluster_available() {
     let mut world = TestCluster::with_network(ClusterSize::Three).await;
@@ -103,7 +105,8 @@ async fn transfer_to_lagging_voter_keeps_cluster_available() {
 
         let (answer, body) = transfer(&world.url(leader), &json!({ "to": lags })).await;
 
-        // 504: it was asked to lead and had not done so in time, which nobody can tell from never.
+        // 504 means that the target was told to take over and had not done so by the deadline. It
+        // may still do so.
         assert!(
             [200, 503, 504].contains(&answer.status),
             "{fault:?}: {body}"

@@ -1,7 +1,9 @@
-//! The worker library's handles while leaders are killed: no error, no value twice, each worker's rising.
+//! Tests the client library's sequence handles while leaders are killed: no errors, no duplicates,
+//! and increasing values for each worker.
 //!
-//! `HIGHWATER_TEST_HANDLES_SECONDS` says for how long, and `HIGHWATER_TEST_HANDLES_WAITS` how often a worker may find no value at
-//! hand once its ranges are as large as they get; scripts/failover has it go on for two minutes, and allows none.
+//! `HIGHWATER_TEST_HANDLES_SECONDS` sets the duration. `HIGHWATER_TEST_HANDLES_WAITS` limits how
+//! often workers may find their buffers empty once ranges have reached full size.
+//! `scripts/failover` runs for 2 minutes and allows no such waits.
 
 use std::time::Duration;
 
@@ -14,15 +16,15 @@ use crate::settings::setting;
 use crate::world::{TestCluster, WAIT_TIMEOUT};
 
 const WORKERS: usize = 64;
-/// Each worker takes a value so often.
+/// The interval at which each worker takes a value.
 const TAKE_INTERVAL: Duration = Duration::from_millis(2);
-/// From kill to kill.
+/// The interval between leader kills.
 const KILL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// By then ranges have doubled from 100 values to what ten seconds use.
+/// The time by which ranges have doubled from 100 values to 10 seconds' worth.
 const GROWN_AFTER: Duration = Duration::from_secs(15);
 
-/// What one worker got, and how often it found no value at hand.
+/// One worker's ids, and how often it found its buffer empty.
 #[derive(Default)]
 struct WorkerResult {
     ids: Vec<u64>,

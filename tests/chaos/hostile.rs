@@ -1,4 +1,5 @@
-//! Clients that misbehave, by the hundred, beside honest workers: those are served in order, and no node's memory grows beyond its bounds (I9).
+//! Runs over a hundred misbehaving clients alongside well-behaved workers. The workers must receive
+//! ordered grants, and node memory must stay bounded (I9).
 
 use std::io;
 use std::time::Duration;
@@ -15,27 +16,28 @@ use crate::pauses::report;
 use crate::settings::setting;
 use crate::world::{TestCluster, WAIT_TIMEOUT};
 
-/// Honest workers at each node.
+/// Well-behaved workers per node.
 const WORKERS: usize = 21;
-/// What a node may grow by: its budgets for bodies and answers, and what its connections take.
+/// The allowed memory growth of a node: its request and response body budgets plus per-connection
+/// memory.
 const MEMORY_MAX: u64 = 256 * 1024 * 1024;
 /// How often a slow client sends a byte.
 const BYTE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How a client is no good.
+/// A kind of client misbehavior.
 #[derive(Debug, Clone, Copy)]
 enum Misbehavior {
-    /// It sends its request's head byte by byte.
+    /// Sends the request head one byte at a time.
     SlowHead,
-    /// It sends its body so.
+    /// Sends the request body one byte at a time.
     SlowBody,
-    /// It sends a thousand requests at once, and reads no answer.
+    /// Pipelines 1,000 requests and reads no response.
     Flood,
-    /// Its head is larger than any may be.
+    /// Sends a request head above the size limit.
     LargeHead,
-    /// It says nothing.
+    /// Sends nothing.
     Silent,
-    /// It closes its half after a request, and never reads.
+    /// Sends one request and shuts down its write half.
     HalfClosed,
 }
 
@@ -48,14 +50,14 @@ const MISBEHAVIORS: [Misbehavior; 6] = [
     Misbehavior::HalfClosed,
 ];
 
-/// So many, on a thread of their own: an honest worker's time is to be the nodes', and not that of waiting behind these in one queue
-/// of the test.
+/// Starts `count` misbehaving clients on a separate runtime. The workers' latency then reflects the
+/// nodes, not queueing inside the test.
 fn hostile_clients(count: usize, urls: &[String]) -> Runtime {
     let mut builder = Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_all().build().unwrap();
     for (number, url) in (0..count).zip(urls.iter().cycle()) {
         let address = url.trim_start_matches("http://").to_owned();
-        // A whole round of manners at each node in turn.
+        // Every node receives every kind of misbehavior.
         runtime.spawn(misbehave(
             MISBEHAVIORS[number / 3 % MISBEHAVIORS.len()],
             address,
@@ -64,10 +66,10 @@ fn hostile_clients(count: usize, urls: &[String]) -> Runtime {
     runtime
 }
 
-/// Connects, misbehaves until it is thrown out, and comes again.
+/// Connects, misbehaves until disconnected, and repeats.
 async fn misbehave(manner: Misbehavior, address: String) {
     loop {
-        // Whatever the node does about it is right, as long as the others are served.
+        // Any reaction of the node is acceptable as long as it serves the other clients.
         drop(misbehave_once(manner, &address).await);
         wait_a_moment().await;
     }
@@ -90,7 +92,7 @@ async fn misbehave_once(manner: Misbehavior, address: &str) -> io::Result<()> {
         Misbehavior::Flood => {
             let requests = "GET /livez HTTP/1.1\r\nhost: n\r\n\r\n".repeat(1000);
             stream.write_all(requests.as_bytes()).await?;
-            // Until it is closed, without taking what came.
+            // Keep writing, without reading, until the node closes the connection.
             while stream.write(b"G").await? != 0 {
                 wait_a_moment().await;
             }
@@ -114,7 +116,7 @@ async fn misbehave_once(manner: Misbehavior, address: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits as long as the other end keeps the connection.
+/// Waits until the node closes the connection.
 async fn wait_until_closed(stream: &mut TcpStream) {
     drop(timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await);
 }
@@ -127,7 +129,7 @@ async fn write_slowly(stream: &mut TcpStream, text: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// So many grants, and how long the slowest hundredth took at least.
+/// Runs the workers for `grants` grants. Returns the grants and their p99 latency.
 async fn measure_load(world: &TestCluster, grants: u64) -> (Vec<TimedGrant>, Duration) {
     let crowd = LeaseLoad::start(&world.cluster.urls(), WORKERS);
     crowd.wait_until_granted(grants).await;
@@ -161,7 +163,7 @@ async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
     let hostile: usize = setting("HOSTILE_CLIENTS").unwrap_or(120);
     let grants = setting("HOSTILE_GRANTS").unwrap_or(500);
     let (mut ratios, mut growth) = (Vec::new(), 0);
-    // Caches and buffers have their size once there was load.
+    // Warm up, so that caches and buffers reach their steady size.
     let (mut all, _) = measure_load(&world, grants).await;
     let before = memory(&world);
 

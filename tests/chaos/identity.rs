@@ -1,4 +1,5 @@
-//! A node that is not who it says it is, or that is there twice: it is refused, says why, and the others serve on.
+//! Tests peer identity (I12). A cloned or wiped node is rejected and reports why, while the other
+//! nodes stay available.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -12,7 +13,7 @@ use crate::crowd::{self, LeaseLoad};
 use crate::settings::program;
 use crate::world::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_until_ready};
 
-/// Copies what a node has on its disk.
+/// Copies a data directory recursively.
 pub(crate) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -26,7 +27,8 @@ pub(crate) fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Starts one more process as this node, elsewhere, and waits for what it says last.
+/// Starts a second process with this node id on other ports. Waits for it to exit and returns its
+/// last line of output.
 async fn run_duplicate_node(world: &TestCluster, node: u64, data_dir: &Path) -> String {
     let ports = ClaimedPort::claim(2).unwrap();
     let address = |at: usize| ports[at].address().to_string();
@@ -48,7 +50,8 @@ async fn run_duplicate_node(world: &TestCluster, node: u64, data_dir: &Path) -> 
     said.lines().last().unwrap().to_owned()
 }
 
-/// Starts copies of a running node until one holds all that was promised: then it is not older, and there are two.
+/// Starts fresh copies of a running node until one has the node's latest vote and log. That copy is
+/// rejected as a duplicate, not as a rollback.
 async fn wait_until_clone_is_detected(world: &mut TestCluster, original: u64) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -64,14 +67,15 @@ async fn wait_until_clone_is_detected(world: &mut TestCluster, original: u64) {
         if told.contains(&format!("node {original} runs twice: node ")) {
             return;
         }
-        // On a busy machine there may have been an election since.
+        // A busy machine may have caused an election since the copy was made.
         let older = "was given an older copy of its data directory, or there are two";
         assert!(told.contains(older), "{told}");
         assert!(Instant::now() < deadline, "{told}");
     }
 }
 
-// A volume that was cloned, or a machine's image: each of the two would vote, and make a majority with another node.
+// With a cloned volume or machine image, both copies could vote, and each could form a majority
+// with a different node.
 #[tokio::test(flavor = "multi_thread")]
 async fn clone_of_running_node_is_rejected_and_exits() {
     let mut world = TestCluster::new().await;
@@ -90,7 +94,7 @@ async fn clone_of_running_node_is_rejected_and_exits() {
     world.check(values).await;
 }
 
-// hashicorp/vault#10620: a new node under the leader's id.
+// A node with an empty data directory reuses the id of the leader, then that of a follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_directory_with_id_of_running_node_is_rejected() {
     let mut world = TestCluster::new().await;
@@ -112,7 +116,7 @@ async fn empty_directory_with_id_of_running_node_is_rejected() {
     world.check(crowd::values(&taken)).await;
 }
 
-/// Waits until this node has ended by itself.
+/// Waits until the node exits on its own and returns its log.
 async fn wait_for_exit(world: &mut TestCluster, node: u64) -> String {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while world.cluster.check_alive().is_ok() {
@@ -122,8 +126,8 @@ async fn wait_for_exit(world: &mut TestCluster, node: u64) -> String {
     world.log_of(node)
 }
 
-// lni/dragonboat#256, restatedev/restate#2415: what two of three acknowledged, one of them forgot and the other is away. With the
-// third, which never had it, the one that forgot would be a majority.
+// Two of three nodes acknowledged some entries. One of them loses its data while the other is down.
+// The wiped node must not form a majority with the third node, which never had the entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_node_forms_no_majority_with_lagging_node() {
     let mut world = TestCluster::new().await;
@@ -150,7 +154,7 @@ async fn wiped_node_forms_no_majority_with_lagging_node() {
     assert!(said.contains(&expected), "{said}");
     let body = String::from_utf8_lossy(&answer.body);
     assert_eq!(answer.status, 503, "{body}");
-    // The one that has it is what was missing.
+    // The cluster recovers once the node that has the entries returns.
     world.cluster.start(&[away]).unwrap();
     for node in [away, lagging] {
         wait_until_ready(&world.url(node)).await;

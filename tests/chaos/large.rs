@@ -1,6 +1,7 @@
-//! A table of many sequences: grants go on while it is saved, and a node that has it starts soon.
+//! Tests a table with many sequences: grants continue during snapshots, and a node restarts
+//! quickly.
 //!
-//! Here a smaller one. `scripts/snapshots` has a million sequences, and prints what that costs.
+//! The default table is small. `scripts/snapshots` uses a million sequences and prints the cost.
 
 use std::time::{Duration, Instant};
 
@@ -12,17 +13,18 @@ use crate::settings::setting;
 use crate::snapshots::{SnapshotFiles, create_sequences};
 use crate::world::{TestCluster, WAIT_TIMEOUT, wait_until_ready};
 
-/// How many sequences; `HIGHWATER_TEST_LARGE_SEQUENCES` asks for more, one less than a table takes at most.
+/// The default number of sequences. `HIGHWATER_TEST_LARGE_SEQUENCES` overrides it, up to the
+/// table's limit minus 1.
 const SEQUENCES: usize = 20_000;
-/// After how many entries they are saved; `HIGHWATER_TEST_LARGE_INTERVAL` says another number.
+/// The default number of entries between snapshots. `HIGHWATER_TEST_LARGE_INTERVAL` overrides it.
 const INTERVAL: u64 = 500;
-/// How often they are saved while it is watched.
+/// The number of snapshots to observe.
 const SNAPSHOTS: u64 = 3;
-/// Who lease meanwhile.
+/// The number of concurrent workers.
 const WORKERS: usize = 32;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Grants, and the time in which they were made.
+/// A number of grants and the time they took.
 #[derive(Debug, Default)]
 struct Rate {
     grants: u64,
@@ -41,7 +43,8 @@ impl Rate {
     }
 }
 
-/// Watches until the table was saved so often: grants while the leader saves it, and while it does not.
+/// Waits for `SNAPSHOTS` snapshots. Returns the grant rates while the leader writes a snapshot and
+/// while it does not.
 async fn wait_for_snapshots(crowd: &LeaseLoad, files: &SnapshotFiles) -> (Rate, Rate) {
     let (mut saving, mut idle) = (Rate::default(), Rate::default());
     let (mut saves, mut saved_before) = (0, false);
@@ -62,7 +65,7 @@ async fn wait_for_snapshots(crowd: &LeaseLoad, files: &SnapshotFiles) -> (Rate, 
     (saving, idle)
 }
 
-/// Prints how much memory each node has.
+/// Prints each node's current and peak memory.
 pub(crate) fn print_memory(world: &TestCluster) {
     for node in world.cluster.ids() {
         let used = ProcessUse::of(world.cluster.pid(node).unwrap()).unwrap();
@@ -99,7 +102,7 @@ async fn large_table_is_snapshotted_under_load_and_survives_restart() {
     wait_until_ready(&world.url(follower)).await;
     let restart = begun.elapsed();
     eprintln!("restarted within {restart:?}");
-    // Only where scripts ask for it: a busy machine is slow.
+    // Enforce the limit only in scripted runs, because a busy machine is slow.
     if let Some(seconds) = setting("LARGE_RESTART_SECONDS_MAX") {
         assert!(restart <= Duration::from_secs(seconds));
     }

@@ -1,6 +1,8 @@
-//! A new node joins a cluster of many sequences under load: all of them come by a snapshot, and it is a member like any other.
+//! Tests that a new node joins a loaded cluster with many sequences, receives them in a snapshot,
+//! and becomes a full member.
 //!
-//! Here there are fewer. `HIGHWATER_TEST_LARGE_SEQUENCES` asks for more, and what that costs is printed.
+//! The default table is small. `HIGHWATER_TEST_LARGE_SEQUENCES` enlarges it, and the test prints
+//! the cost.
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +15,11 @@ use crate::settings::setting;
 use crate::snapshots::{create_sequences, wait_until_member};
 use crate::world::{RecordedLoad, TestCluster, wait_until_ready};
 
-/// How many sequences, one less than a table takes at most.
+/// The default number of sequences. An override may be at most the table's limit minus 1.
 const SEQUENCES: usize = 20_000;
-/// After how many entries they are saved; `HIGHWATER_TEST_LARGE_INTERVAL` says another number.
+/// The default number of entries between snapshots. `HIGHWATER_TEST_LARGE_INTERVAL` overrides it.
 const INTERVAL: u64 = 100;
-/// A node that lacks no more than this has caught up.
+/// A node that lags by at most this many entries has caught up.
 const LAG_MAX: u64 = 16;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,7 +29,7 @@ async fn new_node_installs_large_snapshot_then_votes_leads_and_restarts() {
     let sequences = setting("LARGE_SEQUENCES").unwrap_or(SEQUENCES);
     create_sequences(&world.url(1), sequences).await;
     let watched = RecordedLoad::at_each(&world, 2);
-    // What the new node lacks is in the log no more.
+    // Wait for a snapshot, so that the new node cannot catch up from the log alone.
     let leader = world.leader().await;
     wait_until_member(&world, leader, |leader| leader.snapshot_index.is_some()).await;
 

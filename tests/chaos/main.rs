@@ -1,4 +1,4 @@
-//! Tests with real processes that are killed, or run for long.
+//! Chaos and long-running tests. They run real node processes, and kill, pause and partition them.
 
 #[cfg(test)]
 mod cases;

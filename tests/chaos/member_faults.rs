@@ -1,4 +1,4 @@
-//! Changes of the members at bad moments: what is answered is so, and stays so.
+//! Tests membership changes during faults. An acknowledged change must take effect and persist.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::world::{RecordedLoad, TestCluster, WAIT_TIMEOUT, wait_until_not_ready
 const SEED: u64 = 7;
 const ROUNDS: u64 = 4;
 
-/// A client of one node, or of all but one. What is waited for in vain is refused when a tenth of the deadline is left: on a busy
-/// machine that has to be enough for the answer's way.
+/// Returns a client for `urls`. A node rejects a request that it cannot complete when 10% of the
+/// deadline remains, so the deadline must leave enough time for the response on a busy machine.
 fn client_of(urls: impl IntoIterator<Item = String>) -> Client {
     let nodes = Client::builder().nodes(urls);
     nodes.deadline(Duration::from_secs(8)).build().unwrap()
@@ -54,7 +54,7 @@ async fn member_reconnects_after_it_and_the_leader_change_address() {
     let led = async |_: Members<'_>| client.transfer_leader(Some(leader)).await.map(|_| true);
     wait_until_done(&client, led).await;
 
-    // Each of the two knows only where the other was.
+    // Each of the two nodes now knows only the other's old address.
     world.cluster.relocate(node).await.unwrap();
 
     wait_until_moved(&world, node, &world.url(node)).await;
@@ -62,8 +62,8 @@ async fn member_reconnects_after_it_and_the_leader_change_address() {
     world.wait_for_convergence().await;
 }
 
-// Whoever is asked for is not who answers there. The third has entries that the two lack, so neither can lead, and knows of
-// neither where it is.
+// Each old address now reaches the wrong node. The third node has entries that the other two lack,
+// so neither can become leader, and it knows neither new address.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_reconnect_after_swapping_addresses() {
     let mut world = TestCluster::new().await;
@@ -75,7 +75,7 @@ async fn members_reconnect_after_swapping_addresses() {
         world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     }
     let mut connection = Connection::open(&world.url(third)).await.unwrap();
-    // No lease: the history would not know whose values these are.
+    // Do not use a lease here: the history could not account for its values.
     let path = "/v1/sequences/other?timeout=200ms";
     let answer = connection.ask("PUT", path, "").await.unwrap();
     assert_ne!(answer.status, 201, "it is in one log only");
@@ -106,7 +106,8 @@ async fn learner_removed_while_paused_exits_on_resume() {
     world.expect_removed_exit(node).await;
 }
 
-/// Whether the last vote of a node that has ended is for somebody who then led, as its directory has it.
+/// Returns whether the last vote in a stopped node's data directory is committed, meaning that its
+/// candidate became leader.
 async fn has_voted_for_a_leader(data_dir: &Path) -> bool {
     let inspect = Command::new(program().path)
         .args(["inspect", "--json"])
@@ -117,19 +118,20 @@ async fn has_voted_for_a_leader(data_dir: &Path) -> bool {
     told["vote"]["committed"].as_bool().unwrap()
 }
 
-// Raft dissertation, section 4.2.3: who does not know that it was removed would have itself voted for, in ever higher terms.
+// Raft dissertation, section 4.2.3: a node that does not know it was removed would start elections
+// in ever higher terms.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_removed_while_partitioned_exits_without_starting_a_term() {
     let mut world = TestCluster::with_network(ClusterSize::Three).await;
     let watched = RecordedLoad::at_each(&world, 1);
     watched.wait_until_granted(20).await;
-    // One that led would go on believing that it does.
+    // Use a follower. A partitioned leader would still consider itself leader.
     let gone = world.leader().await % 3 + 1;
     let others = [gone % 3 + 1, (gone + 1) % 3 + 1];
     world.network().split(&[&[gone], &others]);
     let client = client_of(world.cluster.urls_without(gone));
     wait_until_done(&client, async |members| members.remove(gone).await).await;
-    // It finds that nobody leads, and would lead itself.
+    // Wait until the node has lost its leader and would start an election.
     wait_until_not_ready(&world.url(gone)).await;
     watched.wait_until_granted(50).await;
     let data_dir = world.cluster.data_dir(gone).unwrap().to_owned();
@@ -145,7 +147,8 @@ async fn node_removed_while_partitioned_exits_without_starting_a_term() {
     watched.stop_and_check(&world).await;
 }
 
-/// Has a node vote and not vote, in turns. Nobody else changes it, so what is done is found done.
+/// Promotes and demotes a node repeatedly. No other client changes this node, so repeating a change
+/// must be a no-op.
 async fn promote_and_demote(client: Client, node: u64, rounds: u64) {
     for _ in 0..rounds {
         let promote = async |members: Members<'_>| members.promote(node).await;
@@ -192,7 +195,7 @@ async fn concurrent_membership_changes_persist_across_node_failures() {
             world.all_ready().await;
             watched.wait_until_granted(20).await;
         };
-        // Whichever ends first: what was begun with a node is gone through with.
+        // Always finish the current round of faults, even if the membership changes complete first.
         match select(Box::pin(troubles), &mut changes).await {
             Either::Left(((), _)) => {}
             Either::Right((_, troubles)) => {

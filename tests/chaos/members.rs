@@ -1,7 +1,7 @@
-//! Members that come and go while workers lease and nodes die.
+//! Tests adding and removing members while workers lease and nodes are killed.
 //!
-//! Here one round of growth and shrinking. `HIGHWATER_TEST_MEMBER_ROUNDS` asks for more, and `HIGHWATER_TEST_MEMBER_SEED` for
-//! those of another seed.
+//! By default the cluster grows and shrinks once. `HIGHWATER_TEST_MEMBER_ROUNDS` sets the number of
+//! rounds and `HIGHWATER_TEST_MEMBER_SEED` the seed.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,8 @@ use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, p};
 const SEED: u64 = 5;
 const ROUNDS: u64 = 1;
 
-/// Asks until it is so: whoever was killed is not back at once. Tells whether the answer that came said that it changed.
+/// Retries a membership request until it succeeds, since a killed node takes time to return.
+/// Returns whether the successful request reported a change.
 pub(crate) async fn wait_until_done(
     client: &Client,
     ask: impl AsyncFn(Members<'_>) -> Result<bool, ClientError>,
@@ -34,7 +35,8 @@ pub(crate) async fn wait_until_done(
     }
 }
 
-/// Asks for a vote that cannot be given until it is certain that nothing changed: on a busy machine an answer may be late.
+/// Retries a promotion that cannot succeed until the cluster definitely rejects it. On a busy
+/// machine an attempt may time out with an unknown outcome.
 async fn wait_until_rejected(client: &Client, node: u64) -> ClientError {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -45,7 +47,7 @@ async fn wait_until_rejected(client: &Client, node: u64) -> ClientError {
     }
 }
 
-/// Somewhere in the middle of a change of the members.
+/// Sleeps for a random time, so that the next fault lands in the middle of a membership change.
 pub(crate) async fn wait_a_moment(chance: &mut StdRng) {
     sleep(Duration::from_millis(chance.random_range(0..60))).await;
 }
@@ -68,7 +70,7 @@ impl TestCluster {
         found.map(|member| member.role)
     }
 
-    /// One more voter.
+    /// Adds a voter and returns its id.
     pub(crate) async fn add_voter(&mut self) -> u64 {
         let node = self.cluster.join(WAIT_TIMEOUT).await.unwrap();
         let client = self.client();
@@ -76,7 +78,7 @@ impl TestCluster {
         node
     }
 
-    /// Does this to the members while a node is killed, which is started again.
+    /// Performs a membership change while a random node is killed and restarted.
     async fn change_members_during_kill(
         &mut self,
         chance: &mut StdRng,
@@ -92,9 +94,9 @@ impl TestCluster {
         tokio::join!(wait_until_done(&client, ask), fire);
     }
 
-    /// Waits for the end of a node that was removed, and sees why it ended.
+    /// Waits for a removed node to exit and checks the reason it reports.
     pub(crate) async fn expect_removed_exit(&mut self, node: u64) {
-        // It may have been killed just then.
+        // The node may have been killed before it learned of its removal.
         self.cluster.start(&[node]).unwrap();
         let ended = self.cluster.left(node, WAIT_TIMEOUT).await.unwrap();
         let (status, line) = ended.unwrap();
@@ -103,7 +105,7 @@ impl TestCluster {
         assert!(line.starts_with(&told), "{line}");
     }
 
-    /// All voters, by id.
+    /// Asserts that the members are exactly `expected` and that all are voters.
     async fn assert_voters(&self, expected: &[u64]) {
         let members = self.members().await;
         let voters = members
@@ -214,7 +216,8 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
     }
     assert_eq!(world.members().await.len(), before);
 
-    // Who is silent can go, and nobody else has to answer more than before.
+    // Removing the unresponsive node is allowed, because the quorum needs no more live nodes than
+    // before.
     assert!(client.members().remove(silent).await.unwrap());
     assert!(!client.members().remove(silent).await.unwrap());
     world.cluster.thaw(silent).unwrap();
@@ -271,7 +274,7 @@ async fn follower_or_leader_reconnects_after_address_change() {
     world.wait_for_convergence().await;
 }
 
-/// Waits until all know that a node is reached there, and it follows.
+/// Waits until the cluster lists the node at `url` and reports it as reachable.
 pub(crate) async fn wait_until_moved(world: &TestCluster, node: u64, url: &str) -> MemberBody {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {

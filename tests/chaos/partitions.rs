@@ -1,5 +1,5 @@
-//! Networks that split, in every shape: whoever is connected with a majority is served, nobody else is, and nothing that
-//! was promised is broken.
+//! Tests network partitions of various shapes. Nodes connected to a majority keep granting, the
+//! others grant nothing (I11), and all guarantees hold.
 
 use std::time::{Duration, Instant};
 
@@ -9,16 +9,17 @@ use crate::pauses::Pauses;
 use crate::settings::setting;
 use crate::world::{RecordedLoad, TestCluster, wait_until_not_ready};
 
-/// Grants between two steps.
+/// Grants to wait for between two steps.
 const GRANTS: u64 = 50;
-/// Leases at each node that serves, one after another, while those that do not are asked all the time.
+/// Sequential leases at each available node during a partition. Workers keep sending requests to
+/// the other nodes meanwhile.
 const LEASES: u64 = 50;
 
-/// A network that is to fail while workers lease from all nodes.
+/// A cluster whose network is partitioned while workers lease from all nodes.
 struct Partitions {
     world: TestCluster,
     watched: RecordedLoad,
-    /// Who was cut off, and from when to when.
+    /// Each node that was partitioned from the majority, with the start and end time.
     cut_off: Vec<(u64, (u64, u64))>,
     served_after: Pauses,
     unready_after: Pauses,
@@ -37,7 +38,7 @@ impl Partitions {
         }
     }
 
-    /// The leader, and then the others.
+    /// Returns the leader and the other nodes.
     async fn leader_and_others(&mut self) -> (u64, Vec<u64>) {
         self.world.all_ready().await;
         self.watched.wait_until_granted(GRANTS).await;
@@ -49,7 +50,8 @@ impl Partitions {
         )
     }
 
-    /// While the network is like this, these nodes serve and those do not; and then all of them do again.
+    /// Applies `broken` to the network, and checks that the nodes in `serve` grant and those in
+    /// `mute` become unready. Then heals the network and checks that all nodes grant.
     async fn run_partition(&mut self, broken: impl FnOnce(&Network), serve: &[u64], mute: &[u64]) {
         let begun = Instant::now();
         broken(self.world.network());
@@ -107,8 +109,8 @@ impl Partitions {
     }
 }
 
-// tikv/pd#9157: clients keep asking the one that is cut off. KanishJebaMathewM/Truxify#10682: and repeat with their keys.
-// tursodatabase/turso#8926: what it appended and nobody else has is truncated when it is back.
+// Clients keep sending requests to the partitioned leader and retry with their idempotency keys.
+// Its unreplicated entries are truncated when it rejoins.
 #[tokio::test(flavor = "multi_thread")]
 async fn partitioned_leader_grants_nothing_while_majority_continues() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
@@ -145,7 +147,7 @@ async fn leader_that_cannot_send_is_replaced() {
     partitions.check().await;
 }
 
-// Its heartbeats arrive all the while: unless it falls silent by itself, nobody else is ever elected.
+// The leader's heartbeats still arrive, so no election starts unless it stops sending them.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_cannot_receive_is_replaced() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
@@ -157,7 +159,8 @@ async fn leader_that_cannot_receive_is_replaced() {
     partitions.check().await;
 }
 
-// It asks for votes that it never hears of, at a rising term or not: the others keep their leader.
+// The follower requests votes but never receives the responses. The other nodes must keep their
+// leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_way_partition_of_follower_does_not_disrupt_majority() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
@@ -176,7 +179,7 @@ async fn one_way_partition_of_follower_does_not_disrupt_majority() {
 async fn bridge_node_of_two_majorities_stays_available() {
     let mut partitions = Partitions::start(ClusterSize::Five).await;
     let (leader, others) = partitions.leader_and_others().await;
-    // The leader on one side of the bridge, and then on it.
+    // First the leader is on one side of the bridge node, then it is the bridge node.
     let (bridge, near, far) = (others[0], others[1], &others[2..]);
     let leader_aside = |network: &Network| {
         network.split(&[&[leader, near, bridge], &[bridge, far[0], far[1]]]);
@@ -189,13 +192,13 @@ async fn bridge_node_of_two_majorities_stays_available() {
         let with_bridge = |side: &[u64]| [side, &[bridge]].concat();
         network.split(&[&with_bridge(left), &with_bridge(right)]);
     };
-    // All are, unless another leader was elected in the meantime.
+    // All nodes are available, unless another leader was elected in the meantime.
     partitions.run_partition(leader_on_it, &[bridge], &[]).await;
 
     partitions.check().await;
 }
 
-// apache/hugegraph#3183: nobody says that it is ready.
+// No node may report that it is ready while there is no majority.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_node_grants_without_majority_and_all_recover() {
     let mut partitions = Partitions::start(ClusterSize::Five).await;

@@ -1,4 +1,4 @@
-//! Figures, told to whoever runs a script: how long grants pause, judged where the script says by what.
+//! Reports measured pauses to the calling script, and enforces the limits that the script sets.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use crate::settings::setting;
 
-/// The pauses of many rounds.
+/// The pauses of several rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Pauses(pub(crate) Vec<Duration>);
 
 impl Pauses {
-    /// The pause that so many of a hundred do not exceed.
+    /// Returns the pause at the given percentile, in seconds.
     fn percentile(&self, of: usize) -> f64 {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -19,8 +19,8 @@ impl Pauses {
         sorted[at].as_secs_f64()
     }
 
-    /// Tells them where the script looks for them, and judges them where it says by what: median, 95th percentile and
-    /// maximum in seconds.
+    /// Reports the median, p95 and maximum. If the setting `variable` exists, asserts its three
+    /// comma-separated limits, in seconds.
     pub(crate) fn report(&self, what: &str, variable: &str) {
         if self.0.is_empty() {
             return;
@@ -41,7 +41,7 @@ impl Pauses {
     }
 }
 
-/// Adds a line where the script looks for it.
+/// Appends a line to the script's summary file, if one is configured.
 pub(crate) fn report(text: &str) {
     if let Some(path) = setting::<PathBuf>("FAILOVER_SUMMARY") {
         let mut told = std::fs::read_to_string(&path).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! One history over two lives: a cluster under load, and the one that is made of its backup.
+//! Checks one history that spans a cluster under load and the cluster restored from its backup.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -13,14 +13,14 @@ use tokio::time::{sleep, timeout};
 use crate::settings::program;
 use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, p};
 
-/// The binary with these arguments.
+/// Returns a command that runs the binary with these arguments.
 fn highwater<S: AsRef<OsStr>>(arguments: &[S]) -> Command {
     let mut command = Command::new(program().path);
     command.args(arguments).kill_on_drop(true);
     command
 }
 
-/// Runs a verb that succeeds.
+/// Runs a subcommand and asserts that it succeeds.
 async fn run(arguments: &[&str]) {
     let said = timeout(WAIT_TIMEOUT, highwater(arguments).output()).await;
     let said = said.unwrap().unwrap();
@@ -28,7 +28,7 @@ async fn run(arguments: &[&str]) {
     assert!(said.status.success(), "{arguments:?}: {err}");
 }
 
-/// The only node of a cluster, and where it serves.
+/// Starts a single-node cluster and returns its process and URL.
 async fn wait_for_node(data_dir: &Path) -> (Child, String) {
     let mut command = highwater(&["serve", "--listen", "127.0.0.1:0"]);
     command.args(["--peer-listen", "127.0.0.1:0", "--data-dir"]);
@@ -57,13 +57,13 @@ async fn restored_cluster_grants_no_duplicates() {
     let data_dir = world.directory.path().join("restored");
     let (file, target) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
 
-    // Taken while all lease on, from a node that dies a moment later.
+    // Take the backup under load, from a node that is killed shortly afterwards.
     run(&["backup", file, "--url", &world.url(2)]).await;
     watched.wait_until_granted(200).await;
     world.cluster.kill(&[2]).await.unwrap();
     watched.wait_until_granted(200).await;
     watched.stop_workers().await;
-    // What the operator knows: the highest id that was ever stored.
+    // The operator knows the highest id that was ever stored.
     let floor = format!("p={}", world.high().await);
     world.cluster.kill(&[1, 3]).await.unwrap();
     let choices = ["--floor", &floor, "--old-cluster-is-stopped"];

@@ -1,7 +1,8 @@
-//! `highwater chaos` as it is run by hand, with shorter runs: the verdict is the exit code and one JSON object.
+//! Runs a short `highwater chaos` as a user would, and checks its exit code and JSON summary.
 //!
-//! Here a short run with every kind of fault. `HIGHWATER_TEST_CHAOS_SEED` and `HIGHWATER_TEST_CHAOS_SECONDS` ask for another one,
-//! `HIGHWATER_TEST_CHAOS_FOUND` for so many of the seeds that once found something.
+//! The default is one short run with every kind of fault. `HIGHWATER_TEST_CHAOS_SEED` and
+//! `HIGHWATER_TEST_CHAOS_SECONDS` set the seed and duration. `HIGHWATER_TEST_CHAOS_FOUND` sets how
+//! many regression seeds to run.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -12,7 +13,8 @@ use serde_json::Value;
 use crate::settings::{program, setting};
 use crate::world::TestCluster;
 
-/// Seeds that found something, and what. When processes do what is not the seed's, so one run of it may find nothing again.
+/// Regression seeds, each with the scenario it exercises. A seed does not control process timing,
+/// so a run may not reproduce its scenario.
 const REGRESSION_SEEDS: [(u64, &str); 3] = [
     (
         3,
@@ -28,10 +30,10 @@ const REGRESSION_SEEDS: [(u64, &str); 3] = [
         "the harness removed a voter while another was harmed and not replaced yet, which the cluster refused",
     ),
 ];
-/// Shorter than one round of all kinds, which a run goes on for.
+/// Shorter than one round of all fault kinds. A run always completes that round.
 const SECONDS: u64 = 12;
 
-/// Which seeds run: the first, where nobody asks for others.
+/// Returns the seeds to run. The default is the first regression seed.
 fn seeds() -> Vec<u64> {
     let found = REGRESSION_SEEDS
         .iter()
@@ -88,7 +90,7 @@ fn guarantees_hold_under_all_fault_kinds() {
         for kind in ["kill-all", "apart", "hung-sync", "old-directory", "clock"] {
             assert!(happened.contains_key(kind), "{kind}: {happened:?}");
         }
-        // Of these only more nodes have one.
+        // Only the ring partition is skipped, because it needs more nodes.
         assert_eq!(summary["left_out"][0]["kind"], "ring");
         assert_eq!(summary["left_out"].as_array().unwrap().len(), 1);
         let count = |what: &str| summary[what].as_u64().unwrap();
@@ -154,7 +156,7 @@ fn injected_duplicate_is_detected_and_history_is_kept() {
 
     assert_eq!(ended.exit, Some(10));
     assert_eq!(ended.summary["verdict"], "violated");
-    // Of whichever sequence was leased from last.
+    // The duplicate is in whichever sequence was leased from last.
     assert!(ended.stderr.contains("I1: two grants of chaos-"));
     let verified = Command::new(program().path)
         .args(["verify", &format!("{kept}/history.ndjson")])

@@ -1,14 +1,14 @@
-//! What scripts tell the long runs.
+//! Environment variables with which scripts configure long test runs.
 
 use highwater::chaos::Program;
 
-/// What `HIGHWATER_TEST_NAME` says, if it is set.
+/// Parses the variable `HIGHWATER_TEST_{name}`, if it is set.
 pub(crate) fn setting<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str) -> Option<T> {
     let text = std::env::var(format!("HIGHWATER_TEST_{name}")).ok()?;
     Some(text.parse().unwrap())
 }
 
-/// The binary under test: a script names the release build.
+/// Returns the binary under test. Scripts override it with the release build.
 pub(crate) fn program() -> Program {
     let built = || env!("CARGO_BIN_EXE_highwater").into();
     Program {

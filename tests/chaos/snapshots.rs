@@ -1,4 +1,4 @@
-//! Snapshots that are built, sent and installed all the time, over links that are slow, by nodes that are killed.
+//! Tests building, sending and installing snapshots over slow links and while nodes are killed.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -14,23 +14,24 @@ use crate::crowd::{self, LeaseLoad};
 use crate::settings::setting;
 use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT};
 
-/// As often as nodes can be told to, so that there is one at every moment.
+/// Uses the shortest allowed snapshot interval, so that snapshots are built continuously.
 const SETTINGS: [&str; 3] = ["--snapshot-entries", "100", "--auto-create"];
-/// The most leases of one request.
+/// The maximum number of leases per request.
 const LEASES_MAX: usize = 256;
-/// Who make the sequences.
+/// The number of tasks that create sequences.
 const CREATORS: usize = 8;
-/// Longer than a node takes to write a snapshot of its own.
+/// Longer than a node takes to write a local snapshot. An unfinished file older than this is being
+/// received.
 const ARRIVING_MIN: Duration = Duration::from_millis(300);
 
-/// Nodes with so many sequences, each of which adds some 80 bytes to a snapshot.
+/// Starts a cluster with `count` sequences. Each adds about 80 bytes to a snapshot.
 async fn cluster_with_sequences(count: usize) -> TestCluster {
     let world = TestCluster::with_network_and(ClusterSize::Three, &SETTINGS).await;
     create_sequences(&world.url(1), count).await;
     world
 }
 
-/// Has so many sequences made by leases: of all ways the quickest.
+/// Creates `count` sequences by leasing with auto-create, which is the fastest way.
 pub(crate) async fn create_sequences(url: &str, count: usize) {
     let names: Vec<String> = (0..count).map(|number| format!("s{number}")).collect();
     let mut making = JoinSet::new();
@@ -53,13 +54,13 @@ async fn lease_from_all(url: String, names: Vec<String>) {
     }
 }
 
-/// No more than so many bytes a second arrive on each connection.
+/// Returns a fault that throttles each connection to `bytes_per_second`.
 fn slow(bytes_per_second: u64) -> FlowFault {
     let bytes_per_second = NonZeroU64::new(bytes_per_second).unwrap();
     FlowFault::Throttle { bytes_per_second }
 }
 
-/// Waits until the leader says this of the node, and tells how it is then.
+/// Waits until the leader's view of the node satisfies `is_so`, and returns that view.
 pub(crate) async fn wait_until_member(
     world: &TestCluster,
     node: u64,
@@ -79,7 +80,8 @@ pub(crate) async fn wait_until_member(
     }
 }
 
-// databendlabs/openraft#1706: the log above the snapshot is purged while that is on its way, so that the next one has to be sent.
+// databendlabs/openraft#1706: the entries after a snapshot are purged while it is in transit, so
+// the follower needs yet another snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     let mut world = cluster_with_sequences(setting("SNAPSHOT_SEQUENCES").unwrap_or(10_000)).await;
@@ -108,7 +110,8 @@ async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     world.check(crowd::values(&taken)).await;
 }
 
-// Nothing is answered while an append arrives, and a connection on which nothing comes is cut.
+// The follower sends no response while a large append arrives, and idle connections are closed. The
+// transfer must still complete.
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_catches_up_on_large_entries_over_slow_link() {
     let mut world = TestCluster::with_network_and(ClusterSize::Three, &["--auto-create"]).await;
@@ -125,7 +128,7 @@ async fn follower_catches_up_on_large_entries_over_slow_link() {
     world.wait_for_convergence().await;
 }
 
-/// The snapshots in a node's directory.
+/// A node's snapshot directory.
 pub(crate) struct SnapshotFiles {
     directory: PathBuf,
 }
@@ -136,7 +139,8 @@ impl SnapshotFiles {
         Self { directory }
     }
 
-    /// Those with this extension, and their bytes. What goes while it is looked at is not there.
+    /// Returns the files with this extension and their sizes. Skips files that are deleted during
+    /// the scan.
     fn with_extension(&self, extension: &str) -> BTreeMap<PathBuf, u64> {
         let entries = std::fs::read_dir(&self.directory).unwrap();
         let paths = entries.map(|entry| entry.unwrap().path());
@@ -146,7 +150,7 @@ impl SnapshotFiles {
             .collect()
     }
 
-    /// Whether one is being written.
+    /// Returns whether a snapshot is being written.
     pub(crate) fn has_unfinished(&self) -> bool {
         !self.with_extension("new").is_empty()
     }
@@ -155,7 +159,8 @@ impl SnapshotFiles {
         self.with_extension("snapshot")
     }
 
-    /// Those of which so much is there, beside a whole one of about their size.
+    /// Returns the unfinished snapshots that have reached `percent` of the size of the largest
+    /// complete one.
     fn unfinished(&self, percent: u64) -> impl Iterator<Item = PathBuf> {
         let whole = self.whole().into_values().max().unwrap_or(0);
         let enough = move |bytes| 0 < bytes && whole * percent / 100 <= bytes;
@@ -163,13 +168,13 @@ impl SnapshotFiles {
         files.filter_map(move |(path, bytes)| enough(bytes).then_some(path))
     }
 
-    /// Waits until so much of one is written.
+    /// Waits until `percent` of a snapshot is written.
     async fn wait_until_unfinished(&self, percent: u64) {
         self.wait_until(|files| files.unfinished(percent).next().is_some())
             .await;
     }
 
-    /// Waits until so much of one has come over a slow link.
+    /// Waits until `percent` of a snapshot has arrived over a slow link.
     async fn wait_until_arrived(&self, percent: u64) {
         let mut seen = BTreeMap::new();
         self.wait_until(|files| {
@@ -190,23 +195,24 @@ impl SnapshotFiles {
     }
 }
 
-/// What becomes of a snapshot while a node is killed.
+/// The stage of a snapshot at which a node is killed.
 #[derive(Debug, Clone, Copy)]
 enum Phase {
-    /// The node that builds it is killed.
+    /// Kills the node that is building the snapshot.
     Built,
-    /// The leader that sends it.
+    /// Kills the leader that is sending the snapshot.
     Sent,
-    /// The node that receives it.
+    /// Kills the node that is receiving the snapshot.
     Received,
-    /// That one when it has all of it.
+    /// Kills the receiver once it has the complete snapshot.
     Installed,
 }
 
 impl Phase {
     const ALL: [Self; 4] = [Self::Built, Self::Sent, Self::Received, Self::Installed];
 
-    /// Kills the node as soon as so much of the snapshot is there, and says whether it was hit then.
+    /// Kills the node once `percent` of the snapshot exists. Returns whether the kill landed in
+    /// this phase.
     async fn kill_node(
         self,
         world: &mut TestCluster,
@@ -215,7 +221,7 @@ impl Phase {
     ) -> bool {
         let leader = world.leader().await;
         if matches!(self, Self::Built) {
-            // At a leader, and at a follower that builds its own.
+            // Cover both the leader and a follower that builds its own snapshot.
             let builder = if percent < 50 { leader } else { leader % 3 + 1 };
             let files = SnapshotFiles::of(world, builder);
             files.wait_until_unfinished(percent).await;
@@ -235,7 +241,7 @@ impl Phase {
             Self::Sent => {
                 files.wait_until_arrived(percent).await;
                 world.cluster.kill(&[leader]).await.unwrap();
-                // What the leader has given to the network does not arrive either.
+                // Also drop the bytes that the leader had already sent.
                 world.network().set_to(behind, FlowFault::Cut);
                 files.whole() == before
             }
@@ -243,45 +249,47 @@ impl Phase {
                 files.wait_until_arrived(percent).await;
                 files.wait_until(|files| files.whole() != before).await;
                 world.cluster.kill(&[behind]).await.unwrap();
-                // The one before it goes when it counts no more.
+                // The previous snapshot is deleted only after the new one takes effect.
                 files.whole().len() == 2
             }
         }
     }
 }
 
-/// Up to where its log is purged.
+/// Returns the index up to which the member's log is purged.
 fn purged(member: &MemberBody) -> Option<u64> {
     member.match_index?.checked_sub(member.log_entries?)
 }
 
-/// Stops this node until what it lacks is purged, and starts it where only a snapshot brings it back, slowly.
+/// Keeps a node down until the entries it lacks are purged. Then restarts it behind a slow link, so
+/// that it must receive a snapshot slowly.
 async fn fall_behind(world: &mut TestCluster, watched: &RecordedLoad, node: u64) {
     world.cluster.kill(&[node]).await.unwrap();
     watched.wait_until_granted(1).await;
     let leader = world.leader().await;
     let now = wait_until_member(world, leader, |leader| leader.match_index.is_some()).await;
     let has = now.match_index.unwrap();
-    // A snapshot above it is not enough: what the node lacks is kept for it as long as that is less than a snapshot.
+    // A newer snapshot is not enough: the leader keeps the entries that a follower lacks while they
+    // are smaller than a snapshot.
     wait_until_member(world, leader, |leader| {
         purged(leader).is_some_and(|purged| has < purged)
     })
     .await;
-    // About two seconds for whatever there is to send.
+    // Make the transfer take about 2 seconds, whatever its size.
     let bytes = SnapshotFiles::of(world, leader).whole().into_values().max();
     world.network().set_to(node, slow(bytes.unwrap() / 2));
     world.cluster.start(&[node]).unwrap();
 }
 
-// databendlabs/openraft#753, rqlite/rqlite#2759, canonical/raft#199: whoever is killed with half a snapshot starts again by itself,
-// and holds what the others hold.
+// databendlabs/openraft#753: a node killed with a partial snapshot must restart unaided and reach
+// the same state as the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_converge_after_kills_in_each_snapshot_phase() {
     let mut world = cluster_with_sequences(1_000).await;
     let watched = RecordedLoad::at_each(&world, 1);
     for round in 0..setting("SNAPSHOT_KILLS").unwrap_or(4) {
         let phase = Phase::ALL[round % Phase::ALL.len()];
-        // Another point of it each time.
+        // Kill at a different point in each round.
         let percent = u64::try_from(round * 37 % 100).unwrap();
         let mut tries = 0;
         loop {

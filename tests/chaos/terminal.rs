@@ -1,4 +1,4 @@
-//! A terminal with a program on it: keys go in, and what a person would see can be looked at.
+//! Runs a program on a pseudo-terminal, so that tests can type keys and inspect the screen.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
@@ -17,7 +17,7 @@ pub(crate) struct Terminal {
 }
 
 impl Terminal {
-    /// Has a shell run this there, whose exit code is the terminal's.
+    /// Runs `command` in a shell on a new terminal. The terminal exits with the shell's exit code.
     pub(crate) fn run(command: &str, environment: &[(&str, &str)]) -> Self {
         let command = format!("stty cols 80 rows 24; {command}");
         let mut child = Command::new("script")
@@ -53,12 +53,12 @@ impl Terminal {
         self.keys.flush().unwrap();
     }
 
-    /// What stands there now, and all lines of before and after it.
+    /// Calls `look` with the current screen and line output.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Screen) -> T) -> T {
         look(&self.sight.lock().unwrap())
     }
 
-    /// Waits until there is something to be seen.
+    /// Polls the screen until `see` returns a value.
     pub(crate) fn wait_for<T>(&self, what: &str, see: impl Fn(&Screen) -> Option<T>) -> T {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
@@ -71,7 +71,7 @@ impl Terminal {
         }
     }
 
-    /// Waits until the program ends, and tells how, and what was seen last.
+    /// Waits for the program to exit. Returns its status and the final screen.
     pub(crate) fn ended(&mut self) -> (ExitStatus, Screen) {
         let status = self.child.wait().unwrap();
         if let Some(reader) = self.reader.take() {
@@ -82,36 +82,37 @@ impl Terminal {
 }
 
 impl Drop for Terminal {
-    /// Nobody sees what is left: the program is hung up on.
+    /// Hangs up on the program and discards its remaining output.
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
-/// What there is to be seen. It knows as much of a terminal's language as a full screen needs.
+/// The contents of a terminal. It interprets only the escape sequences that a full-screen program
+/// needs.
 #[derive(Debug, Default)]
 pub(crate) struct Screen {
-    /// What was written outside of the full screen.
+    /// The output written outside full-screen mode.
     pub(crate) lines: String,
-    /// Whether a program has all of the screen.
+    /// Whether the alternate screen is active.
     pub(crate) is_full_screen: bool,
     pub(crate) is_cursor_hidden: bool,
     rows: Vec<Vec<char>>,
     row: usize,
     column: usize,
-    /// The beginning of a letter, or of a sequence of control.
+    /// An incomplete UTF-8 character or escape sequence.
     partial: Vec<u8>,
 }
 
 impl Screen {
-    /// The full screen, line by line.
+    /// Returns the alternate screen, one line per row.
     pub(crate) fn screen(&self) -> String {
         let line = |row: &Vec<char>| row.iter().collect::<String>().trim_end().to_owned() + "\n";
         self.rows.iter().map(line).collect()
     }
 
-    /// The line of the screen that begins so.
+    /// Returns the first row that starts with `begins`.
     pub(crate) fn row(&self, begins: &str) -> Option<String> {
         let screen = self.screen();
         let row = screen.lines().find(|row| row.starts_with(begins));
@@ -152,7 +153,7 @@ impl Screen {
                 (self.row, self.column) = (from_one(row), from_one(column));
             }
             ("J", "2") => self.rows.clear(),
-            // Colours and the like.
+            // Ignore colors and other attributes.
             ("m", _) => {}
             _ => panic!("this terminal does not know {sequence:?}"),
         }

@@ -1,5 +1,5 @@
-//! Rolling upgrades and rollbacks under load. The older version is the binary that `scripts/upgrade` builds, or else this build
-//! limited by `--feature-level-max`.
+//! Rolling upgrades and rollbacks under load. The older version is the binary that
+//! `scripts/upgrade` builds, or else this build limited by `--feature-level-max`.
 
 mod load;
 mod rollback;
@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use crate::settings::{program, setting};
 use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT};
 
-/// The feature level that came with imports.
+/// The feature level that introduced imports.
 const IMPORTS: u64 = 2;
-/// Those who lease, each from all nodes in turn.
+/// The number of workers. Each rotates through all nodes.
 const WORKERS: usize = 8;
 
 /// Limits a node to the features that came before imports.
@@ -33,13 +33,13 @@ async fn request(url: &str, (method, path): (&str, &str), body: &str) -> (u16, V
     (answer.status, serde_json::from_slice(&answer.body).unwrap())
 }
 
-/// Imports a mark at this node.
+/// Imports a high-water mark through this node.
 async fn import(url: &str) -> (u16, Value) {
     let body = json!([{ "sequence": "imported", "at_least": 5000 }]).to_string();
     request(url, ("POST", "/v1/sequences?timeout=30s"), &body).await
 }
 
-/// The feature level in use, and what each member knows.
+/// Returns the feature level in use and the highest level that each member supports.
 async fn levels(url: &str) -> (u64, Vec<u64>) {
     let (_, shown) = request(url, ("GET", "/v1/cluster"), "").await;
     let members = shown["members"].as_array().unwrap().iter();
@@ -47,7 +47,7 @@ async fn levels(url: &str) -> (u64, Vec<u64>) {
     (shown["feature_level"].as_u64().unwrap(), known.collect())
 }
 
-/// Waits until every member has said what it knows.
+/// Waits until every member has reported its highest supported feature level.
 async fn wait_until_levels_reported(url: &str) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -61,7 +61,7 @@ async fn wait_until_levels_reported(url: &str) {
     }
 }
 
-/// Ends the node, and starts it by this program.
+/// Shuts the node down and restarts it with this binary and these options.
 async fn restart_with(world: &mut TestCluster, node: u64, (program, settings): (Program, &[&str])) {
     let ended = world
         .cluster
@@ -109,7 +109,7 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     let (in_use, known) = levels(&urls[0]).await;
     eprintln!("feature levels after: {in_use} in use, {known:?}");
     assert!(IMPORTS <= in_use && known.iter().all(|level| in_use <= *level));
-    // Once the feature is in use, a rollback is refused.
+    // Once the feature is in use, a rolled-back node refuses to start.
     restart_with(&mut world, 3, (older(), BEFORE_IMPORTS)).await;
     let died = world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap_err();
     eprintln!("{died}");

@@ -1,4 +1,5 @@
-//! What the tests share: a cluster with one sequence, its network, and those who lease from it.
+//! Shared fixtures: a local cluster with one sequence, its network, and workers whose history is
+//! checked.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,24 +20,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::settings::program;
 
-/// Longer than anything takes on a busy machine.
+/// A timeout longer than any operation takes on a busy machine.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a condition is looked at again.
+/// The interval between checks of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Nodes with the sequence `p`.
+/// A local cluster with the sequence `p`.
 pub(crate) struct TestCluster {
     pub(crate) cluster: LocalCluster,
     pub(crate) directory: tempfile::TempDir,
 }
 
 impl TestCluster {
-    /// Three nodes.
+    /// Starts three nodes.
     pub(crate) async fn new() -> Self {
         Self::with(&[]).await
     }
 
-    /// The same, with a sequence `cached` beside the other, of which a window lasts for a moment.
+    /// Starts three nodes and also creates the sequence `cached`, whose windows are quickly
+    /// exhausted.
     pub(crate) async fn with_cached() -> Self {
         let world = Self::new().await;
         let settings = CreateBody {
@@ -49,12 +51,12 @@ impl TestCluster {
         world
     }
 
-    /// The same, started with these settings.
+    /// Starts three nodes with these options.
     pub(crate) async fn with(settings: &[&str]) -> Self {
         Self::with_program(program(), settings).await
     }
 
-    /// The same, of this program.
+    /// Starts three nodes with this binary and these options.
     pub(crate) async fn with_program(program: Program, settings: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program);
@@ -63,12 +65,12 @@ impl TestCluster {
         Self::start(cluster, directory).await
     }
 
-    /// Nodes with a network between them that can be made to fail.
+    /// Starts a cluster whose peer network supports fault injection.
     pub(crate) async fn with_network(size: ClusterSize) -> Self {
         Self::with_network_and(size, &[]).await
     }
 
-    /// The same, started with these settings.
+    /// Starts a cluster with these options and a peer network that supports fault injection.
     pub(crate) async fn with_network_and(size: ClusterSize, settings: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let cluster = LocalCluster::create_with_network(directory.path(), size, program()).await;
@@ -94,7 +96,7 @@ impl TestCluster {
         self.cluster.url(node).unwrap()
     }
 
-    /// A client of all nodes, each in its turn.
+    /// Returns a client that uses all nodes round-robin.
     pub(crate) fn client(&self) -> Client {
         let nodes = Client::builder().nodes(self.cluster.urls());
         nodes.spread(Spread::RoundRobin).build().unwrap()
@@ -118,19 +120,20 @@ impl TestCluster {
         self.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     }
 
-    /// The mark of the sequence.
+    /// Returns the high-water mark of `p`.
     pub(crate) async fn high(&self) -> u64 {
         let shown = self.client().show_sequence(&p()).await.unwrap();
         shown.high.and_then(Number::get).unwrap()
     }
 
-    /// Each request got one value, no value is missing, and all nodes hold one state.
+    /// Asserts that `values` has no duplicates or gaps, and that all nodes reach the same state.
     pub(crate) async fn check(&self, values: Vec<u64>) {
         self.check_values(values).await;
         self.wait_for_convergence().await;
     }
 
-    /// The same, where a node lacks the state.
+    /// Asserts that `values` has no duplicates or gaps. Does not compare node states, so a node may
+    /// be down.
     pub(crate) async fn check_values(&self, mut values: Vec<u64>) {
         values.sort_unstable();
         let granted = values.len() as u64;
@@ -138,7 +141,7 @@ impl TestCluster {
         assert_eq!(self.high().await, granted);
     }
 
-    /// Tells what each node says of itself and of the others.
+    /// Prints each node's readiness and view of the cluster.
     async fn print_status(&self) {
         for (url, path) in self
             .cluster
@@ -162,7 +165,8 @@ impl TestCluster {
     }
 }
 
-/// Waits until every node has applied the same entries; all must hold the same state then (I8). Tells its hash.
+/// Waits until all nodes have applied the same entries, and asserts determinism (I8): their states
+/// must be equal. Returns the state hash.
 pub(crate) async fn wait_for_convergence(client: &Client, within: Duration) -> String {
     let deadline = Instant::now() + within;
     loop {
@@ -181,7 +185,7 @@ pub(crate) async fn wait_for_convergence(client: &Client, within: Duration) -> S
 }
 
 impl Drop for TestCluster {
-    /// What went wrong is in the logs.
+    /// Keeps the directory and its logs if the test failed.
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.directory.disable_cleanup(true);
@@ -194,7 +198,7 @@ pub(crate) fn p() -> SequenceName {
     "p".parse().unwrap()
 }
 
-/// Workers that lease until told to stop, and a history of all that they saw.
+/// Workers that lease until stopped and record a history of all their operations.
 pub(crate) struct RecordedLoad {
     path: PathBuf,
     stop: CancellationToken,
@@ -204,13 +208,13 @@ pub(crate) struct RecordedLoad {
     lines: mpsc::Sender<Line>,
 }
 
-/// What they saw.
+/// The history that the workers recorded.
 pub(crate) struct RecordedHistory {
     lines: Vec<Line>,
 }
 
 impl RecordedLoad {
-    /// So many at each node, of which each asks no other.
+    /// Starts `workers` workers per node. Each sends requests only to its own node.
     pub(crate) fn at_each(world: &TestCluster, workers: usize) -> Self {
         let urls = world.cluster.urls();
         let mut watched = Self::new(world.directory.path());
@@ -245,13 +249,13 @@ impl RecordedLoad {
         }
     }
 
-    /// One more, who asks these nodes, of which the first has this id.
+    /// Starts a worker. `nodes` holds the id of its first node and the URLs of all its nodes.
     pub(crate) fn add(&mut self, name: String, nodes: (u64, &[String])) {
         let worker = Worker::new(name, nodes, &p(), &self.lines).unwrap();
         self.leasing.spawn(worker.run(self.stop.clone()));
     }
 
-    /// Waits for so many more grants.
+    /// Waits for `more` further grants.
     pub(crate) async fn wait_until_granted(&self, more: u64) {
         let enough = self.progress.grants() + more;
         let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -261,7 +265,7 @@ impl RecordedLoad {
         }
     }
 
-    /// Has one value leased at this node, however often it takes to ask.
+    /// Leases one value at `node`, retrying until it succeeds.
     pub(crate) async fn lease_at(&self, world: &TestCluster, node: u64) {
         let name = format!("once-{node}");
         let nodes = (node, &[world.url(node)][..]);
@@ -275,7 +279,7 @@ impl RecordedLoad {
         }
     }
 
-    /// Ends it, and has every guarantee checked.
+    /// Stops the workers and checks all guarantees.
     pub(crate) async fn stop_and_check(mut self, world: &TestCluster) -> RecordedHistory {
         self.stop_workers().await;
         let seen = self.check(world.high().await).await;
@@ -283,7 +287,7 @@ impl RecordedLoad {
         seen
     }
 
-    /// Has nobody lease any more, until more are added.
+    /// Stops the current workers. More can be added afterwards.
     pub(crate) async fn stop_workers(&mut self) {
         self.stop.cancel();
         while let Some(ended) = self.leasing.join_next().await {
@@ -292,7 +296,7 @@ impl RecordedLoad {
         self.stop = CancellationToken::new();
     }
 
-    /// Has every guarantee checked, of a sequence whose mark is this at last.
+    /// Checks the history against all guarantees, given the final high-water mark.
     pub(crate) async fn check(mut self, high: u64) -> RecordedHistory {
         let high = Some(high);
         let last = shown(Operation::FinalRead(Mark {
@@ -314,13 +318,14 @@ impl RecordedLoad {
 }
 
 impl RecordedHistory {
-    /// What was asked and not granted.
+    /// Returns the number of leases that were not granted.
     pub(crate) fn not_granted(&self) -> usize {
         let leases = self.lines.iter().filter(|line| line.lease().is_some());
         leases.filter(|line| !line.is_grant()).count()
     }
 
-    /// What was granted by a node of what was asked and answered within this time.
+    /// Returns the number of grants by `node` whose request and response both fall within the
+    /// interval.
     pub(crate) fn granted_by(&self, node: u64, (from_ns, to_ns): (u64, u64)) -> usize {
         let lines = self.lines.iter();
         let within = |line: &&Line| from_ns <= line.sent_ns && line.received_ns <= to_ns;
@@ -332,7 +337,8 @@ impl RecordedHistory {
     }
 }
 
-/// What the harness knows of the sequence's mark at this moment.
+/// Returns a history line, stamped with the current time, for a high-water mark that the harness
+/// knows.
 fn shown(operation: Operation) -> Line {
     let now = monotonic_ns();
     Line {
@@ -345,7 +351,7 @@ fn shown(operation: Operation) -> Line {
     }
 }
 
-/// A proxy in front of this node's API.
+/// Starts a proxy in front of a node's API.
 pub(crate) async fn start_proxy(url: &str) -> Proxy {
     let to = url.strip_prefix("http://").unwrap().parse().unwrap();
     Proxy::start(to).await.unwrap()
@@ -366,7 +372,7 @@ pub(crate) async fn wait_until_ready(url: &str) {
     }
 }
 
-/// Waits until a node says that it is not ready.
+/// Waits until the node reports that it is not ready.
 pub(crate) async fn wait_until_not_ready(url: &str) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {

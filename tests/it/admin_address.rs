@@ -1,4 +1,4 @@
-//! An address of their own for those who look after the cluster.
+//! Tests of `--admin-listen`, which moves the admin endpoints to a separate address.
 
 use highwater::chaos::Connection;
 use serde_json::Value;
@@ -35,7 +35,8 @@ async fn admin_endpoints_are_served_only_on_admin_address() {
         assert_eq!(found, (refused, served), "{method} {path}");
     }
 
-    // Its connections are its own, and few.
+    // The admin address has its own limit of 64 connections. Exceeding it closes the oldest admin
+    // connection and does not affect workers.
     let mut connections = Vec::new();
     for _ in 0..65 {
         let mut connection = Connection::open(&admin).await.unwrap();

@@ -1,4 +1,5 @@
-//! `highwater agent`: values for the programs of its machine, also while the cluster is away.
+//! Tests of `highwater agent`, which serves ids to local programs from a buffer, even during a
+//! cluster outage.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -22,7 +23,7 @@ use crate::world::{
 
 const TEXT: &[&str] = &["accept: text/plain"];
 
-/// An agent that listens.
+/// A running agent process.
 pub(crate) struct Agent {
     child: Child,
     pub(crate) address: String,
@@ -45,7 +46,7 @@ impl Agent {
         Self { child, address }
     }
 
-    /// On a free port.
+    /// Starts an agent for `cluster` on a free port.
     async fn for_cluster(cluster: &LocalCluster) -> Self {
         Self::start(&cluster.urls(), &["--listen", "127.0.0.1:0"]).await
     }
@@ -55,7 +56,7 @@ impl Agent {
         send("POST", &url, body, headers).await
     }
 
-    /// So many values of a sequence.
+    /// Takes `count` ids of `sequence`.
     async fn next(&self, sequence: &str, count: u32) -> Vec<u64> {
         let path = format!("{sequence}/next?count={count}");
         let answer = self.post(&path, "", TEXT).await;
@@ -67,7 +68,7 @@ impl Agent {
         send("GET", &format!("{}/readyz", self.address), "", &[]).await
     }
 
-    /// Tells it to end: what it says, and how it ends.
+    /// Sends SIGTERM and returns the agent's standard error and exit code.
     async fn stop(mut self) -> (String, Option<i32>) {
         let pid = i32::try_from(self.child.id().unwrap()).unwrap();
         kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
@@ -79,7 +80,7 @@ impl Agent {
     }
 }
 
-/// A cluster of one node with the sequence `p`.
+/// Starts a one-node cluster and creates the sequence `p`.
 async fn one_node(directory: &Path) -> LocalCluster {
     let mut cluster = LocalCluster::create(directory, ClusterSize::One, program()).unwrap();
     cluster.start_all().unwrap();
@@ -123,7 +124,7 @@ async fn shutdown_does_not_wait_for_partial_request() {
     half.write_all(b"POST /v1/sequences/p/next HTTP/1.1\r\ncontent-length: 10\r\n\r\n{")
         .await
         .unwrap();
-    // It is answered after the connection before it was taken.
+    // A response to this later request shows that the agent has accepted the connection above.
     assert_eq!(agent.next("p", 1).await, [2]);
 
     let (said, code) = agent.stop().await;
@@ -191,7 +192,7 @@ async fn serves_buffer_during_outage_then_fails_and_recovers() {
     assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 101);
 }
 
-/// A value, once there is one.
+/// Retries until the agent returns an id of `p`.
 async fn wait_for_next(agent: &Agent) -> Vec<u64> {
     let until = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -264,7 +265,8 @@ async fn agent_and_cli_reject_two_clusters_unless_one_is_pinned() {
     );
 }
 
-/// What is asked below /v1/sequences, with which body, and what is answered.
+/// Invalid requests: path under `/v1/sequences` and body, then the expected status, error code and
+/// part of the detail.
 const INVALID_REQUESTS: &[(&str, &str, u16, &str, &str)] = &[
     ("q/next", "", 404, "unknown_sequence", "no such sequence"),
     ("q/leases", "", 404, "unknown_sequence", "no such sequence"),
@@ -377,7 +379,7 @@ async fn unix_socket_is_owner_only_and_removed_on_exit() {
     let cluster = one_node(directory.path()).await;
     let socket = directory.path().join("agent.sock");
     let path = socket.to_str().unwrap();
-    // Of an agent that was killed: nobody listens there.
+    // Leave a stale socket file, as a killed agent would.
     drop(UnixListener::bind(&socket).unwrap());
     let agent = Agent::start(&cluster.urls(), &["--socket", path]).await;
 

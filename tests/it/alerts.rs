@@ -1,4 +1,5 @@
-//! The alert rules and the dashboard: Prometheus understands them, and they ask for nothing that no node exports.
+//! Checks of the alert rules and the dashboard: the rules pass their `promtool` tests, and both use
+//! only documented metrics.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -6,12 +7,12 @@ use std::process::Command;
 const ALERTS: &str = include_str!("../../cluster/deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../cluster/deploy/grafana/highwater.json");
 
-/// The metrics that a text names.
+/// Returns the metric names in `text`.
 fn metrics(text: &str) -> BTreeSet<&str> {
     let is_other = |sign: char| !(sign.is_ascii_alphanumeric() || sign == '_');
     let words = text.split(is_other);
     let metrics = words.filter(|word| word.starts_with("highwater_"));
-    // A histogram has three.
+    // Reduce a histogram's three series to its base name.
     let parts = ["_bucket", "_sum", "_count"];
     let whole = metrics.map(|name| {
         parts

@@ -1,4 +1,4 @@
-//! The API's answers, by value and by text.
+//! Tests of the HTTP API's responses for create, lease, advance, show and cluster status.
 
 use serde_json::json;
 
@@ -118,8 +118,8 @@ async fn every_node_shows_the_leaders_view_of_the_cluster() {
     }
 }
 
-/// Waits until the leader has connections to all, and knows how far each is: a node that was refused while it started
-/// tries again soon.
+/// Waits until the leader reaches every member and knows its match index. A connection that was
+/// refused during startup is retried shortly.
 async fn wait_until_fully_connected(url: &str) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {

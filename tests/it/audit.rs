@@ -1,4 +1,4 @@
-//! The audit log from outside: what is in it, where, and whose it is.
+//! Tests of the audit log: its events, their fields and the file's permissions.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,14 +13,14 @@ use crate::node::{
 };
 use crate::world::{self, WAIT_TIMEOUT, send, three_nodes_with, wait_for_leader_change};
 
-/// The lines of a log.
+/// Parses an audit log into one JSON value per line.
 fn read_audit_log(path: &Path) -> Vec<Value> {
     let text = fs::read_to_string(path).unwrap();
     let lines = text.lines().map(serde_json::from_str);
     lines.map(Result::unwrap).collect()
 }
 
-/// What its lines are about, in their order.
+/// Returns the event name of each line, in order.
 fn events(lines: &[Value]) -> Vec<&str> {
     let events = lines.iter().map(|line| line["event"].as_str().unwrap());
     events.collect()

@@ -1,4 +1,4 @@
-//! `highwater backup`: a whole file from whichever node, or none.
+//! Tests of `highwater backup`, which writes a complete file from any node or leaves no file.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -15,7 +15,7 @@ use crate::node::{
 };
 use crate::world::{self, send, three_nodes};
 
-/// Takes a backup from this node, and tells what was said of it.
+/// Takes a backup from the node at `url` and returns the command's JSON output.
 pub(crate) fn take_backup(url: &str, file: &Path) -> Value {
     let file = file.to_str().unwrap();
     let said = highwater(&["backup", file, "--url", url, "--json"]);
@@ -23,7 +23,7 @@ pub(crate) fn take_backup(url: &str, file: &Path) -> Value {
     serde_json::from_str(&said.out).unwrap()
 }
 
-/// What a refused restore shows of a backup.
+/// Returns the backup summary that `restore` prints when its required flags are missing.
 fn restore_preview(file: &Path) -> Value {
     let file = file.to_str().unwrap();
     let said = highwater(&["restore", file, "--data-dir", "/nowhere", "--json"]);
@@ -31,7 +31,7 @@ fn restore_preview(file: &Path) -> Value {
     serde_json::from_str(&said.out).unwrap()
 }
 
-/// Its sequences, each with its last value.
+/// Returns the name and high-water mark of each sequence in a backup.
 fn marks(file: &Path) -> Vec<(String, Value)> {
     let restore_preview = restore_preview(file);
     let rows = restore_preview["sequences"].as_array().unwrap().iter();
@@ -44,7 +44,7 @@ fn marks(file: &Path) -> Vec<(String, Value)> {
     .collect()
 }
 
-/// A node that has its data here and has granted something, and where it serves.
+/// Starts a node, leases from it, and returns it with its URL.
 async fn start_node_with_lease(directory: &Path) -> (Node, String) {
     let data_dir = directory.join("data");
     let node = Node::start(&directory.join("log"), serve_args(&data_dir));
@@ -53,7 +53,7 @@ async fn start_node_with_lease(directory: &Path) -> (Node, String) {
     (node, url)
 }
 
-/// What is in a directory.
+/// Returns the sorted file names in `directory`.
 fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap();
     let name = |entry: fs::DirEntry| entry.file_name().into_string().unwrap();
@@ -93,7 +93,7 @@ async fn backup_from_any_node_includes_all_acknowledged_grants() {
     assert_eq!(names(files.path()), ["1.backup", "2.backup", "3.backup"]);
 }
 
-// What it would give might lack what the others have granted since (I6).
+// Its backup could miss grants that the other nodes have made since (I6, linearizable reads).
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_fails_without_quorum() {
     let directory = tempfile::tempdir().unwrap();
@@ -139,7 +139,7 @@ async fn existing_file_is_replaced_only_with_force() {
     assert_eq!(marks(&file), [("photos".to_owned(), 3.into())]);
 }
 
-/// A node that answers one request with this.
+/// Starts a stub server that sends `answer` in response to one request, and returns its URL.
 fn start_one_shot_stub(answer: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -259,7 +259,8 @@ async fn backup_does_not_grow_with_idempotency_keys() {
 
     let after = bytes("after");
 
-    // Keys and what sessions were answered are no part of it. One sequence has risen meanwhile, which has its rate.
+    // A backup excludes idempotency keys and session replies. It may grow by the usage rate of the
+    // one sequence that was leased from.
     assert!(after - before < 64, "{before} {after}");
 }
 
@@ -271,7 +272,7 @@ async fn restore_suggests_advance_from_usage_rate_in_backup() {
     let largest = format!("{url}/v1/sequences/photos/leases?count=1000000");
     let photos = format!("{url}/v1/sequences/photos");
 
-    // In its first second a node knows no rate.
+    // A node has no usage rate during its first second.
     wait_until("rates are known", async || {
         assert_eq!(send("POST", &largest, "", &[]).await.status, 201);
         let path = file.to_str().unwrap();

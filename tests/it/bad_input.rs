@@ -1,4 +1,5 @@
-//! Wrong counts, settings and bodies: each has its answer, and nothing changes (I5).
+//! Tests of invalid counts, settings and bodies. Each gets a specific error, and a rejected request
+//! changes nothing (I5).
 
 use serde_json::json;
 
@@ -71,7 +72,7 @@ async fn invalid_count_is_rejected_in_body_and_query() {
             out_of_body("0"),
             out_of_body("\"0\""),
             out_of_body("4294967296"),
-            // jqlang/jq#1783: exactly what was sent, and not its neighbour.
+            // The error must quote the exact number, not the nearest double.
             out_of_body("9007199254740993"),
             out_of_body("\"9007199254740993\""),
             out_of_body("18446744073709551615"),
@@ -295,7 +296,7 @@ async fn multi_lease_is_rejected_atomically_with_position() {
                     "a lease of 5 values is too large: lease at most 4 at once",
                 )
                 .at_position(1),
-            // The third sees what the first two took.
+            // The third lease is checked after the first two have taken their values.
             lease_all(
                 "[{\"sequence\":\"small\",\"count\":4},{\"sequence\":\"small\",\"count\":3},{\"sequence\":\"small\",\"count\":2}]",
             )
@@ -309,7 +310,7 @@ async fn multi_lease_is_rejected_atomically_with_position() {
         .await;
 }
 
-// jqlang/jq#1783, tdlib/td#85: never silently rounded.
+// Numbers above 2^53 are never silently rounded.
 #[tokio::test]
 async fn numbers_above_2_pow_53_round_trip_exactly() {
     let subject = RejectionFixture::start().await;
@@ -434,7 +435,7 @@ async fn malformed_body_or_unknown_field_is_rejected() {
                 &"{\"a\":".repeat(12_000),
                 "`a`, expected `count` at line 1 column 4",
             ),
-            // What is quoted is cut.
+            // Input quoted in an error is truncated.
             lease(format!("{{\"{long}\":1}}")).expect_error(400, "unknown_field", cut),
         ])
         .await;
@@ -599,7 +600,7 @@ async fn oversized_or_truncated_body_is_rejected() {
             ),
         ])
         .await;
-    // As long as it may be: it is read, and the table refuses the count.
+    // A body of exactly the maximum size is read. The state machine then rejects its count.
     let count = "{\"count\":9}";
     let longest = " ".repeat(64 * 1024 - count.len()) + count;
     let too_many = "a lease of 9 values is too large: lease at most 4 at once";

@@ -1,5 +1,5 @@
-//! Wrong names, paths, methods, headers and queries, and what is no request at all: each has its answer, and nothing
-//! changes (I5).
+//! Tests of invalid names, paths, methods, headers and queries, and of malformed HTTP. Each gets a
+//! specific error, and a rejected request changes nothing (I5).
 
 use serde_json::json;
 
@@ -83,7 +83,7 @@ async fn invalid_name_is_rejected_on_every_route() {
         .await;
 }
 
-// meowdhavan/furdb#4, apify/apify-client-js#1005: no way out of the name space, whatever is encoded how.
+// No encoding of dots and slashes escapes the sequence namespace.
 #[tokio::test]
 async fn path_traversal_is_rejected_in_any_encoding() {
     let subject = RejectionFixture::start().await;
@@ -325,7 +325,7 @@ async fn malformed_http_gets_empty_error_or_closed_connection() {
         (many.as_bytes(), &[431]),
         (path.as_bytes(), &[431]),
         (b"\0\x01\x02\xff\r\n\r\n", &[400]),
-        // The first bytes of TLS.
+        // The start of a TLS handshake.
         (b"\x16\x03\x01\x00\xa5\x01\x00\x00\xa1\x03\x03", &[400]),
         (b"GET /livez\r\n\r\n", &[400]),
         (b"GET /livez HTTP/1.2\r\nHost: node\r\n\r\n", &[400]),
@@ -340,7 +340,7 @@ async fn malformed_http_gets_empty_error_or_closed_connection() {
             &[400],
         ),
         (b"GET /livez HTTP/1.1\r\nHost : node\r\n\r\n", &[400]),
-        // HTTP/2 is not spoken.
+        // HTTP/2 is not supported.
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &[]),
         (b"GET /livez HTTP/1.0\r\n\r\n", &[200]),
     ] {
@@ -382,7 +382,7 @@ async fn missing_or_duplicate_host_header_is_rejected() {
     assert_eq!(subject.sequences().await["sequences"][2]["high"], json!(2));
 }
 
-// hyperium/hyper#4123, #3860, rustsec/advisory-db#967: what another reader could take for two requests is at most one.
+// Input that another HTTP parser could read as two requests is treated as at most one.
 #[tokio::test]
 async fn no_second_request_is_smuggled_in_a_body() {
     let subject = RejectionFixture::start().await;
@@ -391,7 +391,8 @@ async fn no_second_request_is_smuggled_in_a_body() {
     let invalid_chunk = "{}\r\n0\r\n\r\n";
 
     for (headers, body, status) in [
-        // RFC 9112 §6.3: a message with both is read by its chunks, and the connection is closed after it.
+        // RFC 9112 §6.3: a message with both headers is read as chunked, and the connection is then
+        // closed.
         (
             "Content-Length: 5\r\nTransfer-Encoding: chunked",
             smuggled,
@@ -430,7 +431,8 @@ async fn no_second_request_is_smuggled_in_a_body() {
         ),
         ("Transfer-Encoding: chunked", "2\n{}\n0\n\n", 400),
     ] {
-        // A count that the table refuses: what is let through is seen by its answer.
+        // The state machine rejects this count, so an outer request that gets through shows in the
+        // response but grants nothing.
         let request =
             format!("POST {LEASES}?count=9 HTTP/1.1\r\nHost: node\r\n{headers}\r\n\r\n{body}");
         let answers = exchange(&subject.url, request.as_bytes(), AfterSend::Wait).await;

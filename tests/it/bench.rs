@@ -1,4 +1,5 @@
-//! `highwater bench` at a real node, and at stubs that are slow or wrong.
+//! Tests of `highwater bench` against a real node, and against stubs that are slow or violate
+//! guarantees.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -16,7 +17,7 @@ use crate::node::{Node, highwater_command, serve_args, wait_until, wait_until_re
 use crate::shell::run_on_terminal;
 use crate::world::{WAIT_TIMEOUT, send};
 
-/// A node of its own, ready.
+/// Starts a single node and returns it with its URL once it is ready.
 async fn node(directory: &Path) -> (Node, String) {
     let data_dir = directory.join("data");
     let node = Node::start(&directory.join("log"), serve_args(&data_dir));
@@ -24,7 +25,7 @@ async fn node(directory: &Path) -> (Node, String) {
     (node, url)
 }
 
-/// A short run at these nodes.
+/// Runs a short benchmark against `url`.
 fn bench(url: &str, more: &[&str]) -> CliOutput {
     let short = ["--duration", "300ms", "--warmup", "50ms", "--url", url];
     highwater(&[&["bench", "load"], &short[..], more].concat())
@@ -75,7 +76,7 @@ async fn closed_and_open_loop_runs_report_verified_results() {
     );
     assert_eq!((&open["clients"], &open["rate"]), (&json!(64), &json!(100)));
     assert_eq!(open["arrivals"], "poisson");
-    // What came in the warm-up was granted too.
+    // The mark also covers the warm-up, which the results exclude.
     let high = parse_results(&shown)["high"].as_u64().unwrap();
     assert!(closed["ids"].as_u64().unwrap() + open["ids"].as_u64().unwrap() < high);
     assert_eq!(text.exit, 0, "{}", text.err);
@@ -151,7 +152,7 @@ async fn compare_reports_ratios_and_fails_below_threshold() {
         path.display().to_string()
     };
     let earlier = file("earlier.json", &first.out);
-    // As of a machine that is a thousand times as slow, or as fast.
+    // Fake the results of a much slower machine, then of one with a much lower p99.
     let mut changed = parse_results(&first);
     changed["grants_per_second"] = json!(0.001);
     changed["ids_per_second"] = json!(0.001);
@@ -199,10 +200,10 @@ async fn compare_reports_ratios_and_fails_below_threshold() {
     );
 }
 
-/// What a stub does about the lease of this number, from 0 on: the first value it grants.
+/// A stub's behavior: maps the index of a lease, from 0, to the first value that it grants.
 type GrantFn = Box<dyn FnMut(u64) -> u64 + Send>;
 
-/// Something that answers like a node.
+/// Starts a stub node and returns its URL.
 fn stub(grants: GrantFn) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -216,7 +217,7 @@ fn stub(grants: GrantFn) -> String {
     url
 }
 
-/// Answers each request of a connection, to its end.
+/// Serves requests on one connection until it closes.
 fn serve_connection(mut stream: TcpStream, leases: &Mutex<(u64, GrantFn)>) {
     let mut requests = BufReader::new(stream.try_clone().unwrap());
     while let Some(head) = head(&mut requests) {
@@ -243,7 +244,7 @@ fn serve_connection(mut stream: TcpStream, leases: &Mutex<(u64, GrantFn)>) {
     }
 }
 
-/// The next request's head, in small letters but for its first line.
+/// Reads the next request head, and lowercases everything after the request line.
 fn head(requests: &mut BufReader<TcpStream>) -> Option<String> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -273,7 +274,7 @@ fn sequence() -> Value {
     })
 }
 
-// I1: two clients have the same value. Neither of them can see that by itself.
+// Uniqueness (I1): two clients receive the same value, which neither can detect alone.
 #[test]
 fn detects_duplicate_grant() {
     let twice = |number| if number == 7 { 7 } else { number + 1 };
@@ -302,7 +303,7 @@ fn detects_duplicate_grant() {
     );
 }
 
-// I2: smaller values after larger ones had been answered.
+// Ordering (I2): smaller values are granted after larger ones were acknowledged.
 #[test]
 fn detects_out_of_order_grant() {
     let falls = |number| {
@@ -323,7 +324,8 @@ fn detects_out_of_order_grant() {
 
 const STALL: Duration = Duration::from_millis(500);
 
-/// Grants that come at once, but for one that takes so long.
+/// Returns a stub behavior that grants immediately, except for one lease that takes `STALL`. The
+/// caller must keep the sender alive.
 fn stalling_grants() -> (std::sync::mpsc::Sender<()>, GrantFn) {
     let (never, stall): (_, Receiver<()>) = channel();
     let grants = move |number| {
@@ -335,10 +337,11 @@ fn stalling_grants() -> (std::sync::mpsc::Sender<()>, GrantFn) {
     (never, Box::new(grants))
 }
 
-// Coordinated omission: in closed loop one request meets the stall; in open loop all do that were due meanwhile.
+// Coordinated omission: a closed loop sees the stall in one request. An open loop sees it in every
+// request that was due during the stall.
 #[test]
 fn open_loop_avoids_coordinated_omission() {
-    // Half of the run's 200 requests are due while nobody is answered.
+    // Half of the run's 200 requests are due during the stall.
     let run = [
         "bench",
         "load",
@@ -369,7 +372,7 @@ fn open_loop_avoids_coordinated_omission() {
     }
     assert_eq!(open["grants"], 200, "none is dropped: {open}");
     assert!(97 <= open["late"].as_u64().unwrap(), "{open}");
-    // A tenth of all was due in the stall's first 100 ms.
+    // 10% of the requests were due in the first 100 ms of the stall.
     assert!(390_000 <= micros(&open, "p90"), "{open}");
     assert_eq!(closed["late"], 0, "{closed}");
 }
@@ -435,7 +438,7 @@ fn grants_are_counted_despite_warmup_backlog() {
         "200ms",
         "--json",
     ];
-    // Ten thousand are due in the warm-up alone.
+    // 10,000 requests are due in the warm-up alone.
     let load = [
         "--rate",
         "100000",

@@ -1,4 +1,5 @@
-//! A node that has lost its data directory must not start a new cluster and grant the same ids again.
+//! Tests of the bootstrap guards. A node that has lost its data directory must not start a new
+//! cluster and grant the same ids again.
 
 use std::ffi::OsString;
 use std::fs;
@@ -14,8 +15,8 @@ use crate::node::{
 use crate::pages::run;
 use crate::world::send;
 
-/// Makes a wiped node listen for its old peers for 75 s, so that the test does not depend on machine speed. The node
-/// still exits at the first dial.
+/// Makes a wiped node listen for its old peers for 75 s, so that the test does not depend on
+/// machine speed. The node still exits at the first dial.
 const LONG_WAIT: [&str; 2] = ["--heartbeat-ms", "10000"];
 const CONFLICT: &str = "so this node has probably lost its data and would repeat ids";
 const OTHER_ID: &str = "0123456789abcdef0123456789abcdef";
@@ -34,7 +35,7 @@ impl Site {
         }
     }
 
-    /// A site whose first machines are in `cluster.toml`, followed by `spare` more.
+    /// Creates a site whose first machines are listed in `cluster.toml`, followed by `spare` more.
     fn with_cluster_file(ids: &[u64], spare: usize) -> Self {
         let root = tempfile::tempdir().unwrap();
         let mut ports = cluster_file(&root.path().join("cluster.toml"), ids);
@@ -263,7 +264,8 @@ async fn established_node_keeps_serving_when_an_unrelated_cluster_dials_it() {
         .await;
     let (_, own) = log.trim_end().rsplit_once("--cluster-id ").unwrap();
 
-    // Confirming the id ends probation, as 10 minutes of uptime do. The node then no longer needs the flag.
+    // Confirming the id ends probation, as 10 minutes of uptime do. The node then no longer needs
+    // the flag.
     site.start(1, &["--cluster-id", own]).await.kill().await;
     let node = site.start(1, &[]).await;
 
@@ -405,7 +407,8 @@ async fn original_directory_copied_over_a_conflict_starts() {
     first.kill().await;
     let saved = site.root.path().join("saved");
     fs::rename(site.dir(1), &saved).unwrap();
-    // An established node's directory has no such file, so the copy does not overwrite the conflict.
+    // An established node's directory has no such file, so the copy does not overwrite the
+    // conflict.
     fs::remove_file(saved.join("bootstrap")).unwrap();
     site.assert_start_fails(1, site.serve(1, &LONG_WAIT), CONFLICT)
         .await;

@@ -1,4 +1,5 @@
-//! A page in a headless Chromium, driven by the [DevTools protocol](https://chromedevtools.github.io/devtools-protocol/) over a pipe.
+//! Test helper that drives a page in headless Chromium through the [DevTools
+//! protocol](https://chromedevtools.github.io/devtools-protocol/) over a pipe.
 
 use std::process::Stdio;
 use std::time::Instant;
@@ -11,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
-/// Chromium takes commands at descriptor 3 and answers at 4.
+/// Chromium reads commands from file descriptor 3 and writes responses to 4.
 const LAUNCH_SCRIPT: &str = r#"exec chromium "$@" 3<&0 4>&1 </dev/null >&2"#;
 const ARGUMENTS: [&str; 8] = [
     "--headless",
@@ -25,20 +26,21 @@ const ARGUMENTS: [&str; 8] = [
     "--no-proxy-server",
 ];
 
-/// A page, and what its browser complains of.
+/// A page in its own browser process.
 pub(crate) struct Page {
     _browser: Child,
     commands: ChildStdin,
     responses: BufReader<ChildStdout>,
     last_id: u64,
     session: Value,
-    /// Errors and warnings of its scripts, its policy and its requests, as the protocol tells them.
+    /// Errors and warnings from the page's scripts, content security policy and requests, as
+    /// DevTools event parameters.
     pub(crate) errors: Vec<Value>,
     _profile: TempDir,
 }
 
 impl Page {
-    /// Opens this address.
+    /// Starts a browser and navigates to `url`.
     pub(crate) async fn open(url: &str) -> Self {
         let profile = tempfile::tempdir().unwrap();
         let mut browser = Command::new("sh")
@@ -89,7 +91,7 @@ impl Page {
             assert_eq!(said.pop(), Some(0), "chromium has ended: is it installed?");
             let said: Value = serde_json::from_slice(&said).unwrap();
             if said["id"] == self.last_id {
-                // Asked between two pages, it has no result, or this error.
+                // A command sent during navigation returns no result, or this error.
                 if said["error"]["message"] != "Inspected target navigated or closed" {
                     assert_eq!(said["error"], Value::Null, "{method}");
                 }
@@ -101,13 +103,14 @@ impl Page {
         }
     }
 
-    /// What a script, or its promise, comes to there; nothing between two pages.
+    /// Evaluates a script and returns its value, awaiting it if it is a promise. Returns null
+    /// during navigation.
     pub(crate) async fn run(&mut self, script: &str) -> Value {
         let params = json!({"expression": script, "returnByValue": true, "awaitPromise": true});
         self.call("Runtime.evaluate", params).await["result"]["value"].clone()
     }
 
-    /// What is to be read in the first element that this selects.
+    /// Returns the visible text of the first element that matches `selector`.
     pub(crate) async fn text(&mut self, selector: &str) -> String {
         let script = format!(
             "(found => found?.checkVisibility() ? found.innerText : '')(document.querySelector({selector:?}))"
@@ -116,7 +119,7 @@ impl Page {
         text.as_str().unwrap_or_default().to_owned()
     }
 
-    /// Waits until that text is as it should be, and returns it.
+    /// Waits until the text at `selector` satisfies `is_right`, and returns it.
     pub(crate) async fn wait_for(
         &mut self,
         selector: &str,

@@ -1,4 +1,5 @@
-//! Cached sequences: granted from memory, and as strictly ordered as any other.
+//! Tests of cached sequences, which the leader grants from memory with the same strict ordering as
+//! uncached ones.
 
 use highwater::RangeCount;
 use highwater::chaos::LocalCluster;
@@ -9,19 +10,19 @@ use crate::world::{
     self, HttpResponse, WAIT_TIMEOUT, follower_url, send, three_nodes, wait_for_convergence,
 };
 
-/// The sequence `p` with a cache of so many values.
+/// Creates the sequence `p` with this cache size.
 async fn create_cached_sequence(cluster: &LocalCluster, cache: u64) {
     let url = format!("{}/v1/sequences/p", cluster.urls()[0]);
     let body = json!({"cache": cache}).to_string();
     let created = send("PUT", &url, &body, &[]).await;
     assert_eq!(created.status, 201, "{}", created.text);
-    // All nodes know it when the last one does.
+    // Wait until every node has applied the creation.
     for url in cluster.urls() {
         wait_until_cached(&url, cache).await;
     }
 }
 
-/// Waits until this node itself knows that the sequence has this cache.
+/// Waits until a local read at `url` shows `p` with this cache size.
 async fn wait_until_cached(url: &str, cache: u64) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     let url = format!("{url}/v1/sequences/p?consistency=local");
@@ -41,7 +42,7 @@ async fn post(url: &str, path: &str, body: &Value, headers: &[&str]) -> HttpResp
     answer
 }
 
-/// First and last of a lease of so many values, of one node.
+/// Leases `count` values from one node, and returns the first and the last.
 async fn lease(url: &str, count: u64) -> (u64, u64) {
     let answer = post(url, "/v1/sequences/p/leases", &json!({"count": count}), &[]).await;
     values(&answer.json())
@@ -55,7 +56,7 @@ fn values(grant: &Value) -> (u64, u64) {
     )
 }
 
-/// The mark, and the entry that last raised it.
+/// Returns the high-water mark of `p` and the index of the entry that last raised it.
 async fn shown(url: &str) -> (u64, u64) {
     let shown = send("GET", &format!("{url}/v1/sequences/p"), "", &[])
         .await
@@ -241,7 +242,7 @@ async fn rejected_lease_keeps_window_open() {
     );
 }
 
-// Of a window that its leader did not use up nothing is given by the next one.
+// A new leader never grants the unused part of its predecessor's window.
 #[tokio::test]
 async fn new_leader_continues_above_old_window() {
     let directory = tempfile::tempdir().unwrap();
@@ -257,7 +258,8 @@ async fn new_leader_continues_above_old_window() {
     assert_eq!(first, 1_001, "I1");
 }
 
-// pingcap/tidb#5264: what a crash costs is said, and it costs no more: less than half of a window, and the next one.
+// Checks the documented cost of a crash: less than half of the current window, plus the next
+// window.
 #[tokio::test]
 async fn cluster_crash_loses_less_than_one_and_a_half_windows() {
     let directory = tempfile::tempdir().unwrap();
@@ -269,7 +271,8 @@ async fn cluster_crash_loses_less_than_one_and_a_half_windows() {
         let url = follower_url(&mut cluster).await;
         assert_eq!(lease(&url, 100).await, (high + 1, high + 100));
         let (_, last) = lease(&url, 51).await;
-        // Half of the second window is used up, so the next one is reserved: it cannot cost more than now.
+        // Over half of the second window is used, so the next one gets reserved. This is the worst
+        // case.
         high = last + 149;
         wait_until_high(&url, high).await;
 
@@ -282,7 +285,7 @@ async fn cluster_crash_loses_less_than_one_and_a_half_windows() {
     assert_eq!(lease(&url, 1).await.0, high + 1);
 }
 
-/// Waits until the mark is there.
+/// Waits until the high-water mark of `p` equals `high`.
 async fn wait_until_high(url: &str, high: u64) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -298,7 +301,8 @@ async fn wait_until_high(url: &str, high: u64) {
     }
 }
 
-// I11, and what was taken from a window without a proof is lost.
+// No grant without a quorum (I11). Values taken from a window are lost if leadership cannot be
+// confirmed.
 #[tokio::test]
 async fn a_leader_without_a_quorum_grants_nothing_from_its_window() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,11 +1,12 @@
-//! The command line as a shell sees it: what is printed where, and the exit codes.
+//! Tests of the CLI that need no cluster: standard output, standard error and exit codes. Also has
+//! the helpers that run the binary.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Output, Stdio};
 
 const GRANT: &str = r#"{"v":1,"worker":"w1","node":2,"sequence":"photos","count":3,"key":null,"sent_ns":1,"received_ns":2,"outcome":"granted","first":1,"last":3,"increment":1}"#;
 
-/// What a shell sees of a run.
+/// The exit code and output of one CLI run.
 pub(crate) struct CliOutput {
     pub(crate) exit: i32,
     pub(crate) out: String,
@@ -49,7 +50,7 @@ pub(crate) fn highwater_with_stdin(arguments: &[&str], input: &str) -> CliOutput
     }
 }
 
-/// An address where nothing listens: it was free a moment ago.
+/// Returns an address that was free a moment ago, so nothing listens on it.
 fn unused_address() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()
@@ -179,7 +180,8 @@ fn unreachable_cluster_exits_8_as_not_applied() {
     assert_eq!(error["error"]["outcome"], "not_applied");
 }
 
-/// An address where somebody takes every request and answers none.
+/// Starts a server that reads each request and closes the connection without responding. Returns
+/// its address.
 fn start_unresponsive_server() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -295,7 +297,7 @@ fn witness_file_reproduces_violation() {
     let later = GRANT.replace("\"first\":1,\"last\":3", "\"first\":4,\"last\":6");
     let lines = format!("{GRANT}\n{later}\n{GRANT}\n");
 
-    // Standard input can be read once only.
+    // Standard input can be read only once.
     let said = highwater_with_stdin(&["verify", "-", "--witness", &few], &lines);
     let again = highwater(&["verify", &few]);
 

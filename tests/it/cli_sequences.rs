@@ -1,4 +1,4 @@
-//! The command line's verbs for sequences, against real nodes.
+//! Tests of the `highwater sequence` subcommands against real nodes.
 
 use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::cli::{CliOutput, highwater};
 use crate::world::{WAIT_TIMEOUT, follower_url, program, send, wait_for_convergence};
 
-/// A cluster whose leases create, and a shell that calls it.
+/// A three-node cluster with auto-create, and helpers that run the CLI against a follower.
 struct Shell {
     cluster: LocalCluster,
     _directory: tempfile::TempDir,
@@ -29,20 +29,20 @@ impl Shell {
         }
     }
 
-    /// `highwater` with these words.
+    /// Runs `highwater` with these space-separated arguments.
     fn run(&self, words: &str) -> CliOutput {
         let words: Vec<&str> = words.split(' ').chain(["--url", &self.url]).collect();
         highwater(&words)
     }
 
-    /// The output of a verb that does what it is asked.
+    /// Runs a command that must succeed, and returns its standard output.
     fn out(&self, words: &str) -> String {
         let said = self.run(words);
         assert_eq!((said.exit, said.err.as_str()), (0, ""), "{words}");
         said.out
     }
 
-    /// The line of a verb that does not, which ends with this code.
+    /// Runs a command that must fail with code `exit`, and returns its standard error.
     fn err(&self, words: &str, exit: i32) -> String {
         let said = self.run(words);
         assert_eq!(
@@ -54,7 +54,7 @@ impl Shell {
         said.err
     }
 
-    /// Sees that the cluster refuses it, and gives why.
+    /// Runs a command that the cluster must reject, and returns the reason.
     fn rejection_reason(&self, words: &str, exit: i32) -> String {
         let said = self.err(words, exit);
         let [what, why, hint] = said.lines().collect::<Vec<_>>()[..] else {
@@ -71,7 +71,7 @@ impl Shell {
     }
 }
 
-/// The cells of a table.
+/// Splits a printed table into rows of cells.
 fn cells(table: &str) -> Vec<Vec<&str>> {
     let rows = table.lines().map(|row| row.split("  ").map(str::trim));
     rows.map(|row| row.filter(|cell| !cell.is_empty()).collect())
@@ -258,7 +258,8 @@ async fn dry_run_previews_and_changes_nothing() {
     assert_eq!(shell.out("sequence list"), before);
 }
 
-// I6, I11: what a node has by itself may be old, so it is shown only to who asks for it.
+// A node's local state may be stale, so without a quorum it is shown only with `--local` (I6,
+// linearizable reads; I11, no grant without a quorum).
 #[tokio::test]
 async fn reads_without_quorum_require_local_flag() {
     let mut shell = Shell::start().await;

@@ -1,4 +1,5 @@
-//! docs/clients.md: its programs are written as they stand there, and its commands print what it says.
+//! Runs the programs and commands of the clients page as printed there, and checks their documented
+//! output.
 
 use std::path::Path;
 
@@ -12,14 +13,15 @@ use crate::world::{WAIT_TIMEOUT, create_sequence, three_nodes};
 
 const PAGE: &str = include_str!("../../docs/clients.md");
 
-/// A section of the page: one heading's text.
+/// Returns the section of the page under `heading`.
 fn section(heading: &str) -> &'static str {
     let mut sections = PAGE.split("\n## ");
     let found = sections.find(|section| section.lines().next() == Some(heading));
     found.expect("the page has this section")
 }
 
-/// The programs of a section: each stands in a block of its language below a line that is its name.
+/// Returns the file name and source of each program in a section. A program is a code block that
+/// follows a line with its file name.
 fn programs(section: &str) -> Vec<(&str, &str)> {
     let mut parts = section.split("\n```");
     let mut found = Vec::new();
@@ -38,8 +40,8 @@ fn programs(section: &str) -> Vec<(&str, &str)> {
     found
 }
 
-/// Follows a section in this directory. What the page calls by an address of its own is elsewhere: each pair is what to write
-/// instead of what.
+/// Writes a section's programs to `directory`, runs its commands and returns their number. Each
+/// pair in `replacements` maps an address on the page to the test's address.
 fn run_section(
     section: &str,
     directory: &Path,
@@ -60,7 +62,7 @@ fn run_section(
     commands.len()
 }
 
-/// The addresses of the page's nodes, and those of these.
+/// Pairs each node URL on the page with the corresponding URL in `urls`.
 fn url_replacements(urls: &[String]) -> Vec<(String, String)> {
     let pages = (7101..).map(|port| format!("http://127.0.0.1:{port}"));
     pages.zip(urls.iter().cloned()).collect()
@@ -85,7 +87,7 @@ async fn python_examples_print_documented_output() {
     assert_eq!(run, 4, "the section has its commands");
 }
 
-/// An agent, and where it listens.
+/// Starts an agent and returns it with its listen address.
 async fn start_agent(directory: &Path, urls: &str, listens: [&str; 2]) -> (Child, String) {
     let mut command = highwater_command(["agent", "--url", urls].iter().chain(&listens));
     let mut child = command.current_dir(directory).spawn().unwrap();

@@ -1,4 +1,4 @@
-//! Three nodes that work: order across nodes, and what a lost quorum means.
+//! Tests of multi-node clusters: ordering across nodes, loss of quorum and graceful shutdown.
 
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::world::{self, WAIT_TIMEOUT, program, send, three_nodes};
 
-// matrixorigin/matrixone#25911: inclusive bounds, nothing skipped, nothing shared.
+// Range bounds are inclusive, and no value is skipped or granted twice.
 #[tokio::test]
 async fn leases_across_nodes_are_contiguous_and_ordered() {
     let directory = tempfile::tempdir().unwrap();
@@ -39,7 +39,7 @@ async fn leases_across_nodes_are_contiguous_and_ordered() {
     assert_eq!(nodes.len(), 3, "every node was asked");
 }
 
-// Meituan-Dianping/Leaf#143: a crowd on one cold name.
+// A burst of concurrent requests on a sequence that was never leased from.
 #[tokio::test]
 async fn concurrent_leases_are_all_granted_without_duplicates() {
     let directory = tempfile::tempdir().unwrap();
@@ -63,7 +63,7 @@ async fn concurrent_leases_are_all_granted_without_duplicates() {
     assert_eq!(values, (1..=1_000).collect::<Vec<u64>>());
 }
 
-// apache/hugegraph#3183: readiness is honest; I11: who reaches no quorum grants nothing.
+// Readiness reflects the loss of quorum, and there is no grant without a quorum (I11).
 #[tokio::test]
 async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
     let directory = tempfile::tempdir().unwrap();
@@ -94,7 +94,7 @@ async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
     )
     .await;
 
-    // The first may have been proposed while it still led; later ones never are.
+    // The first lease may have been proposed while the node was still leader. Later ones never are.
     assert!([503, 504].contains(&alone.status), "{}", alone.text);
     assert_eq!(later.status, 503, "{}", later.text);
     assert_eq!(later.field("outcome"), "not_applied");
@@ -116,7 +116,8 @@ async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
     );
 }
 
-// I5, KanishJebaMathewM/Truxify#10682: what a leader without a quorum cannot have proposed is not `unknown`, also in a crowd of all deadlines.
+// A request that cannot have been proposed is reported as `not_applied`, never `unknown`, even
+// among concurrent requests with different deadlines. It changes nothing (I5).
 #[tokio::test]
 async fn leader_without_quorum_rejects_leases_as_not_applied() {
     let directory = tempfile::tempdir().unwrap();
@@ -148,7 +149,7 @@ async fn leader_without_quorum_rejects_leases_as_not_applied() {
     }
 }
 
-// databendlabs/openraft#1357, scylladb/scylladb#16682: SIGTERM ends a node in good order, with a quorum and without.
+// SIGTERM shuts a node down gracefully, with or without a quorum (databendlabs/openraft#1357).
 #[tokio::test]
 async fn graceful_shutdown_and_restart_leave_no_gap() {
     let directory = tempfile::tempdir().unwrap();
@@ -195,7 +196,8 @@ async fn five_nodes_serve_with_two_of_them_lost() {
 
     cluster.kill(&[leader, leader % 5 + 1]).await.unwrap();
     let after = loop {
-        // A lease that the killed leader may have taken is unknown, and is not repeated by the client.
+        // A lease that the killed leader may have received has an unknown outcome, and the client
+        // does not retry it.
         match client.lease(&sequence, RangeCount::constant(3)).await {
             Ok(grant) => break grant,
             Err(error) if error.outcome() == ProblemOutcome::Unknown => {}
@@ -211,7 +213,7 @@ async fn frozen_member_is_reported_unreachable() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
-    // A connection that falls silent is cut after 24 of these.
+    // A silent peer connection is closed after 24 heartbeats.
     cluster.serve_with(&["--heartbeat-ms", "1000"]);
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
@@ -231,7 +233,7 @@ async fn frozen_member_is_reported_unreachable() {
         )
     };
 
-    // Its connection is still open, so only the survey's own time-out ends the waiting.
+    // The connection is still open, so only the timeout of the status query ends the wait.
     let shown = timeout(Duration::from_secs(15), reachable()).await;
     assert_eq!(
         shown.expect("nobody is waited for so long"),
@@ -252,7 +254,7 @@ async fn shutdown_does_not_wait_for_request_blocked_on_quorum() {
     waiting.ask("GET", "/livez", "").await.unwrap();
     let lease = "/v1/sequences/p/leases?timeout=60s";
     waiting.send("POST", lease, "").await.unwrap();
-    // By now it has arrived.
+    // Once this request returns, the lease above has arrived.
     assert_eq!(
         send("GET", &format!("{url}/livez"), "", &[]).await.status,
         200

@@ -1,4 +1,4 @@
-//! SQL type names in `--column`, in the `column` field of requests and in import files.
+//! Tests of SQL type names in `--column`, in the `column` field of requests and in import files.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -46,7 +46,7 @@ impl Fixture {
     }
 }
 
-/// Every type name in the page's table, with its documented maximum.
+/// Returns every type name in the page's table, with its documented maximum.
 fn documented_types() -> Vec<(String, &'static str)> {
     let (_, table) = PAGE.split_once("| Type | `max_value` |").unwrap();
     let mut types = Vec::new();

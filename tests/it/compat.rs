@@ -1,4 +1,5 @@
-//! Compatibility with release 0.1.0: its stored data opens with nothing lost, and its interface still exists.
+//! Compatibility with release 0.1.0: its stored data opens with nothing lost, and its interface
+//! still exists.
 //!
 //! The scripts in `tests/compat` generated the files in `tests/compat/0.1.0` from the 0.1.0 binary.
 
@@ -110,7 +111,8 @@ impl Fixture {
         }
     }
 
-    /// Checks that each keyed request gets the response that 0.1.0 gave under the same idempotency key.
+    /// Checks that each keyed request gets the response that 0.1.0 gave under the same idempotency
+    /// key.
     async fn assert_replayed(&self, url: &str, expected: &Value) {
         for request in list(&expected["keyed"]) {
             let key = format!("Idempotency-Key: {}", text(&request["key"]));
@@ -124,7 +126,8 @@ impl Fixture {
         }
     }
 
-    /// Checks that every sequence continues right above its mark. A retired one is created again first.
+    /// Checks that every sequence continues right above its mark. A retired one is created again
+    /// first.
     async fn assert_leases_continue(&self, url: &str, expected: &Value) {
         for sequence in list(&expected["sequences"]) {
             let url = format!("{url}/v1/sequences/{}", text(&sequence["sequence"]));
@@ -171,7 +174,8 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap()
 }
 
-/// Whether `actual` has every field of `expected`, at any depth. A later build may add fields.
+/// Returns whether `actual` has every field of `expected`, at any depth. A later build may add
+/// fields.
 fn has_fields(actual: &Value, expected: &Value) -> bool {
     match (actual, expected) {
         (Value::Object(actual), Value::Object(expected)) => expected
@@ -191,8 +195,9 @@ fn assert_fields(actual: &Value, expected: &Value) {
     assert!(has_fields(actual, expected), "{message}");
 }
 
-/// Node 1 has a snapshot of version 4, and nodes 2 and 3 of version 5. All have later entries in sled, and the last ones
-/// only in the journal. The nodes dial their recorded addresses, so the test runs in a private network.
+/// Node 1 has a snapshot of version 4, and nodes 2 and 3 of version 5. All have later entries in
+/// sled, and the last ones only in the journal. The nodes dial their recorded addresses, so the
+/// test runs in a private network.
 #[tokio::test]
 async fn data_directories_open_with_nothing_lost() {
     if !enter_private_network("compat::data_directories_open_with_nothing_lost") {

@@ -1,5 +1,5 @@
-//! `cluster/deploy/compose.yaml` and the container file. No container runs here, but everything that they say is done, by the same
-//! commands, in directories that stand for volumes.
+//! Tests of the Compose file and the Containerfile. No container runs: the tests execute the same
+//! commands as local processes, with directories in place of volumes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,27 +13,27 @@ use crate::node::{
     Node, highwater_command, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
 };
 
-/// A file of this repository.
+/// Reads a file of this repository.
 fn file(path: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
 }
 
-/// The texts of a list.
+/// Returns the strings of a JSON array.
 fn strings(list: &Value) -> Vec<&str> {
     let strings = list.as_array().into_iter().flatten();
     strings.map(|text| text.as_str().unwrap()).collect()
 }
 
-/// The services as processes of this machine, below a directory.
+/// The Compose services, run as local processes under one directory.
 pub(crate) struct Compose {
     root: PathBuf,
     spec: Value,
-    /// Two of each node: for workers and for peers.
+    /// Two ports per node: API and peer.
     ports: Vec<ClaimedPort>,
 }
 
 impl Compose {
-    /// With its volumes, with the keys that its first service makes, and after `init` for each node.
+    /// Creates the volumes under `root`, runs the `keys` service, and runs `init` for each node.
     pub(crate) async fn set_up(root: &Path) -> Self {
         let described = serde_saphyr::from_str(&file("cluster/deploy/compose.yaml")).unwrap();
         let compose = Self {
@@ -70,7 +70,7 @@ impl Compose {
         assert!(output.status.success(), "{output:?}");
     }
 
-    /// A text with addresses of this machine in the place of the nodes'.
+    /// Replaces the nodes' container addresses in `text` with local ones.
     fn localize_addresses(&self, text: &str) -> String {
         let nodes = self.ports.chunks(2).zip(1..);
         nodes.fold(text.to_owned(), |text, (ports, id)| {
@@ -80,7 +80,7 @@ impl Compose {
         })
     }
 
-    /// What a service is told, as it reads here.
+    /// Rewrites a service's addresses, volume paths and ports in `text` to their local equivalents.
     pub(crate) fn localize(&self, service: &str, text: &str) -> String {
         let mut text = self.localize_addresses(text);
         for volume in strings(&self.spec["services"][service]["volumes"]) {
@@ -98,7 +98,7 @@ impl Compose {
             .replace(":7201", &port(first + 1))
     }
 
-    /// The program as it is run in a service's container.
+    /// Builds a `highwater` command with the environment of the service's container.
     pub(crate) fn run(&self, service: &str, arguments: &[&str]) -> Command {
         let mut command =
             highwater_command(arguments.iter().map(|word| self.localize(service, word)));
@@ -109,7 +109,7 @@ impl Compose {
         command
     }
 
-    /// Starts a node, and adds these settings to its own.
+    /// Starts a node service with these additional environment variables.
     pub(crate) fn start(&self, service: &str, settings: &[(&str, &str)]) -> Node {
         let stderr = self.root.join(format!("{service}.log"));
         let mut command = self.run(
@@ -123,7 +123,7 @@ impl Compose {
         Node { child, stderr }
     }
 
-    /// Waits until a service's own check holds.
+    /// Waits until the service's health check passes.
     pub(crate) async fn wait_until_healthy(&self, service: &str) {
         let check = strings(&self.spec["services"][service]["healthcheck"]["test"]);
         assert_eq!(check[..2], ["CMD", "highwater"]);
@@ -228,7 +228,7 @@ fn published_ports_match_listen_ports() {
     }
 }
 
-/// What stands behind these words in the container file, in its order.
+/// Returns the arguments of each Containerfile instruction called `name`, in order.
 fn instructions<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
     let lines = text
         .lines()
@@ -261,7 +261,7 @@ async fn containerfile_matches_package_and_sets_non_root_user() {
         user.split(':').all(|id| id.parse::<u32>().unwrap() > 0),
         "{user}"
     );
-    // What is left out of a build is what is left out of the repository.
+    // The build context excludes only paths that the repository also ignores.
     let left_out = format!(".git\n**/target\n{}", file(".gitignore"));
     for path in file(".dockerignore").lines() {
         assert!(

@@ -1,4 +1,5 @@
-//! kill -9 of every node at once, life after life, under load; one checker over all of them (I1 to I4, I6).
+//! Repeatedly kills all nodes at once with SIGKILL under load, then checks the combined history for
+//! uniqueness, ordering, durability, idempotency and linearizable reads (I1 to I4, I6).
 
 use std::time::Duration;
 
@@ -11,12 +12,12 @@ use crate::load::{check_history, initial_read};
 use crate::world::{self, WAIT_TIMEOUT, three_nodes};
 
 const WORKERS: usize = 6;
-/// How many times all nodes are killed; `HIGHWATER_TEST_LIVES` asks for more.
+/// Number of times that all nodes are killed. `HIGHWATER_TEST_LIVES` overrides it.
 const CRASHES: u64 = 4;
-/// What has to be granted in each life before it ends.
+/// Number of grants required before each kill.
 const GRANTS_PER_CRASH: u64 = 150;
 
-// canonical/raft#199, spacejam/sled#1533: always starts, never asks for repair.
+// A node always restarts without manual repair (spacejam/sled#1533).
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_grants_survive_repeated_cluster_crashes() {
     let lives = world::rounds("HIGHWATER_TEST_LIVES", CRASHES);

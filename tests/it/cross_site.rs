@@ -1,4 +1,5 @@
-//! Web pages of other sites cannot use a node or an agent, and the status page still works.
+//! Tests of cross-site protection: pages of other sites cannot use a node or an agent, and the
+//! status page still works.
 
 use std::path::Path;
 
@@ -14,7 +15,8 @@ use crate::world::send;
 const LEASES: &str = "/v1/sequences/p/leases";
 const CROSS_SITE: &[&str] = &["origin: https://shop.test", "sec-fetch-site: cross-site"];
 
-/// A node with the sequence `p`, and its URL.
+/// Starts a node and creates the sequence `p`. Returns the node and the URL that serves its admin
+/// endpoints.
 async fn node(directory: &Path, more: &[&str]) -> (Node, String) {
     let data_dir = directory.join("data");
     let node = Node::start(
@@ -144,7 +146,8 @@ async fn chromium_cannot_lease_from_another_site_but_follows_a_link_to_the_statu
     let (_node, url) = node(directory.path(), &allowed).await;
     let agent = Agent::start(std::slice::from_ref(&url), &["--listen", "127.0.0.1:0"]).await;
     let named = |name: &str| url.replace("127.0.0.1", name);
-    // The node's error page under a foreign name serves as the other site: it has no content security policy.
+    // The node's error page under a foreign name serves as the other site: it has no content
+    // security policy.
     let mut page = Page::open(&named("shop.test")).await;
     page.wait_for("body", |text| text.contains("shop.test"))
         .await;

@@ -1,8 +1,9 @@
-//! Random damage to the directory of a stopped node: it starts with everything that it acknowledged, or says on one
-//! line what is wrong (I7).
+//! Randomly corrupts a stopped node's data directory. The node must either start with everything
+//! that it acknowledged, or refuse to start with a one-line error (I7: vote, log and snapshot never
+//! regress).
 //!
-//! `server/store/tests/damage/tally.rs` does the same inside, where the superblock can be left unheard to see that the
-//! tally finds losses.
+//! The store's unit tests run the same experiment in process. There the superblock check can be
+//! disabled, to show that the experiment detects losses.
 
 #[path = "../../src/server/store/tests/damage/harm.rs"]
 mod harm;
@@ -18,16 +19,17 @@ use tokio::task::JoinSet;
 use self::harm::{Corruption, CorruptionKind, corruption_count, seeded_rng};
 use crate::lone::{self, ExpectedState, SingleNode, StartOutcome};
 
-/// How many damages where nobody asks for more.
+/// Default number of corruptions.
 const CORRUPTIONS: usize = 40;
-/// As many as are worth a longer log.
+/// Number of corruptions from which the test uses the longer log.
 const LONG_LOG_THRESHOLD: usize = 500;
-/// How many directories are started at once. A start mostly waits.
+/// Number of nodes started concurrently. A start spends most of its time waiting.
 const CONCURRENT_STARTS: usize = 4;
 const RECOVERY_HINT: &str =
     "put the whole directory back as it last was, or replace the node by a new one";
 
-/// The leases of each of two lives. The longer log has a snapshot and a purge, made every 10,000 entries.
+/// Returns the number of leases in each of the node's two runs. The longer log includes a snapshot
+/// and a purge, which happen every 10,000 entries.
 fn leases() -> [u64; 2] {
     if corruption_count(CORRUPTIONS) < LONG_LOG_THRESHOLD {
         [100, 100]
@@ -36,13 +38,13 @@ fn leases() -> [u64; 2] {
     }
 }
 
-/// A stopped node's directory, and what it owes.
+/// A stopped node's data directory, and the acknowledged state that it must retain.
 struct StoppedNode {
     data_dir: PathBuf,
     owed: ExpectedState,
 }
 
-/// Runs a node, kills it, runs it again, and stops it by this signal.
+/// Runs a node, kills it, runs it again and stops it with `signal`.
 async fn run_and_stop(signal: Signal, scratch: &Path) -> StoppedNode {
     let data_dir = scratch.join("stopped");
     let log = scratch.join("log");
@@ -75,13 +77,14 @@ async fn lease(node: &SingleNode, leases: u64, owed: &mut ExpectedState) {
     }
 }
 
-/// What became of a damaged directory.
+/// The result of starting a node on a corrupted directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Recovery {
     Intact,
-    /// By which check: the line without what is only of this directory.
+    /// The node refused to start. Holds the normalized error, which identifies the check that
+    /// failed.
     Refused(String),
-    /// Lost, broke or hung: none of it may happen.
+    /// The node lost data, crashed or hung. This fails the test.
     Fault(String),
 }
 
@@ -103,7 +106,7 @@ async fn start_on(data_dir: &Path, owed: &ExpectedState) -> Recovery {
     }
 }
 
-/// The line without its directory and its numbers.
+/// Replaces the directory and all numbers in an error line with placeholders.
 fn normalize_error(line: &str, data_dir: &Path) -> String {
     let line = line.replace(data_dir.to_str().unwrap(), "DIR");
     let mut words = String::new();
@@ -134,8 +137,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-// spacejam/sled#1387, spacejam/sled#1189, spacejam/sled#1039, spacejam/sled#1211, spacejam/sled#954: damaged files
-// made sled panic, hang, or forget.
+// Corrupt files have made sled panic, hang or lose data: spacejam/sled#1387, spacejam/sled#1189,
+// spacejam/sled#1039, spacejam/sled#1211, spacejam/sled#954.
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_directory_starts_without_loss_or_is_rejected() {
     let mut random = seeded_rng();

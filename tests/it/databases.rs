@@ -1,4 +1,5 @@
-//! MariaDB and PostgreSQL as the system's packages bring them, each a process of a test on a socket of its own.
+//! Test helpers that run the system's MariaDB and PostgreSQL, each as a child process on a private
+//! Unix socket.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -13,12 +14,12 @@ use tokio::time::timeout;
 use crate::node::{run_to_exit, wait_until};
 use crate::world::WAIT_TIMEOUT;
 
-/// Whom the servers run as where the tests are root's, which neither of them serves.
+/// The user that the servers run as if the tests run as root. Both servers refuse to run as root.
 const NOBODY: &str = "nobody";
 
-/// A server that was started. It is killed when this is dropped, and its directory is the test's.
+/// A running database server, killed on drop. The test owns its directory.
 pub(crate) struct Database {
-    /// Where its clients find it.
+    /// The socket path for clients.
     pub(crate) socket: PathBuf,
     server: Child,
     kind: Kind,
@@ -29,7 +30,7 @@ enum Kind {
     Postgres,
 }
 
-/// Runs a program to its end, which has to be a good one.
+/// Runs a command to completion and asserts that it succeeds.
 async fn run_checked(mut command: Command) {
     command
         .stdin(Stdio::null())
@@ -44,7 +45,7 @@ async fn run_checked(mut command: Command) {
     );
 }
 
-/// A program of a database. scripts/test installs those that are missing.
+/// Builds a command for a database program. `scripts/test` installs missing ones.
 fn program(path: impl AsRef<Path>) -> Command {
     let mut command = Command::new(path.as_ref());
     command.kill_on_drop(true);
@@ -60,7 +61,7 @@ fn spawn_with_log(mut command: Command, log: &Path) -> Child {
     command.spawn().unwrap()
 }
 
-/// The ids of the user that servers run as, where the tests are root's.
+/// Returns the uid and gid that the servers run as, or `None` if the tests do not run as root.
 fn server_uid_gid() -> Option<(u32, u32)> {
     if !rustix::process::getuid().is_root() {
         return None;
@@ -73,7 +74,7 @@ fn server_uid_gid() -> Option<(u32, u32)> {
     Some((row[2].parse().unwrap(), row[3].parse().unwrap()))
 }
 
-/// A directory of the server's own below one that everybody may pass.
+/// Creates a directory owned by the server's user, and makes its parent world-searchable.
 fn home(directory: &Path, name: &str) -> PathBuf {
     fs::set_permissions(directory, Permissions::from_mode(0o755)).unwrap();
     let home = directory.join(name);
@@ -84,11 +85,11 @@ fn home(directory: &Path, name: &str) -> PathBuf {
     home
 }
 
-/// A MariaDB whose administrator needs no password.
+/// Starts a MariaDB server whose root user needs no password.
 pub(crate) async fn maria_db(directory: &Path, name: &str) -> Database {
     let home = home(directory, name);
     let data = format!("--datadir={}", home.join("data").display());
-    // A server that starts removes what another one has in a directory that both use.
+    // A starting server would delete another server's files in a shared temporary directory.
     let temporary = format!("--tmpdir={}", home.display());
     let user = server_uid_gid().map(|_| format!("--user={NOBODY}"));
     let mut install = program("mariadb-install-db");
@@ -101,7 +102,7 @@ pub(crate) async fn maria_db(directory: &Path, name: &str) -> Database {
     let path = std::env::var("PATH").unwrap_or_default();
     let mut server = program("mariadbd");
     server
-        // Debian keeps it where only administrators look.
+        // Debian installs `mariadbd` in `/usr/sbin`, which is not on a regular user's `PATH`.
         .env("PATH", format!("{path}:/usr/sbin"))
         .args(["--no-defaults", &data, &temporary, "--skip-networking"])
         .arg(format!("--socket={}", socket.display()))
@@ -118,7 +119,7 @@ pub(crate) async fn maria_db(directory: &Path, name: &str) -> Database {
 }
 
 impl Database {
-    /// The database that exists on a new server.
+    /// Returns the name of the database that exists on a new server.
     fn system_database(&self) -> &'static str {
         match self.kind {
             Kind::MariaDb => "mysql",
@@ -126,7 +127,8 @@ impl Database {
         }
     }
 
-    /// A client that reads SQL from standard input, prints only rows and exits at the first error.
+    /// Builds a client that reads SQL from standard input, prints only rows and exits at the first
+    /// error.
     fn client(&self, database: &str) -> Command {
         let socket = self.socket.display();
         let mut client;
@@ -200,7 +202,8 @@ impl Database {
         .await;
     }
 
-    /// Starts a client that repeats `sql`, which returns ids, until it fails. Deadlocks are retried, as an application would.
+    /// Starts a client that repeats `sql`, which returns ids, until it fails. Deadlocks are
+    /// retried, as an application would.
     pub(crate) async fn writer(&self, database: &str, sql: &str) -> Writer {
         let repeated = match self.kind {
             Kind::MariaDb => format!(
@@ -296,7 +299,7 @@ impl Writer {
     }
 }
 
-/// A PostgreSQL whose administrator needs no password. Its socket is a directory.
+/// Starts a PostgreSQL server whose superuser needs no password. Its `socket` is a directory.
 pub(crate) async fn postgres(directory: &Path, name: &str) -> Database {
     let programs = fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
     let mut versions: Vec<PathBuf> = programs.map(|entry| entry.unwrap().path()).collect();

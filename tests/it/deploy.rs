@@ -1,4 +1,5 @@
-//! `cluster/deploy`, which runs nodes in earnest: read by the tools that it is written for, and started as it says.
+//! Tests of the shipped systemd unit: `systemd-analyze` accepts it, and its command line starts a
+//! working node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -20,19 +21,20 @@ use crate::node::{
 };
 use crate::world::WAIT_TIMEOUT;
 
-/// A file of the folder.
+/// Reads one of the deployment files.
 fn file(name: &str) -> String {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/deploy");
     fs::read_to_string(folder.join(name)).unwrap()
 }
 
-/// The most that `systemd-analyze security` may find, in tenths: a node has to reach its peers and its disk.
+/// The highest exposure that `systemd-analyze security` may report, in tenths. A node needs network
+/// and disk access.
 const EXPOSURE_MAX: &str = "15";
 
-/// Entries of a log that ends in a snapshot.
+/// Number of log entries that triggers a snapshot.
 const SNAPSHOT_ENTRIES: usize = 100;
 
-/// What the unit gives this key, in its order.
+/// Returns the values of `key` in the unit file, in order.
 fn unit_values(key: &str) -> Vec<String> {
     let unit = file("highwater.service");
     let unit = unit.replace("\\\n", " ");
@@ -41,15 +43,15 @@ fn unit_values(key: &str) -> Vec<String> {
     found.map(|(_, value)| value.to_owned()).collect()
 }
 
-/// A machine as the unit describes it, below a directory.
+/// The file layout that the unit expects, under a temporary root.
 struct Machine {
     root: PathBuf,
-    /// Its nodes' as long as this lives.
+    /// The nodes' ports, claimed until this is dropped.
     ports: Vec<ClaimedPort>,
 }
 
 impl Machine {
-    /// The first of a cluster of so many.
+    /// Sets up the machine of node 1 in a cluster of `nodes` nodes.
     async fn set_up(root: &Path, nodes: u64) -> Self {
         let ids: Vec<u64> = (1..=nodes).collect();
         let cluster = root.join("cluster.toml");
@@ -69,7 +71,7 @@ impl Machine {
         machine
     }
 
-    /// Puts what the unit loads where it finds it.
+    /// Creates the credentials that the unit loads.
     async fn create_credentials(&self) {
         let directory = self.root.join("credentials");
         let directory = directory.to_str().unwrap();
@@ -101,7 +103,7 @@ impl Machine {
         }
     }
 
-    /// A worker of its first node.
+    /// Returns a client of node 1.
     fn client(&self) -> Client {
         let url = format!("https://{}", self.ports[0].address());
         let credentials = self.root.join("credentials");
@@ -116,7 +118,7 @@ impl Machine {
         self.root.join("highwater")
     }
 
-    /// What the unit starts, by another program where one is given.
+    /// Builds the unit's `ExecStart` command, run under `wrapper` unless that is empty.
     fn exec_start(&self, wrapper: &[String]) -> Command {
         let line = unit_values("ExecStart").join(" ");
         let root = self.root.display().to_string();
@@ -131,7 +133,7 @@ impl Machine {
     }
 }
 
-/// Stands where systemd would listen.
+/// A stand-in for systemd's notification socket.
 struct Supervisor {
     socket: UnixDatagram,
     path: PathBuf,
@@ -239,7 +241,7 @@ async fn unit_passes_systemd_verify_and_security_checks() {
     assert!(hardened, "{report}");
 }
 
-/// The names that a unit's filter lets through, out of systemd's own sets.
+/// Returns the system calls that the unit's filter allows, with systemd's `@` sets expanded.
 async fn allowed_calls() -> BTreeSet<String> {
     let mut command = Command::new("systemd-analyze");
     command.args(["syscall-filter", "--no-pager"]);

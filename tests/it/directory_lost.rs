@@ -1,4 +1,5 @@
-//! A running node exits when its data directory, or an essential file in it, is deleted, unmounted or replaced.
+//! Tests that a running node exits when its data directory, or an essential file in it, is deleted,
+//! unmounted or replaced.
 
 use std::fs;
 use std::path::Path;

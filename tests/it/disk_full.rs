@@ -1,4 +1,5 @@
-//! Full disks: nothing is promised that cannot be kept, and what was refused is served again once there is room.
+//! Tests of full disks. A node acknowledges nothing that it cannot store, and grants resume once
+//! space is freed.
 
 use std::path::Path;
 use std::time::Instant;
@@ -17,12 +18,13 @@ use crate::world::{
 };
 
 const MIB: u64 = 1024 * 1024;
-/// Room for a node's database, its ballast and the floor.
+/// Disk size: enough for a node's database, its ballast file and the free-space threshold.
 const DISK_MIB: u64 = 96;
-/// The floor of these nodes: in MiB.
+/// The nodes' free-space threshold.
 const FREE_MIB_MIN: u64 = 24;
 
-/// What fills the last of a segment in a few seconds: many workers, and a name as long as can be.
+/// Number of workers. Together with a name of maximum length, they fill the rest of a sled segment
+/// within seconds.
 const WORKERS: usize = 32;
 
 fn long_name() -> String {
@@ -33,7 +35,7 @@ fn free_space_setting(mib: u64) -> String {
     format!("HIGHWATER_DISK_FREE_MIB_MIN={mib}")
 }
 
-/// The program, told this floor.
+/// Returns the binary, configured with this free-space threshold.
 fn program(free_mib_min: u64) -> Program {
     let arguments = [
         free_space_setting(free_mib_min),
@@ -45,7 +47,7 @@ fn program(free_mib_min: u64) -> Program {
     }
 }
 
-/// A cluster of which each node has a small disk of its own, running.
+/// Starts a cluster in which each node has its own small disk.
 async fn start(
     directory: &Path,
     size: ClusterSize,
@@ -63,7 +65,7 @@ fn for_node<T>(all: &[T], node: u64) -> &T {
     &all[usize::try_from(node - 1).unwrap()]
 }
 
-/// What the node says of itself.
+/// Returns the status and body of the node's `/readyz`.
 async fn readiness(url: &str) -> (u16, String) {
     let answer = send("GET", &format!("{url}/readyz"), "", &[]).await;
     (answer.status, answer.text)
@@ -90,7 +92,7 @@ async fn leader_with_full_disk_transfers_leadership() {
     let load = Load::start(&cluster, &sequence, 4, directory.path());
     load.wait_until_granted(50).await;
 
-    // Twice, because the second leader's disk may be the one that is filled next.
+    // Twice, because the new leader's disk may fill up next.
     for _ in 0..2 {
         let full = cluster.leader(WAIT_TIMEOUT).await.unwrap();
         for_node(&disks, full).fill((FREE_MIB_MIN - 2) * MIB);
@@ -106,7 +108,7 @@ async fn leader_with_full_disk_transfers_leadership() {
         wait_for_readyz(&url, 200, "ok\n").await;
     }
 
-    // Of the others it goes to the one that has room.
+    // Leadership moves to the one follower that has free space.
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let mut others = cluster.ids();
     others.retain(|id| *id != leader);
@@ -121,7 +123,7 @@ async fn leader_with_full_disk_transfers_leadership() {
     load.verify(&cluster).await;
 }
 
-// ArcadeData/arcadedb#5345, baidu/braft#200: a full disk refuses, and is forgotten once there is room.
+// Leases are rejected while the disks are full, and resume automatically once space is freed.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_cluster_serves_only_reads_until_space_is_freed() {
     if !mounts::enter_private_mounts(
@@ -158,7 +160,7 @@ async fn full_cluster_serves_only_reads_until_space_is_freed() {
         assert_eq!((read.status, read.field("high").as_str()), (200, "1"));
     }
 
-    // Room for one that does not lead is room for the cluster.
+    // Free space on one follower is enough for the cluster to resume.
     let other = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     for_node(&disks, other).clear();
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -177,7 +179,8 @@ async fn full_cluster_serves_only_reads_until_space_is_freed() {
     assert_eq!(cluster.leader(WAIT_TIMEOUT).await.unwrap(), other);
 }
 
-/// The first refusal that is for the disk: those before it may still wait for another leader.
+/// Retries a lease until it fails with `disk_full`, and returns that response. Earlier attempts may
+/// time out waiting for another leader.
 async fn wait_for_disk_full_error(url: &str) -> world::HttpResponse {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let leases = format!("{url}/v1/sequences/p/leases?timeout=2s");
@@ -191,7 +194,7 @@ async fn wait_for_disk_full_error(url: &str) -> world::HttpResponse {
     }
 }
 
-// tikv/raft-engine#344, databendlabs/databend#18988: starts on the disk that is still full, and needs no repair after it.
+// The node restarts while the disk is still full, and needs no repair afterward.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_exits_on_enospc_and_restarts_without_repair() {
     if !mounts::enter_private_mounts("disk_full::node_exits_on_enospc_and_restarts_without_repair")
@@ -199,7 +202,7 @@ async fn node_exits_on_enospc_and_restarts_without_repair() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    // Without a floor, so that only the last byte counts.
+    // No threshold, so the node keeps writing until the disk is completely full.
     let (mut cluster, disks) = start(directory.path(), ClusterSize::One, program(0)).await;
     let sequence = world::create_sequence(&cluster, &long_name()).await;
     let load = Load::start(&cluster, &sequence, WORKERS, directory.path());
@@ -216,7 +219,7 @@ async fn node_exits_on_enospc_and_restarts_without_repair() {
     assert_eq!(ended.code, Some(1), "{ended:?}");
     assert!(ended.last_line.starts_with(&full), "{ended:?}");
 
-    // The ballast makes room for a start, and for as much as fits into it.
+    // Deleting the ballast frees enough space to start and to serve until that space is used up.
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     assert!(!data_dir.join("ballast").exists());
@@ -226,7 +229,7 @@ async fn node_exits_on_enospc_and_restarts_without_repair() {
     assert_eq!(ended.code, Some(1), "{ended:?}");
     assert!(ended.last_line.starts_with(&full), "{ended:?}");
 
-    // Now there is none left. The node waits for room, and then serves.
+    // Now the ballast is gone. The node waits for free space and then serves.
     cluster.start_all().unwrap();
     wait_until_logged(
         directory.path(),
@@ -239,7 +242,7 @@ async fn node_exits_on_enospc_and_restarts_without_repair() {
     disks[0].clear();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     load.wait_until_granted(100).await;
-    // And is prepared for the next time.
+    // The node recreates its ballast.
     wait_until_exists(&data_dir.join("ballast")).await;
 
     load.verify(&cluster).await;
@@ -285,13 +288,14 @@ async fn follower_exits_on_enospc_and_rejoins_under_load() {
     load.verify(&cluster).await;
 }
 
-/// The term and the leader in it, as this node sees them.
+/// Returns the term and the leader, as this node sees them.
 async fn leadership(url: &str) -> (String, String) {
     let shown = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
     (shown.field("term"), shown.field("leader"))
 }
 
-// A hand-over that the chosen node does not carry out leaves a leader that can grant, and no election.
+// If the target does not complete a leadership transfer, the old leader can still grant and there
+// is no election.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_keeps_leading_after_failed_transfer() {
     if !mounts::enter_private_mounts("disk_full::leader_keeps_leading_after_failed_transfer") {
@@ -307,10 +311,11 @@ async fn leader_keeps_leading_after_failed_transfer() {
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = for_node(&cluster.urls(), leader).clone();
     let before = leadership(&url).await;
-    // Then the next thing that a follower has to store is a vote.
+    // After this, a follower's next write is a vote.
     wait_until_replicated(&url).await;
 
-    // One follower cannot store a vote, and nobody knows yet; the other one's disk is full as well.
+    // One follower cannot persist a vote, which no node knows yet. The other follower's disk is
+    // full, like the leader's.
     let (hung, full) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     faults.inject(DiskFault {
         call: "fdatasync",

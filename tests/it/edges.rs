@@ -1,4 +1,4 @@
-//! Values and counts at the ends of what there is, and two clients at one name.
+//! Tests of boundary values and counts, and of clients that compete for one sequence.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::world::{self, WAIT_TIMEOUT, follower_url, send, three_nodes};
 /// 2^53 − 1, and 2^64 − 1.
 const MAXIMA: [u64; 2] = [9_007_199_254_740_991, u64::MAX];
 
-// duckdb/duckdb#2692: every start at the end of the number space, every count over it.
+// Tries each start near `max_value` with counts that fit and counts that exceed it.
 #[tokio::test]
 async fn last_value_is_granted_once_and_never_exceeded() {
     let directory = tempfile::tempdir().unwrap();
@@ -37,7 +37,7 @@ async fn last_value_is_granted_once_and_never_exceeded() {
     assert_eq!(ends.join_all().await.len(), 30);
 }
 
-/// A sequence that begins shortly before its last value.
+/// A sequence that starts just below or at its `max_value`.
 struct NearlyExhaustedSequence {
     url: String,
     start: u64,
@@ -80,7 +80,7 @@ impl NearlyExhaustedSequence {
         assert_eq!(number(&shown["remaining"]), 0);
     }
 
-    /// The first and the last value, or status and text of the refusal.
+    /// Returns the first and last value granted, or the status and detail of the error.
     async fn lease(&self, count: u64) -> Result<(u64, u64), (u16, String)> {
         let body = json!({ "count": count }).to_string();
         let answer = send("POST", &format!("{}/leases", self.url), &body, &[]).await;
@@ -92,19 +92,19 @@ impl NearlyExhaustedSequence {
     }
 }
 
-/// A value, which is a number or a string by its sequence's settings.
+/// Parses an id, which is a JSON number or string depending on the sequence's settings.
 fn number(value: &Value) -> u64 {
     let text = value.as_str();
     text.map_or_else(|| value.as_u64().unwrap(), |text| text.parse().unwrap())
 }
 
-/// A client of one node.
+/// Returns a client that uses only this node.
 fn single_node_client(cluster: &LocalCluster, node: usize) -> Client {
     let url = cluster.urls().remove(node);
     Client::builder().nodes([url]).build().unwrap()
 }
 
-// matrixorigin/matrixone#25911: inclusive bounds: nothing skipped, nothing shared, and no batch of none.
+// Range bounds are inclusive, no value is skipped or granted twice, and an empty lease is rejected.
 #[tokio::test]
 async fn two_clients_get_no_gaps_or_duplicates() {
     let directory = tempfile::tempdir().unwrap();
@@ -143,7 +143,7 @@ async fn two_clients_get_no_gaps_or_duplicates() {
     assert_eq!(different, all.collect(), "dense");
 }
 
-/// All values of these leases, one after the other.
+/// Leases each count in turn and returns all granted values.
 async fn lease_values(
     client: &Client,
     sequence: &SequenceName,
@@ -158,7 +158,7 @@ async fn lease_values(
     values
 }
 
-// yugabyte/yugabyte-db#26657: changed options take no value away.
+// Altering a setting skips no value.
 #[tokio::test]
 async fn altering_settings_keeps_next_value() {
     let directory = tempfile::tempdir().unwrap();
@@ -199,7 +199,7 @@ async fn altering_settings_keeps_next_value() {
     );
 }
 
-// Meituan-Dianping/Leaf#143: a small step and a crowd: all are served, or told to come again.
+// A burst of single-value leases on a new sequence: each is granted or gets a retryable error.
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_on_new_sequence_is_granted_or_retryable() {
     let directory = tempfile::tempdir().unwrap();
@@ -225,7 +225,7 @@ async fn burst_on_new_sequence_is_granted_or_retryable() {
     assert_eq!(different, (1..=1_000).collect());
 }
 
-/// Leases one value, and does as it is told where it is not served.
+/// Leases one value, retrying after each retryable 503.
 async fn lease_with_retry(http: reqwest::Client, leases: String) -> u64 {
     loop {
         let answer = http.post(&leases).send().await.unwrap();

@@ -1,4 +1,5 @@
-//! The stream of events from outside: what is told, where it goes on, and that it ends.
+//! Tests of the `/v1/events` stream: its events, resuming with `Last-Event-ID`, and closing at
+//! shutdown.
 
 use reqwest::Response;
 use serde_json::Value;
@@ -7,7 +8,7 @@ use tokio::time::timeout;
 use crate::node::{Node, serve_args, wait_until_ready};
 use crate::world::{WAIT_TIMEOUT, three_nodes, wait_for_leader_change};
 
-/// A stream of events, and what of it was not read yet.
+/// An open event stream and its unparsed input.
 struct Events {
     stream: Response,
     text: String,
@@ -26,7 +27,7 @@ impl Events {
         Self { stream, text }
     }
 
-    /// The next one and its id; none where the stream has ended.
+    /// Returns the next event with its id, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<(String, Value)> {
         loop {
             if let Some((event, rest)) = self.text.split_once("\n\n") {
@@ -37,7 +38,7 @@ impl Events {
                 if let Some((id, data)) = told {
                     return Some((id, data.unwrap()));
                 }
-                // It only said that it is there.
+                // A keep-alive, not an event.
                 continue;
             }
             let more = timeout(WAIT_TIMEOUT, self.stream.chunk()).await;
@@ -46,7 +47,7 @@ impl Events {
         }
     }
 
-    /// Reads on to the first event of this kind.
+    /// Skips to the next event of this kind and returns it with its id.
     async fn until(&mut self, kind: &str) -> (String, Value) {
         loop {
             let (id, event) = self.next().await.expect(kind);

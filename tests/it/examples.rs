@@ -1,4 +1,5 @@
-//! The examples, against nodes: each ends in assertions, and prints its story.
+//! Runs the example programs against real nodes. Each example makes its own assertions, and the
+//! tests check its output.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +7,7 @@ use tokio::process::Command;
 
 use crate::node::{Node, run_to_exit, serve_args, wait_until_ready};
 
-/// A built example: it is built with the tests, beside them.
+/// Returns the path of an example binary, which Cargo builds alongside the tests.
 fn example_path(example: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let profile = test.ancestors().nth(2).unwrap();
@@ -18,7 +19,7 @@ fn example_path(example: &str) -> PathBuf {
     example_path
 }
 
-/// A node by itself.
+/// Starts a single node and returns it with its URL.
 async fn node(directory: &Path, name: &str) -> (Node, String) {
     let data_dir = directory.join(name);
     let node = Node::start(
@@ -28,7 +29,7 @@ async fn node(directory: &Path, name: &str) -> (Node, String) {
     (node, wait_until_ready(&data_dir).await)
 }
 
-/// What an example prints with these nodes.
+/// Runs an example against these nodes and returns its standard output.
 async fn run_example(example: &str, urls: &[&str]) -> String {
     let mut command = Command::new(example_path(example));
     command

@@ -1,4 +1,4 @@
-//! The Rust client in forked children, against a real node.
+//! Tests of the Rust client in forked child processes, against a real node.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -213,7 +213,7 @@ fn call_in_progress_at_the_fork_restarts_in_the_child() {
     let photos = parent.client.sequence_sized("photos", 10..=10).unwrap();
     photos.blocking().next_id().unwrap();
     let mut call = pin!(photos.next_ids(200));
-    // It takes the buffered ids and waits for more.
+    // The call takes the buffered ids and waits for more.
     let poll_once = poll_fn(|context| Poll::Ready(call.as_mut().poll(context)));
     assert!(pollster::block_on(poll_once).is_pending());
 

@@ -1,4 +1,5 @@
-//! How three empty directories become one cluster, and why a lost one never becomes another.
+//! Tests of bootstrapping from a cluster file: three empty directories form one cluster, and a
+//! wiped node never forms a second.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +10,7 @@ use highwater::chaos::{ClusterSize, HarnessError, LocalCluster};
 
 use crate::world::{self, POLL_INTERVAL, WAIT_TIMEOUT, send, three_nodes};
 
-/// How many clusters are formed; `HIGHWATER_TEST_FORMATIONS` asks for more.
+/// Number of clusters to bootstrap. `HIGHWATER_TEST_FORMATIONS` overrides it.
 const ROUNDS: u64 = 3;
 
 async fn cluster_ids(cluster: &LocalCluster) -> BTreeSet<String> {
@@ -24,7 +25,7 @@ async fn cluster_ids(cluster: &LocalCluster) -> BTreeSet<String> {
     ids
 }
 
-// dgraph-io/dgraph#1828: one cluster, whoever is first.
+// Exactly one cluster forms, whichever node starts first.
 #[tokio::test]
 async fn concurrently_started_nodes_form_one_cluster() {
     for _ in 0..world::rounds("HIGHWATER_TEST_FORMATIONS", ROUNDS) {
@@ -57,7 +58,7 @@ async fn bootstrap_waits_for_all_members() {
     assert_eq!(cluster_ids(&cluster).await.len(), 1);
 }
 
-// databendlabs/openraft#2002, lni/dragonboat#256: amnesia is told by the incarnation, whoever starts first.
+// The incarnation reveals a wiped node, whichever node starts first (databendlabs/openraft#2002).
 #[tokio::test]
 async fn wiped_node_exits_even_if_it_starts_first() {
     for wiped in [1, 3] {
@@ -105,7 +106,7 @@ async fn wiped_node_exits_even_if_it_starts_first() {
             line.contains("bring back its directory, or replace the node"),
             "{line}"
         );
-        // The other two are a quorum, and go on.
+        // The other two nodes are a quorum and stay available.
         let after = loop {
             match world::client(&cluster)
                 .lease(&sequence, RangeCount::ONE)
@@ -120,7 +121,7 @@ async fn wiped_node_exits_even_if_it_starts_first() {
     }
 }
 
-/// Waits until the node has logged this.
+/// Waits until the node's log contains `text`.
 async fn wait_until_logged(directory: &Path, node: u64, text: &str) {
     let log = directory.join(format!("node-{node}.log"));
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;

@@ -1,7 +1,7 @@
-//! The command line as it reads: the help of every verb, and what verbs print and say, word for word.
+//! Golden tests of the CLI: the help of every subcommand, and the exact output of typical commands.
 //!
-//! The texts are files in `tests/it/golden`. A change shows as a difference there; `HIGHWATER_TEST_GOLDEN=write` in the
-//! environment writes them anew.
+//! The expected texts are files in the `golden` directory. Set `HIGHWATER_TEST_GOLDEN=write` to
+//! regenerate them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::cli::{CliOutput, highwater};
 use crate::node::{Node, highwater_command, run_to_exit, serve_args, wait_until_ready};
 
-/// What may be in a terminal's line.
+/// Maximum width of a help line.
 const COLUMNS: usize = 80;
 
 fn folder(name: &str) -> PathBuf {
@@ -21,7 +21,8 @@ fn folder(name: &str) -> PathBuf {
     folder.join(name)
 }
 
-/// Sees that a text is as it was, or writes it. Blanks at the end of a line are none of it.
+/// Compares `text` with its golden file, or rewrites the file. Ignores trailing whitespace on each
+/// line.
 fn assert_golden(name: &str, text: &str) {
     let lines = text.lines().map(|line| format!("{}\n", line.trim_end()));
     let (path, text) = (folder(name), lines.collect::<String>());
@@ -34,11 +35,11 @@ fn assert_golden(name: &str, text: &str) {
     assert_eq!(text, golden, "{} has another text", path.display());
 }
 
-/// The verbs below this one, as its help lists them.
+/// Returns the subcommands that a help text lists.
 fn subcommands(help: &str) -> Vec<String> {
     let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let lines = lines.take_while(|line| !line.is_empty());
-    // What goes on in the next line is further to the right.
+    // Continuation lines are indented further.
     let named = lines.filter(|line| !line.starts_with("   "));
     let names = named.filter_map(|line| line.split_whitespace().next());
     names
@@ -81,17 +82,17 @@ fn help_matches_golden_has_examples_and_fits_80_columns() {
     assert_eq!(there, files, "a verb that is gone leaves no file");
 }
 
-/// A node of its own, and what a shell prints at it.
+/// A single node, and a transcript of the commands run against it.
 struct Shell {
     directory: tempfile::TempDir,
     _node: Node,
-    /// What is different each time, and what stands for it.
+    /// Values that differ between runs, each with its placeholder.
     masks: Vec<(String, &'static str)>,
     url: String,
     transcript: String,
 }
 
-/// What is measured, and only once a node runs for a while.
+/// JSON fields with measurements, which appear only after a node has run for a while.
 const REMOVED_FIELDS: [&str; 8] = [
     "sync_ms",
     "uptime_seconds",
@@ -103,7 +104,7 @@ const REMOVED_FIELDS: [&str; 8] = [
     "exhausted_in_seconds",
 ];
 
-/// Fields of JSON whose numbers say nothing here.
+/// JSON fields whose numeric values are irrelevant here.
 const MASKED_FIELDS: [&str; 9] = [
     "index",
     "match_index",
@@ -136,7 +137,7 @@ impl Shell {
             let text = value.as_str().unwrap().to_owned();
             shell.masks.push((text, mask));
         };
-        // As wide as what they stand for, because tables are as wide as their cells.
+        // The placeholders are as wide as the values, because cell widths determine table layout.
         mask(&member["api"], "127.0.0.1:_API_");
         mask(&member["peer"], "127.0.0.1:_PEER");
         mask(&cluster["cluster"], "_CLUSTER_");
@@ -161,7 +162,8 @@ impl Shell {
         }
     }
 
-    /// Runs these commands, and adds to the transcript what they print and say. Lines of standard error begin with `! `.
+    /// Runs these commands and appends their output to the transcript. Lines of standard error
+    /// start with `! `.
     async fn record(&mut self, commands: &[&str]) {
         for words in commands {
             let CliOutput { exit, out, err } = self.run(words).await;
@@ -201,7 +203,7 @@ impl Shell {
     }
 }
 
-/// These go, with the number or null that follows each.
+/// Removes each occurrence of `field`, with the number or null that follows it.
 fn remove_field(text: &str, field: &str) -> String {
     let mut parts = text.split(field);
     let first = parts.next().unwrap_or_default().to_owned();
@@ -211,7 +213,7 @@ fn remove_field(text: &str, field: &str) -> String {
     })
 }
 
-/// The digits that follow become a line.
+/// Replaces the digits after each occurrence of `before` with `_`.
 fn mask_digits(text: &str, before: &str) -> String {
     let mut parts = text.split(before);
     let first = parts.next().unwrap_or_default().to_owned();
@@ -222,7 +224,7 @@ fn mask_digits(text: &str, before: &str) -> String {
     })
 }
 
-/// What follows up to the quote becomes a line.
+/// Replaces the text between each occurrence of `before` and the next quote with `_`.
 fn mask_quoted(text: &str, before: &str) -> String {
     let mut parts = text.split(before);
     let first = parts.next().unwrap_or_default().to_owned();

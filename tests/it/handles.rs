@@ -1,4 +1,5 @@
-//! Handles of the Rust client against a real node: limits, quotas and changes to their sequence.
+//! Tests of the Rust client's sequence handles against a real node: limits, quotas and changes to
+//! the sequence.
 
 use std::path::Path;
 use std::time::Duration;
@@ -81,7 +82,8 @@ async fn ranges_shrink_to_a_tokens_lease_max_and_to_the_end_of_the_sequence() {
 async fn ranges_shrink_to_a_rate_quota() {
     let directory = tempdir().unwrap();
     let server = Server::start(directory.path(), json!({})).await;
-    // The quota allows a burst of 120 ids. After the first range, another large one would take longer than the deadline.
+    // The quota allows a burst of 120 ids. After the first range, another large one would take
+    // longer than the deadline.
     let worker = server.worker(json!({"ids_per_second": 2})).await;
     let photos = worker.sequence_sized("photos", 100..=100).unwrap();
 

@@ -1,5 +1,5 @@
-//! Marks that other counters have reached, taken over in bulk: `POST /v1/sequences`, `highwater sequence import` and
-//! `highwater sequence check`.
+//! Tests of importing high-water marks from other counters in bulk: `POST /v1/sequences`,
+//! `highwater sequence import` and `highwater sequence check`.
 
 use std::fmt::Write as _;
 use std::num::NonZeroU64;
@@ -21,13 +21,13 @@ use crate::world::{
     wait_for_leader_change,
 };
 
-/// As many names as a large migration has.
+/// Number of sequences in a large migration.
 const LARGE_IMPORT: usize = 10_000;
 
-/// And in which of them a node is killed.
+/// Number of sequences in an import during which a node is killed.
 const INTERRUPTED_IMPORT: usize = 4_000;
 
-/// Three nodes, and a directory for lists.
+/// A three-node cluster and a directory for import files.
 struct Fixture {
     cluster: LocalCluster,
     directory: tempfile::TempDir,
@@ -52,14 +52,14 @@ impl Fixture {
         path
     }
 
-    /// `highwater sequence` with this verb, a list and more.
+    /// Runs a `highwater sequence` subcommand on an import file, with further arguments.
     fn run(&self, verb: &str, list: &Path, more: &[&str]) -> CliOutput {
         let list = list.to_str().unwrap();
         let words = ["sequence", verb, list, "--url", &self.url];
         highwater(&[&words[..], more].concat())
     }
 
-    /// The same, of which only the answer for programs counts.
+    /// Runs a `highwater sequence` subcommand with `--json`, and returns its exit code and output.
     fn json(&self, verb: &str, list: &Path) -> (i32, Value) {
         let said = self.run(verb, list, &["--json"]);
         let json = serde_json::from_str(&said.out);
@@ -77,7 +77,7 @@ impl Fixture {
     }
 }
 
-/// A CSV list of so many names, each with a mark of its own.
+/// Returns a CSV file of `count` sequences, each with a different mark.
 fn generate_csv(count: usize) -> String {
     let mut text = "sequence,at_least\n".to_owned();
     for number in 0..count {
@@ -94,7 +94,7 @@ fn mark(number: usize) -> u64 {
     1_000 + u64::try_from(number).unwrap()
 }
 
-/// The counts of an import, without its lines.
+/// Returns an import report's totals: created, advanced, unchanged and refused.
 fn counts(report: &Value) -> [u64; 4] {
     ["created", "advanced", "unchanged", "refused"].map(|field| report[field].as_u64().unwrap())
 }
@@ -185,7 +185,7 @@ async fn marks_only_advance_and_rejections_name_their_line() {
         partly.out,
         "1 created, 2 advanced, 1 unchanged, 3 refused: the others are imported, so correct these and run it again\n"
     );
-    // What was accepted stays, and the repetition changes nothing more.
+    // Accepted lines stay imported, and a second run changes nothing.
     assert_eq!((exit, counts(&again)), (4, [0, 0, 4, 3]));
     let results = again["sequences"].as_array().unwrap().iter();
     let codes: Vec<&Value> = results.map(|line| &line["problem"]["code"]).collect();
@@ -250,7 +250,8 @@ async fn file_with_invalid_line_imports_nothing() {
     assert_eq!(world.high("p").await, Value::Null);
 }
 
-// What only the nodes judge is told by its line too, and what was accepted before stays.
+// An error that only the server detects is also reported with its line. Earlier requests stay
+// applied.
 #[tokio::test]
 async fn server_side_rejection_names_its_line() {
     let world = Fixture::start().await;
@@ -270,14 +271,14 @@ async fn server_side_rejection_names_its_line() {
     );
     assert_eq!(said.err, line);
     assert_eq!(world.high(&sequence_name(255)).await, json!(mark(255)));
-    // I5: of the list that was refused nothing was done.
+    // The rejected request changed nothing (I5).
     assert_eq!(world.high(&sequence_name(256)).await, Value::Null);
 }
 
 #[tokio::test]
 async fn accepts_all_formats_multiple_files_and_stdin() {
     let world = Fixture::start().await;
-    // The two servers of a pair count one sequence: the higher one counts.
+    // Both servers of an odd/even pair map to one sequence, and the higher mark wins.
     let odd = world.list("odd.tsv", "sequence\tat_least\nphotos\t72157623227190423\n");
     let even = world.list(
         "even.json",
@@ -329,7 +330,7 @@ async fn check_lists_values_above_marks_and_exits_10() {
     highwater(&["sequence", "create", "fresh", "--url", &world.url]);
     assert_eq!(world.run("import", &marks, &[]).exit, 0);
 
-    // A retired name keeps its mark, and with it covers what it granted.
+    // A retired sequence keeps its mark, which covers its past grants.
     highwater(&["sequence", "retire", "old", "--url", &world.url]);
 
     let well = world.run("check", &marks, &[]);
@@ -381,7 +382,8 @@ async fn check_lists_values_above_marks_and_exits_10() {
     assert_eq!(world.high("none").await, Value::Null);
 }
 
-/// An import of many names through this proxy, cut off by the death of the node behind it when some are imported.
+/// Runs a large import through a proxy to the leader, and kills the leader partway through. `more`
+/// lists further node URLs for the CLI.
 async fn import_and_kill(world: &mut Fixture, more: &[String]) -> (PathBuf, Output) {
     let list = world.list("many.csv", &generate_csv(INTERRUPTED_IMPORT));
     let leader = world.cluster.leader(WAIT_TIMEOUT).await.unwrap();
@@ -390,7 +392,8 @@ async fn import_and_kill(world: &mut Fixture, more: &[String]) -> (PathBuf, Outp
     let proxy = Proxy::start(api.trim_start_matches("http://").parse().unwrap())
         .await
         .unwrap();
-    // Slow enough that it is not done before its node is killed: an answer has some 16 KB.
+    // Throttle so that the import is still running when the leader is killed. Each response is
+    // about 16 KB.
     let bytes_per_second = NonZeroU64::new(64 * 1024).unwrap();
     let throttle = FlowFault::Throttle { bytes_per_second };
     proxy.link().answers.set(throttle);
@@ -459,7 +462,7 @@ async fn progress_is_shown_only_on_terminal() {
     let list = world.list("list.csv", &generate_csv(1_000));
     let node = world.url.trim_start_matches("http://").parse().unwrap();
     let proxy = Proxy::start(node).await.unwrap();
-    // Some seconds: a line a second tells.
+    // Make the import take several seconds, because progress is printed once per second.
     let bytes_per_second = NonZeroU64::new(32 * 1024).unwrap();
     proxy
         .link()
@@ -482,7 +485,7 @@ async fn progress_is_shown_only_on_terminal() {
     assert_eq!((unwatched.exit, unwatched.err.as_str()), (0, ""));
 }
 
-// A creation and an advance by two commands would let a worker in between.
+// If creation and advance were separate commands, a worker could lease between them.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_leases_start_above_imported_mark() {
     let world = Fixture::start().await;
@@ -628,7 +631,7 @@ async fn invalid_import_is_rejected_atomically_with_position() {
     assert_eq!(keyed.field("code"), "invalid_key");
 }
 
-// The client is told of a refusal of the whole which of its sequences is wrong.
+// When the whole request is rejected, the error gives the position of the invalid sequence.
 #[tokio::test]
 async fn rust_client_imports_and_reports_errors() {
     let world = Fixture::start().await;

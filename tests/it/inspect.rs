@@ -1,4 +1,5 @@
-//! `highwater inspect` on directories of real nodes: it tells what a start would find, and leaves no trace.
+//! Tests of `highwater inspect` on real data directories. It reports what a start would find and
+//! modifies nothing.
 
 use std::fs;
 use std::path::Path;
@@ -22,7 +23,8 @@ fn inspect(arguments: &[&str], data_dir: &Path) -> Output {
         .unwrap()
 }
 
-/// What `--json` tells, after the assertion that it ends as the verdict says and changes nothing.
+/// Returns the report of `inspect --json`. Asserts that the exit code matches the verdict and that
+/// the directory is unchanged.
 pub(crate) fn inspect_json(data_dir: &Path) -> Value {
     let before = read_tree(data_dir);
     let output = inspect(&["--json"], data_dir);
@@ -156,7 +158,7 @@ async fn member_directory_is_intact_after_stop_and_kill() {
     let mut cluster = three_nodes(guard.path()).await;
     lease_photos(&cluster.urls()).await;
     for last in ["its end", "its death"] {
-        // Who is killed over a write may have more in its log than it has promised.
+        // A node killed during a write may have more in its log than its superblock records.
         wait_until_replicated(&cluster.urls()[0]).await;
         match last {
             "its end" => cluster.stop_all(WAIT_TIMEOUT).await.unwrap(),
@@ -168,7 +170,8 @@ async fn member_directory_is_intact_after_stop_and_kill() {
             assert_eq!(told["verdict"], "starts", "{last}: {told}");
             assert_eq!(told["identity"]["node"], node);
             assert_eq!(told["identity"]["members"].as_array().unwrap().len(), 3);
-            // The log holds the grant on a quorum at least; what is promised is what is there.
+            // At least a quorum has the grant in its log. On every node, the superblock matches the
+            // log.
             assert_eq!(
                 told["superblock"]["last"], told["log"]["last"],
                 "{last}: {told}"
@@ -192,7 +195,7 @@ async fn reports_same_error_as_failed_start() {
     assert_eq!(told["verdict"], "refused");
     assert_eq!(told["superblock"], Value::Null);
     assert_eq!(told["unreadable"][0]["part"], "superblock");
-    // What is whole is told all the same.
+    // The intact parts are still reported.
     assert_eq!(told["log"]["records"], 5);
     let reason = told["reason"].as_str().unwrap();
     assert!(
@@ -222,7 +225,7 @@ async fn empty_and_unbootstrapped_directories_would_start() {
     );
     assert_eq!(fs::read_dir(guard.path()).unwrap().count(), 0);
 
-    // A member that waits for the others, killed.
+    // Kill a member while it waits for the others to bootstrap.
     let (data_dir, log) = (guard.path().join("data"), guard.path().join("log"));
     let file = guard.path().join("cluster.toml");
     let _ports = cluster_file(&file, &[1, 2, 3]);
@@ -277,11 +280,11 @@ async fn rejects_invalid_or_locked_directory() {
         )
         .await;
     }
-    // The node has not noticed.
+    // The running node is unaffected.
     assert!(node.terminate().await.success());
 }
 
-// A node that starts does not trip over one who looks.
+// The shared lock that `inspect` holds does not make a start fail.
 #[tokio::test]
 async fn a_node_starts_while_its_directory_is_inspected() {
     let guard = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! A rejected request loses no values of a cached sequence (I5), and one token cannot use up the idempotency keys.
+//! Tests of isolation between clients: a rejected request loses no values of a cached sequence
+//! (I5), and one token cannot use up the idempotency keys.
 
 use highwater::TokenSecret;
 use highwater::chaos::{ClusterSize, LocalCluster, Program};
@@ -14,7 +15,7 @@ struct SecuredCluster {
     nodes: LocalCluster,
     _directory: tempfile::TempDir,
     leader: Caller,
-    /// The leader, if there is only one node.
+    /// A follower, or the leader in a one-node cluster.
     follower: Caller,
 }
 
@@ -26,7 +27,7 @@ struct Caller {
 }
 
 impl SecuredCluster {
-    /// A leader change would end the windows, so elections are slow.
+    /// Starts a cluster with slow elections, because a leader change would close the windows.
     async fn start(size: ClusterSize) -> Self {
         Self::start_with(size, program(), "500").await
     }
@@ -77,7 +78,7 @@ impl Caller {
         }
     }
 
-    /// One value of `p`.
+    /// Leases one value of `p`.
     async fn next(&self, key: &str) -> u64 {
         let answer = self
             .send(&format!("POST {LEASES}?timeout=60s"), "", key)
@@ -341,7 +342,8 @@ async fn concurrent_keyed_leases_are_served_from_any_cache_size() {
     }
 }
 
-/// The binary with clocks that run 50 times slower, so that a key stays recent for longer than the test takes.
+/// Returns the binary with clocks that run 50 times slower, so that a key stays recent for longer
+/// than the test takes.
 fn with_slow_clock() -> Program {
     let folders = std::fs::read_dir("/usr/lib").unwrap();
     let folders = folders.map(|entry| entry.unwrap().path());

@@ -1,4 +1,5 @@
-//! A node that is told to join what it cannot join: it says so soon, and waits, because that may change.
+//! Tests of `--join` with an unsuitable target. The node logs the problem promptly and keeps
+//! waiting, because the target may change.
 
 use std::path::Path;
 use std::{fs, io};
@@ -15,7 +16,7 @@ use crate::node::{
 use crate::restore::{back_up_directory, run_restore};
 use crate::world::send;
 
-/// Answers with these bytes whoever has said something, and then keeps the connection.
+/// Responds to any input with `bytes`, and keeps the connection open.
 async fn serve_fixed_response(listener: TcpListener, bytes: Vec<u8>) {
     let mut open = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
@@ -31,20 +32,20 @@ async fn respond(mut stream: TcpStream, bytes: Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-/// An HTTP answer with this body.
+/// Encodes an HTTP response with this status and body.
 fn http(status: &str, body: &str) -> Vec<u8> {
     let length = body.len();
     format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}").into_bytes()
 }
 
-/// The first frame of a node that speaks this peer protocol.
+/// Encodes the first frame of a node that speaks this peer protocol version.
 fn handshake_frame(version: u16) -> Vec<u8> {
     let body = [&b"highwatr"[..], &version.to_le_bytes(), &[0; 8]].concat();
     let length = u32::try_from(body.len()).unwrap().to_be_bytes();
     [&length[..], &body].concat()
 }
 
-/// A server of this machine that answers so, and where it listens.
+/// Starts a stub server that responds with `bytes`, and returns its address.
 async fn start_stub(servers: &mut JoinSet<()>, bytes: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -52,13 +53,13 @@ async fn start_stub(servers: &mut JoinSet<()>, bytes: Vec<u8>) -> String {
     address
 }
 
-/// A node that is told to join this.
+/// Starts a node with `--join address`.
 fn start_joiner(directory: &Path, name: &str, address: &str) -> Node {
     let arguments = with_args(serve_args(&directory.join(name)), &["--join", address]);
     Node::start(&directory.join(format!("{name}.log")), arguments)
 }
 
-/// A cluster of one, where it is, and which it is.
+/// Starts a one-node cluster and returns the node, its URL and the cluster id.
 async fn start_single_node(directory: &Path, name: &str) -> (Node, String, String) {
     let log = directory.join(format!("{name}.log"));
     let node = Node::start(&log, serve_args(&directory.join(name)));
@@ -98,7 +99,8 @@ async fn joiner_logs_why_target_is_not_a_cluster() {
     }
 }
 
-// An id is given over HTTP, and by then nobody has seen the other's frames: the leader calls the node that it has admitted.
+// The node id is assigned over HTTP, before any peer frame is exchanged. The mismatch shows only
+// when the leader dials the admitted node.
 #[tokio::test]
 async fn joiner_logs_peer_protocol_mismatch() {
     let directory = tempfile::tempdir().unwrap();

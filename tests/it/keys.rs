@@ -1,4 +1,5 @@
-//! Request keys: the same request under the same key gets the same answer, whatever happened in between (I4).
+//! Tests of idempotency keys (I4): a retry with the same key gets the same response, whatever
+//! happened in between.
 
 use highwater::chaos::LocalCluster;
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ async fn post_with_key(url: &str, path: &str, body: &str, key: &str) -> HttpResp
     send("POST", &format!("{url}{path}"), body, &[&header]).await
 }
 
-/// The same answer as before, and it says so.
+/// Asserts that `again` repeats the response `first` and is marked as a replay.
 fn assert_replayed(again: &HttpResponse, first: &HttpResponse) {
     assert_eq!((again.status, &again.text), (first.status, &first.text));
     assert_eq!(again.headers["idempotency-replayed"], "true");
@@ -51,7 +52,7 @@ async fn retry_at_any_node_gets_same_response() {
 
     assert_eq!(marks, 100);
     assert_eq!(high(&cluster).await, marks);
-    // In plain text too.
+    // A replay also works in plain text.
     let headers = ["Idempotency-Key: k", "Accept: text/plain"];
     let leases = format!("{}/v1/sequences/p/leases", urls[1]);
     let text = send("POST", &leases, r#"{"count":7}"#, &headers).await;
@@ -76,7 +77,7 @@ async fn reused_key_with_different_request_is_rejected() {
     assert_eq!(other.field("outcome"), "not_applied");
     assert_eq!(other.field("retryable"), "false");
     assert_eq!(high(&cluster).await, 7);
-    // One value, written in two ways, is one request.
+    // The same count in the query instead of the body is the same request.
     let query = post_with_key(&url, "/v1/sequences/p/leases?count=7", "", "k").await;
     assert_eq!(query.headers["idempotency-replayed"], "true");
 }
@@ -109,7 +110,7 @@ async fn concurrent_requests_with_same_key_get_one_range() {
     }
 }
 
-// I5: what is unknown is found out by sending it again.
+// The client resolves an unknown outcome by retrying with the same key.
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_with_key_resolves_unknown_outcome() {
     let directory = tempfile::tempdir().unwrap();
@@ -147,7 +148,7 @@ async fn retry_with_key_resolves_unknown_outcome() {
     assert_eq!(high(&cluster).await, 1);
 }
 
-// shaj13/raft#27, apache/iotdb#11045: what was answered is remembered across leaders, restarts and snapshots.
+// Stored replies survive leader changes, restarts and snapshots.
 #[tokio::test(flavor = "multi_thread")]
 async fn key_survives_failover_restart_and_log_purge() {
     let directory = tempfile::tempdir().unwrap();
@@ -170,7 +171,8 @@ async fn key_survives_failover_restart_and_log_purge() {
         assert_eq!(high(cluster).await, 100);
     };
 
-    // A node that is away while the log with the key in it goes gets a snapshot.
+    // A node that is down while the keyed entries are purged from the log receives the keys in a
+    // snapshot.
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let away = leader % 3 + 1;
     cluster.kill(&[away]).await.unwrap();

@@ -1,4 +1,5 @@
-//! A history that is larger than memory: it is judged within a bound, which `scripts/verify` asks of 100 million grants.
+//! Tests that `highwater verify` checks a history of any size in bounded memory. `scripts/verify`
+//! runs this with 100 million grants.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -11,14 +12,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT, program, rounds};
 
-/// How many grants a history has; `HIGHWATER_TEST_VERIFY_GRANTS` asks for more.
+/// Number of grants in the history. `HIGHWATER_TEST_VERIFY_GRANTS` overrides it.
 const GRANTS: u64 = 100_000;
-/// However many grants there are.
+/// The memory limit, independent of the number of grants.
 const MEMORY_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const WORKERS: u64 = 64;
 
-/// Writes what so many workers see of a sequence: leases of 1 to 20 values, one in eight under a key, one read in sixteen
-/// requests, and one answer in ten thousand lost.
+/// Writes a history of `WORKERS` workers on one sequence. Leases have 1 to 20 values. 1 in 8 has an
+/// idempotency key, 1 in 16 is followed by a read, and 1 in 10,000 loses its response.
 fn write_history(path: &Path, grants: u64) -> std::io::Result<()> {
     let mut file = BufWriter::with_capacity(1024 * 1024, File::create(path)?);
     let mark = |op, times: (u64, u64), high: &str| {
@@ -33,7 +34,7 @@ fn write_history(path: &Path, grants: u64) -> std::io::Result<()> {
     let mut random: u64 = 1;
     let mut now = 10_000_000;
     for number in 0..grants {
-        // Knuth's MMIX: the upper bits are random enough.
+        // Knuth's MMIX generator. Its upper bits are random enough.
         random = random
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
@@ -82,13 +83,13 @@ fn write_history(path: &Path, grants: u64) -> std::io::Result<()> {
     file.flush()
 }
 
-/// Waits until it has ended. Gives its peak of memory as it was seen last.
+/// Waits until the process exits, and returns the last sample of its peak memory.
 async fn peak_memory_until_exit(child: &mut Child, patience: Duration) -> u64 {
     let pid = child.id().unwrap();
     let mut peak = 0;
     let ended = async {
         while child.try_wait().unwrap().is_none() {
-            // One that has ended uses nothing any more.
+            // A process that has exited reports no usage.
             if let Ok(used) = ProcessUse::of(pid) {
                 peak = used.memory_peak;
             }
@@ -113,7 +114,7 @@ async fn verify_checks_large_history_in_bounded_memory() {
         .spawn()
         .unwrap();
 
-    // A minute, and a millisecond for each grant.
+    // Allow 1 minute, plus 1 ms per grant.
     let patience = WAIT_TIMEOUT + Duration::from_millis(grants);
     let peak = peak_memory_until_exit(&mut verify, patience).await;
 

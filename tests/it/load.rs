@@ -1,4 +1,4 @@
-//! Workers that lease all the time, and the checker over everything that they saw.
+//! Test helper that runs workers that lease continuously, records their history and checks it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
-/// A running load.
+/// Running workers and the recorder of their history.
 pub(crate) struct Load {
     sequence: SequenceName,
     path: PathBuf,
@@ -25,8 +25,8 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts so many workers on all nodes, on a sequence of which nothing was granted. What they see is written into the
-    /// directory.
+    /// Starts `workers` workers across all nodes, and records their history in `directory`. The
+    /// sequence must have no grants yet.
     pub(crate) fn start(
         cluster: &LocalCluster,
         sequence: &SequenceName,
@@ -57,7 +57,7 @@ impl Load {
         }
     }
 
-    /// Waits until so many leases more were granted.
+    /// Waits until `more` further leases have been granted.
     pub(crate) async fn wait_until_granted(&self, more: u64) {
         let enough = self.progress.grants() + more;
         let grown = async {
@@ -68,7 +68,8 @@ impl Load {
         timeout(WAIT_TIMEOUT, grown).await.expect("grants go on");
     }
 
-    /// Ends the load. Nothing that was acknowledged may be missing, granted twice or out of order.
+    /// Stops the workers, and asserts that no acknowledged grant is lost, duplicated or out of
+    /// order.
     pub(crate) async fn verify(mut self, cluster: &LocalCluster) {
         self.stop.cancel();
         while let Some(ended) = self.workers.join_next().await {
@@ -85,7 +86,7 @@ impl Load {
     }
 }
 
-/// What the harness knows of a sequence that it has just created.
+/// Returns a history line that reads a newly created sequence, which has no grants.
 pub(crate) fn initial_read(sequence: &SequenceName) -> Line {
     let now = monotonic_ns();
     Line {
@@ -102,7 +103,7 @@ pub(crate) fn initial_read(sequence: &SequenceName) -> Line {
     }
 }
 
-/// What the checker finds in this file.
+/// Runs the history checker on a file.
 pub(crate) fn check_history(path: &Path) -> Report {
     let checker = Checker::new(GapRule::MustBeExplained).source(Source::file(path));
     checker.check().unwrap()

@@ -1,4 +1,4 @@
-//! Tests of the whole from outside: the built binary, over HTTP and its command line.
+//! Integration tests, which exercise the built binary through HTTP and its command line.
 
 #[cfg(test)]
 mod admin_address;

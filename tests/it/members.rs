@@ -1,4 +1,4 @@
-//! Members by the command line, as the page on them does it, and nodes that join.
+//! Tests of membership changes: the examples on the members page, joining, and the membership API.
 
 use std::fs;
 
@@ -58,7 +58,7 @@ async fn joiner_waits_for_unreachable_cluster() {
     let created = send("PUT", &format!("{at}/v1/sequences/p"), "", &[]).await;
     assert_eq!(created.status, 201, "a learner takes requests");
 
-    // It is started again by the same command, also where nobody answers there any more.
+    // A member restarts with `--join`, even if that address is no longer reachable.
     joins.kill().await;
     let again = Node::start(
         &log,
@@ -68,7 +68,7 @@ async fn joiner_waits_for_unreachable_cluster() {
     drop(again);
 }
 
-// databendlabs/openraft#2002: an empty disk under an old id.
+// A node must not return with an empty disk under its old id (databendlabs/openraft#2002).
 #[tokio::test]
 async fn wiped_node_is_rejected_and_rejoins_with_new_id() {
     let directory = tempfile::tempdir().unwrap();
@@ -148,7 +148,7 @@ async fn invalid_membership_requests_are_rejected() {
     let members = send("GET", &url, "", &[]).await.json();
     assert_eq!(members["members"].as_array().unwrap().len(), 3);
 
-    // One directory is one node, however often and wherever it asks.
+    // One incarnation gets one node id, however often and through whichever node it asks.
     let urls = cluster.urls();
     let mut given = Vec::new();
     for url in [&urls[0], &urls[1], &urls[2]] {
@@ -190,7 +190,8 @@ async fn restored_cluster_accepts_new_member() {
     assert_prints(path, &url, "highwater lease p", "101 101\n");
 }
 
-// Whoever is admitted becomes a learner first, also while a change waits for just that.
+// An admitted node always becomes a learner first, even while a membership change is waiting for
+// that.
 #[tokio::test]
 async fn removing_never_started_node_frees_its_slot() {
     let directory = tempfile::tempdir().unwrap();
@@ -210,7 +211,7 @@ async fn removing_never_started_node_frees_its_slot() {
         assert_eq!(remove(id).await, json!({ "changed": true }));
     }
 
-    // As many as there may be, beside the three.
+    // Admit the maximum number of nodes, in addition to the three voters.
     for id in 9..=21_u64 {
         assert_eq!(admit(id.into()).await.json()["id"], id);
     }

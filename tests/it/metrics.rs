@@ -1,4 +1,5 @@
-//! `/metrics`: every value that a node reserved is granted, counted as lost, or can still be granted.
+//! Tests of `/metrics`, the grant log and request ids. Every value that a node reserves is granted,
+//! counted as lost or still available.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ fn lost(reason: &str) -> String {
     format!("highwater_window_values_lost_total{{reason=\"{reason}\"}}")
 }
 
-/// What a node shows of itself.
+/// Returns the body of a node's `/metrics`.
 async fn shown(url: &str) -> String {
     let answer = send("GET", &format!("{url}/metrics"), "", &[]).await;
     let kind = answer.headers["content-type"].to_str().unwrap();
@@ -26,7 +27,7 @@ async fn shown(url: &str) -> String {
     answer.text
 }
 
-/// The value of a metric, with its labels as they are written.
+/// Returns the value of a metric. `metric` includes the labels exactly as they are exported.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -43,7 +44,7 @@ async fn metric_value(url: &str, metric: &str) -> u64 {
         .unwrap() as u64
 }
 
-/// What a node lost, for whatever reasons.
+/// Returns the number of window values that a node lost, summed over all reasons.
 async fn total_lost(url: &str) -> u64 {
     let text = shown(url).await;
     let lines = text.lines().filter_map(|line| line.rsplit_once(' '));
@@ -51,7 +52,8 @@ async fn total_lost(url: &str) -> u64 {
     losses.map(|(_, value)| value.parse::<u64>().unwrap()).sum()
 }
 
-/// Waits until so many values were reserved: the next window is reserved while leases go on.
+/// Waits until the node has reserved `values` values in total. The next window is reserved in the
+/// background.
 async fn wait_until_reserved(url: &str, values: u64) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     while metric_value(url, RESERVED).await != values {
@@ -66,14 +68,14 @@ async fn post(url: &str, path: &str, body: &Value, headers: &[&str]) -> Value {
     answer.json()
 }
 
-/// First and last of a lease of so many values of `p`.
+/// Leases `count` values of `p`, and returns the first and the last.
 async fn lease(url: &str, count: u64) -> (u64, u64) {
     let grant = post(url, "/v1/sequences/p/leases", &json!({"count": count}), &[]).await;
     let end = |name: &str| grant[name].as_u64().unwrap();
     (end("first"), end("last"))
 }
 
-/// Where to lease from `p`, which has windows of 1,000 values, and where they are granted.
+/// Creates `p` with windows of 1,000 values, and returns the URLs of a follower and the leader.
 async fn create_cached_sequence(cluster: &mut LocalCluster) -> (String, String) {
     let url = follower_url(cluster).await;
     let created = send(
@@ -88,7 +90,7 @@ async fn create_cached_sequence(cluster: &mut LocalCluster) -> (String, String) 
     (url, cluster.url(leader).unwrap())
 }
 
-/// The names that a node exports, whether they have a value or none.
+/// Returns the metric names that a node exports, with or without samples.
 fn names(text: &str) -> BTreeSet<String> {
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let names = types.map(|line| match line.split_once(' ').unwrap() {
@@ -106,7 +108,7 @@ async fn documented_metrics_are_exported_in_every_node_state() {
     let words = words.flat_map(|line| line.split('|').nth(1).unwrap().split('`'));
     let page = words.filter(|word| word.starts_with("highwater_"));
     let page: BTreeSet<String> = page.map(str::to_owned).collect();
-    // What has a label is there with its first value.
+    // A labeled metric appears only with its first sample.
     let labelled = ["certificate", "peer", "refusals", "sequence"];
     let labelled = labelled.map(|word| format!("highwater_{word}_"));
     let assert_names = |text: &str| {
@@ -124,7 +126,7 @@ async fn documented_metrics_are_exported_in_every_node_state() {
     for url in [cluster.url(leader).unwrap(), follower] {
         assert_names(&shown(&url).await);
     }
-    // One that waits for others which never come.
+    // Also check a node that is still waiting for its peers to bootstrap.
     let directory = tempfile::tempdir().unwrap();
     let program = world::program();
     let mut waiting = LocalCluster::create(directory.path(), ClusterSize::Three, program).unwrap();
@@ -142,7 +144,7 @@ async fn requests_are_counted_on_receiving_node() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let url = follower_url(&mut cluster).await;
-    // To open the session of its batches a node may have asked more than once.
+    // The node may have needed several attempts to open its batch session.
     let before = metric_value(&url, "highwater_batches_forwarded_total").await;
     let small = r#"{"max_value":100}"#;
     send("PUT", &format!("{url}/v1/sequences/p"), small, &[]).await;
@@ -277,19 +279,19 @@ async fn reserved_values_equal_granted_plus_lost() {
         (1_000, 0)
     );
 
-    // 11 to 1,000 end here.
+    // The advance discards 11 to 1,000.
     post(&url, "/v1/sequences/p/advance", &json!({"to": 20}), &[]).await;
     assert_eq!(metric_value(&leader, &lost("command")).await, 990);
 
-    // So much of a window has the next one reserved.
+    // Using this much of a window triggers the reservation of the next.
     assert_eq!(lease(&leader, 600).await, (1_001, 1_600));
     wait_until_reserved(&leader, 3_000).await;
-    // 1,901 to 2,000 are below what is granted then.
+    // 1,901 to 2,000 are lost, because the second lease is granted above them.
     assert_eq!(lease(&leader, 300).await, (1_601, 1_900));
     assert_eq!(lease(&leader, 200).await, (2_001, 2_200));
     assert_eq!(metric_value(&leader, &lost("remainder")).await, 100);
 
-    // Nobody leases from this node any more.
+    // The old leader discards its window.
     post(&leader, "/v1/cluster/transfer-leader", &json!({}), &[]).await;
     assert_eq!(metric_value(&leader, &lost("leadership")).await, 800);
 
@@ -329,7 +331,7 @@ async fn killed_leaders_unused_window_becomes_uncounted_gap() {
 
     cluster.kill(&[leader]).await.unwrap();
 
-    // Nobody has counted 11 to 1,000.
+    // No node has counted 11 to 1,000 as lost.
     let left = send("GET", &format!("{url}/v1/sequences/p"), "", &[]).await;
     assert_eq!(left.json()["high"].as_u64().unwrap() - highest, 990);
     let (next, _) = lease(&url, 1).await;

@@ -22,12 +22,12 @@ const APPLICATION: &str = "Ids computed by the application";
 /// Concurrent writers per database server.
 const WRITERS: usize = 8;
 
-/// How many times each recipe runs under load.
+/// Returns how many times each recipe runs under load.
 fn cutovers() -> u64 {
     rounds("HIGHWATER_TEST_CUTOVERS", 1)
 }
 
-/// The sections of the page that have commands, by heading.
+/// Returns the sections of the page that have commands, by heading.
 fn sections() -> BTreeMap<String, String> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/migrating.md");
     let page = fs::read_to_string(page).unwrap();
@@ -91,7 +91,8 @@ impl Recipe {
         }
     }
 
-    /// Runs step 0 (the rehearsal) or step 1 (stop, export and import). Each step ends with an import.
+    /// Runs step 0 (the rehearsal) or step 1 (stop, export and import). Each step ends with an
+    /// import.
     async fn step(&self, step: usize) -> Result<(), String> {
         let mut steps =
             (self.commands).split_inclusive(|(command, _)| command.contains("sequence import"));
@@ -120,7 +121,8 @@ impl Recipe {
         assert!(list.contains("\"sequences\":[]"), "{list}");
     }
 
-    /// Migrates while the writers run. Each must be stopped by `error`, and Highwater must continue above all their ids.
+    /// Migrates while the writers run. Each must be stopped by `error`, and Highwater must continue
+    /// above all their ids.
     async fn assert_safe_under_load(&self, sequence: &str, writers: Vec<Writer>, error: &str) {
         for writer in &writers {
             writer.wait_until_running().await;
@@ -186,7 +188,8 @@ fn every_recipe_is_tested() {
 
 const TAKE_TICKET: &str = "REPLACE INTO Tickets64 (stub) VALUES ('a'); SELECT LAST_INSERT_ID()";
 
-/// Creates Flickr's ticket table, for odd ids (offset 1) or even ids (offset 2), and takes one ticket.
+/// Creates Flickr's ticket table, for odd ids (offset 1) or even ids (offset 2), and takes one
+/// ticket.
 async fn create_tickets(server: &Database, offset: u64, engine: &str) {
     let first = 72_157_623_227_190_422 + offset;
     let table = format!(
@@ -236,7 +239,8 @@ async fn ticket_mark_covers_out_of_order_commit() {
     create_tickets(&odd, 1, "InnoDB").await;
     create_tickets(&even, 2, "InnoDB").await;
     let recipe = Recipe::start(TICKETS, &clients).await;
-    // The slow client gets its id and then waits for the row. It commits last, although its id is lower.
+    // The slow client gets its id and then waits for the row. It commits last, although its id is
+    // lower.
     let (mut fast, mut slow) = (even.session("tickets"), even.session("tickets"));
     fast.id(&format!("BEGIN; {TAKE_TICKET}")).await;
     let (lower, higher) = tokio::join!(slow.id(TAKE_TICKET), async {

@@ -1,4 +1,5 @@
-//! The shipped dashboard and alert rules, evaluated by a real Prometheus that scrapes real nodes.
+//! Tests of the shipped dashboard and alert rules, evaluated by a real Prometheus that scrapes real
+//! nodes.
 
 use std::path::Path;
 
@@ -15,8 +16,8 @@ use crate::world::{self, WAIT_TIMEOUT, send};
 const ALERTS: &str = include_str!("../../cluster/deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../cluster/deploy/grafana/highwater.json");
 
-/// Thresholds that a short test of one correct build cannot reach: 5,000 entries of lag, two versions and a diverged
-/// replica. `alerts.test.yml` checks the real values.
+/// Thresholds that a short test of one correct build cannot reach: 5,000 entries of lag, two
+/// versions and a diverged replica. `alerts.test.yml` checks the real values.
 const LOWERED_THRESHOLDS: [(&str, &str); 3] = [
     ("lag_entries > 5000", "lag_entries > 20"),
     ("(highwater_build_info)) > 1", "(highwater_build_info)) > 0"),
@@ -29,7 +30,7 @@ const LOWERED_THRESHOLDS: [(&str, &str); 3] = [
 /// Avoids elections on a busy machine.
 const SLOW_HEARTBEAT: &str = "--heartbeat-ms=200";
 
-/// The shipped rules without their `for` clauses, so that alerts fire immediately.
+/// Returns the shipped rules without their `for` clauses, so that alerts fire immediately.
 fn immediate_rules() -> String {
     let lines = ALERTS.lines();
     let lines = lines.filter(|line| !line.trim_start().starts_with("for: "));
@@ -76,7 +77,7 @@ async fn request(method: &str, url: &str, path: &str, body: Value) {
     assert!(response.status < 300, "{}", response.text);
 }
 
-/// The dashboard's queries with their panel titles, as Grafana sends them for this job.
+/// Returns the dashboard's queries with their panel titles, as Grafana sends them for this job.
 fn dashboard_queries(job: &str) -> Vec<(String, String)> {
     let text = DASHBOARD.replace("$job", job);
     let dashboard: Value = serde_json::from_str(&text.replace("$__rate_interval", "1m")).unwrap();
@@ -125,7 +126,7 @@ async fn every_dashboard_query_returns_a_number() {
     }
 }
 
-/// Five nodes fail one after another, and come back.
+/// Kills five nodes in stages and restarts them, checking the alerts at each stage.
 async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
     cluster.serve_with(&[SLOW_HEARTBEAT]);
     start(&mut cluster).await;
@@ -157,7 +158,8 @@ async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
     let up = |nodes: u32| format!(r#"sum(up{{job="five"}}) == {nodes}"#);
     wait_until_firing(prometheus, &up(3), "five", &degraded).await;
 
-    // The leader and one follower remain. The follower still hears heartbeats, but there is no quorum.
+    // The leader and one follower remain. The follower still hears heartbeats, but there is no
+    // quorum.
     cluster.kill(&followers[2..3]).await.unwrap();
     let critical = ["NoLeader", "QuorumAtRisk", "SequenceEnds"];
     wait_until_firing(prometheus, &up(2), "five", &critical).await;
@@ -183,7 +185,8 @@ async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
     wait_until_healthy(prometheus, "five").await;
 }
 
-/// A single node's disk is nearly full, becomes slow and then hangs. One of its sequences has a burst.
+/// Makes a single node's disk nearly full, then slow, then hung. Also causes a usage spike on one
+/// sequence.
 async fn fail_disk(prometheus: &Prometheus, mut cluster: LocalCluster, faults: &FaultInjector) {
     let disk = rustix::fs::statvfs(cluster.directory()).unwrap();
     let floor_mib = (disk.f_bavail * disk.f_frsize / 8) >> 20;
@@ -225,7 +228,8 @@ async fn fail_disk(prometheus: &Prometheus, mut cluster: LocalCluster, faults: &
     wait_until_healthy(prometheus, "one").await;
 }
 
-/// A node with tokens and a certificate that expires in 2 days, and its scrape configuration as in docs/alerts.md.
+/// Creates a node with tokens and a certificate that expires in 2 days. Returns it with the scrape
+/// configuration from the alerts page.
 fn secured_node(directory: &Path) -> (LocalCluster, Value) {
     let path = |name: &str| directory.join(name).to_str().unwrap().to_owned();
     let (dir, token) = (path(""), path("admin.token"));

@@ -1,4 +1,4 @@
-//! File systems of a test's own, small and in memory, that nobody else on the machine sees.
+//! Test helper that mounts small tmpfs file systems in a private mount namespace.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -7,16 +7,17 @@ use std::process::Command;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-/// A running node writes on at the end of its database. Less than this much of it while a test looks at the file.
+/// Upper limit on the bytes that a running node appends to its database while a test examines the
+/// file.
 const WRITE_MARGIN_BYTES: u64 = 512 * 1024;
 
-/// Whether this process has mounts of its own. One that has not runs the test of this name again in one that has,
-/// and is told `false` once it has passed there.
+/// Returns `true` inside a private mount namespace. Outside, runs the named test again in one and
+/// returns `false` once it has passed there.
 pub(crate) fn enter_private_mounts(test: &str) -> bool {
     crate::namespaces::enter("--mount", test)
 }
 
-/// A file system of this many MiB, in memory, at this path.
+/// A mounted tmpfs of limited size.
 #[derive(Debug)]
 pub(crate) struct SmallDisk {
     path: PathBuf,
@@ -36,13 +37,13 @@ impl SmallDisk {
         }
     }
 
-    /// The bytes that are free.
+    /// Returns the free space in bytes.
     pub(crate) fn free(&self) -> u64 {
         let found = statvfs(&self.path).unwrap();
         found.f_bavail * found.f_frsize
     }
 
-    /// Fills it by a file that is not the node's, until this much is left.
+    /// Appends to a filler file until only `leave` bytes are free.
     pub(crate) fn fill(&self, leave: u64) {
         let mut file = File::options()
             .create(true)
@@ -63,8 +64,8 @@ impl SmallDisk {
         }
     }
 
-    /// Fills it to the last byte, and takes from the database the place in its newest segment that it has not written
-    /// to yet: with that it would go on for tens of thousands of leases.
+    /// Fills the disk completely. First deallocates the unwritten tail of sled's newest segment,
+    /// which would otherwise last for tens of thousands of leases.
     pub(crate) fn fill_completely(&self) {
         let path = self.path.join("sled/db");
         let bytes = fs::read(&path).unwrap();
@@ -79,7 +80,7 @@ impl SmallDisk {
         self.fill(0);
     }
 
-    /// Removes that file.
+    /// Removes the filler file.
     pub(crate) fn clear(&self) {
         fs::remove_file(self.filler_path()).unwrap();
     }

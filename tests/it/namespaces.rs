@@ -1,17 +1,17 @@
-//! Runs a test in a Linux namespace of its own.
+//! Test helper that runs a test in its own Linux namespace.
 
 use std::process::Command;
 
 /// Set in the process that runs inside the namespace.
 const INSIDE: &str = "HIGHWATER_TEST_INSIDE";
 
-/// Returns `true` inside the namespace. Outside, runs the named test again under `unshare OPTION` and returns `false`
-/// once it has passed there.
+/// Returns `true` inside the namespace. Outside, runs the named test again under `unshare OPTION`
+/// and returns `false` once it has passed there.
 pub(crate) fn enter(option: &str, test: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }
-    // As root, or else as root of a user namespace.
+    // Try as root first, then as root of a user namespace.
     let ways = [vec![option], vec!["--user", "--map-root-user", option]];
     let works = |way: &Vec<&str>| {
         let tried = Command::new("unshare").args(way).arg("true").output();

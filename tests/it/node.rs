@@ -1,4 +1,5 @@
-//! One node of the built binary: started, refused, ended, and what its directory holds.
+//! Test helpers for a single `highwater` process: building its command line, starting and stopping
+//! it, and checking its errors and its data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -18,14 +19,15 @@ use tokio::time::timeout;
 
 use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
-/// The binary with these arguments, without the settings of whoever runs the tests.
+/// Builds a `highwater` command with these arguments. It does not inherit `HIGHWATER_*` variables
+/// from the test's environment.
 pub(crate) fn highwater_command<S: AsRef<OsStr>>(
     arguments: impl IntoIterator<Item = S>,
 ) -> Command {
     wrapped_command(&[], arguments)
 }
 
-/// The same, by another program: `wrapper highwater arguments`.
+/// Builds a `highwater` command that runs under another program: `wrapper highwater arguments`.
 pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
     wrapper: &[String],
     arguments: impl IntoIterator<Item = S>,
@@ -48,7 +50,7 @@ pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
     command
 }
 
-/// `serve` on free ports of its own.
+/// Returns the arguments for `serve` on free ports.
 pub(crate) fn serve_args(data_dir: &Path) -> Vec<OsString> {
     let mut arguments = ["serve", "--listen", "127.0.0.1:0"]
         .map(OsString::from)
@@ -58,7 +60,7 @@ pub(crate) fn serve_args(data_dir: &Path) -> Vec<OsString> {
     arguments
 }
 
-/// Arguments, and more of them.
+/// Appends `more` to `arguments`.
 pub(crate) fn with_args(mut arguments: Vec<OsString>, more: &[&str]) -> Vec<OsString> {
     arguments.extend(more.iter().map(Into::into));
     arguments
@@ -68,16 +70,16 @@ pub(crate) fn os_args(arguments: &[&str]) -> Vec<OsString> {
     arguments.iter().map(Into::into).collect()
 }
 
-/// What a refused start says and ends with.
+/// The exit code and error that a failing command must produce.
 #[derive(Debug, PartialEq)]
 pub(crate) struct ExpectedFailure {
     pub(crate) exit: i32,
-    /// For programs.
+    /// The error code in `--json` output.
     pub(crate) code: &'static str,
     pub(crate) line: String,
 }
 
-/// Exit code 1, with this line.
+/// Returns an expected failure with exit code 1.
 pub(crate) fn runtime_failure(code: &'static str, line: String) -> ExpectedFailure {
     ExpectedFailure {
         exit: 1,
@@ -86,7 +88,7 @@ pub(crate) fn runtime_failure(code: &'static str, line: String) -> ExpectedFailu
     }
 }
 
-/// Exit code 2, with this line.
+/// Returns an expected failure with exit code 2.
 pub(crate) fn usage_failure(code: &'static str, line: &str) -> ExpectedFailure {
     ExpectedFailure {
         exit: 2,
@@ -100,7 +102,8 @@ pub(crate) async fn run_to_exit(mut command: Command) -> Output {
     output.expect("it ends by itself").unwrap()
 }
 
-/// Starts it for people and for programs: both are told the same, on one line and nowhere else.
+/// Runs a command with and without `--json`. Asserts that both runs report `expected` on standard
+/// error and print nothing else.
 pub(crate) async fn assert_fails_with(
     command: impl Fn(&[&str]) -> Command,
     expected: &ExpectedFailure,
@@ -123,7 +126,8 @@ pub(crate) async fn assert_fails_with(
     assert_eq!(json.stdout, b"", "{said}");
 }
 
-/// Every name below a directory, with its permissions, and every byte. A link is its name and what it leads to.
+/// Returns every path under `path` with its mode and contents. The contents of a symlink are its
+/// target.
 pub(crate) fn read_tree(path: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
     let mut found = BTreeMap::new();
     let mut open = vec![path.to_path_buf()];
@@ -149,7 +153,7 @@ pub(crate) fn read_tree(path: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
     found
 }
 
-/// Sees that below a directory everything is as it was.
+/// Asserts that the tree under `path` still equals `before`.
 #[track_caller]
 pub(crate) fn assert_unchanged(path: &Path, before: &BTreeMap<PathBuf, (u32, Vec<u8>)>) {
     let after = read_tree(path);
@@ -162,7 +166,7 @@ pub(crate) fn assert_unchanged(path: &Path, before: &BTreeMap<PathBuf, (u32, Vec
     );
 }
 
-/// Copies files and directories.
+/// Copies a directory recursively.
 pub(crate) fn copy_tree(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -175,7 +179,7 @@ pub(crate) fn copy_tree(from: &Path, to: &Path) {
     }
 }
 
-/// A node that was started. It is killed when this is dropped.
+/// A node process, killed on drop.
 pub(crate) struct Node {
     pub(crate) child: Child,
     pub(crate) stderr: PathBuf,
@@ -197,12 +201,12 @@ impl Node {
         fs::read_to_string(&self.stderr).unwrap()
     }
 
-    /// Waits until it has written this so many times to standard error.
+    /// Waits until `text` occurs exactly `times` times in the node's log.
     pub(crate) async fn wait_until_logged(&self, text: &str, times: usize) {
         wait_until(text, async || self.log().matches(text).count() == times).await;
     }
 
-    /// Waits until it has this file or directory open.
+    /// Waits until the node has this file or directory open.
     pub(crate) async fn wait_until_opened(&mut self, path: &Path) {
         let files = format!("/proc/{}/fd", self.child.id().unwrap());
         wait_until("it is opened", async || {
@@ -224,12 +228,12 @@ impl Node {
         self.log()
     }
 
-    /// Tells it to end, and how it did.
+    /// Sends SIGTERM and waits for the node to exit.
     pub(crate) async fn terminate(self) -> ExitStatus {
         self.stop_with(Signal::TERM).await
     }
 
-    /// The same, by this signal.
+    /// Sends `signal` and waits for the node to exit.
     pub(crate) async fn stop_with(mut self, signal: Signal) -> ExitStatus {
         let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, signal).unwrap();
@@ -239,13 +243,13 @@ impl Node {
         run_to_exit.unwrap()
     }
 
-    /// Kills it, as by kill -9.
+    /// Kills the node with SIGKILL.
     pub(crate) async fn kill(mut self) {
         self.child.kill().await.unwrap();
     }
 }
 
-/// Waits until it holds.
+/// Polls until `holds` returns `true`. Panics with `what` on timeout.
 pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     while !holds().await {
@@ -254,7 +258,7 @@ pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool)
     }
 }
 
-/// Where a node serves, once it does.
+/// Waits until the node with this data directory is ready, and returns its URL.
 pub(crate) async fn wait_until_ready(data_dir: &Path) -> String {
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let file = data_dir.join("ready.json");
@@ -272,7 +276,7 @@ pub(crate) async fn wait_until_ready(data_dir: &Path) -> String {
     url
 }
 
-/// Grants three values of `photos`.
+/// Creates `photos` if necessary and leases three values from it.
 pub(crate) async fn lease_photos(urls: &[String]) -> Grant {
     let client = Client::builder().nodes(urls).build().unwrap();
     let name = "photos".parse().unwrap();
@@ -283,7 +287,7 @@ pub(crate) async fn lease_photos(urls: &[String]) -> Grant {
     client.lease(&name, RangeCount::constant(3)).await.unwrap()
 }
 
-/// A directory that a node has served from.
+/// Runs a node, leases from it once and stops it. Returns its data directory.
 pub(crate) async fn populated_data_dir(directory: &Path, name: &str) -> PathBuf {
     let data_dir = directory.join(name);
     let node = Node::start(&directory.join("made.log"), serve_args(&data_dir));
@@ -292,7 +296,7 @@ pub(crate) async fn populated_data_dir(directory: &Path, name: &str) -> PathBuf 
     data_dir
 }
 
-/// A node at the addresses of these ports.
+/// Starts a node with `ports[0]` as its API port and `ports[1]` as its peer port.
 pub(crate) fn start_on_ports(ports: &[ClaimedPort], log: &Path, data_dir: &Path) -> Node {
     let (api, peer) = (
         ports[0].address().to_string(),
@@ -310,7 +314,7 @@ pub(crate) fn start_on_ports(ports: &[ClaimedPort], log: &Path, data_dir: &Path)
     Node::start(log, arguments)
 }
 
-/// A cluster file of nodes with these ids, on ports that are theirs as long as the result lives.
+/// Writes a cluster file for these node ids. The ports stay claimed until the result is dropped.
 #[must_use]
 pub(crate) fn cluster_file(path: &Path, ids: &[u64]) -> Vec<ClaimedPort> {
     let ports = ClaimedPort::claim(2 * ids.len()).unwrap();
@@ -325,7 +329,7 @@ pub(crate) fn cluster_file(path: &Path, ids: &[u64]) -> Vec<ClaimedPort> {
     ports
 }
 
-/// `serve` as a member of that cluster.
+/// Returns the arguments for `serve` as node `node` of the cluster in `file`.
 pub(crate) fn member_args(file: &Path, node: u64, data_dir: &Path) -> Vec<OsString> {
     let mut arguments = os_args(&["serve", "--node", &node.to_string(), "--cluster"]);
     arguments.extend([file.into(), "--data-dir".into(), data_dir.into()]);

@@ -1,5 +1,5 @@
-//! What the API's description promises, against what nodes answer: in a test of its own, and beside every request that
-//! another test sends.
+//! Checks the OpenAPI document against real responses. `assert_described` also runs on the
+//! responses that other tests receive.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -12,7 +12,7 @@ use crate::world::{HttpResponse, send};
 static DOCUMENT: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(include_str!("../../docs/openapi.json")).unwrap());
 
-/// What a reference in the document stands for.
+/// Follows `value` if it is a `$ref`.
 fn resolve_ref(value: &'static Value) -> &'static Value {
     match value["$ref"].as_str() {
         Some(reference) => DOCUMENT.pointer(&reference[1..]).unwrap(),
@@ -20,7 +20,7 @@ fn resolve_ref(value: &'static Value) -> &'static Value {
     }
 }
 
-/// Whether the document's path, which has `{name}` for anything, is this one.
+/// Returns whether `path` matches a path template, in which `{name}` matches any segment.
 fn matches_template(template: &str, path: &str) -> bool {
     let (mut template, mut path) = (template.split('/'), path.split('/'));
     loop {
@@ -32,9 +32,10 @@ fn matches_template(template: &str, path: &str) -> bool {
     }
 }
 
-/// Sees that the document has this answer of a node for this request, if it has the request.
+/// Asserts that the document describes this response. Ignores requests that the document does not
+/// list.
 pub(crate) fn assert_described(method: &str, url: &str, answer: &HttpResponse) {
-    // An agent has a few of these paths too, and does not sign.
+    // The agent serves some of the same paths, but does not send this header.
     if !answer.headers.contains_key("highwater-node") {
         return;
     }
@@ -56,7 +57,7 @@ pub(crate) fn assert_described(method: &str, url: &str, answer: &HttpResponse) {
         _ => String::new(),
     };
     if ["unknown_path", "method_not_allowed"].contains(&code.as_str()) {
-        // The node serves it at another address, or the path has no name in it.
+        // The endpoint is served on another address, or the name in the path is empty.
         return;
     }
     let status = answer.status;
@@ -84,7 +85,7 @@ async fn query_parameters_match_document() {
     for (path, operations) in DOCUMENT["paths"].as_object().unwrap() {
         for (method, operation) in operations.as_object().unwrap() {
             if operation["responses"]["200"]["content"]["text/event-stream"].is_object() {
-                // It takes no options, and goes on for a minute.
+                // The event stream takes no query parameters and stays open for a minute.
                 continue;
             }
             let parameters = operation["parameters"].as_array().unwrap();
@@ -97,7 +98,7 @@ async fn query_parameters_match_document() {
             let asked = format!("{url}{asked}?nonsense=1");
             let answer = send(&method.to_ascii_uppercase(), &asked, "", &[]).await;
 
-            // It names all that it knows.
+            // The error lists every parameter that the endpoint accepts.
             let known = match answer.status {
                 400 => answer.field("detail"),
                 _ => String::new(),

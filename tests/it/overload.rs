@@ -1,4 +1,5 @@
-//! More than a node can take, from outside: what is refused is told so at once, costs no memory, and changes nothing (I9).
+//! Tests of overload (I9, bounded resources). Excess requests are rejected immediately, memory
+//! stays bounded, and a rejected request changes nothing.
 
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -15,12 +16,13 @@ use tokio::time::timeout;
 use crate::node::{run_to_exit, serve_args};
 use crate::world::{self, WAIT_TIMEOUT, send, three_nodes, three_nodes_with};
 
-/// Requests beyond the batcher's queue of 4,096, which all wait for a quorum.
+/// Number of concurrent requests that wait for a quorum. Exceeds the batcher's queue of 4,096.
 const BURST_SIZE: usize = 5_500;
-/// What a node may grow by with a connection and a request of each of them.
+/// Maximum growth of a node's memory with `BURST_SIZE` connections that have one request each.
 const BURST_MEMORY_MAX: u64 = 192 * 1024 * 1024;
 
-/// A crowd of connections needs as many open files.
+/// Raises the soft limit on open files to the hard limit, because each connection needs a
+/// descriptor.
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -30,7 +32,7 @@ fn raise_open_file_limit() {
     setrlimit(Resource::Nofile, raised).unwrap();
 }
 
-/// The program under test, allowed to open so many files.
+/// Returns the binary with a limit of `files` open files.
 fn program_with_file_limit(files: u32) -> Program {
     let script = format!(
         "ulimit -n {files}; exec {} \"$@\"",
@@ -42,7 +44,7 @@ fn program_with_file_limit(files: u32) -> Program {
     }
 }
 
-/// How many files a process has open.
+/// Returns the number of files that a process has open.
 fn open_files(pid: u32) -> usize {
     std::fs::read_dir(format!("/proc/{pid}/fd"))
         .unwrap()
@@ -84,7 +86,7 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
     world::wait_for_readyz(&url, 503, "no leader\n").await;
     let before = ProcessUse::of(pid).unwrap();
 
-    // The first ones are a batch each, so that all others wait in the queue.
+    // The first requests each form their own batch, so all later ones wait in the queue.
     let lease = "/v1/sequences/p/leases?timeout=60s";
     let mut crowd = Vec::new();
     for number in 0..BURST_SIZE {
@@ -102,7 +104,7 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
         waiting.spawn(async move { told.send(connection.receive().await.unwrap()).unwrap() });
     }
     let mut refused = 0;
-    // Those who wait are not answered before there is a quorum.
+    // Queued requests get no response until there is a quorum.
     while let Ok(Some(answer)) = timeout(Duration::from_secs(1), answers.recv()).await {
         refused += 1;
         assert_overloaded(&answer);
@@ -124,7 +126,7 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
     while let Ok(answer) = answers.try_recv() {
         match answer.status {
             201 => granted.push(field(&answer, "first").as_u64().unwrap()),
-            // Sent to a leader that was replaced on the way.
+            // The request was sent to a leader that was replaced in the meantime.
             504 => unknown += 1,
             _ => assert_overloaded(&answer),
         }
@@ -153,12 +155,12 @@ fn assert_overloaded(answer: &RawAnswer) {
     assert_eq!(answer.header("retry-after"), Some("1"));
 }
 
-// A stranger's connections, thousands of them, at the ports for workers and for peers.
+// Opens thousands of unauthenticated connections to the API and peer ports.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_do_not_block_workers_or_peers() {
     raise_open_file_limit();
     let directory = tempfile::tempdir().unwrap();
-    // With 640 files a node has room for 128 API connections.
+    // A limit of 640 files allows 128 API connections.
     let mut cluster = three_nodes_with(directory.path(), program_with_file_limit(640)).await;
     world::create_sequence(&cluster, "p").await;
     let mut strangers = Vec::new();
@@ -170,11 +172,12 @@ async fn idle_connections_do_not_block_workers_or_peers() {
             let mut stream = TcpStream::connect(api).await.unwrap();
             if number % 2 == 1 {
                 let half = b"POST /v1/sequences/p/leases HTTP/1.1\r\nhost:";
-                // It may have lost its place to a later one already.
+                // The node may already have evicted this connection for a newer one.
                 stream.write_all(half).await.ok();
             } else {
-                // Served, it keeps its connection for longer than this test waits: only another's need closes it. One that
-                // comes at the same moment may take its place before it has said anything.
+                // Once served, a connection stays open for longer than this test waits, so only
+                // eviction closes it. A concurrent connection may evict it before it has sent
+                // anything.
                 let whole = b"GET /livez HTTP/1.1\r\nhost: n\r\n\r\n";
                 stream.write_all(whole).await.ok();
                 let answered = timeout(WAIT_TIMEOUT, stream.read(&mut [0; 512])).await;
@@ -183,7 +186,8 @@ async fn idle_connections_do_not_block_workers_or_peers() {
             strangers.push(stream);
             strangers.push(TcpStream::connect(peer).await.unwrap());
         }
-        // 128 of workers, 192 of peers and of those who say nothing at their port, and its own.
+        // 128 API connections, 192 established or silent peer connections, and the node's own
+        // files.
         let files = open_files(cluster.pid(id).unwrap());
         assert!(files < 400, "{files} of 640 files are open");
     }
@@ -195,9 +199,9 @@ async fn idle_connections_do_not_block_workers_or_peers() {
     }
     let oldest = &mut strangers[0];
     let end = timeout(WAIT_TIMEOUT, oldest.read_to_end(&mut Vec::new())).await;
-    // An error where it was closed with something unread.
+    // The read fails if the node closed the connection with unread data.
     drop(end.expect("the oldest is closed"));
-    // Its peers reach a node that restarts, and it reaches them.
+    // A restarted node and its peers can still connect to each other.
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     cluster.kill(&[leader]).await.unwrap();
     cluster.start_all().unwrap();
@@ -205,7 +209,7 @@ async fn idle_connections_do_not_block_workers_or_peers() {
 
     let high = high(&cluster, "p").await;
     assert_eq!(high, 30);
-    // Nor do they keep a node from ending in good order.
+    // The idle connections do not block a graceful shutdown either.
     let ended = cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
     assert!(ended.iter().all(ExitStatus::success), "{ended:?}");
     drop(strangers);
@@ -221,7 +225,8 @@ async fn bodies_over_budget_are_rejected_while_leases_continue() {
     let address = url.strip_prefix("http://").unwrap();
     let head = "POST /v1/sequences/p/leases HTTP/1.1\r\nhost: n\r\ncontent-length: 65536\r\n\r\n";
 
-    // 256 of them fit into 16 MiB, and wait ten seconds for bodies that never come.
+    // 256 such bodies fill the 16 MiB budget. Each request waits 10 s for a body that never
+    // arrives.
     let mut answered = JoinSet::new();
     for _ in 0..300 {
         let mut stream = TcpStream::connect(address).await.unwrap();

@@ -1,4 +1,5 @@
-//! The examples of the pages do what the pages say they do.
+//! Runs the shell examples in the README and the docs, and checks their documented output. Also has
+//! the helpers that other documentation tests use.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,17 +11,18 @@ use tokio::time::{sleep, timeout};
 use crate::node::{Node, lease_photos, os_args, serve_args, wait_until_ready, with_args};
 use crate::world::{self, POLL_INTERVAL, WAIT_TIMEOUT, three_nodes};
 
-/// A command and what it prints.
+/// A documented command and its output.
 #[derive(Debug, PartialEq)]
 struct Example {
-    /// The heading above it.
+    /// The heading of the enclosing section.
     section: String,
     command: String,
-    /// None where it goes on until it is stopped.
+    /// `None` for a command that runs until it is stopped.
     output: Option<String>,
 }
 
-/// The `console` and `sh` blocks of a page, in order. A command goes on in lines that begin with `> `.
+/// Parses the `console` and `sh` blocks of a page, in order. A line that starts with `> ` continues
+/// a command.
 fn examples(page: &str) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
     let mut section = "";
@@ -68,14 +70,15 @@ fn examples(page: &str) -> Vec<Example> {
     found
 }
 
-/// The commands of a page that print something and end, and what they print.
+/// Returns each command in a page's `console` blocks with its documented output.
 pub(crate) fn console_examples(page: &str) -> Vec<(String, String)> {
     let examples = examples(page).into_iter();
     let console_examples = examples.filter_map(|example| Some((example.command, example.output?)));
     console_examples.collect()
 }
 
-/// Runs it as a shell does, in this directory and at these nodes. Gives what it printed, and what it said.
+/// Runs a shell command in `directory` against `urls`, and returns its standard output and standard
+/// error.
 pub(crate) fn run(directory: &Path, urls: &str, command: &str) -> (String, String) {
     let binary = env!("CARGO_BIN_EXE_highwater");
     let script = format!("highwater() {{ {binary} \"$@\"; }}; {command}");
@@ -94,7 +97,8 @@ pub(crate) fn assert_prints(directory: &Path, url: &str, command: &str, output: 
     assert_eq!(printed, output, "{command}: {said}");
 }
 
-/// Waits until a command that only shows something prints this. What changes something is run once.
+/// Asserts that a command prints `output`. Retries a status command until it does, and runs any
+/// other command once.
 async fn wait_until_printed(directory: &Path, (command, output): (&str, &str), urls: &str) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let only_shows = ["member list", "cluster status"]
@@ -111,8 +115,8 @@ async fn wait_until_printed(directory: &Path, (command, output): (&str, &str), u
     }
 }
 
-/// Runs the commands of a page in this directory, at these nodes. What it starts is added to the nodes, each with its data
-/// directory.
+/// Runs the commands of a page in `directory` against `urls`. Adds each node that the page starts
+/// to `nodes`, with its data directory.
 pub(crate) async fn run_page(
     page: &str,
     directory: &Path,
@@ -143,7 +147,8 @@ pub(crate) async fn run_page(
     }
 }
 
-/// As whoever follows the page: what was told to end has ended before the next command.
+/// Waits for the selected nodes to exit, as a reader of the page would before running the next
+/// command.
 async fn wait_until_exited(nodes: &mut [(PathBuf, Node)], is_selected: impl Fn(&Path) -> bool) {
     for (_, node) in nodes.iter_mut().filter(|(path, _)| is_selected(path)) {
         let ended = timeout(WAIT_TIMEOUT, node.child.wait()).await;
@@ -169,7 +174,7 @@ async fn readme_examples_print_documented_output() {
     }
 }
 
-/// The blocks of a page in this language.
+/// Returns a page's code blocks in this language.
 fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
     let fence = format!("```{language}\n");
     let parts = page.split(fence.as_str()).skip(1);
@@ -212,7 +217,7 @@ async fn restore_page_examples_print_documented_output() {
     let mut cluster = three_nodes(path).await;
     lease_photos(&cluster.urls()).await;
     let mut url = cluster.urls().remove(0);
-    // What the page calls it.
+    // Link the data directory to the path that the page uses.
     std::fs::create_dir(path.join("data")).unwrap();
     std::os::unix::fs::symlink(cluster.data_dir(1).unwrap(), path.join("data/1")).unwrap();
     let mut served = None;

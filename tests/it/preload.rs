@@ -1,4 +1,4 @@
-//! A library between nodes and the system, preloaded into them: disks that fail when a test says so.
+//! Test helper that injects disk faults into nodes through an `LD_PRELOAD` library.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use highwater::chaos::{DiskFault, FaultyDisk, Program, compile_faults};
 
 use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
 
-/// One disk under all nodes of a directory.
+/// A disk fault injector shared by all nodes under one directory.
 #[derive(Debug)]
 pub(crate) struct FaultInjector {
     directory: PathBuf,
@@ -15,7 +15,7 @@ pub(crate) struct FaultInjector {
 }
 
 impl FaultInjector {
-    /// For nodes whose data is in this directory.
+    /// Compiles the library for nodes whose data is in `directory`.
     pub(crate) fn new(directory: &Path) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -24,7 +24,7 @@ impl FaultInjector {
         }
     }
 
-    /// The node's program, with the library in it. Every call is written down where that is asked for.
+    /// Returns the binary with the library preloaded and these additional environment variables.
     pub(crate) fn program(&self, settings: &[&str]) -> Program {
         let (name, control) = self.disk.variable();
         let mut arguments = vec![
@@ -39,7 +39,8 @@ impl FaultInjector {
         }
     }
 
-    /// The settings that have every call on the nodes' files written down, and where.
+    /// Returns the environment variables that trace every call on the nodes' files, and the path of
+    /// the trace.
     pub(crate) fn tracing(&self) -> ([String; 2], PathBuf) {
         let trace = self.directory.join("calls");
         let settings = [
@@ -49,22 +50,22 @@ impl FaultInjector {
         (settings, trace)
     }
 
-    /// From now on the disk has this fault.
+    /// Activates a fault.
     pub(crate) fn inject(&self, fault: DiskFault<'_>) {
         self.disk.plant(fault).unwrap();
     }
 
-    /// The disk is whole again, and what hung goes on.
+    /// Clears the fault and resumes any hung calls.
     pub(crate) fn clear(&self) {
         self.disk.lift().unwrap();
     }
 
-    /// Whether the fault was met.
+    /// Returns whether a call has triggered the fault.
     pub(crate) fn is_hit(&self) -> bool {
         self.disk.is_hit()
     }
 
-    /// Waits until the fault was met.
+    /// Waits until a call has triggered the fault.
     pub(crate) async fn wait_until_hit(&self) {
         let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
         while !self.is_hit() {

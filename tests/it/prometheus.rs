@@ -1,4 +1,4 @@
-//! A real Prometheus server that scrapes real nodes.
+//! Test helper that runs a real Prometheus server to scrape real nodes.
 
 use std::fs;
 use std::path::Path;
@@ -13,14 +13,14 @@ use crate::world::WAIT_TIMEOUT;
 /// Queries cost more than the other conditions that tests poll.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The server is killed when this is dropped.
+/// A Prometheus process, killed on drop.
 pub(crate) struct Prometheus {
     port: ClaimedPort,
     http: reqwest::Client,
     _process: Child,
 }
 
-/// The scrape configuration for a cluster.
+/// Returns the scrape configuration for a cluster.
 pub(crate) fn job(name: &str, cluster: &LocalCluster) -> Value {
     let urls = cluster.urls();
     let targets = urls.iter().map(|url| url.split_once("://").unwrap().1);

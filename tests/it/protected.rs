@@ -1,5 +1,5 @@
-//! Clusters that something protects, as real processes: they serve, lose their leader and go on; strangers change nothing there;
-//! and what protects them is replaced while they serve.
+//! Tests of clusters secured with TLS and peer authentication: failover, rejection of
+//! unauthenticated peers, and rotation of certificates and secrets under load.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use crate::pages::{assert_prints, console_examples};
 use crate::python::python;
 use crate::world::{WAIT_TIMEOUT, program, send};
 
-/// Certificates in a directory, made as the page on security makes them.
+/// A directory of certificates, generated as the security page describes.
 struct Certificates {
     directory: PathBuf,
 }
@@ -54,13 +54,13 @@ impl Certificates {
         self.directory.join(name).to_str().unwrap().to_owned()
     }
 
-    /// What workers are served with.
+    /// Returns the flags that enable TLS on the API.
     fn api_flags(&self) -> Vec<String> {
         let (certificate, key) = (self.path("node.crt"), self.path("node.key"));
         vec!["--tls-cert".into(), certificate, "--tls-key".into(), key]
     }
 
-    /// What the nodes know one another by.
+    /// Returns the flags that enable mutual TLS between peers.
     fn peer_flags(&self) -> Vec<String> {
         let files = [("cert", "node.crt"), ("key", "node.key"), ("ca", "ca.crt")];
         let flags = files.map(|(flag, name)| [format!("--peer-tls-{flag}"), self.path(name)]);
@@ -68,7 +68,7 @@ impl Certificates {
     }
 }
 
-/// A secret in a file that only its owner may read.
+/// Atomically writes an owner-only cluster secret file, and returns the flags that use it.
 pub(crate) fn write_secret(path: &Path, lines: &[&str]) -> Vec<String> {
     let text: String = lines.iter().map(|line| line.repeat(32) + "\n").collect();
     let new = path.with_extension("new");
@@ -80,7 +80,7 @@ pub(crate) fn write_secret(path: &Path, lines: &[&str]) -> Vec<String> {
     vec!["--cluster-secret-file".into(), path.into()]
 }
 
-/// Three nodes that are called over TLS, and know one another by this.
+/// Three nodes with TLS on the API and with peer authentication.
 struct SecuredCluster {
     cluster: LocalCluster,
     certificates: Certificates,
@@ -114,7 +114,7 @@ impl SecuredCluster {
         world
     }
 
-    /// One that has no connection yet.
+    /// Returns a new client, which has no open connections.
     fn client(&self) -> Client {
         client(self.cluster.urls(), &self.certificates.path("ca.crt"))
     }
@@ -129,7 +129,8 @@ impl SecuredCluster {
         fs::read_to_string(log).unwrap()
     }
 
-    /// The term, and the hash of the state that all have who answer.
+    /// Waits until all reachable members have the same state hash, and returns the term and that
+    /// hash.
     async fn state(&self) -> (u64, String) {
         let client = self.client();
         let mut state = None;
@@ -149,7 +150,7 @@ impl SecuredCluster {
         state.unwrap()
     }
 
-    /// Waits until each node has said so this often that it uses what is new.
+    /// Waits until each node has logged at least `times` reloads of a certificate or secret.
     async fn wait_until_reloaded(&self, times: usize) {
         wait_until("the nodes use what is new", async || {
             let renewed = |node| {
@@ -162,7 +163,7 @@ impl SecuredCluster {
         .await;
     }
 
-    /// Restarts the nodes one after another, each of which then has new connections only.
+    /// Restarts the nodes one at a time, so that all peer connections are new.
     async fn rolling_restart(&mut self) {
         for node in 1..=3 {
             self.cluster.terminate(&[node], WAIT_TIMEOUT).await.unwrap();
@@ -174,11 +175,11 @@ impl SecuredCluster {
 
 fn client(urls: Vec<String>, authorities: &str) -> Client {
     let nodes = Client::builder().nodes(urls).ca_certificate(authorities);
-    // On a busy machine an election takes its time, and that is no error.
+    // An election may be slow on a busy machine, which is not an error.
     nodes.deadline(WAIT_TIMEOUT).build().unwrap()
 }
 
-/// A leader is killed under a lone worker, who sees nothing of it but time.
+/// Kills the leader, and asserts that a single client sees only a delay.
 async fn assert_survives_leader_loss(mut world: SecuredCluster) {
     assert_eq!(world.lease(3).await, 3);
     let leader = world.cluster.leader(WAIT_TIMEOUT).await.unwrap();
@@ -189,7 +190,7 @@ async fn assert_survives_leader_loss(mut world: SecuredCluster) {
     world.cluster.start_all().unwrap();
     world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     assert_eq!(world.lease(1).await, 8);
-    // The leader may not have found the restarted one yet.
+    // The leader may not have reconnected to the restarted node yet.
     wait_until("each member says that it is protected", async || {
         let shown = world.client().cluster().await.unwrap();
         let insecure = shown.members.iter().map(|member| member.insecure);
@@ -210,7 +211,8 @@ async fn shared_secret_cluster_survives_leader_loss() {
     assert_survives_leader_loss(SecuredCluster::new(secret).await).await;
 }
 
-/// Leases over a new connection each time, until it is told to stop. Any error ends the test.
+/// Workers that lease over both new and reused connections until they are stopped. Any error fails
+/// the test.
 struct Load {
     leases: Arc<AtomicU64>,
     stop: CancellationToken,
@@ -242,7 +244,8 @@ impl Load {
         }
     }
 
-    /// How many leases there were: as many as values, because no answer was lost.
+    /// Stops the workers. Asserts that the number of leases equals the number of values granted, so
+    /// no response was lost.
     async fn stop_and_verify(mut self, world: &SecuredCluster) {
         self.stop.cancel();
         while let Some(ended) = self.workers.join_next().await {
@@ -262,7 +265,7 @@ async fn certificates_and_ca_rotate_under_load_without_errors() {
     let file = certificates.path("ca.crt");
     let old = fs::read_to_string(&file).unwrap();
 
-    // What is read is always whole.
+    // Replace the file atomically, so that no reader sees a partial write.
     let trust = |text: &str| {
         let new = format!("{file}.new");
         fs::write(&new, text).unwrap();
@@ -275,7 +278,7 @@ async fn certificates_and_ca_rotate_under_load_without_errors() {
     for name in ["node.crt", "node.key"] {
         fs::rename(other.path(name), certificates.path(name)).unwrap();
     }
-    // Both listeners have it.
+    // Both listeners reload the certificate, and each logs it.
     world.wait_until_reloaded(3).await;
     trust(&new);
     world.wait_until_reloaded(4).await;
@@ -305,7 +308,7 @@ async fn cluster_secret_rotates_under_load_without_errors() {
 async fn unauthenticated_peer_changes_neither_term_nor_state() {
     let mut world = SecuredCluster::new(Certificates::peer_flags).await;
     world.lease(5).await;
-    // It has all that a node had, but for what shows that it is one.
+    // The impostor has node 3's data directory but not its credentials.
     world.cluster.kill(&[3]).await.unwrap();
     world.lease(1).await;
     let before = world.state().await;
@@ -399,7 +402,7 @@ async fn security_page_tls_examples_print_documented_output() {
         };
         let arguments = arguments.strip_prefix("highwater ").unwrap();
         if arguments.contains("--node 1 ") {
-            // The page goes on with another cluster.
+            // The page continues with a different cluster.
             nodes.clear();
         }
         let mut node = highwater_command(arguments.split(' '));

@@ -1,4 +1,5 @@
-//! clients/python: its own tests, against a cluster too, and threads of it that see a leader killed.
+//! Runs the Python client's tests, including those against a real cluster, and a multithreaded
+//! workload during which leaders are killed.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -12,7 +13,8 @@ use crate::world::{WAIT_TIMEOUT, create_sequence, program, rounds, three_nodes};
 
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
 
-/// Python, which finds the client, in this directory and at these nodes.
+/// Builds a `python3` command that can import the client, and that runs in `directory` against
+/// `urls`.
 pub(crate) fn python(directory: &Path, urls: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new("python3");
     command.args(arguments).current_dir(directory);
@@ -72,7 +74,7 @@ async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
     assert!(100 < taken, "{taken} ids");
 }
 
-/// Runs tests from tests/it/python. They start their own nodes.
+/// Runs the named Python integration tests, which start their own nodes.
 async fn assert_passes(tests: &str) {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/python");
     let mut command = python(Path::new(directory), "", &["-m", "unittest", "-v", tests]);

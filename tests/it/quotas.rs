@@ -1,4 +1,4 @@
-//! Quotas from outside: of a token, and of all sequences of a prefix at one node.
+//! Tests of quotas: per token, and per sequence name prefix on one node.
 
 use highwater::TokenSecret;
 use serde_json::json;
@@ -17,7 +17,7 @@ async fn send_with_token(
     send(method, &format!("{url}{path}"), body, &[&header]).await
 }
 
-/// Why it was refused for its quota, and whether to try it again.
+/// Asserts a quota error, and returns its detail and whether it is retryable.
 #[track_caller]
 fn quota_error(answer: &HttpResponse) -> (String, bool) {
     assert_eq!(answer.status, 429, "{}", answer.text);

@@ -1,17 +1,17 @@
-//! docs/range-size.md: its table, computed from what it says above it.
+//! Checks the table on the range size page against the rules that the page states.
 
 const PAGE: &str = include_str!("../../docs/range-size.md");
 const BEGIN: &str = "<!-- made by tests/it/range_size.rs: begin -->\n";
 const END: &str = "<!-- made by tests/it/range_size.rs: end -->";
 
 const WORKERS: u64 = 64;
-/// A range lasts so many seconds, within these bounds.
+/// A range is sized to last this many seconds, within the limits below.
 const SECONDS: u64 = 10;
 const RANGE_MIN: u64 = 10;
 const RANGE_MAX: u64 = 1_000_000;
 const VALUES: u64 = (1 << 53) - 1;
 
-/// With a comma after each three digits.
+/// Formats a number with thousands separators.
 fn format_thousands(number: u64) -> String {
     let digits = number.to_string();
     let places = digits.len();
@@ -22,7 +22,7 @@ fn format_thousands(number: u64) -> String {
     separated.collect()
 }
 
-/// Of this many ids a second of each worker.
+/// Returns the table row for workers that each use `rate` ids per second.
 fn row(rate: u64) -> String {
     let range = (rate * SECONDS).clamp(RANGE_MIN, RANGE_MAX);
     let lost = 2 * range;

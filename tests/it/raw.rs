@@ -1,4 +1,4 @@
-//! HTTP as it goes over the socket: for requests that no client library would send.
+//! A raw HTTP client, for requests that no client library would send.
 
 use std::time::Duration;
 
@@ -9,20 +9,20 @@ use tokio::time::timeout;
 
 use crate::world::{HttpResponse, WAIT_TIMEOUT};
 
-/// What the client does after its last byte.
+/// The client's action after it has sent its last byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AfterSend {
-    /// It waits for the node to close.
+    /// Waits for the node to close the connection.
     Wait,
-    /// It says that nothing more will come.
+    /// Shuts down the write half of the connection.
     Close,
 }
 
-/// Sends these bytes on a connection of their own, and returns every answer until the node closes it.
+/// Sends `bytes` on a new connection, and returns every response received until the node closes it.
 pub(crate) async fn exchange(url: &str, bytes: &[u8], then: AfterSend) -> Vec<HttpResponse> {
     let address = url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(address).await.unwrap();
-    // The node may answer and close before it has read everything.
+    // The node may respond and close before it has read everything.
     let sent = stream.write_all(bytes).await;
     if sent.is_ok() && then == AfterSend::Close {
         stream.shutdown().await.unwrap();
@@ -39,13 +39,15 @@ pub(crate) async fn exchange(url: &str, bytes: &[u8], then: AfterSend) -> Vec<Ht
     parse_responses(&received, |length| if heads_only { 0 } else { length })
 }
 
-/// Whether the node closes a connection on which these bytes came, long before its time-out for a request's head.
+/// Returns whether the node closes the connection after `bytes` well before its timeout for a
+/// request head.
 pub(crate) async fn is_closed_promptly(url: &str, bytes: &[u8]) -> bool {
     let exchanged = exchange(url, bytes, AfterSend::Wait);
     timeout(Duration::from_secs(5), exchanged).await.is_ok()
 }
 
-/// Takes the answers apart. `sent` tells how much of a body of that length is sent.
+/// Parses consecutive responses. `sent` maps a `Content-Length` to the number of body bytes
+/// actually sent.
 fn parse_responses(mut received: &[u8], sent: impl Fn(usize) -> usize) -> Vec<HttpResponse> {
     let mut found = Vec::new();
     while !received.is_empty() {

@@ -1,4 +1,5 @@
-//! Requests that are refused, as rows of a table: what is sent, and the status, code and text of the answer.
+//! Test helpers for table-driven tests of rejected requests. Each row holds a raw request and the
+//! expected status, code and detail.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use crate::openapi::assert_described;
 use crate::raw::{AfterSend, exchange};
 use crate::world::{follower_url, send, three_nodes, wait_for_convergence};
 
-/// A request, byte for byte.
+/// A raw HTTP request.
 #[derive(Debug)]
 pub(crate) struct Request {
     head: String,
@@ -17,7 +18,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// A request without a body, on a connection that the node shall close.
+    /// Creates a request with `Connection: close` and no body.
     pub(crate) fn new(method: &str, path: &str) -> Self {
         let head = format!("{method} {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n");
         Self {
@@ -26,26 +27,26 @@ impl Request {
         }
     }
 
-    /// With one more header, `Name: value`.
+    /// Adds a header, given as `Name: value`.
     pub(crate) fn header(mut self, line: &str) -> Self {
         self.head.push_str(line);
         self.head.push_str("\r\n");
         self
     }
 
-    /// With a body of its length.
+    /// Adds a body and its `Content-Length`.
     pub(crate) fn body(self, body: impl AsRef<[u8]>) -> Self {
         let length = format!("Content-Length: {}", body.as_ref().len());
         self.header(&length).raw_body(body)
     }
 
-    /// With bytes after the head, whatever the head says of them.
+    /// Appends bytes after the head without adding any header.
     pub(crate) fn raw_body(mut self, body: impl AsRef<[u8]>) -> Self {
         self.body.extend_from_slice(body.as_ref());
         self
     }
 
-    /// The row of the table.
+    /// Pairs the request with the error that it must get.
     pub(crate) fn expect_error(
         self,
         status: u16,
@@ -62,13 +63,13 @@ impl Request {
         }
     }
 
-    /// As it goes over the socket.
+    /// Returns the bytes to send.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         [self.head.as_bytes(), b"\r\n", &self.body].concat()
     }
 }
 
-/// A request and how it is refused.
+/// A request and its expected error.
 #[derive(Debug)]
 pub(crate) struct RejectionCase {
     request: Request,
@@ -80,7 +81,8 @@ pub(crate) struct RejectionCase {
 }
 
 impl RejectionCase {
-    /// It is about this lease of a list; the detail says so first.
+    /// Expects the error to refer to the lease at `position` in a list. The detail then starts with
+    /// that position.
     pub(crate) fn at_position(self, position: u32) -> Self {
         Self {
             position: Some(position),
@@ -89,7 +91,7 @@ impl RejectionCase {
         }
     }
 
-    /// The client closes after its last byte.
+    /// Makes the client shut down its write half after the last byte.
     pub(crate) fn half_close(self) -> Self {
         Self {
             then: AfterSend::Close,
@@ -97,7 +99,8 @@ impl RejectionCase {
         }
     }
 
-    /// Sends it, and sees that the answer is this refusal, as a problem document that says that nothing happened.
+    /// Sends the request, and asserts that the response is the expected problem document with the
+    /// outcome `not_applied`.
     pub(crate) async fn check(&self, url: &str) {
         let answers = exchange(url, &self.request.bytes(), self.then).await;
         let shown = String::from_utf8_lossy(&self.request.body);
@@ -125,7 +128,8 @@ impl RejectionCase {
     }
 }
 
-/// A cluster that is asked for what it must refuse, by way of a follower: what holds there holds at the leader too.
+/// A cluster that receives invalid requests through a follower, which also covers the leader's
+/// path.
 #[derive(Debug)]
 pub(crate) struct RejectionFixture {
     _cluster: LocalCluster,
@@ -134,8 +138,11 @@ pub(crate) struct RejectionFixture {
 }
 
 impl RejectionFixture {
-    /// Three nodes with three sequences: `small` of ten values, of which two are granted, at most four at once; `big`,
-    /// which begins above the exact doubles; and `gone`, which is retired with five values granted.
+    /// Starts three nodes with three sequences:
+    ///
+    /// - `small` has 10 values, 2 of them granted, and a `max_lease` of 4.
+    /// - `big` starts above 2^53.
+    /// - `gone` is retired, with 5 values granted.
     pub(crate) async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = three_nodes(directory.path()).await;
@@ -162,7 +169,8 @@ impl RejectionFixture {
         }
     }
 
-    /// Sees that each is refused before it reaches the log: nothing at all is different on any node.
+    /// Asserts that each request is rejected before it reaches the log: the state hash and the list
+    /// of files stay the same on every node.
     pub(crate) async fn assert_rejects_before_log(&self, rows: &[RejectionCase]) {
         let before = self.state_hash().await;
         let files = self.files();
@@ -175,7 +183,8 @@ impl RejectionFixture {
         assert_eq!(self.files(), files);
     }
 
-    /// Sees that each is refused by the table: no sequence is different, and no node from the others.
+    /// Asserts that the state machine rejects each request: no sequence changes, and the replicas
+    /// still agree.
     pub(crate) async fn assert_state_machine_rejects(&self, rows: &[RejectionCase]) {
         let before = self.sequences().await;
 
@@ -187,12 +196,12 @@ impl RejectionFixture {
         self.state_hash().await;
     }
 
-    /// The state hash that all nodes have.
+    /// Waits until all nodes have the same state hash, and returns it.
     pub(crate) async fn state_hash(&self) -> String {
         wait_for_convergence(&self.url).await
     }
 
-    /// All sequences, as a read shows them, but for what follows from the time.
+    /// Returns the list of all sequences, without the time-dependent fields.
     pub(crate) async fn sequences(&self) -> Value {
         let url = format!("{}/v1/sequences", self.url);
         let mut read = send("GET", &url, "", &[]).await.json();
@@ -205,7 +214,8 @@ impl RejectionFixture {
         read
     }
 
-    /// The name of every file of every node, and of what lies beside them.
+    /// Returns the sorted paths of all files in the cluster's directory, including the nodes' data
+    /// directories.
     pub(crate) fn files(&self) -> Vec<PathBuf> {
         let mut found = Vec::new();
         list(self.directory.path(), &mut found);

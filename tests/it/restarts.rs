@@ -1,4 +1,5 @@
-//! What a restart leaves: every value, no value twice, and no gap without a reason.
+//! Tests of restarts: no value is lost or granted twice, and every gap is explained by a lost
+//! response.
 
 use std::time::Instant;
 
@@ -8,14 +9,14 @@ use highwater::{RangeCount, SequenceName};
 
 use crate::world::{self, WAIT_TIMEOUT, rounds, three_nodes, wait_for_convergence};
 
-/// A lease that was granted at last.
+/// The result of a lease that was retried until it succeeded.
 struct RetriedLease {
     grant: Grant,
-    /// How many values others of its kind may have taken, whose answers were lost.
+    /// The number of values that earlier attempts with unknown outcomes may have taken.
     lost: u64,
 }
 
-/// Leases until it is granted, however often the leader is lost meanwhile.
+/// Retries a lease across leader changes until it is granted.
 async fn wait_for_grant(client: &Client, sequence: &SequenceName, count: u32) -> RetriedLease {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut lost = 0;
@@ -32,7 +33,7 @@ async fn wait_for_grant(client: &Client, sequence: &SequenceName, count: u32) ->
     }
 }
 
-// pingcap/tidb#5264: a restart costs no value.
+// A restart skips no value.
 #[tokio::test]
 async fn idle_cluster_crash_leaves_no_gap() {
     let directory = tempfile::tempdir().unwrap();
@@ -46,7 +47,7 @@ async fn idle_cluster_crash_leaves_no_gap() {
         cluster.start_all().unwrap();
         cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
 
-        // A client without connections to the nodes that are gone.
+        // Use a new client, which has no connections to the killed processes.
         let client = world::client(&cluster);
         let RetriedLease { grant, lost } = wait_for_grant(&client, &sequence, 1).await;
 
@@ -59,7 +60,7 @@ async fn idle_cluster_crash_leaves_no_gap() {
     }
 }
 
-// clockworklabs/SpacetimeDB#158: a clean stop forgets nothing, whatever the cluster's size.
+// A graceful shutdown loses nothing, whatever the cluster size.
 #[tokio::test]
 async fn sequence_continues_after_graceful_shutdown() {
     for size in [ClusterSize::One, ClusterSize::Three] {
@@ -89,7 +90,7 @@ async fn sequence_continues_after_graceful_shutdown() {
     }
 }
 
-// shaj13/raft#27: nothing is applied twice. nats-io/nats-server#3284: a name without traffic keeps its value.
+// No entry is applied twice, and an idle sequence keeps its mark.
 #[tokio::test]
 async fn rolling_restarts_apply_nothing_twice_and_keep_idle_marks() {
     let directory = tempfile::tempdir().unwrap();
@@ -105,7 +106,7 @@ async fn rolling_restarts_apply_nothing_twice_and_keep_idle_marks() {
     let share = counts.len().div_ceil(usize::try_from(rounds).unwrap());
     for (round, counts) in counts.chunks(share).enumerate() {
         for node in cluster.ids() {
-            // One after the other, now by its end and now by a kill.
+            // Restart one node at a time. Rounds alternate between SIGTERM and SIGKILL.
             if round % 2 == 0 {
                 let ended = cluster.terminate(&[node], WAIT_TIMEOUT).await.unwrap();
                 assert!(ended.iter().all(|status| status.success()), "{ended:?}");

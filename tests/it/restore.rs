@@ -1,4 +1,5 @@
-//! `highwater restore`: a cluster that goes on above the old one, and is told from it by everybody.
+//! Tests of `highwater restore`. A restored cluster continues above the old one, and nodes and
+//! clients can distinguish the two.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ fn photos() -> SequenceName {
     "photos".parse().unwrap()
 }
 
-/// Restores, with these choices.
+/// Runs `highwater restore` with `--old-cluster-is-stopped` and these flags.
 pub(crate) fn run_restore(file: &Path, data_dir: &Path, choices: &[&str]) -> CliOutput {
     let mut arguments = vec!["restore", file.to_str().unwrap(), "--data-dir"];
     arguments.extend([data_dir.to_str().unwrap(), "--old-cluster-is-stopped"]);
@@ -30,20 +31,21 @@ pub(crate) fn run_restore(file: &Path, data_dir: &Path, choices: &[&str]) -> Cli
     highwater(&arguments)
 }
 
-/// The same, which succeeds.
+/// Restores a backup and asserts that the command succeeds.
 fn assert_restores(file: &Path, data_dir: &Path, choices: &[&str]) {
     let said = run_restore(file, data_dir, choices);
     assert_eq!(said.exit, 0, "{}", said.err);
 }
 
-/// A backup of a stopped node's directory.
+/// Backs up a stopped node's data directory to `file`.
 pub(crate) fn back_up_directory(data_dir: &Path, file: &Path) {
     let (file, from) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
     let said = highwater(&["backup", file, "--from-dir", from]);
     assert_eq!(said.exit, 0, "{}", said.err);
 }
 
-// pingcap/tidb#69781
+// A restore without an advance could repeat ids granted after the backup, so the operator must
+// choose explicitly.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_requires_advance_and_stop_confirmation() {
     let guard = tempfile::tempdir().unwrap();
@@ -164,7 +166,7 @@ async fn invalid_restore_arguments_create_nothing() {
     assert_unchanged(&data_dir, &before);
 }
 
-/// Each of them leases, or says why it does not take what was granted.
+/// Leases 10 values, or returns the reason why the client fenced the grant.
 async fn lease_or_fence_reason(client: &Client) -> Result<Grant, FenceReason> {
     match client.lease(&photos(), RangeCount::constant(10)).await {
         Ok(grant) => Ok(grant),
@@ -173,7 +175,7 @@ async fn lease_or_fence_reason(client: &Client) -> Result<Grant, FenceReason> {
     }
 }
 
-// yugabyte/yugabyte-db#16137: who leased from the old cluster is not taken in by what a restore has forgotten.
+// A client that leased from the old cluster rejects values that a restored cluster grants again.
 #[tokio::test(flavor = "multi_thread")]
 async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     let guard = tempfile::tempdir().unwrap();
@@ -196,7 +198,7 @@ async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     assert_eq!((known.first(), known.epoch()), (4, 1));
     assert!(node.terminate().await.success());
 
-    // Restored without an advance, a cluster grants it once more: 4 to 13.
+    // Restored without an advance, the cluster grants 4 to 13 again.
     assert_restores(&file, &at("too-low"), &["--no-advance"]);
     let node = start("too-low").await;
     assert_eq!(
@@ -205,7 +207,7 @@ async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     );
     assert!(node.terminate().await.success());
 
-    // With the floor that this client knows, it goes on.
+    // With a floor at the client's highest value, the client accepts grants again.
     assert_restores(&file, &at("restored"), &["--floor", "photos=13"]);
     let node = start("restored").await;
     let next = lease_or_fence_reason(&client).await.unwrap();
@@ -215,7 +217,7 @@ async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     assert!(1_700_000_000 < seen, "{seen}");
     assert!(node.terminate().await.success());
 
-    // The old one runs again.
+    // The old cluster comes back.
     let node = start("old").await;
     assert_eq!(
         lease_or_fence_reason(&client).await.unwrap_err(),
@@ -223,7 +225,7 @@ async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     );
     assert!(node.terminate().await.success());
 
-    // A client of the old epoch is not taken in by a new cluster either.
+    // A client of the old epoch also rejects a newly bootstrapped cluster.
     let other = Client::builder().nodes([&url]).build().unwrap();
     let node = start("old").await;
     let old = lease_or_fence_reason(&other).await.unwrap();
@@ -237,7 +239,7 @@ async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     );
 }
 
-/// What a cluster did before its backup.
+/// Commands that the old cluster runs before its backup.
 const SETUP_COMMANDS: &[&[&str]] = &[
     &["sequence", "create", "photos"],
     &["lease", "photos", "100"],
@@ -265,7 +267,7 @@ const SETUP_COMMANDS: &[&[&str]] = &[
     &["sequence", "create", "small", "--max-value", "8"],
 ];
 
-// etcd-io/etcd#6361: what is restored is a cluster of its own.
+// A restore creates a separate, one-node cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_keeps_settings_and_applies_advance_and_floors() {
     let guard = tempfile::tempdir().unwrap();
@@ -327,7 +329,8 @@ async fn restore_keeps_settings_and_applies_advance_and_floors() {
     assert_eq!(status["tolerates_loss_of"], 0);
 }
 
-// Whatever a kill leaves is refused, or is all of it: at the next start and at the next restore.
+// A killed restore leaves a directory that is either complete or rejected by both the next start
+// and the next restore.
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_restore_leaves_complete_or_rejected_directory() {
     let guard = tempfile::tempdir().unwrap();
@@ -372,7 +375,7 @@ async fn killed_restore_leaves_complete_or_rejected_directory() {
     }
 }
 
-/// A cluster file of nodes at these ports, API and peer each.
+/// Writes a cluster file with an API port and a peer port for each node.
 fn write_cluster_file(path: &Path, ports: &[&[ClaimedPort]]) {
     let mut text = "[cluster]\nname = \"local\"\n".to_owned();
     for (id, ports) in (1..).zip(ports) {
@@ -384,7 +387,8 @@ fn write_cluster_file(path: &Path, ports: &[&[ClaimedPort]]) {
     fs::write(path, text).unwrap();
 }
 
-/// Three directories, restored from three backups that a node gave while it served.
+/// Takes three backups from a running node at different times, and restores each into its own
+/// directory.
 async fn restore_three_backups(directory: &Path) -> Vec<PathBuf> {
     let at = |name: String| directory.join(name);
     let node = Node::start(&at("old.log".to_owned()), serve_args(&at("old".to_owned())));
@@ -404,7 +408,7 @@ async fn restore_three_backups(directory: &Path) -> Vec<PathBuf> {
     run_restore
 }
 
-// camunda/camunda#14509, etcd-io/etcd#9096: members that were restored from backups of different moments are no cluster.
+// Directories restored from different backups do not form one cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn separately_restored_nodes_do_not_form_one_cluster() {
     let guard = tempfile::tempdir().unwrap();
@@ -419,7 +423,7 @@ async fn separately_restored_nodes_do_not_form_one_cluster() {
         .collect();
     assert!(clusters[0] != clusters[1] && clusters[1] != clusters[2]);
 
-    // As members of the cluster that they were: each is the first of its own.
+    // They cannot start under their old node ids, because each is node 1 of its own cluster.
     for (id, directory) in (2..).zip(&directories[1..]) {
         let command = |more: &[&str]| {
             let arguments = member_args(&at("cluster.toml"), id, directory);
@@ -431,7 +435,7 @@ async fn separately_restored_nodes_do_not_form_one_cluster() {
         assert_fails_with(command, &runtime_failure("cluster_refused", line)).await;
     }
 
-    // As what they are, each is a cluster by itself, whatever file it is given.
+    // Started as node 1, each is a separate cluster, whichever cluster file it is given.
     write_cluster_file(&at("other.toml"), &[ports[1], ports[0], ports[2]]);
     let mut nodes = Vec::new();
     let mut urls = Vec::new();
@@ -444,12 +448,12 @@ async fn separately_restored_nodes_do_not_form_one_cluster() {
             .json();
         assert_eq!(shown["cluster"], clusters[place]);
         assert_eq!(shown["members"].as_array().unwrap().len(), 1, "{shown:#}");
-        // Its file promises more than there is.
+        // The node warns that its cluster file lists nodes that are not members.
         let alone = "no member of this cluster, which serves without: 2, 3; have each join";
         nodes[place].wait_until_logged(alone, 1).await;
         urls.push(url);
     }
-    // A client rejects a node list with both.
+    // A client rejects a node list that mixes both clusters.
     let client = Client::builder().nodes(urls).build().unwrap();
     let rejected = client.lease(&photos(), RangeCount::ONE).await.unwrap_err();
     assert_eq!(rejected.problem().unwrap().code, "cluster_mismatch");
@@ -478,7 +482,7 @@ async fn most_recent_directory_restores_cluster_after_quorum_loss() {
         copy_tree(cluster.data_dir(id).unwrap(), &copy);
         copy
     });
-    // The one whose log goes furthest, as `inspect` shows it.
+    // Pick the directory with the most up-to-date log, according to `inspect`.
     let best = survivors
         .max_by_key(|survivor| {
             let last = inspect_json(survivor)["log"]["last"].clone();
@@ -499,7 +503,7 @@ async fn most_recent_directory_restores_cluster_after_quorum_loss() {
     assert_ne!(next.cluster(), grant.cluster());
 }
 
-// pingcap/tidb#69485: what runs goes on from its own marks, whatever somebody restores.
+// A restore cannot overwrite the marks of a running node.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_rejects_directory_in_use() {
     let guard = tempfile::tempdir().unwrap();

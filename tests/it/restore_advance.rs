@@ -1,4 +1,5 @@
-//! A restore does not repeat the ids of sequences that were created or changed after the backup.
+//! Tests that a restore does not repeat the ids of sequences that were created or changed after the
+//! backup.
 
 use std::path::PathBuf;
 

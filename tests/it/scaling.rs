@@ -1,4 +1,5 @@
-//! docs/scaling-out.md: two clusters that share names, and a sequence that moves from one to the other.
+//! Tests of the scaling-out page: two clusters that partition the sequences, and a sequence that
+//! moves from one to the other.
 
 use std::path::Path;
 
@@ -12,7 +13,7 @@ use crate::world::send;
 
 const PAGE: &str = include_str!("../../docs/scaling-out.md");
 
-/// A cluster of one node, and where it serves.
+/// Starts a one-node cluster and returns the node with its URL.
 async fn cluster(directory: &Path, name: &str) -> (Node, String) {
     let data_dir = directory.join(name);
     let node = Node::start(
@@ -22,7 +23,7 @@ async fn cluster(directory: &Path, name: &str) -> (Node, String) {
     (node, wait_until_ready(&data_dir).await)
 }
 
-/// First and last of a lease, as the command line prints it.
+/// Parses the first and last value from the output of `highwater lease`.
 fn range(printed: &str) -> Option<(u64, u64)> {
     let (first, last) = printed.trim_end().split_once(' ')?;
     Some((first.parse().ok()?, last.parse().ok()?))
@@ -53,7 +54,8 @@ async fn scaling_out_page_examples_print_documented_output() {
     assert_eq!(highest, 1_003, "from both clusters");
 }
 
-/// Leases one value after another from the cluster that the table names, until so many came from the second.
+/// Leases single values from the cluster that the routing table names, until 20 have come from
+/// `second`.
 async fn lease_via_routing_table(mut table: watch::Receiver<String>, second: String) -> Vec<u64> {
     let mut values = Vec::new();
     let mut of_second = 0;

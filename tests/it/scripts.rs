@@ -1,4 +1,4 @@
-//! `scripts/cluster`, as the README uses it.
+//! Tests of `scripts/cluster`, used as the README describes.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,10 +8,10 @@ use highwater::chaos::{ClusterSize, LocalCluster};
 
 use crate::world;
 
-/// The script finds its nodes again whatever their program is called.
+/// The script must find its nodes whatever the binary is called.
 const BINARY: &str = "candidate";
 
-/// Runs the script on a cluster file of its own, and returns what it printed.
+/// Runs the script with the test's own cluster file, and returns its standard output.
 fn script(directory: &Path, arguments: &[&str]) -> String {
     let said = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/cluster"))
         .args(arguments)
@@ -31,7 +31,7 @@ fn script(directory: &Path, arguments: &[&str]) -> String {
 #[tokio::test]
 async fn cluster_script_starts_kills_restarts_and_stops_nodes() {
     let directory = tempfile::tempdir().unwrap();
-    // Only for its file and free ports: the script starts the nodes.
+    // This provides only the cluster file and free ports. The script starts the nodes.
     let cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, world::program()).unwrap();
     let binary = directory.path().join(BINARY);

@@ -1,4 +1,5 @@
-//! Secrets are shown to nobody: not by logs, errors, metrics, arguments, backups or files, whatever goes wrong.
+//! Tests that secrets never appear in logs, errors, metrics, process arguments, backups or data
+//! files, even on error paths.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,7 +15,7 @@ use crate::node::{
 };
 use crate::protected::write_secret;
 
-/// The files that hold something that must not be read anywhere else.
+/// Files whose contents must not appear anywhere else.
 const SECRETS: [&str; 6] = [
     "admin.token",
     "worker.token",
@@ -24,7 +25,7 @@ const SECRETS: [&str; 6] = [
     "cluster.secret",
 ];
 
-/// The lines of each of them, as text and as the numbers that its bytes are where somebody shows a list.
+/// The lines of each secret file, both as text and as a `Debug`-formatted list of bytes.
 struct Secrets(BTreeMap<&'static str, Vec<String>>);
 
 impl Secrets {
@@ -33,7 +34,7 @@ impl Secrets {
         Self(SECRETS.map(|name| (name, encodings(&read(name)))).into())
     }
 
-    /// Those of which anything can be read in these bytes.
+    /// Returns the names of the secrets of which any line occurs in `bytes`.
     fn leaked_in(&self, bytes: &[u8]) -> Vec<&'static str> {
         let is_shown = |text: &String| memmem::find(bytes, text.as_bytes()).is_some();
         let shown = self
@@ -45,7 +46,7 @@ impl Secrets {
 }
 
 fn encodings(secret: &str) -> Vec<String> {
-    // What stands around a key is no secret.
+    // PEM boundary lines are not secret.
     let lines = secret.lines().filter(|line| !line.starts_with("-----"));
     let both = lines.flat_map(|line| {
         let numbers = format!("{:?}", line.as_bytes());
@@ -54,17 +55,17 @@ fn encodings(secret: &str) -> Vec<String> {
     both.collect()
 }
 
-/// Whoever uses a cluster, and all that was said to him.
+/// A simulated operator, with all the output that it has received.
 struct Operator {
     url: String,
     keys: PathBuf,
     outputs: Vec<(String, Vec<u8>)>,
-    /// The nodes' as long as this lives.
+    /// The nodes' ports, claimed until this is dropped.
     _ports: Vec<ClaimedPort>,
 }
 
 impl Operator {
-    /// Runs the program with the token in this file, and gives its exit code.
+    /// Runs the CLI with the token in the file `token`, and returns its exit code.
     async fn run(&mut self, token: &str, arguments: &[&str]) -> Option<i32> {
         let mut command = highwater_command(arguments);
         command
@@ -78,7 +79,7 @@ impl Operator {
         output.status.code()
     }
 
-    /// Asks a node as any program does, with this token, and gives the first line of its answer.
+    /// Sends an HTTP request with this token through `curl`, and returns the status line.
     async fn request(&mut self, token: &str, method: &str, path: &str) -> String {
         let mut command = Command::new("curl");
         command
@@ -94,7 +95,7 @@ impl Operator {
     }
 }
 
-/// Three nodes that log all they can, and have every kind of secret.
+/// Starts three nodes with trace logging and every kind of secret.
 async fn start(root: &Path) -> ([Node; 3], Operator) {
     let file = root.join("cluster.toml");
     let ports = cluster_file(&file, &[1, 2, 3]);
@@ -129,7 +130,7 @@ async fn start(root: &Path) -> ([Node; 3], Operator) {
     (nodes, operator)
 }
 
-/// Sees that nobody but its user may read a node's directory, or a secret.
+/// Asserts that only the owner can access the secrets, audit logs and data directories.
 fn assert_owner_only(root: &Path) {
     let keys = SECRETS.map(|name| root.join("keys").join(name));
     let logs = [1, 2, 3].map(|id| root.join(format!("{id}.audit")));
@@ -140,7 +141,7 @@ fn assert_owner_only(root: &Path) {
     }
 }
 
-/// What an operator does, some of it wrong.
+/// Runs typical operator commands, some of which must fail.
 async fn operate(operator: &mut Operator) {
     let scope = ["--scope", "lease:photos", "--out"];
     for name in ["worker", "rotated"] {
@@ -163,7 +164,8 @@ async fn operate(operator: &mut Operator) {
     }
 }
 
-/// The beginning of each file that a node reads again: what it says of that does not repeat it.
+/// Truncates each file that the node reloads, waits for the reload errors and restores the files.
+/// The errors must not quote the contents.
 async fn trigger_reload_errors(operator: &Operator, node: &Node) {
     let files = ["node.key", "cluster.secret"].map(|name| operator.keys.join(name));
     let whole = files.each_ref().map(|path| fs::read(path).unwrap());
@@ -189,7 +191,7 @@ async fn secrets_do_not_leak_into_output_or_files() {
 
     operate(&mut operator).await;
     let secrets = Secrets::read(&operator.keys);
-    // Where somebody writes a secret into a path, it is in the answer to him at most.
+    // A secret that a client puts in a path may appear at most in the response to that client.
     let admin = fs::read_to_string(operator.keys.join("admin.token")).unwrap();
     let token = format!("/v1/tokens/{}", admin.trim());
     let metrics = operator.request(admin.trim(), "GET", "/metrics").await;

@@ -1,4 +1,4 @@
-//! One token cannot fill the name table through auto-create.
+//! Tests that one token cannot fill the table of sequences through auto-create.
 
 use std::ops::Range;
 

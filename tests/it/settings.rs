@@ -1,4 +1,5 @@
-//! Where a setting may stand: a flag goes before the environment, that before the file, and that before the default.
+//! Tests of configuration precedence: flag, then environment variable, then config file, then
+//! default.
 
 use std::ffi::OsString;
 use std::fs;
@@ -9,7 +10,7 @@ use tokio::process::Command;
 use crate::node::{Node, highwater_command, os_args, run_to_exit, serve_args, wait_until_ready};
 use crate::world::send;
 
-/// Where a switch stands, and how.
+/// The value of one boolean option in each configuration source.
 #[derive(Debug, Clone, Copy, Default)]
 struct OptionSources {
     flag: Option<&'static str>,
@@ -18,7 +19,7 @@ struct OptionSources {
 }
 
 impl OptionSources {
-    /// A node that is told so.
+    /// Builds a node command with this configuration.
     fn command(self, scratch: &Path, arguments: Vec<OsString>) -> Command {
         let mut command = highwater_command(arguments);
         command.args(self.flag).envs(self.environment);
@@ -31,7 +32,7 @@ impl OptionSources {
     }
 }
 
-/// Every way to tell a switch, and whether it is on then.
+/// Returns combinations of sources for a boolean option, each with the value that must take effect.
 fn precedence_cases(
     [flag, on, off]: [&'static str; 3],
     variable: &'static str,
@@ -91,7 +92,7 @@ async fn insecure_follows_config_precedence() {
         ["insecure = true", "insecure = false"],
     ) {
         let guard = tempfile::tempdir().unwrap();
-        // An address of no machine: nothing ever listens there.
+        // A documentation address, which no machine has, so the node never listens.
         let arguments = ["serve", "--listen", "192.0.2.1:7101", "--data-dir"];
         let mut arguments = os_args(&arguments);
         arguments.push(guard.path().join("data").into());

@@ -1,4 +1,5 @@
-//! What scripts are made of: ids one a line, a wait for a cluster, completions.
+//! Tests of the CLI in scripts and on terminals: `next`, `wait`, completions, colors and progress
+//! output.
 
 use std::process::Command;
 
@@ -42,13 +43,14 @@ async fn next_prints_one_id_per_line_from_one_lease() {
     assert_eq!(run("next photos").exit, 5);
     assert_eq!(run("next none").exit, 3);
 
-    // Who stops reading has what they wanted.
+    // A closed pipe is not an error.
     run("sequence create many --max-lease 1000000");
     let script = "highwater next many 1000000 --url $URL | head -n 2; echo ${PIPESTATUS[0]}";
     assert_eq!(bash(script, &url), "1\n2\n0\n");
 }
 
-/// What a bash prints that knows this binary as `highwater`.
+/// Runs a bash script in which `highwater` is the binary under test, and returns its standard
+/// output.
 fn bash(script: &str, url: &str) -> String {
     let binary = env!("CARGO_BIN_EXE_highwater");
     let said = Command::new("bash")
@@ -138,7 +140,7 @@ fn wait_requires_a_condition() {
     assert!(said.err.contains("<--ready|--members <N>>"), "{}", said.err);
 }
 
-/// The words that bash offers for the last of these.
+/// Returns bash's completions for the last of these words.
 fn completions(words: &str) -> Vec<String> {
     let count = words.split(' ').count() - 1;
     let last = words.rsplit(' ').next().unwrap();
@@ -180,7 +182,7 @@ fn completions_are_printed_as_script_or_json() {
     }
 }
 
-/// What a terminal shows of these commands, one after another.
+/// Runs these commands in turn on a pseudoterminal, and returns the terminal's output.
 pub(crate) async fn run_on_terminal(commands: &[&str], environment: &[(&str, &str)]) -> String {
     let binary = env!("CARGO_BIN_EXE_highwater");
     let commands = commands.iter().map(|words| format!("{binary} {words}"));

@@ -1,4 +1,4 @@
-//! The status page as an operator sees it, in a real browser at a real cluster.
+//! Tests of the status page in a real browser, against a real cluster.
 
 use std::path::Path;
 
@@ -10,7 +10,8 @@ use tokio::task::JoinSet;
 use crate::browser::Page;
 use crate::world::{self, WAIT_TIMEOUT, create_sequence, program};
 
-/// Three nodes with these settings. A browser beside them takes much of a small machine, so they have more patience with one another.
+/// Starts three nodes with these flags. The heartbeat is slow, because the browser uses much of a
+/// small machine.
 async fn start_cluster(directory: &Path, settings: &[&str]) -> LocalCluster {
     let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program()).unwrap();
     cluster.serve_with(&[settings, &["--heartbeat-ms", "200"]].concat());
@@ -43,7 +44,7 @@ async fn page_shows_live_state_and_fails_over() {
         "0 s,1 min 15 s,10 min,2 hours 33 min,1 day 2 hours,1 year,> 100 years,–"
     );
 
-    // What others do is seen here.
+    // The page shows the activity of other clients.
     let albums = create_sequence(&cluster, "albums").await;
     page.wait_for("#sequences", |text| text.contains("albums"))
         .await;
@@ -75,7 +76,7 @@ async fn page_shows_live_state_and_fails_over() {
     assert_eq!(page.errors, [Value::Null; 0]);
     assert_csp_enforced(&mut page).await;
 
-    // Its own node dies: another member's page is there instead.
+    // When the node that serves the page dies, the browser moves to another member's page.
     cluster.start(&[leader]).unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     page.wait_for("#loss .answer", |text| text == "Yes, one")
@@ -115,7 +116,8 @@ async fn page_requires_token_and_keeps_it_only_in_tab() {
     assert_eq!(page.run(elsewhere).await, "0", "only the tab keeps it");
 }
 
-/// What the page did not come with does not run there, and whoever looks for complaints hears of it.
+/// Asserts that the content security policy blocks an injected script and style, and that `Page`
+/// records both violations.
 async fn assert_csp_enforced(page: &mut Page) {
     let script = "const script = document.createElement('script'); script.textContent = 'ran = 1'; \
         document.body.append(script); document.body.setAttribute('style', 'color: red'); typeof ran";

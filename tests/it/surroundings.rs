@@ -1,5 +1,5 @@
-//! Bad surroundings: whatever a node cannot start with is one line (what, where, the way out), the right exit code, and
-//! changes nothing.
+//! Tests of startup and shutdown in a bad environment. A node that cannot start prints one line
+//! with the problem, its location and the fix, exits with the right code, and changes nothing.
 
 use std::fs::{self, Permissions};
 use std::net::TcpListener;
@@ -25,7 +25,7 @@ use crate::world::{WAIT_TIMEOUT, send, three_nodes, wait_for_node_exit};
 const RECOVERY_HINT: &str =
     "put the whole directory back as it last was, or replace the node by a new one";
 
-// --- the data directory
+// --- Data directory
 
 #[tokio::test]
 async fn missing_directory_is_created_with_parents() {
@@ -36,13 +36,13 @@ async fn missing_directory_is_created_with_parents() {
     assert!(data_dir.join("identity").is_file());
 }
 
-// spacejam/sled#823: an operator's mistake is told by name, and is no panic.
+// An operator's mistake gets an error that names the path, not a panic (spacejam/sled#823).
 #[tokio::test]
 async fn non_directory_path_is_rejected() {
     let guard = tempfile::tempdir().unwrap();
     let (file, link) = (guard.path().join("file"), guard.path().join("link"));
     fs::write(&file, "mine").unwrap();
-    // Whatever is quoted, a refusal is one line.
+    // The error stays on one line even if the path contains a newline.
     let two_lines = guard.path().join("two\nlines");
     fs::write(&two_lines, "mine").unwrap();
     let target = guard.path().join("not-mounted");
@@ -75,7 +75,8 @@ async fn non_directory_path_is_rejected() {
     }
 }
 
-/// What starts a program so that permissions bind it: as root without the capabilities that go past them.
+/// Returns a wrapper command that makes file permissions apply. For root, it drops the capabilities
+/// that bypass them.
 fn without_capabilities() -> Vec<String> {
     if !geteuid().is_root() {
         return Vec::new();
@@ -91,7 +92,8 @@ async fn permission_error_names_the_path() {
     let whole = populated_data_dir(guard.path(), "whole").await;
     let user = "give it to the user that runs this node: Permission denied (os error 13)";
 
-    // What of a copy may not be used, by which permissions, with which data directory, and what is said of which path.
+    // Columns: the path to restrict, its mode, the data directory, and the action and path that the
+    // error names.
     for (restricted, mode, data_dir, what, refused) in [
         ("data", 0o000, "data", "open the data directory", "data"),
         ("data", 0o500, "data", "write", "data"),
@@ -133,8 +135,8 @@ async fn permission_error_names_the_path() {
     }
 }
 
-/// What starts a program where this directory is on a file system that is mounted read-only: root has a mount namespace
-/// of its own, everybody else one within a user namespace.
+/// Returns a wrapper command that runs a program with `directory` mounted read-only. It uses a
+/// mount namespace, inside a user namespace unless it runs as root.
 fn on_read_only_disk(directory: &Path) -> Vec<String> {
     let ways: [&[&str]; 2] = [
         &["unshare", "--mount"],
@@ -190,7 +192,7 @@ async fn directory_of_other_node_or_cluster_is_rejected_unchanged() {
     let mixed = guard.path().join("mixed");
     copy_tree(&own, &mixed);
     fs::copy(other.join("superblock"), mixed.join("superblock")).unwrap();
-    // The store of one directory beside the identity of another, which is in no cluster yet.
+    // Combine one directory's store with the identity of a node that has not joined a cluster yet.
     let unformed = guard.path().join("unformed");
     let node = Node::start(&guard.path().join("log"), member_args(&file, 1, &unformed));
     node.wait_until_logged("waiting for a member", 2).await;
@@ -249,7 +251,8 @@ async fn directory_of_other_node_or_cluster_is_rejected_unchanged() {
     }
 }
 
-/// The same frame, in the version after its own: the last byte of its mark raised, and the checksum made right.
+/// Returns `frame` as the next format version would write it: increments the last byte of its magic
+/// and recomputes the checksum.
 fn with_next_version(frame: &[u8], mark_length: usize) -> Vec<u8> {
     let (mark, rest) = frame.split_at(mark_length);
     let mut mark = mark.to_vec();
@@ -259,11 +262,11 @@ fn with_next_version(frame: &[u8], mark_length: usize) -> Vec<u8> {
     [&mark, &sum.to_le_bytes()[..], body].concat()
 }
 
-/// Opens a node's database, as the node does.
+/// Opens a node's sled database with the node's own settings.
 fn database(data_dir: &Path) -> sled::Db {
     let config = sled::Config::new().path(data_dir.join("sled"));
     let config = config.segment_size(8 * 1024 * 1024).flush_every_ms(None);
-    // A process that has just ended may hold the lock for a moment.
+    // A process that has just exited may still hold the lock briefly.
     config.open().unwrap()
 }
 
@@ -274,7 +277,7 @@ fn contents(database: &sled::Db) -> Vec<(sled::IVec, sled::IVec)> {
         .collect()
 }
 
-// databendlabs/databend#19794: an older version never touches what a newer one wrote.
+// An older version never modifies data that a newer version wrote.
 #[tokio::test]
 async fn newer_format_is_rejected_unchanged() {
     let guard = tempfile::tempdir().unwrap();
@@ -313,7 +316,7 @@ async fn newer_format_is_rejected_unchanged() {
         )
         .await;
 
-        // sled notes for itself that it was opened.
+        // sled changes its own files whenever it is opened.
         let outside = |(path, _): &(PathBuf, _)| !file.is_dir() || !path.starts_with(&file);
         let after = read_tree(&data_dir);
         assert!(
@@ -380,7 +383,8 @@ async fn foreign_directory_is_rejected_when_peers_are_running() {
         "{refused}"
     );
     let said = fs::read_to_string(&log).unwrap();
-    // The others may have called before it had asked them, and then it has refused them too.
+    // The other nodes may have dialed before this node probed them. It then logs their rejection as
+    // well.
     let said: Vec<&str> = said
         .lines()
         .filter(|line| !line.contains("peer refused"))
@@ -393,7 +397,7 @@ async fn foreign_directory_is_rejected_when_peers_are_running() {
         )]
     );
     assert_unchanged(&data_dir, &before);
-    // Two of three go on.
+    // The other two nodes stay available.
     lease_photos(&cluster.urls()[1..]).await;
 }
 
@@ -409,7 +413,7 @@ async fn foreign_directory_is_rejected_when_peers_start_later() {
     fs::remove_dir_all(&data_dir).unwrap();
     copy_tree(&foreign, &data_dir);
 
-    // By itself it is a cluster of one, and nobody tells it otherwise.
+    // Started alone, the node is a one-node cluster, and no peer contradicts it.
     cluster.start(&[1]).unwrap();
     wait_until_ready(&data_dir).await;
     cluster.start(&[2, 3]).unwrap();
@@ -431,8 +435,8 @@ async fn wait_until_died(cluster: &mut LocalCluster) -> HarnessError {
     died.unwrap()
 }
 
-/// What a crash between the adoption of the formation record and the first promise leaves: the identity, which does not
-/// say yet that a store was made.
+/// Resets a directory to what a crash leaves between adopting the bootstrap record and the first
+/// durable Raft state: only the identity file, which does not yet record that a store exists.
 fn reset_to_bootstrap_record(data_dir: &Path) {
     let identity = fs::read(data_dir.join("identity")).unwrap();
     fs::remove_dir_all(data_dir).unwrap();
@@ -453,7 +457,7 @@ fn reset_to_bootstrap_record(data_dir: &Path) {
     .unwrap();
 }
 
-// dgraph-io/dgraph#1828: a cluster that cannot finish forming says so, and how it can begin again.
+// A cluster that cannot finish bootstrapping logs the cause and how to start over.
 #[tokio::test]
 async fn bootstrap_blocked_by_wiped_member_logs_recovery_steps() {
     let guard = tempfile::tempdir().unwrap();
@@ -481,7 +485,7 @@ async fn bootstrap_blocked_by_wiped_member_logs_recovery_steps() {
         "{refused}"
     );
 
-    // The way out is one.
+    // The suggested recovery works.
     cluster.stop_all(WAIT_TIMEOUT).await.unwrap();
     for node in 1..=3 {
         fs::remove_dir_all(cluster.data_dir(node).unwrap()).unwrap();
@@ -491,9 +495,9 @@ async fn bootstrap_blocked_by_wiped_member_logs_recovery_steps() {
     lease_photos(&cluster.urls()).await;
 }
 
-// --- addresses
+// --- Addresses
 
-// opentdf/platform#1460, devsu/condor-framework#35: the process ends, and names the address and which port it is.
+// The process exits, and the error names the address and the listener.
 #[tokio::test]
 async fn port_in_use_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();
@@ -523,7 +527,7 @@ async fn port_in_use_fails_before_creating_files() {
 #[tokio::test]
 async fn unusable_address_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();
-    // By strace, because a system may let everybody listen below 1024.
+    // Inject the error with strace, because some systems let any user bind ports below 1024.
     let denied = "strace -f -qq -e trace=bind -e inject=bind:error=EACCES -o /dev/null";
     let denied: Vec<String> = denied.split(' ').map(Into::into).collect();
 
@@ -538,7 +542,7 @@ async fn unusable_address_fails_before_creating_files() {
         ),
         (
             &[],
-            // For documentation: of no machine.
+            // A documentation address, which no machine has.
             "192.0.2.1:7201",
             1,
             "cannot_listen",
@@ -558,7 +562,7 @@ async fn unusable_address_fails_before_creating_files() {
         arguments.push(guard.path().join("data").into());
         let mut line = line.to_owned();
         if exit == 2 {
-            // What the resolver says differs from machine to machine.
+            // The resolver's message differs between machines.
             let output = run_to_exit(highwater_command(arguments.clone())).await;
             let said = String::from_utf8(output.stderr).unwrap();
             assert!(said.starts_with(&format!("highwater: {line}")), "{said}");
@@ -575,7 +579,7 @@ async fn unusable_address_fails_before_creating_files() {
     }
 }
 
-// --- the cluster file and the flags
+// --- Cluster file and flags
 
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
@@ -744,7 +748,7 @@ async fn invalid_configuration_fails_before_creating_files() {
     }
 }
 
-// --- what a node lives with
+// --- Conditions that a node tolerates
 
 #[tokio::test]
 async fn only_even_cluster_size_logs_warning() {
@@ -789,7 +793,7 @@ async fn only_even_cluster_size_logs_warning() {
     }
 }
 
-// scylladb/scylladb#16682: a wait for others ends when it is told to.
+// A signal interrupts the wait for the other members.
 #[tokio::test]
 async fn bootstrapping_node_exits_0_on_sigterm_and_sigint() {
     for signal in [Signal::TERM, Signal::INT] {
@@ -819,7 +823,7 @@ async fn serving_node_exits_0_on_sigterm_and_sigint() {
     }
 }
 
-// What is still open is waited for, but not by somebody in a hurry.
+// A graceful shutdown waits for in-flight requests, but a second signal ends the wait.
 #[tokio::test]
 async fn second_signal_skips_draining() {
     let guard = tempfile::tempdir().unwrap();
@@ -829,7 +833,8 @@ async fn second_signal_skips_draining() {
     let pid = Pid::from_raw(cluster.pid(1).unwrap().try_into().unwrap()).unwrap();
     let address = cluster.urls()[0].replace("http://", "");
     let mut stream = TcpStream::connect(address).await.unwrap();
-    // Nobody grants it, so it is open until its deadline. The answer before it says that both have been read.
+    // Without a quorum, the lease stays in flight until its deadline. The response to `/livez`
+    // shows that the node has read both requests.
     let requests = "GET /livez HTTP/1.1\r\nHost: node\r\n\r\n\
          POST /v1/sequences/photos/leases?timeout=4s HTTP/1.1\r\nHost: node\r\n\r\n";
     stream.write_all(requests.as_bytes()).await.unwrap();
@@ -848,7 +853,7 @@ async fn second_signal_skips_draining() {
     let mut rest = Vec::new();
     let ended = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut rest)).await;
 
-    // However the connection ends, no answer came.
+    // The connection may end with EOF or a reset. Either way, the lease got no response.
     drop(ended.expect("the node closes the connection"));
     let rest = String::from_utf8_lossy(&rest);
     assert!(!rest.contains("HTTP/1.1"), "it was waited for: {rest}");

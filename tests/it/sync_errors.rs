@@ -1,4 +1,5 @@
-//! Disks that fail or hang: one failure ends the node and acknowledges nothing, a hung one costs nothing but its copy.
+//! Tests of failing and hung disks. After one failed write or fsync, a node acknowledges nothing
+//! more and exits. A hung disk costs the cluster only that replica.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,7 +23,7 @@ use crate::world::{
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-/// The calls by which a group gets to the disk, in their order.
+/// The system calls that persist a group of log writes, in order, each with its file.
 const PERSIST_STEPS: [(&str, &str); 5] = [
     ("pwrite", "/sled/db"),
     ("sync_file_range", "/sled/db"),
@@ -31,10 +32,11 @@ const PERSIST_STEPS: [(&str, &str); 5] = [
     ("fdatasync", "/superblock"),
 ];
 
-/// How long a lease waits that no node can serve.
+/// The deadline for a lease that no node can serve.
 const LEASE_DEADLINE: Duration = Duration::from_secs(1);
 
-/// How often all steps fail in turn, each time at another call; `HIGHWATER_TEST_FAULTS` asks for more.
+/// Returns how many times the tests fail each step, each time at a different call.
+/// `HIGHWATER_TEST_FAULTS` overrides the default of 1.
 fn rounds() -> u32 {
     std::env::var("HIGHWATER_TEST_FAULTS").map_or(1, |text| text.parse().unwrap())
 }
@@ -49,7 +51,7 @@ fn eio_fault<'a>(call: &'a str, path: &'a str, nth: u32) -> DiskFault<'a> {
     }
 }
 
-/// A cluster of one whose disk can fail.
+/// Starts a one-node cluster with disk fault injection.
 async fn start_single_node(faults: &FaultInjector, directory: &Path) -> LocalCluster {
     start_single_node_with(faults.program(&[]), directory).await
 }
@@ -61,7 +63,8 @@ async fn start_single_node_with(program: Program, directory: &Path) -> LocalClus
     cluster
 }
 
-/// Leases one value after another until a lease fails, and tells how that one ended. `last` is the last value granted.
+/// Leases single values until a lease fails, and returns its error. Updates `last` with each value
+/// granted.
 async fn lease_until_one_fails(
     client: &Client,
     sequence: &SequenceName,
@@ -83,7 +86,8 @@ async fn lease_until_one_fails(
     }
 }
 
-/// What the node asked of its disk after the call that failed, as far as it was a sync. Forgets what was traced.
+/// Returns the fsync and fdatasync calls that the node made after the failed call. Deletes the
+/// trace.
 fn syncs_after_the_failure(calls: &Path) -> Vec<String> {
     let traced = fs::read_to_string(calls).unwrap();
     fs::remove_file(calls).unwrap();
@@ -113,7 +117,7 @@ async fn fault_library_intercepts_writes_and_syncs() {
         .lease(&sequence, RangeCount::ONE)
         .await
         .unwrap();
-    // So that the database has what the journal has.
+    // A graceful shutdown checkpoints the journal into sled.
     cluster.stop_all(WAIT_TIMEOUT).await.unwrap();
 
     let node = directory.path().join("node-1");
@@ -132,7 +136,7 @@ async fn fault_library_intercepts_writes_and_syncs() {
     }
 }
 
-// redis/redis#8111, wiredtiger/wiredtiger#4095: after a failed sync a later one that succeeds means nothing.
+// After a failed fsync, a later successful one proves nothing.
 #[tokio::test]
 async fn single_node_exits_on_io_error_without_acknowledging() {
     let directory = tempfile::tempdir().unwrap();
@@ -141,7 +145,7 @@ async fn single_node_exits_on_io_error_without_acknowledging() {
     let program = faults.program(&tracing.each_ref().map(String::as_str));
     let mut cluster = start_single_node_with(program, directory.path()).await;
     let sequence = world::create_sequence(&cluster, "p").await;
-    // A lease is lost in each round, and nobody else can serve it.
+    // Each round loses a lease, and there is no other node to serve it.
     let client = Client::builder()
         .nodes(cluster.urls())
         .deadline(LEASE_DEADLINE)
@@ -199,7 +203,7 @@ async fn single_node_exits_on_io_error_without_acknowledging() {
     assert_eq!(lines.count(), ends, "one line each time: {log}");
 }
 
-// What it was asked waits for a leader, and would for a minute.
+// The in-flight request is waiting for a leader, with a deadline of 1 minute.
 #[tokio::test(flavor = "multi_thread")]
 async fn exit_on_io_error_does_not_wait_for_blocked_request() {
     let directory = tempfile::tempdir().unwrap();
@@ -228,7 +232,7 @@ async fn exit_on_io_error_does_not_wait_for_blocked_request() {
     assert!(ended.last_line.contains(" failed: "), "{ended:?}");
 }
 
-// deventlab/d-engine#404: whichever node's disk it is.
+// The failing disk may be the leader's or a follower's.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_exits_on_io_error_and_cluster_stays_available() {
     let directory = tempfile::tempdir().unwrap();
@@ -241,7 +245,7 @@ async fn node_exits_on_io_error_and_cluster_stays_available() {
     {
         load.wait_until_granted(50).await;
         let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-        // The leader and a follower in turn.
+        // Alternate between the leader and a follower.
         let node = if number % 2 == 0 {
             leader
         } else {
@@ -284,7 +288,8 @@ async fn identity_write_error_is_reported_and_restart_succeeds() {
         LocalCluster::create(directory.path(), ClusterSize::One, faults.program(&[])).unwrap();
     let data_dir = cluster.data_dir(1).unwrap().to_owned();
 
-    // Made with the directory, with the cluster, and with the store.
+    // The identity file is written three times: when the directory, the cluster and the store are
+    // created.
     for (nth, calls) in [
         (1, ["write"].as_slice()),
         (2, &["fsync"]),
@@ -330,7 +335,8 @@ async fn node_exits_on_snapshot_io_error_and_retries_after_restart() {
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let load = Load::start(&cluster, &sequence, 4, directory.path());
 
-    // It is due after 500 entries, and where it failed, at once after the next start.
+    // A snapshot is due after 500 entries. After a failure, it is due immediately on the next
+    // start.
     for call in ["write", "fsync"] {
         faults.inject(eio_fault(call, "/snapshots/", 1));
         cluster.start_all().unwrap();
@@ -361,7 +367,8 @@ async fn wait_for_snapshot(snapshots: &Path) {
     }
 }
 
-// sled 0.34 wakes nobody when a batch's first write fails after those behind it succeeded.
+// sled 0.34 wakes no waiter when the first write of a batch fails after later writes have
+// succeeded.
 #[tokio::test]
 async fn node_exits_on_write_error_that_sled_does_not_report() {
     let directory = tempfile::tempdir().unwrap();
@@ -371,7 +378,7 @@ async fn node_exits_on_write_error_that_sled_does_not_report() {
     let client = world::client(&cluster);
 
     let mut last = 0;
-    // It is the second write that the database sleeps over.
+    // sled misses the error of the second write.
     for nth in 1..=rounds().max(2) {
         faults.inject(DiskFault {
             action: DiskAction::FailLate(EIO, 500),
@@ -417,15 +424,15 @@ async fn hung_leader_disk_causes_failover() {
         .expect("another node leads and grants");
     wait_for_readyz(&url, 503, "disk does not answer\n").await;
 
-    // The disk answers again: the node goes on, and was never gone.
+    // The disk recovers, and the node resumes without a restart.
     faults.clear();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     load.wait_until_granted(50).await;
     load.verify(&cluster).await;
 }
 
-// Under load its queue fills soon, and it falls silent by itself. With little to do it would lead on for as long as its
-// disk hangs, and then be silent at the worst moment.
+// Under load, the leader's write queue soon fills and it stops sending heartbeats. An idle leader
+// would stay leader while its disk hangs, and then go silent when load arrives.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_leader_with_hung_disk_transfers_leadership() {
     let directory = tempfile::tempdir().unwrap();
@@ -439,7 +446,7 @@ async fn idle_leader_with_hung_disk_transfers_leadership() {
         action: DiskAction::Hang,
         ..eio_fault("fdatasync", &format!("/node-{leader}/"), 1)
     });
-    // Its followers are a quorum without it.
+    // The followers form a quorum without the leader's disk.
     let before = client.lease(&sequence, RangeCount::ONE).await.unwrap();
     faults.wait_until_hit().await;
     wait_for_leader_change(&mut cluster, leader).await;
@@ -478,7 +485,7 @@ async fn hung_follower_disk_does_not_block_grants() {
     load.verify(&cluster).await;
 }
 
-// scylladb/scylladb#16682: it ends when asked, also where its disk never answers.
+// SIGTERM works even if the disk never responds.
 #[tokio::test]
 async fn node_with_hung_disk_is_unready_and_exits_on_sigterm() {
     let directory = tempfile::tempdir().unwrap();
@@ -524,7 +531,7 @@ async fn node_blocked_persisting_vote_exits_on_sigterm() {
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     wait_until_replicated(&cluster.urls()[0]).await;
 
-    // The next that it has to store is a vote.
+    // The follower's next write is a vote.
     let voter = leader % 3 + 1;
     faults.inject(DiskFault {
         action: DiskAction::Hang,

@@ -1,4 +1,4 @@
-//! Before each 201, a quorum has synced the entry to its disks (I3): seen from outside, by strace.
+//! Uses strace to check durability (I3): a quorum has fsynced before each 201 response.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::world::{self, three_nodes_with};
 
 const LEASES: usize = 20;
 
-/// Seconds of the wall clock, as strace writes them.
+/// Returns the wall-clock time in seconds, as strace prints it.
 fn now() -> f64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -19,11 +19,12 @@ fn now() -> f64 {
         .as_secs_f64()
 }
 
-/// A sync: when it began and when it had succeeded.
+/// The start and end time of a successful fsync.
 type SyncInterval = (f64, f64);
 
-/// The syncs of one node. A line is `[pid] seconds fdatasync(fd) = 0 <seconds>`, or cut in two where another
-/// thread's call comes between.
+/// Parses one node's successful fsyncs from its trace. A line has the form
+/// `[pid] seconds fdatasync(fd) = 0 <seconds>`. strace splits it in two if another thread's call
+/// comes in between.
 fn syncs(trace: &str) -> Vec<SyncInterval> {
     let mut begun = std::collections::BTreeMap::new();
     let mut found = Vec::new();
@@ -69,7 +70,7 @@ fn parses_complete_and_split_strace_lines() {
     assert_eq!(syncs(trace), [(100.5, 100.75), (101.0, 101.5)]);
 }
 
-// spacejam/sled#1452: sled's flush is no sync.
+// sled's flush is not an fsync (spacejam/sled#1452).
 #[tokio::test]
 async fn quorum_fsyncs_before_each_grant_is_acknowledged() {
     let directory = tempfile::tempdir().unwrap();

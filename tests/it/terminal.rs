@@ -1,4 +1,4 @@
-//! What commands show on a terminal.
+//! Test helper that captures a command's output on a pseudoterminal.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -12,10 +12,10 @@ use tokio::time::timeout;
 
 use crate::world::WAIT_TIMEOUT;
 
-/// All that the command shows on a terminal of its own, and how it ends.
+/// Runs a command on its own pseudoterminal, and returns all its output and its exit status.
 ///
-/// `script` would do, but for a busy machine: of a command that has ended it reads no more than comes within some
-/// milliseconds.
+/// The `script` utility is unreliable on a busy machine: after the command exits, it reads only the
+/// output that arrives within a few milliseconds.
 pub(crate) async fn capture_terminal_output(mut command: Command) -> (String, ExitStatus) {
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
     let screen = openpt(flags).unwrap();
@@ -28,11 +28,12 @@ pub(crate) async fn capture_terminal_output(mut command: Command) -> (String, Ex
     command.stdout(terminal.try_clone().unwrap());
     command.stderr(terminal);
     let mut child = command.spawn().unwrap();
-    // Its ends of the terminal: while one is open there may be more to read.
+    // Close the command's copies of the terminal descriptor. The read below does not end while one
+    // is open.
     drop(command);
     let read = spawn_blocking(move || {
         let mut bytes = Vec::new();
-        // Where nobody has the other end any more, that is an error.
+        // The read ends with an error once the other side is closed.
         File::from(screen).read_to_end(&mut bytes).ok();
         (String::from_utf8(bytes).unwrap(), child.wait().unwrap())
     });

@@ -1,5 +1,5 @@
-//! Who may ask for what: every route against every credential that is not enough, through a node that does not lead, and what happens to
-//! tokens while the cluster goes on.
+//! Tests of token authentication and authorization. They send every insufficient credential to
+//! every route through a follower, and create, rotate and revoke tokens in a running cluster.
 
 use std::path::PathBuf;
 
@@ -12,8 +12,9 @@ use crate::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
 use crate::pages::{assert_prints, console_examples};
 use crate::world::{HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, program, send};
 
-/// Every route, as a token for leases of `p` sees it: a method, a path that has everything, and a body that would be served.
-/// A route that is missing here, or needs something else, fails the test below.
+/// Every route: its required permission, method, path template and a request body.
+/// `route_permissions_match_expected_table` fails if a route is missing here or requires a
+/// different permission.
 const ROUTES: [(&str, &str, &str, &str); 32] = [
     ("ReadSequence", "GET", "/v1/sequences/{name}", ""),
     ("Admin", "PUT", "/v1/sequences/{name}", ""),
@@ -84,7 +85,7 @@ const ROUTES: [(&str, &str, &str, &str); 32] = [
     ("Token", "GET", "/openapi.json", ""),
 ];
 
-/// Three nodes that ask for tokens, and the admin's.
+/// Three nodes that require tokens, and the admin token.
 struct AuthCluster {
     cluster: LocalCluster,
     directory: tempfile::TempDir,
@@ -115,7 +116,7 @@ impl AuthCluster {
         guarded
     }
 
-    /// Asks a node as the admin.
+    /// Sends a request to a node with the admin token.
     async fn admin_request(
         &self,
         node: usize,
@@ -127,7 +128,7 @@ impl AuthCluster {
         send_with_token(&url, method, body, &self.admin).await
     }
 
-    /// Makes a token, and returns its text.
+    /// Creates a token and returns its secret.
     async fn create_token(&self, name: &str, scopes: &[&str], expires: Option<u64>) -> String {
         let secret = TokenSecret::generate();
         let body = json!({"hash": hash(&secret), "scopes": scopes, "expires_in_seconds": expires});
@@ -146,14 +147,15 @@ impl AuthCluster {
         revoked
     }
 
-    /// The node, counted from 0, that does not lead, and the one that does.
+    /// Returns the zero-based indexes of a follower and of the leader.
     async fn follower_and_leader(&mut self) -> (usize, usize) {
         let leader = self.cluster.leader(WAIT_TIMEOUT).await.unwrap();
         let leader = usize::try_from(leader - 1).unwrap();
         ((leader + 1) % 3, leader)
     }
 
-    /// What all nodes hold, once it is the same: the term, the number of entries and the hash.
+    /// Waits until all nodes have the same state, and returns the term, the applied index and the
+    /// state hash.
     async fn wait_for_convergence(&self) -> (Value, Value, Value) {
         let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
         loop {
@@ -182,7 +184,7 @@ async fn send_with_token(url: &str, method: &str, body: &str, token: &str) -> Ht
     send(method, url, body, &[&header]).await
 }
 
-/// The routes as the source has them: what each needs, its method and its path.
+/// Parses the permission, method and path of each route from the router's source.
 fn routes_in_source() -> Vec<(String, String, String)> {
     let source = include_str!("../../src/server/api/routes.rs");
     let rows = source.lines().map(str::trim);
@@ -205,7 +207,8 @@ fn route_permissions_match_expected_table() {
     assert_eq!(source.matches(".route(").count(), 1, "there is one way in");
 }
 
-/// What says nothing of who asks, or not what it has to.
+/// Returns `Authorization` headers that must not authenticate: missing, malformed, unknown, revoked
+/// and expired.
 fn unauthenticated(admin: &str, revoked: &str, expired: &str) -> [String; 11] {
     let bearer = |token: &str| format!("Authorization: Bearer {token}");
     let cut = &admin[..52];
@@ -369,7 +372,8 @@ async fn revocation_waits_for_lagging_node() {
     let network = guarded.cluster.network().unwrap();
     let mut round = 0;
 
-    // On a busy machine it may be later than anybody waits, and is named. Then it is tried again.
+    // On a busy machine, the lagging node may miss the revocation's timeout and be reported as
+    // unconfirmed. The test then retries.
     wait_until("the late node is waited for", async || {
         round += 1;
         let (name, secret) = (format!("w{round}"), TokenSecret::generate());
@@ -396,7 +400,8 @@ async fn revocation_waits_for_lagging_node() {
         };
         let heals = async {
             wait_until("it is revoked", async || status(leader).await == 401).await;
-            // An answer that waits for nobody has come by now, and its asker has looked.
+            // If the revocation did not wait for the lagging node, it returns during this loop, and
+            // the assertion below fails.
             for _ in 0..10 {
                 assert_eq!(status(late).await, 200, "it hears nothing");
             }
@@ -409,7 +414,8 @@ async fn revocation_waits_for_lagging_node() {
     .await;
 }
 
-// What such a node holds is old. Whoever it asks for a lease, or for a proof, knows better.
+// A partitioned node's tokens are stale. The leader, which it needs for a lease or a linearizable
+// read, knows of the revocation.
 #[tokio::test]
 async fn partitioned_node_grants_nothing_to_revoked_token() {
     let directory = tempfile::tempdir().unwrap();
@@ -431,7 +437,7 @@ async fn partitioned_node_grants_nothing_to_revoked_token() {
     let revoked = guarded.revoke(leader, "w").await;
     let before = send_with_token(&local, "GET", "", &token).await;
     let heals = async {
-        // The others are sent by then, and wait.
+        // After these round trips, the other requests have been sent and are waiting.
         for _ in 0..10 {
             send_with_token(&local, "GET", "", &token).await;
         }
@@ -466,7 +472,8 @@ async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
         "100",
     ];
     guarded.cluster.serve_with(&settings);
-    // The first needs all of them, because each has to know of tokens.
+    // The first token needs all nodes to be up, because each must support the feature level for
+    // tokens.
     let first = guarded.create_token("first", &["lease:p"], None).await;
     let (follower, _) = guarded.follower_and_leader().await;
     let id = u64::try_from(follower + 1).unwrap();
@@ -476,7 +483,7 @@ async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
     let other = usize::try_from(others[0] - 1).unwrap();
     wait_until_node_ready(&guarded, other).await;
 
-    // More entries than are kept for who is away.
+    // Write more entries than the leader retains for an absent follower.
     let secret = TokenSecret::generate();
     let body = json!({"hash": hash(&secret), "scopes": ["lease:p"]}).to_string();
     let made = guarded
@@ -508,7 +515,7 @@ async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
     }
 }
 
-/// Waits until a node serves, while others are away.
+/// Waits until one node is ready, while others may be down.
 async fn wait_until_node_ready(guarded: &AuthCluster, node: usize) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     let url = format!("{}/readyz", guarded.cluster.urls()[node]);
@@ -549,7 +556,7 @@ async fn idempotency_keys_are_per_token_and_survive_rotation() {
 #[tokio::test]
 async fn first_token_enables_authentication_permanently() {
     let mut bare = AuthCluster::start().await;
-    // The last node is told nothing of tokens.
+    // Restart node 3 without `--admin-token-file`.
     bare.cluster.serve_with(&[]);
     bare.cluster.kill(&[3]).await.unwrap();
     bare.cluster.start(&[3]).unwrap();
@@ -614,7 +621,7 @@ async fn rotation_under_load_causes_no_client_errors() {
     for _ in 0..5 {
         let old = std::fs::read_to_string(&file).unwrap();
         token(&["rotate", "worker", "--overlap", "1s"]).await;
-        // Then the workers have read their file again.
+        // Once the old token is rejected, the workers must have reloaded their token file.
         wait_until_rejected(&guarded, old.trim()).await;
     }
     stop.send(true).unwrap();
@@ -696,7 +703,7 @@ fn token_generate_works_offline_and_never_overwrites() {
 
 #[tokio::test]
 async fn security_page_token_examples_print_documented_output() {
-    // What follows is about nodes of its own.
+    // The rest of the page starts its own nodes and is tested separately.
     let page = include_str!("../../docs/security.md");
     let (page, _) = page.split_once("\n## TLS\n").unwrap();
     let mut printing = console_examples(page).into_iter();
@@ -805,7 +812,7 @@ async fn restored_cluster_keeps_tokens() {
     let restored = highwater(&[&["restore", &backup, "--data-dir", &data_dir], &how[..]].concat());
     assert_eq!(restored.exit, 0, "{}", restored.err);
 
-    // Without the admin's file: who may do what is in the directory.
+    // No `--admin-token-file` is given. The tokens come from the restored directory.
     let _node = Node::start(
         &guarded.directory.path().join("log"),
         serve_args(data_dir.as_ref()),

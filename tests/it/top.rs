@@ -1,4 +1,4 @@
-//! `highwater top`, on a terminal and in a pipe.
+//! Tests of `highwater top`, on a terminal and in a pipe.
 
 #[path = "../chaos/terminal.rs"]
 mod terminal;
@@ -64,7 +64,7 @@ async fn json_prints_one_object_per_refresh_until_pipe_closes() {
         "{PROGRAM} top --json --prefix ph --interval 100ms --url {}",
         cluster.urls()[0]
     );
-    // After a read that is proved, the node's own table has both.
+    // After a linearizable read, the node's local state has both sequences.
     let listed = format!("{PROGRAM} sequence list --url {} >&2", cluster.urls()[0]);
     let script = format!("{listed}; {top} | head -n 2; exit ${{PIPESTATUS[0]}}");
 

@@ -1,4 +1,5 @@
-//! Traces that callers record: the logs of all nodes that have a part in a request tell of it.
+//! Tests of request tracing. Each node that takes part in a request with a sampled `traceparent`
+//! logs it.
 
 use std::path::Path;
 
@@ -42,7 +43,7 @@ async fn sampled_request_is_logged_by_receiving_node_and_leader() {
         at_leader.contains(&format!(" index={index} ")),
         "{at_leader}"
     );
-    // One is a part of the other.
+    // The leader's span is a child of the receiving node's span.
     let field = |line: &str, name| {
         let (_, value) = line.split_once(name).unwrap();
         value.split(' ').next().unwrap().to_owned()
@@ -68,7 +69,7 @@ async fn failed_request_is_logged_with_client_request_id() {
     assert!(trace_lines.contains("request not served"), "{trace_lines}");
 }
 
-/// The program, which logs each request of this target.
+/// Returns the binary with debug logging enabled for `target`.
 fn program_with_debug_log(target: &str) -> Program {
     Program {
         path: "env".into(),
@@ -79,7 +80,7 @@ fn program_with_debug_log(target: &str) -> Program {
     }
 }
 
-/// What the node's log has of either trace.
+/// Returns the node's log lines that contain either trace id.
 fn trace_lines(directory: &Path, node: u64) -> Vec<String> {
     let log = std::fs::read_to_string(directory.join(format!("node-{node}.log"))).unwrap();
     let lines = log.lines();

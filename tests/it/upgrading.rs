@@ -1,4 +1,5 @@
-//! Feature levels: what not every node knows is refused until all do, and then there is no way back.
+//! Tests of feature levels. A feature is rejected until all members support its level. Once the
+//! level is raised, a downgrade is impossible.
 
 use std::path::Path;
 
@@ -16,7 +17,7 @@ use crate::world::{
     wait_for_node_exit,
 };
 
-/// What holds a node back to what the first level has, as if its program knew no more.
+/// Flags that limit a node to feature level 1, like an older binary.
 const LEVEL_1_FLAGS: [&str; 2] = ["--feature-level-max", "1"];
 const LEVEL_TOO_HIGH_ERROR: &str = "the cluster is at feature level 2, and this node knows levels up to 1: start the version that the other nodes \
                      run, without --feature-level-max";
@@ -33,7 +34,7 @@ async fn cluster_status(url: &str) -> Value {
         .json()
 }
 
-/// What each member knows, as this node shows it.
+/// Returns each member's highest supported feature level, as reported by the node at `url`.
 async fn supported_levels(url: &str) -> Value {
     let members = cluster_status(url).await["members"].clone();
     let members = members.as_array().unwrap().iter();
@@ -42,14 +43,14 @@ async fn supported_levels(url: &str) -> Value {
         .collect()
 }
 
-/// Starts a node of the cluster with these settings, instead of the process that runs.
+/// Kills a node and restarts it with these flags.
 async fn restart_with(cluster: &mut LocalCluster, node: u64, settings: &[&str]) {
     cluster.kill(&[node]).await.unwrap();
     cluster.serve_with(settings);
     cluster.start(&[node]).unwrap();
 }
 
-/// Waits until all nodes are ready, and the leader has heard of all what they know.
+/// Waits until all nodes are ready and the leader reports these supported levels.
 async fn wait_for_supported_levels(cluster: &mut LocalCluster, levels: Value) {
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(0);
@@ -59,7 +60,7 @@ async fn wait_for_supported_levels(cluster: &mut LocalCluster, levels: Value) {
     .await;
 }
 
-/// Sees that an import is refused there, with this reason, and that it changed nothing.
+/// Asserts that an import at `url` is rejected with this reason and changes nothing.
 async fn assert_import_rejected(url: &str, reason: &str) {
     let refused = import(url).await;
     assert_eq!(refused.status, 503, "{}", refused.text);
@@ -156,7 +157,7 @@ async fn unreachable_member_blocks_level_raise() {
     cluster.start(&[2]).unwrap();
     wait_for_supported_levels(&mut cluster, json!([3, 3, 3])).await;
     assert_eq!(import(&urls[0]).await.status, 200);
-    // Once all know it, nobody is asked again.
+    // Once the level is raised, members are not checked again.
     cluster.kill(&[2]).await.unwrap();
     assert_eq!(import(&urls[0]).await.status, 200);
 }
@@ -176,7 +177,7 @@ async fn concurrent_imports_raise_level_during_leadership_transfer() {
         import(&urls[2]),
     );
 
-    // A slow machine may not have elected another in time: 504.
+    // On a slow machine, the transfer may time out with 504.
     assert!([200, 504].contains(&moved.status), "{}", moved.text);
     let mut results = Vec::new();
     for imported in [first, second, third] {
@@ -217,7 +218,7 @@ async fn joiner_below_cluster_level_is_rejected_and_gets_no_id() {
     assert_eq!(older.status, 409, "{}", older.text);
     assert_eq!(older.field("code"), "older_node");
     assert_eq!(older.field("detail"), LEVEL_TOO_HIGH_ERROR);
-    // The id that none of them was given.
+    // The rejected attempts used up no node id, so this node gets id 2.
     let joined = with_args(serve_args(&path.join("2")), &["--join", &url]);
     let _second = Node::start(&path.join("2.log"), joined);
     wait_until("it is a member", async || {

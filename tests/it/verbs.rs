@@ -1,5 +1,5 @@
-//! The API's other verbs, at a follower of three nodes: list, alter, retire, several leases at once, dry runs, local
-//! reads, and sequences that are created by being leased.
+//! Tests of further HTTP API operations, through a follower of a three-node cluster: list, alter,
+//! retire, multi-sequence leases, dry runs, local reads and auto-create.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::world::{
     HttpResponse, WAIT_TIMEOUT, follower_url, program, send, three_nodes, wait_for_convergence,
 };
 
-/// It is refused like this, and says that nothing happened.
+/// Asserts that the response is this error, with the outcome `not_applied`.
 #[track_caller]
 fn assert_rejected(answer: &HttpResponse, status: u16, code: &str, detail: &str) {
     assert_eq!(
@@ -144,7 +144,8 @@ async fn invalid_query_error_names_the_parameter() {
     );
 }
 
-/// Of a sequence that starts at 10 and has come to 17: body, status, code, detail.
+/// Invalid changes to a sequence that starts at 10 and has a high-water mark of 17: body, status,
+/// code and detail.
 const INVALID_ALTERATIONS: &[(&str, u16, &str, &str)] = &[
     (
         r#"{"max_value":16}"#,
@@ -359,7 +360,7 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
         "the body is not understood: this request has no body",
     );
 
-    // Killed at once, a cluster knows which names are retired, and how far each has come.
+    // Retirement and the high-water mark survive a crash of all nodes.
     cluster.kill(&cluster.ids()).await.unwrap();
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
@@ -446,7 +447,7 @@ async fn multi_lease_is_granted_in_one_commit() {
     assert_eq!(text.text, "5 6\n7 7\n");
 }
 
-/// Body, position, status, code, detail.
+/// Invalid lease lists: body, position, status, code and detail.
 const INVALID_LEASE_LISTS: &[(&str, Option<u32>, u16, &str, &str)] = &[
     (
         r#"[{"sequence":"photos"},{"sequence":"none"}]"#,
@@ -588,7 +589,8 @@ async fn dry_run_previews_and_changes_nothing() {
     );
 }
 
-// I6, I11: a node by itself can say what it knows, if it is asked for no more.
+// Without a quorum, a node serves only reads that explicitly accept local state (I6, linearizable
+// reads; I11, no grant without a quorum).
 #[tokio::test]
 async fn node_without_quorum_serves_only_local_reads() {
     let directory = tempfile::tempdir().unwrap();
@@ -628,7 +630,7 @@ async fn node_without_quorum_serves_only_local_reads() {
     .await;
     assert_rejected(&dry, 503, "no_leader", "no leader proved itself in time");
 
-    // Started again by itself, it does not know what the others may have committed since.
+    // After restarting alone, the node cannot know what the others have committed since.
     cluster.kill(&[own]).await.unwrap();
     cluster.start(&[own]).unwrap();
     wait_until_up(&url).await;
@@ -641,7 +643,8 @@ async fn node_without_quorum_serves_only_local_reads() {
     assert_rejected(&lease, 503, "starting", text);
 }
 
-/// Waits until the node has opened its store and runs: before that it answers nothing but `starting` to anybody.
+/// Waits until the node has opened its store. Until then, it responds to every request with
+/// `starting`.
 async fn wait_until_up(url: &str) {
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let cluster = format!("{url}/v1/cluster");
@@ -689,7 +692,7 @@ async fn auto_create_creates_sequence_on_first_granted_lease() {
     assert_eq!(second.text, "4 4\n");
     assert_eq!(shown.json()["max_value"], json!(9_007_199_254_740_991_u64));
 
-    // The largest list there is: everything that carries it has to hold it.
+    // The largest possible list must fit every layer that carries it.
     let names: Vec<String> = (0..256).map(|number| format!("{number:0>128}")).collect();
     let parts: Vec<String> = names
         .iter()
@@ -729,7 +732,7 @@ async fn auto_create_creates_sequence_on_first_granted_lease() {
     );
 }
 
-// Meituan-Dianping/Leaf#143: a crowd on one cold name, here one that nobody has created.
+// A burst of concurrent leases on a sequence that does not exist yet.
 #[tokio::test]
 async fn concurrent_auto_create_grants_no_duplicates() {
     let directory = tempfile::tempdir().unwrap();

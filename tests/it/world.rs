@@ -1,4 +1,5 @@
-//! What the tests share: clusters of real processes, and plain HTTP.
+//! Shared test helpers: clusters of real processes, a plain HTTP client, and waits for cluster
+//! conditions.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,13 +12,14 @@ use serde_json::Value;
 
 use crate::openapi::assert_described;
 
-/// Longer than anything takes on a busy machine: what is late for it does not come.
+/// The timeout for every wait. It is longer than any operation takes on a busy machine, so reaching
+/// it means failure.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often a condition is looked at again.
+/// The interval between polls of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The binary under test: a script names the release build.
+/// Returns the binary under test. Scripts set `HIGHWATER_TEST_PROGRAM` to select the release build.
 pub(crate) fn program() -> Program {
     let named = std::env::var_os("HIGHWATER_TEST_PROGRAM");
     Program {
@@ -26,17 +28,18 @@ pub(crate) fn program() -> Program {
     }
 }
 
-/// How often a test does its work: this often, or as this variable says.
+/// Returns a test's number of rounds from the environment variable `variable`, or `default` if it
+/// is not set.
 pub(crate) fn rounds(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
 
-/// A cluster of three in this directory, ready.
+/// Starts a three-node cluster in `directory` and waits until it is ready.
 pub(crate) async fn three_nodes(directory: &Path) -> LocalCluster {
     three_nodes_with(directory, program()).await
 }
 
-/// A cluster of three nodes that are started by this program.
+/// Starts a three-node cluster that runs `program`, and waits until it is ready.
 pub(crate) async fn three_nodes_with(directory: &Path, program: Program) -> LocalCluster {
     let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program).unwrap();
     cluster.start_all().unwrap();
@@ -44,14 +47,15 @@ pub(crate) async fn three_nodes_with(directory: &Path, program: Program) -> Loca
     cluster
 }
 
-/// A follower's URL: what holds there holds at the leader too, and takes the longer way.
+/// Returns a follower's URL. A request to a follower covers both forwarding and the leader's path.
 pub(crate) async fn follower_url(cluster: &mut LocalCluster) -> String {
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let at = usize::try_from(leader % 3).unwrap();
     cluster.urls().remove(at)
 }
 
-/// Waits until all nodes have applied the same entries, and returns the hash of the state that all of them hold then.
+/// Waits until all nodes have the same applied index. Asserts that their state hashes match (I8,
+/// determinism), and returns the hash.
 pub(crate) async fn wait_for_convergence(url: &str) -> String {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -72,7 +76,7 @@ pub(crate) async fn wait_for_convergence(url: &str) -> String {
     }
 }
 
-/// A client of all nodes that asks them in turn.
+/// Returns a client that uses all nodes round-robin.
 pub(crate) fn client(cluster: &LocalCluster) -> Client {
     Client::builder()
         .nodes(cluster.urls())
@@ -81,7 +85,7 @@ pub(crate) fn client(cluster: &LocalCluster) -> Client {
         .unwrap()
 }
 
-/// The sequence of this name, created with the defaults.
+/// Creates a sequence with default settings and returns its name.
 pub(crate) async fn create_sequence(cluster: &LocalCluster, name: &str) -> SequenceName {
     let name: SequenceName = name.parse().unwrap();
     client(cluster)
@@ -91,7 +95,7 @@ pub(crate) async fn create_sequence(cluster: &LocalCluster, name: &str) -> Seque
     name
 }
 
-/// An answer as curl would show it.
+/// A fully read HTTP response.
 #[derive(Debug)]
 pub(crate) struct HttpResponse {
     pub(crate) status: u16,
@@ -100,12 +104,12 @@ pub(crate) struct HttpResponse {
 }
 
 impl HttpResponse {
-    /// The body as JSON.
+    /// Parses the body as JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|error| panic!("{error}: {}", self.text))
     }
 
-    /// A field of the body, as text.
+    /// Returns a field of the JSON body as text.
     pub(crate) fn field(&self, name: &str) -> String {
         match &self.json()[name] {
             Value::String(text) => text.clone(),
@@ -114,7 +118,8 @@ impl HttpResponse {
     }
 }
 
-/// Sends a request with a body and headers, each `name: value`.
+/// Sends a request, with each header given as `name: value`. Checks the response against the
+/// OpenAPI document.
 pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) -> HttpResponse {
     let http = reqwest::Client::builder()
         .no_proxy()
@@ -138,7 +143,7 @@ pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) 
     answer
 }
 
-/// Waits until a node says this of its readiness.
+/// Waits until the node's `/readyz` returns this status and body.
 pub(crate) async fn wait_for_readyz(url: &str, status: u16, text: &str) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -155,7 +160,7 @@ pub(crate) async fn wait_for_readyz(url: &str, status: u16, text: &str) {
     }
 }
 
-/// Waits until the last entry is on every disk: a grant needs two of three.
+/// Waits until every member has the last log entry. A grant alone guarantees only two of three.
 pub(crate) async fn wait_until_replicated(url: &str) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -170,7 +175,7 @@ pub(crate) async fn wait_until_replicated(url: &str) {
     }
 }
 
-/// Waits until another node leads than this one.
+/// Waits until a node other than `node` is the leader.
 pub(crate) async fn wait_for_leader_change(cluster: &mut LocalCluster, node: u64) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     while cluster.leader(WAIT_TIMEOUT).await.unwrap() == node {
@@ -179,7 +184,7 @@ pub(crate) async fn wait_for_leader_change(cluster: &mut LocalCluster, node: u64
     }
 }
 
-/// A node that ended by itself.
+/// The exit of a node that the test did not kill.
 #[derive(Debug)]
 pub(crate) struct NodeExit {
     pub(crate) node: u64,
@@ -187,7 +192,7 @@ pub(crate) struct NodeExit {
     pub(crate) last_line: String,
 }
 
-/// Waits until a node has ended by itself.
+/// Waits until any node exits without being killed by the harness.
 pub(crate) async fn wait_for_node_exit(cluster: &mut LocalCluster) -> NodeExit {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {

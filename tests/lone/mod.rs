@@ -1,4 +1,5 @@
-//! A cluster of one node for tests that start many: the built binary on one directory, on free ports of its own.
+//! A single-node cluster for tests that start many nodes. Runs the built binary on a given data
+//! directory and on free ports.
 
 mod owed;
 
@@ -12,37 +13,38 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// Longer than any start takes on a busy machine. A node that has neither served nor ended by then hangs.
+/// Longer than any startup takes on a busy machine. A node that is neither ready nor has exited by
+/// then is considered hung.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A node process. It is killed when it is dropped.
+/// A node process. Dropping it kills the process.
 #[derive(Debug)]
 pub(crate) struct SingleNode {
     child: Child,
     data_dir: PathBuf,
     log: PathBuf,
-    /// Where it serves, once it does.
+    /// The base URL of the API, set once the node is ready.
     pub(crate) api: String,
-    /// The pipe whose end ends the node.
+    /// The node's standard input. Closing it makes the node exit.
     _lifeline: Option<ChildStdin>,
 }
 
-/// What became of a start.
+/// The outcome of starting a node.
 #[derive(Debug)]
 pub(crate) enum StartOutcome {
     Serving(SingleNode),
-    /// It ended by itself with exit code 1 and this one line.
+    /// The node refused to start: it exited with code 1 and this single error line.
     Refused(String),
-    /// It ended in another way, which no node may: what it said.
+    /// The node exited in any other way, which is a bug. Holds its output.
     Crashed(String),
-    /// It did neither.
+    /// The node neither became ready nor exited. Holds its output.
     Hung(String),
 }
 
 impl SingleNode {
-    /// Starts the built binary; `log` is where it logs to, not in the data directory.
+    /// Starts the built binary. `log` is its log file, which must be outside the data directory.
     pub(crate) fn spawn(data_dir: &Path, log: &Path, environment: &[(&str, &Path)]) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
         for (name, _) in std::env::vars_os() {
@@ -53,7 +55,7 @@ impl SingleNode {
         let mut child = command
             .arg("serve")
             .args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
-            // A lone node waits for its first election alone.
+            // A short heartbeat speeds up the first election.
             .args(["--heartbeat-ms", "10", "--end-with-stdin", "--data-dir"])
             .arg(data_dir)
             .envs(environment.iter().copied())
@@ -71,7 +73,7 @@ impl SingleNode {
         }
     }
 
-    /// Waits until it serves, which it must.
+    /// Waits until the node is ready, and panics otherwise.
     pub(crate) async fn wait_until_serving(self) -> Self {
         match self.wait_until_started().await {
             StartOutcome::Serving(node) => node,
@@ -79,7 +81,7 @@ impl SingleNode {
         }
     }
 
-    /// Waits until it serves or has ended.
+    /// Waits until the node is ready or has exited.
     pub(crate) async fn wait_until_started(mut self) -> StartOutcome {
         let http = http();
         let deadline = Instant::now() + START_TIMEOUT;
@@ -99,7 +101,8 @@ impl SingleNode {
         StartOutcome::Hung(self.output())
     }
 
-    /// Where it listens, by `ready.json`, which may still be that of an earlier process.
+    /// Returns the API address from `ready.json`, unless that file is left over from an earlier
+    /// process.
     fn address(&self) -> Option<String> {
         let text = fs::read(self.data_dir.join("ready.json")).ok()?;
         let ready: Value = serde_json::from_slice(&text).ok()?;
@@ -114,7 +117,7 @@ impl SingleNode {
         }
     }
 
-    /// What it logged so far.
+    /// Returns the node's output so far.
     pub(crate) fn output(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap()).into_owned()
     }
@@ -124,7 +127,7 @@ impl SingleNode {
         kill_process(pid, signal).unwrap();
     }
 
-    /// Waits for its end after a signal that ends it.
+    /// Waits for the node to exit after a signal.
     pub(crate) async fn wait_for_exit(&mut self) -> ExitStatus {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
@@ -139,15 +142,16 @@ impl SingleNode {
 
 impl Drop for SingleNode {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// The one line of a refusal, beside what is logged, with exit code 1.
+/// Returns the error line if the node refused to start cleanly: exit code 1 and exactly one line
+/// besides log output.
 fn refusal(code: Option<i32>, said: &str) -> Option<&str> {
-    // Lines of the log begin with the time.
+    // Log lines start with a timestamp.
     let is_logged = |line: &str| line.starts_with(|first: char| first.is_ascii_digit());
     let mut lines = said.lines().filter(|line| !is_logged(line));
     let line = lines.next()?;
@@ -156,7 +160,7 @@ fn refusal(code: Option<i32>, said: &str) -> Option<&str> {
     (is_one && is_refusal).then_some(line)
 }
 
-/// A client that asks no proxy.
+/// Returns an HTTP client that ignores proxy settings.
 pub(crate) fn http() -> reqwest::Client {
     reqwest::Client::builder()
         .no_proxy()

@@ -1,4 +1,4 @@
-//! What a node owes after what it acknowledged, and whether it still has it.
+//! Checks that a restarted node still has everything it acknowledged.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,27 +7,28 @@ use serde_json::{Value, json};
 
 use super::http;
 
-/// What was acknowledged.
+/// The state that a node must have, given what it acknowledged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ExpectedState {
-    /// For each sequence: the mark acknowledged last, up to the one that was asked for last.
+    /// The allowed high-water mark of each sequence, from the last acknowledged to the highest that
+    /// requests could have produced.
     pub(crate) marks: BTreeMap<String, RangeInclusive<u64>>,
-    /// The greatest term in which something was granted.
+    /// The highest term of any grant.
     pub(crate) term: u64,
-    /// The greatest log index of a grant.
+    /// The highest log index of any grant.
     pub(crate) index: u64,
 }
 
 impl ExpectedState {
-    /// Asks the node at this URL for all of it, and for one more value of each sequence.
-    ///
-    /// # Errors
-    /// What is missing, or there although nobody asked for it.
+    /// Checks the node at `api` against this state, and leases one more value from each sequence.
+    /// The error describes acknowledged state that is missing, or state that no request could have
+    /// produced.
     pub(crate) async fn check(&self, api: &str) -> Result<(), String> {
         let http = http();
         let cluster = read(http.get(format!("{api}/v1/cluster"))).await?;
         let term = cluster["term"].as_u64().unwrap_or_default();
-        // Every start is an election, and the vote of the last one was promised.
+        // Every start holds an election and the previous vote is persisted, so the term must
+        // increase.
         if term <= self.term {
             let before = self.term;
             return Err(format!(
@@ -62,7 +63,7 @@ impl ExpectedState {
     }
 }
 
-/// The body of an answer, which must be a success.
+/// Sends a request and returns its JSON body. Fails on an error status.
 async fn read(request: reqwest::RequestBuilder) -> Result<Value, String> {
     let answer = request.send().await.map_err(|error| error.to_string())?;
     let status = answer.status();

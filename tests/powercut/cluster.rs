@@ -1,4 +1,4 @@
-//! The power of a whole cluster is cut: every node's disk at the same instant (I3).
+//! Cuts the power of all nodes of a cluster at the same instant, to test durability (I3).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,27 +23,28 @@ use crate::trace::{Event, Trace};
 use crate::workers::Workers;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a leader that has work and no followers may take to append it.
+/// How long to wait for a leader without followers to append a pending request.
 const APPEND_TIMEOUT: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How often the leader is killed and comes back.
+/// The number of times the leader is killed and restarted.
 const LEADERS_KILLED: u64 = 3;
-/// How many entries between two events.
+/// Log entries between two events of the scenario.
 const ENTRIES: u64 = 60;
 
-/// Three nodes: what each did to its disk, and what they told their workers meanwhile.
+/// A recording of three nodes: each node's disk operations, and the responses that the workers
+/// received.
 #[derive(Debug)]
 pub(crate) struct RecordedCluster {
     cluster: LocalCluster,
-    /// Their directories are in it; it is every trace's root.
+    /// The parent of the data directories, and the root of every trace.
     directory: PathBuf,
     traces: Vec<Trace>,
     history: History,
 }
 
 impl RecordedCluster {
-    /// Records three nodes in an empty directory. Leaders are killed under load, so that logs are truncated; at the
-    /// end all are.
+    /// Records three nodes in an empty directory. Kills leaders under load so that logs are
+    /// truncated, and finally kills all nodes.
     pub(crate) async fn record(scratch: &Path) -> Self {
         let directory = scratch.join("cluster");
         fs::create_dir(&directory).unwrap();
@@ -72,7 +73,7 @@ impl RecordedCluster {
         let read = |id: u64| Trace::read(&trace(scratch, id), &directory);
         let traces: Vec<Trace> = cluster.ids().into_iter().map(read).collect();
         assert!(traces.iter().any(truncates), "no log was truncated");
-        // From now on nothing is recorded.
+        // Removing the library disables recording for later starts.
         fs::remove_file(scratch.join("recorder.so")).unwrap();
         Self {
             cluster,
@@ -82,7 +83,8 @@ impl RecordedCluster {
         }
     }
 
-    /// Cuts the power of all nodes at one moment, and starts them from what is left, where some syncs did not happen.
+    /// Cuts the power of all nodes at a random instant, restarts them from the resulting images,
+    /// and checks the cluster. The fsyncs in `omission` are ignored.
     pub(crate) async fn cut(&mut self, omission: Omission, random: &mut StdRng) -> Verdict {
         let of_one = self.traces.choose(random).unwrap();
         let at_ns = of_one.time_before(cuts(of_one, 1, random)[0]);
@@ -110,13 +112,13 @@ impl RecordedCluster {
         verdict
     }
 
-    /// Puts a node's directory in the place of what is there.
+    /// Replaces a node's data directory with an image.
     fn replace(&self, id: u64, image: &Image) {
         let data_dir = self.cluster.data_dir(id).unwrap();
         if data_dir.exists() {
             fs::remove_dir_all(data_dir).unwrap();
         }
-        // One as the power cut left it, for whoever has to find out why it is at fault, and one to start from.
+        // Write two copies: an untouched one for debugging, and one for the node to start from.
         let left = self.directory.with_file_name(format!("left-{id}"));
         if left.exists() {
             fs::remove_dir_all(&left).unwrap();
@@ -132,7 +134,8 @@ impl RecordedCluster {
     }
 }
 
-/// The binary, recorded for as long as the recorder is there, each node in a trace of its own.
+/// Returns a wrapper that runs the binary under the recorder while the recorder library exists.
+/// Each node gets its own trace.
 fn recorded_program(scratch: &Path, directory: &Path) -> Program {
     let recorder = Recorder::build(scratch);
     let library = recorder.library.display();
@@ -144,7 +147,7 @@ fn recorded_program(scratch: &Path, directory: &Path) -> Program {
     );
     Program {
         path: "/bin/sh".into(),
-        // What follows is: serve --cluster FILE --node N …
+        // The arguments are `serve --cluster FILE --node N …`, so `$5` is the node id.
         arguments: ["-c", &script, "sh"].map(Into::into).to_vec(),
     }
 }
@@ -153,8 +156,8 @@ fn trace(scratch: &Path, id: impl std::fmt::Display) -> PathBuf {
     scratch.join(format!("trace-{id}"))
 }
 
-/// Whether a log was truncated: both slots of a superblock are then written, one after the other. (They are for a
-/// snapshot too, but that takes a longer log.)
+/// Returns whether the trace contains a log truncation, which writes both superblock slots
+/// consecutively. A snapshot does so too, but needs a longer log.
 fn truncates(trace: &Trace) -> bool {
     let mut names = BTreeMap::new();
     let mut written = trace
@@ -172,7 +175,7 @@ fn truncates(trace: &Trace) -> bool {
     written.any(|is_slot| std::mem::replace(&mut before, is_slot) && is_slot)
 }
 
-/// Kills nodes between two effects, so that their traces are exact.
+/// Kills nodes between two file operations, so that their traces are exact.
 async fn kill(cluster: &mut LocalCluster, ids: &[u64]) {
     for id in ids {
         kill_process(process(cluster, *id), KILL_BETWEEN_EFFECTS).unwrap();
@@ -189,7 +192,7 @@ fn process(cluster: &LocalCluster, id: u64) -> Pid {
     Pid::from_raw(ready["pid"].as_i64().unwrap().try_into().unwrap()).unwrap()
 }
 
-/// Waits until the node has done something more to its disk. It may have done so already.
+/// Waits briefly for the node's next disk operation. It may already have happened.
 async fn wait_for_an_append(trace: &Path) {
     let length = || fs::metadata(trace).unwrap().len();
     let (before, deadline) = (length(), Instant::now() + APPEND_TIMEOUT);
@@ -198,7 +201,7 @@ async fn wait_for_an_append(trace: &Path) {
     }
 }
 
-/// Waits until the process is nothing but an exit status.
+/// Waits until the process is a zombie.
 async fn wait_until_killed(pid: Pid) {
     let status = format!("/proc/{}/stat", pid.as_raw_nonzero());
     let deadline = Instant::now() + WAIT_TIMEOUT;

@@ -1,4 +1,5 @@
-//! What a file holds, as blocks: most of a database file is never written, and copies share what they do not change.
+//! Sparse, copy-on-write file contents. Most of a database file is never written, and copies share
+//! their unchanged blocks.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 const BLOCK_BYTES: usize = 4096;
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// The bytes of a file. Blocks of zeros are not there, so equal files are equal values.
+/// The bytes of a file. All-zero blocks are not stored, so equal files compare equal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Content {
     length: u64,
@@ -32,12 +33,12 @@ impl Content {
         self.length
     }
 
-    /// Whether all its bytes are zeros.
+    /// Returns whether all bytes are zero.
     pub(crate) fn is_blank(&self) -> bool {
         self.blocks.is_empty()
     }
 
-    /// Writes bytes, and lengthens the file where they go beyond its end.
+    /// Writes bytes, extending the file if necessary.
     pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let mut rest = bytes;
         let mut at = offset;
@@ -63,18 +64,18 @@ impl Content {
         }
     }
 
-    /// Cuts the file, or lengthens it by zeros.
+    /// Truncates the file, or extends it with zeros.
     pub(crate) fn truncate(&mut self, length: u64) {
         if length < self.length {
             self.blocks.split_off(&length.div_ceil(BLOCK));
-            // What was behind the end must not come back when the file grows again.
+            // Zero the rest of the last block, so that old bytes do not reappear if the file grows.
             let within = usize::try_from(length % BLOCK).unwrap();
             self.write_block(length / BLOCK, within, &zeros()[within..]);
         }
         self.length = length;
     }
 
-    /// The bytes of a range, zeros beyond the end.
+    /// Returns the bytes in `range`. Bytes past the end are zero.
     pub(crate) fn read(&self, range: Range<u64>) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut at = range.start;
@@ -92,7 +93,7 @@ impl Content {
         bytes
     }
 
-    /// Takes a range of another file, and lengthens this one where that goes beyond its end.
+    /// Copies a range from another file, extending this one if necessary.
     pub(crate) fn copy(&mut self, other: &Self, range: Range<u64>) {
         if range.start.is_multiple_of(BLOCK)
             && range.end - range.start == BLOCK
@@ -105,7 +106,7 @@ impl Content {
         self.write(range.start, &other.read(range));
     }
 
-    /// Makes a file of it, with holes where there is nothing.
+    /// Writes the contents to a sparse file.
     pub(crate) fn write_file(&self, path: &Path) {
         let file = File::create(path).unwrap();
         file.set_len(self.length).unwrap();
@@ -154,7 +155,7 @@ mod tests {
                 bytes.resize(bytes.len().max(at + part.len()), 0);
                 bytes[at..at + part.len()].copy_from_slice(&part);
             }
-            // An empty write behind the end changes nothing in a file.
+            // An empty write past the end must not change the length.
             content.truncate(bytes.len() as u64);
 
             assert_eq!(content.read(0..bytes.len() as u64), bytes, "step {step}");

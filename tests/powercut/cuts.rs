@@ -1,4 +1,5 @@
-//! Where the power is cut: everywhere, and most often where there is most to lose.
+//! Chooses the points in a trace at which to cut the power. Any point is possible, but startup,
+//! fsyncs and directory changes are favored.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -7,13 +8,13 @@ use rand::seq::IndexedRandom;
 use crate::disk::Moment;
 use crate::trace::{Event, Trace};
 
-/// How many records after the beginning of a process count as its start.
+/// The number of records after a process starts that count as its startup.
 const START_RECORDS: usize = 80;
-/// How near a cut is to what it is aimed at.
+/// The maximum distance of a cut from the event it targets.
 const NEAR_RECORDS: usize = 12;
 
-/// So many moments, in order; the power is cut before the records of these numbers. Some may be the same: what is lost
-/// then is another question.
+/// Returns `wanted` record indexes in order. The power is cut just before each record. An index may
+/// repeat, since the lost writes are chosen separately.
 pub(crate) fn cuts(trace: &Trace, wanted: usize, random: &mut StdRng) -> Vec<Moment> {
     let end = trace.records.len();
     let starts = moments(trace, |event| matches!(event, Event::Start));
@@ -36,7 +37,7 @@ pub(crate) fn cuts(trace: &Trace, wanted: usize, random: &mut StdRng) -> Vec<Mom
         };
         let at = match number % 4 {
             0 => near(&starts, START_RECORDS),
-            // Just before a sync has succeeded, and just after.
+            // Just before or just after an fsync completes.
             1 => near(&syncs, 1),
             2 => near(&names, NEAR_RECORDS),
             _ => random.random_range(0..=end),

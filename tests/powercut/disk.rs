@@ -1,7 +1,8 @@
-//! The disk while a trace is replayed: what is durable, and what a power cut could still take away.
+//! Models a disk during the replay of a trace: which changes are durable, and which a power cut
+//! could still lose.
 //!
-//! Bytes and lengths of a file are durable once a sync of that file, begun after them, has succeeded. When its name
-//! is durable depends on the file system.
+//! A change to a file's bytes or length is durable once an fsync of that file, started after the
+//! change, has succeeded. The file system model determines when a directory entry is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,13 +12,13 @@ use crate::image::Image;
 use crate::omission::{Omission, Phase};
 use crate::trace::{Event, Inode, Name, SyncKind, SyncNumber, Trace};
 
-/// When the entries of directories are durable.
+/// The model that determines when directory entries become durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileSystem {
-    /// With one journal for all names, as ext4 has: a sync that has to commit the journal takes along every change of a
-    /// name before it.
+    /// One journal for all directory entries, as in ext4. An fsync that commits the journal also
+    /// persists all earlier directory changes.
     Journal,
-    /// The least that POSIX allows: a name is durable after a sync of its directory and not before.
+    /// The minimum that POSIX guarantees: an entry is durable only after an fsync of its directory.
     Bare,
 }
 
@@ -25,28 +26,28 @@ impl FileSystem {
     pub(crate) const ALL: [Self; 2] = [Self::Bare, Self::Journal];
 }
 
-/// A file whatever it is called. Inodes are used again; this number is not.
+/// The identity of a file, independent of its name. Unlike inode numbers, it is never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FileId(u64);
 
 /// The index of a record in the trace.
 pub(crate) type Moment = usize;
 
-/// A change of a file that is not durable yet.
+/// A change to a file that is not yet durable.
 #[derive(Debug, Clone)]
 pub(crate) enum Change {
     Write { offset: u64, bytes: Range<usize> },
     Truncate { length: u64 },
 }
 
-/// A file: what is durable of it, and what was done to it since, in order.
+/// A file's durable contents and its pending changes, in order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct File {
     pub(crate) durable: Content,
     pub(crate) pending: Vec<(Moment, Change)>,
 }
 
-/// A change of a directory.
+/// A change to a directory.
 #[derive(Debug, Clone)]
 pub(crate) enum NameChange {
     Create { name: Name, file: FileId },
@@ -68,7 +69,7 @@ impl NameChange {
     }
 }
 
-/// All directories, and the files in them.
+/// The directory tree.
 #[derive(Debug, Clone)]
 pub(crate) struct Names {
     pub(crate) files: BTreeMap<Name, FileId>,
@@ -76,7 +77,7 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// The root, which was there before.
+    /// Returns a tree with only the root, which exists before the trace starts.
     fn root() -> Self {
         Self {
             files: BTreeMap::new(),
@@ -106,14 +107,14 @@ impl Names {
     }
 }
 
-/// What an open descriptor stands for.
+/// The target of an open file descriptor.
 #[derive(Debug, Clone)]
 enum OpenTarget {
     File(FileId),
     Directory(Name),
 }
 
-/// A sync that has begun.
+/// An fsync in progress.
 #[derive(Debug, Clone)]
 struct PendingSync {
     begun: Moment,
@@ -121,7 +122,7 @@ struct PendingSync {
     of: OpenTarget,
 }
 
-/// The disk at one moment of a trace.
+/// The state of the disk at one point of a trace.
 #[derive(Debug)]
 pub(crate) struct Disk<'t> {
     pub(crate) trace: &'t Trace,
@@ -130,7 +131,7 @@ pub(crate) struct Disk<'t> {
     phase: Phase,
     next: Moment,
     files: BTreeMap<FileId, File>,
-    /// As a process sees them.
+    /// The directory tree as a process sees it.
     live: Names,
     pub(crate) durable: Names,
     pub(crate) pending_names: Vec<(Moment, NameChange)>,
@@ -139,7 +140,7 @@ pub(crate) struct Disk<'t> {
 }
 
 impl<'t> Disk<'t> {
-    /// An empty disk, on which the syncs of `omission` do nothing.
+    /// Creates an empty disk that ignores the fsyncs in `omission`.
     pub(crate) fn new(trace: &'t Trace, file_system: FileSystem, omission: Omission) -> Self {
         Self {
             trace,
@@ -156,7 +157,7 @@ impl<'t> Disk<'t> {
         }
     }
 
-    /// Puts an image on the disk, all of it durable, from which the trace goes on.
+    /// Loads an image as the durable state from which the trace starts.
     pub(crate) fn load(&mut self, image: &Image) {
         for name in &image.directories {
             self.live.directories.insert(name.clone());
@@ -175,12 +176,11 @@ impl<'t> Disk<'t> {
         id
     }
 
-    /// The file.
     pub(crate) fn file(&self, id: FileId) -> &File {
         &self.files[&id]
     }
 
-    /// All changes of files that are not durable, in order.
+    /// Returns the positions of all pending file changes, in order.
     pub(crate) fn pending_changes(&self) -> Vec<Moment> {
         let files = self.files.values();
         let changes = files.flat_map(|file| file.pending.iter().map(|(moment, _)| *moment));
@@ -189,7 +189,7 @@ impl<'t> Disk<'t> {
         moments
     }
 
-    /// Goes on to the moment before the record at `until`.
+    /// Replays the trace up to, but excluding, the record at `until`.
     pub(crate) fn replay_until(&mut self, until: Moment) {
         while self.next < until {
             self.step(self.next);
@@ -211,7 +211,8 @@ impl<'t> Disk<'t> {
                 } else if self.live.directories.contains(&name) {
                     self.opened.insert(inode, OpenTarget::Directory(name));
                 } else {
-                    // It was there before and is only read: a write or a sync would not find it.
+                    // The file predates the trace and is only read. A write or fsync of it would
+                    // fail the inode lookup.
                     self.opened.remove(&inode);
                 }
             }
@@ -274,7 +275,7 @@ impl<'t> Disk<'t> {
         file.pending.push((now, change));
     }
 
-    /// The sync succeeded.
+    /// Makes the changes covered by a completed fsync durable.
     fn finish(&mut self, sync: &PendingSync) {
         let commits = match &sync.of {
             OpenTarget::File(id) => self.finish_file(*id, sync),
@@ -295,7 +296,7 @@ impl<'t> Disk<'t> {
         });
     }
 
-    /// Makes a file's changes durable, and tells whether the journal had to be committed for it.
+    /// Makes a file's changes durable. Returns whether this requires a journal commit.
     fn finish_file(&mut self, id: FileId, sync: &PendingSync) -> bool {
         let trace = self.trace;
         let is_new =
@@ -307,7 +308,8 @@ impl<'t> Disk<'t> {
         file.pending.retain(|(moment, change)| {
             let covered = *moment < sync.begun;
             if covered {
-                // Every write changes the time of the last one, which only a full sync has to keep.
+                // Every write updates the modification time, which fsync persists and fdatasync
+                // need not.
                 commits |= sync.kind == SyncKind::Full;
                 change.apply(durable, trace);
             }
@@ -316,7 +318,7 @@ impl<'t> Disk<'t> {
         commits || file.durable.length() != length_before
     }
 
-    /// The name of what is synced, as a process sees it.
+    /// Returns the name of an open file or directory, as a process sees it.
     fn name_of(&self, opened: &OpenTarget) -> Name {
         match opened {
             OpenTarget::Directory(name) => name.clone(),
@@ -330,7 +332,7 @@ impl<'t> Disk<'t> {
 }
 
 impl Change {
-    /// Does it to a file.
+    /// Applies the change to `content`.
     pub(crate) fn apply(&self, content: &mut Content, trace: &Trace) {
         match self {
             Self::Write { offset, bytes } => content.write(*offset, trace.bytes(bytes)),
@@ -339,7 +341,7 @@ impl Change {
     }
 }
 
-/// The directory that a name is in.
+/// Returns the parent directory of `name`.
 pub(crate) fn parent(name: &str) -> &str {
     name.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
@@ -383,7 +385,7 @@ mod tests {
         [open, begin(DIRECTORY, sync, SyncKind::Full), end(sync)]
     }
 
-    /// The disk after these events: the durable bytes of the first file, and the durable names.
+    /// Replays `events`. Returns the durable bytes of the first file and the durable file names.
     fn durable(
         file_system: FileSystem,
         omission: Omission,
@@ -412,7 +414,7 @@ mod tests {
             bare(vec![create(), write(), begin(FILE, 1, full), end(1)]),
             b"data"
         );
-        // A sync that a process began is not ended by the next one.
+        // An fsync started by one process cannot complete in the next.
         let cut_off = vec![
             create(),
             write(),

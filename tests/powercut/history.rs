@@ -1,8 +1,9 @@
-//! What the workers asked and were told, and what a disk therefore owes them.
+//! Records the workers' requests and responses, and derives the state that must survive a power
+//! cut.
 //!
-//! Each worker has a sequence of its own and asks for one thing at a time, so it knows how high the mark can be: of a sequence with
-//! a cache higher than what was granted, by what was reserved, and never lower. Times
-//! are CLOCK_MONOTONIC, the recorder's clock too.
+//! Each worker has its own sequence and one request in flight, so it knows the possible range of
+//! the high-water mark. For a cached sequence the mark may exceed the granted values by the
+//! reserved windows, but is never lower. Times are `CLOCK_MONOTONIC`, which the recorder uses too.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::lone::ExpectedState;
 
-/// Nanoseconds of CLOCK_MONOTONIC.
+/// Returns `CLOCK_MONOTONIC` in nanoseconds.
 pub(crate) fn now_ns() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     let seconds = u64::try_from(now.tv_sec).unwrap();
@@ -21,19 +22,20 @@ pub(crate) fn now_ns() -> u64 {
 #[derive(Debug, Clone)]
 pub(crate) struct Step {
     pub(crate) sent_ns: u64,
-    /// The highest mark that it and those before it can lead to, 0 before the first grant.
+    /// The highest mark that this request and all earlier ones can produce, or 0 before the first
+    /// grant.
     pub(crate) high_max: u64,
-    /// What the answer said, `None` where there was none.
+    /// The response, or `None` if the request was not acknowledged.
     pub(crate) answer: Option<Response>,
 }
 
-/// The answer to a request that was acknowledged.
+/// A successful response.
 #[derive(Debug, Clone)]
 pub(crate) struct Response {
     pub(crate) received_ns: u64,
-    /// The value or mark that it told of.
+    /// The last value or high-water mark in the response.
     pub(crate) high: u64,
-    /// The term in which it was granted and the log index of that, where the answer tells.
+    /// The term and log index of the grant, if the response has them.
     pub(crate) term: Option<u64>,
     pub(crate) index: Option<u64>,
 }
@@ -45,11 +47,12 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// What is owed by a disk whose power is cut at `at_ns`.
+    /// Returns the state that must survive a power cut at `at_ns`.
     ///
-    /// A cut lies before a record of the trace, and `at_ns` is that record's time, taken before it happened. An answer
-    /// that was received earlier was given when the disk had done at most what stands before the cut, so everything
-    /// it acknowledged has to follow from that. A request that was sent later is not on the disk.
+    /// A cut lies just before a trace record, and `at_ns` is that record's timestamp, taken before
+    /// the operation ran. A response received earlier can depend only on operations before the cut,
+    /// so everything it acknowledged must be recoverable. A request sent later cannot be on the
+    /// disk.
     pub(crate) fn expected_at(&self, at_ns: u64) -> ExpectedState {
         let mut owed = ExpectedState::default();
         for (sequence, steps) in &self.steps {
@@ -72,7 +75,7 @@ impl History {
         owed
     }
 
-    /// The history as it was known at that time: what had not been answered never will be.
+    /// Returns the history as of `at_ns`. Requests in flight at that time never get a response.
     pub(crate) fn known_at(&self, at_ns: u64) -> Self {
         let mut known = self.clone();
         for steps in known.steps.values_mut() {

@@ -1,4 +1,4 @@
-//! What a power cut leaves on the disk: one image of many that are possible.
+//! Generates one of the many disk images that a power cut can leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,24 +12,24 @@ use crate::content::Content;
 use crate::disk::{Change, Disk, File, FileSystem, Moment, Names, parent};
 use crate::trace::{Name, Trace};
 
-/// What becomes of the changes that are not durable.
+/// The pattern in which pending changes are lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Loss {
-    /// All are lost.
+    /// All changes are lost.
     All,
-    /// None is lost, as after kill -9.
+    /// No change is lost, as after `kill -9`.
     Nothing,
-    /// Those after some moment are lost, and the one at that moment is torn.
+    /// One change is torn, and all later changes are lost.
     Tail,
-    /// Those before some moment are lost.
+    /// All changes before some point are lost.
     Head,
-    /// One is lost.
+    /// One change is lost.
     One,
-    /// Each is lost or not.
+    /// Each change is lost independently.
     Scattered,
-    /// Each page of each is lost or not.
+    /// Each page of each change is lost independently.
     Pages,
-    /// Each sector of each is lost or not.
+    /// Each sector of each change is lost independently.
     Sectors,
 }
 
@@ -47,10 +47,10 @@ impl Loss {
 }
 
 const PAGE: u64 = 4096;
-/// The most that a disk writes at once.
+/// The unit that a disk writes atomically.
 const SECTOR: u64 = 512;
 
-/// A directory as the power cut leaves it.
+/// A directory tree as a power cut leaves it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Image {
     pub(crate) directories: BTreeSet<Name>,
@@ -58,13 +58,13 @@ pub(crate) struct Image {
 }
 
 impl Image {
-    /// One of the images that are possible now.
+    /// Returns a random image that a power cut could leave of `disk` in its current state.
     pub(crate) fn of(disk: &Disk<'_>, loss: Loss, random: &mut StdRng) -> Self {
         let names = surviving_names(disk, loss, random);
         let mut survival = Survival::new(disk, loss, random);
         let mut directories = BTreeSet::new();
         for name in names.directories {
-            // In order, so that a directory comes after the one it is in. What is in a lost one is lost.
+            // The sort order puts parents first. Everything inside a lost directory is lost too.
             if name.is_empty() || directories.contains(parent(&name)) {
                 directories.insert(name);
             }
@@ -78,7 +78,7 @@ impl Image {
         Self { directories, files }
     }
 
-    /// What is in a directory now.
+    /// Reads an image from a real directory.
     pub(crate) fn read(root: &Path) -> Self {
         let mut image = Self {
             directories: BTreeSet::from([Name::new()]),
@@ -102,8 +102,8 @@ impl Image {
         image
     }
 
-    /// The names of what is not the same in both. A file of nothing but zeros holds nothing: space may be allocated in
-    /// ways that no recorder sees.
+    /// Returns the names that differ between the two images. All-zero files count as equal, because
+    /// the recorder cannot see every way of preallocating space.
     pub(crate) fn differences(&self, other: &Self) -> BTreeSet<Name> {
         let directories = self.directories.symmetric_difference(&other.directories);
         let files = self.files.keys().chain(other.files.keys());
@@ -116,7 +116,7 @@ impl Image {
         directories.chain(differ).cloned().collect()
     }
 
-    /// Makes the directory.
+    /// Writes the image to `root`.
     pub(crate) fn write(&self, root: &Path) {
         for name in &self.directories {
             std::fs::create_dir(root.join(name)).unwrap();
@@ -145,24 +145,24 @@ fn surviving_names(disk: &Disk<'_>, loss: Loss, random: &mut StdRng) -> Names {
     names
 }
 
-/// Which changes of files survive one power cut.
+/// The random choice of file changes that survive one power cut.
 struct Survival<'a> {
     loss: Loss,
-    /// The moment that the loss is about, where it is about one.
+    /// The change that [`Loss::Tail`], [`Loss::Head`] and [`Loss::One`] refer to.
     pivot: Moment,
-    /// How likely a change or a part of it survives, where each does by itself.
+    /// The survival probability of a change or block, if they are lost independently.
     chance: f64,
     trace: &'a Trace,
     random: &'a mut StdRng,
 }
 
-/// How much of one change survives.
+/// The part of one change that survives.
 enum SurvivingPart {
     Whole,
     Nothing,
-    /// The first bytes.
+    /// A prefix of the bytes.
     Torn,
-    /// Some blocks of this size.
+    /// Random blocks of this size.
     Blocks(u64),
 }
 
@@ -178,7 +178,7 @@ impl<'a> Survival<'a> {
         }
     }
 
-    /// What survives of a file.
+    /// Returns the surviving contents of a file.
     fn content(&mut self, file: &File) -> Content {
         let mut kept = file.durable.clone();
         if self.loss == Loss::All {
@@ -198,8 +198,8 @@ impl<'a> Survival<'a> {
         kept
     }
 
-    /// Takes over what survives of one change. `live` is the file after it: a disk is given pages, in which earlier
-    /// changes are as well.
+    /// Copies the surviving part of one change into `kept`. The bytes come from `live`, the file
+    /// after the change, because a page written to disk also carries earlier changes.
     fn keep(&mut self, moment: Moment, change: &Change, live: &Content, kept: &mut Content) {
         let survives = self.survives(moment);
         let Change::Write { offset, bytes } = change else {
@@ -249,8 +249,8 @@ impl<'a> Survival<'a> {
         }
     }
 
-    /// A length that the file had since it was durable: bytes and length reach the disk by themselves. Only a
-    /// truncation makes a file shorter than it durably was.
+    /// Picks a length that the file has had since its last fsync, because data and length reach the
+    /// disk independently. Only a truncation can make the file shorter than its durable length.
     fn length(&mut self, file: &File, kept: &Content, lengths: &[u64]) -> u64 {
         let truncated = file
             .pending
@@ -258,7 +258,7 @@ impl<'a> Survival<'a> {
             .any(|(_, change)| matches!(change, Change::Truncate { .. }));
         let last = *lengths.last().unwrap();
         let any = *lengths.choose(self.random).unwrap();
-        // Mostly as long as what survived.
+        // Favor the length of the surviving data.
         let length = *[kept.length(), kept.length(), last, any]
             .choose(self.random)
             .unwrap();
@@ -270,7 +270,8 @@ impl<'a> Survival<'a> {
     }
 }
 
-/// Takes over those blocks of a range, as they are in the whole file, that are `wanted`.
+/// Copies each aligned block that overlaps `range` from `live` to `kept`, if `wanted` returns true
+/// for it.
 fn copy_blocks(
     kept: &mut Content,
     live: &Content,
@@ -309,7 +310,8 @@ mod tests {
         }
     }
 
-    /// Ones that are durable, then twos and threes that are not.
+    /// Returns a trace that writes and fsyncs ones, then overwrites them with twos and threes
+    /// without an fsync.
     fn overwritten() -> Trace {
         let data = [[0; BYTES], [1; BYTES], [2; BYTES], [3; BYTES]].concat();
         let sync = SyncNumber(1);
@@ -331,7 +333,7 @@ mod tests {
         trace(&data, events)
     }
 
-    /// The file in many images.
+    /// Returns the distinct contents of the file over many images.
     fn images(loss: Loss) -> BTreeSet<Vec<u8>> {
         let trace = overwritten();
         let mut disk = Disk::new(&trace, FileSystem::Journal, Omission::Nothing);

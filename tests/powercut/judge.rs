@@ -1,4 +1,4 @@
-//! Whether a node comes back from an image with everything that it owes.
+//! Checks that a node recovers everything it acknowledged from a disk image.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use crate::lone::{ExpectedState, SingleNode, StartOutcome};
 use crate::omission::DATA;
 use crate::replay::Verdict;
 
-/// Starts the node on an image and asks it for what it owes.
+/// Starts a node on the image at `root` and checks it against the expected state.
 pub(crate) async fn check_recovery(root: &Path, owed: &ExpectedState) -> Verdict {
     let log = root.with_extension("log");
     let node = SingleNode::spawn(&root.join(DATA), &log, &[]);

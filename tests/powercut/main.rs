@@ -1,8 +1,15 @@
-//! Power cuts: what a real node did to its disk is recorded, and replayed to the disks that a power cut at any moment
-//! could leave. From each of them the node has to come back with everything that it acknowledged (I3, I7).
+//! Power-cut tests. They record a real node's disk operations and replay them to build the disk
+//! images that a power cut could leave at any point. From each image the node must recover
+//! everything it acknowledged: grants are durable (I3), and its vote, log and snapshot never
+//! regress (I7).
 //!
-//! Read in this order: `trace` (what was recorded), `node` with `history` (how, and what was acknowledged), `disk`
-//! (what is durable when), `image` (what one power cut leaves), `judge` (whether that is enough).
+//! Read the modules in this order:
+//!
+//! - `trace`: the recorded operations.
+//! - `node` and `history`: how a node is recorded, and what it acknowledged.
+//! - `disk`: when a change becomes durable.
+//! - `image`: what one power cut leaves.
+//! - `recovery_check`: whether the node recovers from it.
 
 #[cfg(test)]
 mod cluster;

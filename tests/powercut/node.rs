@@ -1,4 +1,4 @@
-//! Records a real node under load: formation, leases and advances, kills, restarts.
+//! Records a real node under load, through bootstrap, leases, advances, kills and restarts.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,27 +11,28 @@ use crate::omission::DATA;
 use crate::trace::Trace;
 use crate::workers::Workers;
 
-/// The signal at which the recorder ends the process, as by kill -9 but between two effects.
+/// The signal on which the recorder kills the process. It acts like `kill -9`, but always between
+/// two file operations.
 pub(crate) const KILL_BETWEEN_EFFECTS: Signal = Signal::USR2;
 
-/// One life of the recorded node.
+/// One run of the recorded node, from start to exit.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NodeRun {
-    /// It ends under load once its log is so much longer.
+    /// The node is stopped under load once its log has grown by this many entries.
     pub(crate) entries: u64,
     pub(crate) end: StopMode,
 }
 
-/// How a life ends.
+/// The way a run is stopped.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum StopMode {
-    /// As by kill -9.
+    /// Like `kill -9`.
     Kill,
-    /// By SIGTERM.
+    /// With SIGTERM.
     Terminate,
 }
 
-/// A recorder, built, and where its trace goes.
+/// The compiled recorder library and the path of its trace.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     pub(crate) library: PathBuf,
@@ -39,7 +40,7 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Builds it in this directory.
+    /// Compiles the recorder into `directory`.
     pub(crate) fn build(directory: &Path) -> Self {
         let library = directory.join("recorder.so");
         let built = Command::new("cc")
@@ -61,7 +62,8 @@ impl Recorder {
         }
     }
 
-    /// What makes a process record what it does below `root`.
+    /// Returns the environment variables that make a process record its file operations below
+    /// `root`.
     pub(crate) fn environment<'a>(&'a self, root: &'a Path) -> [(&'static str, &'a Path); 3] {
         [
             ("LD_PRELOAD", &self.library),
@@ -75,7 +77,7 @@ impl Recorder {
     }
 }
 
-/// What a node did to its disk, and what it told its workers meanwhile.
+/// A node's disk operations, and the responses that its workers received.
 #[derive(Debug)]
 pub(crate) struct Recording {
     pub(crate) trace: Trace,
@@ -83,7 +85,8 @@ pub(crate) struct Recording {
 }
 
 impl Recording {
-    /// Records a node below `root`, which may hold what an earlier one left with the workers of `history`.
+    /// Records a node below `root`. The directory may hold data from an earlier recording, which
+    /// `history` must describe.
     pub(crate) async fn record(root: &Path, history: History, lives: &[NodeRun]) -> Self {
         let scratch = tempfile::tempdir_in(root.parent().unwrap()).unwrap();
         let recorder = Recorder::build(scratch.path());

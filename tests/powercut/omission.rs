@@ -1,24 +1,25 @@
-//! Syncs that did not happen: a trace is replayed as if the program had left them out.
+//! Replays a trace as if the program had omitted some fsyncs.
 //!
-//! Each is a rule of the store, broken. The replay has to find disks on which that shows, or it proves nothing.
+//! Each omission breaks one of the store's sync rules. The replay must then find a faulty image,
+//! which shows that the test can detect such bugs.
 
 use crate::trace::{Event, Name};
 
-/// Where the node's data directory is below the root.
+/// The node's data directory, relative to the root.
 pub(crate) const DATA: &str = "data";
 
-/// What a node is doing, as its trace shows.
+/// The node's current activity, inferred from its trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Activity {
-    /// It makes its store.
+    /// The node is creating its store.
     Creating,
-    /// It opens its store.
+    /// The node is opening its store.
     Opening,
-    /// Its store is open.
+    /// The store is open.
     Running,
 }
 
-/// Follows what a node is doing.
+/// A tracker of the node's activity during a replay.
 #[derive(Debug, Clone)]
 pub(crate) struct Phase {
     activity: Activity,
@@ -47,7 +48,7 @@ impl Phase {
                     self.open();
                 }
             }
-            // A database is opened once the superblock is there.
+            // The node opens the database once the superblock exists.
             Event::Rename { to, .. } if *to == data_path("superblock") => {
                 self.store_made = true;
                 self.open();
@@ -61,7 +62,8 @@ impl Phase {
         self.blobs_synced = false;
     }
 
-    /// A sync of this file or directory began. An opening ends with those of `blobs` and of the directory around it.
+    /// Notes the start of an fsync of `name`. Opening ends with the fsyncs of `blobs` and then its
+    /// parent directory.
     pub(crate) fn observe_sync(&mut self, name: &Name) {
         if self.activity != Activity::Opening {
             return;
@@ -74,34 +76,36 @@ impl Phase {
     }
 }
 
-/// Which syncs did not happen.
+/// The fsyncs to ignore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Omission {
     Nothing,
-    /// All.
+    /// All fsyncs.
     Everything,
-    /// Those of the database while the node runs.
+    /// The fsyncs of the database file after the store is open.
     Database,
-    /// Those of the superblock's slots.
+    /// The fsyncs of the superblock's slots.
     Slots,
-    /// Those of sled's configuration.
+    /// The fsyncs of sled's configuration file.
     Configuration,
-    /// All of sled's files and directories in the first life, until the store is open.
+    /// The fsyncs of sled's files and directories while the store opens in the first run.
     FirstOpening,
-    /// The same in every later life.
+    /// The fsyncs of sled's files and directories while the store opens in later runs.
     LaterOpenings,
-    /// Those of the directory above the data directory.
+    /// The fsyncs of the data directory's parent.
     Root,
-    /// Those of the data directory, after identity or superblock got its name.
+    /// The fsyncs of the data directory, which follow the rename of the identity file or
+    /// superblock.
     DataDirectory,
-    /// Those of the directory of snapshots, after one got its name.
+    /// The fsyncs of the snapshot directory, which follow the rename of a snapshot.
     SnapshotDirectory,
-    /// Those of a file that is about to replace another: identity, superblock, a snapshot.
+    /// The fsyncs of a temporary file before it is renamed into place: the identity file, the
+    /// superblock or a snapshot.
     Replacement,
 }
 
 impl Omission {
-    /// Whether a sync of this file or directory did nothing.
+    /// Returns whether an fsync of this file or directory is ignored.
     pub(crate) fn omits(self, name: &Name, phase: &Phase) -> bool {
         let is = |other: &str| *name == data_path(other);
         let is_of_sled = is("sled") || name.starts_with(&data_path("sled/"));
@@ -125,7 +129,7 @@ impl Omission {
     }
 }
 
-/// A name in the data directory.
+/// Returns the path of `name` in the data directory.
 pub(crate) fn data_path(name: &str) -> Name {
     format!("{DATA}/{name}")
 }

@@ -1,4 +1,4 @@
-//! Cuts the power many times in one trace, and has every disk judged that this leaves.
+//! Cuts the power at many points of one trace and checks every resulting image.
 
 use std::fmt;
 use std::future::Future;
@@ -13,18 +13,19 @@ use crate::image::{Image, Loss};
 use crate::omission::Omission;
 use crate::trace::Trace;
 
-/// How many images are judged at once. A start mostly waits.
+/// The number of images checked concurrently. A starting node spends most of its time waiting.
 const CONCURRENT_CHECKS: usize = 4;
 
-/// What became of an image.
+/// The result of recovering from an image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
     Recovered,
-    /// It opens, and something acknowledged is gone, or something is there that nobody asked for.
+    /// The store opens, but lacks acknowledged state or has state that no request could have
+    /// produced.
     WrongState(String),
-    /// It is refused, with this line.
+    /// The process refuses to start, with this error line.
     Refused(String),
-    /// It ended in a panic, or in another way than by a refusal.
+    /// The process panicked, or exited other than by refusing to start.
     Crashed(String),
     Hung(String),
 }
@@ -41,14 +42,14 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// A disk that does not have what it owes.
+/// An image from which recovery failed.
 #[derive(Debug)]
 pub(crate) struct Fault {
     cut: Moment,
     loss: Loss,
     file_system: FileSystem,
     pub(crate) verdict: Verdict,
-    /// As the power cut left it.
+    /// The image before the recovery attempt.
     pub(crate) image: Image,
 }
 
@@ -68,7 +69,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// What came of some images.
+/// The results for a set of images.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) images: usize,
@@ -82,19 +83,20 @@ impl Tally {
     }
 }
 
-/// What is replayed, and how.
+/// A trace and the parameters of its replay.
 #[derive(Debug)]
 pub(crate) struct Replay<'t> {
     pub(crate) trace: &'t Trace,
-    /// What was on the disk before.
+    /// The contents of the disk when the trace starts.
     pub(crate) base: Option<&'t Image>,
     pub(crate) omission: Omission,
-    /// Where images are made.
+    /// The directory in which images are written.
     pub(crate) scratch: &'t Path,
 }
 
 impl Replay<'_> {
-    /// Cuts the power at these moments on one file system. `judge` is given the directory and the time of the cut.
+    /// Cuts the power at each of `cuts` under one file system model. Calls `judge` with each
+    /// image's directory and the time of its cut.
     pub(crate) async fn run<J>(
         &self,
         file_system: FileSystem,
@@ -151,7 +153,8 @@ impl Tally {
     }
 }
 
-/// A folder in memory where there is one: thousands of images are made in it.
+/// Creates a temporary directory, in memory if possible, because thousands of images are written to
+/// it.
 pub(crate) fn scratch() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     let made = if memory.is_dir() {

@@ -1,8 +1,9 @@
-//! sled by itself under the sync rules, for those which a node's trace cannot show broken.
+//! Tests sled alone against the sync rules whose violation cannot be simulated in a node's trace.
 //!
-//! A sync left out of a trace says nothing about what a program would have written otherwise: larger groups (rule 1),
-//! larger values (rule 2), a file that the next start does not remove (rule 4). So a process of this very binary
-//! writes to sled with one rule broken, is recorded like a node, and each image is opened by such a process too.
+//! Omitting an fsync from a trace cannot show what a program would have written under different
+//! rules: larger groups (rule 1), larger values (rule 2), or a leftover file that the next start
+//! does not remove (rule 4). Instead, a child process of this test binary writes to sled while
+//! breaking one rule, and is recorded like a node. Another child process opens each image.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -19,16 +20,16 @@ use crate::omission::DATA;
 use crate::replay::Verdict;
 use crate::trace::Trace;
 
-/// Smaller than the store's, so that a short trace has many.
+/// Smaller than the store's segments, so that a short trace spans many.
 const SEGMENT_BYTES: usize = 512 * 1024;
-/// sled's own use of a key beside its value, as the store counts it.
+/// sled's overhead per key, as the store estimates it.
 const RECORD_BYTES: usize = 72;
-/// How many bytes are given to sled at once, and flushed by it.
+/// The bytes written to sled per batch and flush.
 const GROUP_BYTES: usize = SEGMENT_BYTES / 32;
-/// How many bytes of records are kept: what is older is removed, and its segments are used again.
+/// The bytes of records to keep. Older records are removed, so that sled reuses their segments.
 const KEPT_BYTES: usize = 2 * SEGMENT_BYTES;
-/// Keys that are written anew all the time, and keys that are written once: what is old and still wanted lies in
-/// segments that sled would like to use again.
+/// The numbers of keys that are overwritten constantly and of keys that are written once. The
+/// latter leave live data in old segments that sled wants to reuse.
 const MARKS: u64 = 100;
 const COLD: u64 = 200;
 const COLD_BYTES: usize = 500;
@@ -39,22 +40,22 @@ const WORK: &str = "HIGHWATER_TEST_SLED_WORK";
 const CHECK: &str = "HIGHWATER_TEST_SLED_CHECK";
 const BROKEN: &str = "HIGHWATER_TEST_SLED_BROKEN";
 
-/// Which of the sync rules is broken.
+/// The sync rule to break.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BrokenRule {
     None,
-    /// Rule 1: between two syncs there is little against a segment.
+    /// Rule 1: the changes between two fsyncs are small compared with a segment.
     Changes,
-    /// Rule 2: no value is so large that sled puts it into a file of its own.
+    /// Rule 2: no value is large enough for sled to store it in a separate file.
     Values,
-    /// Rule 4: a start removes what an earlier one left unfinished.
+    /// Rule 4: startup removes unfinished files of an earlier run.
     Unfinished,
 }
 
 impl BrokenRule {
     const ALL: [Self; 4] = [Self::None, Self::Changes, Self::Values, Self::Unfinished];
 
-    /// The most bytes between two syncs.
+    /// Returns the maximum number of bytes written between two fsyncs.
     fn changes_bytes(self) -> usize {
         match self {
             Self::Changes => 4 * SEGMENT_BYTES,
@@ -85,7 +86,7 @@ impl BrokenRule {
     }
 }
 
-/// A recorded process, and what it acknowledged.
+/// The trace of a child process and the records it acknowledged.
 #[derive(Debug)]
 pub(crate) struct SledRecording {
     pub(crate) trace: Trace,
@@ -93,7 +94,7 @@ pub(crate) struct SledRecording {
 }
 
 impl SledRecording {
-    /// Records a process that breaks a rule.
+    /// Records a child process that breaks the given rule.
     pub(crate) fn record(scratch: &Path, broken: BrokenRule) -> Self {
         let root = scratch.join("root");
         fs::create_dir(&root).unwrap();
@@ -118,13 +119,15 @@ impl SledRecording {
         }
     }
 
-    /// What a disk owes whose power is cut then; nothing before the store was made.
+    /// Returns the records that must survive a power cut at `at_ns`, or `None` if the store did not
+    /// exist yet.
     pub(crate) fn expected_at(&self, at_ns: u64) -> Option<Range<u64>> {
         self.notes.expected_at(at_ns)
     }
 }
 
-/// What the process noted, in order: the time, and the records that were there from then on.
+/// The process's acknowledgments in order: a time, and the range of records that is durable from
+/// then on.
 #[derive(Debug)]
 struct Notes(Vec<(u64, Range<u64>)>);
 
@@ -144,7 +147,7 @@ impl Notes {
     }
 }
 
-/// Opens an image in a process of its own and compares it with what it owes.
+/// Opens an image in a child process and checks that it holds the expected records.
 pub(crate) async fn check_recovery(
     root: PathBuf,
     broken: BrokenRule,
@@ -167,11 +170,11 @@ pub(crate) async fn check_recovery(
     }
 }
 
-/// What is in a store.
+/// The contents of a recovered store.
 #[derive(Debug, PartialEq, Eq)]
 struct StoreContents {
     records: Range<u64>,
-    /// The marks of all records below this one are there.
+    /// The marks of all records below this index exist.
     marks_end: u64,
 }
 
@@ -229,7 +232,7 @@ fn wait_for_exit(
     }
 }
 
-/// This binary, running the test below.
+/// Returns a command that runs `child_process_entry_point` in this test binary.
 fn process(broken: BrokenRule) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
@@ -240,7 +243,8 @@ fn process(broken: BrokenRule) -> Command {
     command
 }
 
-/// Not a test by itself: what the processes of the others do.
+/// The entry point of the child processes, which either write to sled or open an image. It does
+/// nothing when run as a normal test.
 #[test]
 fn child_process_entry_point() {
     let Ok(broken) = std::env::var(BROKEN) else {
@@ -253,7 +257,7 @@ fn child_process_entry_point() {
         let notes = variable("HIGHWATER_TEST_SLED_NOTES").unwrap();
         work(&root.join(DATA), broken, &notes);
         kill_process(getpid(), KILL_BETWEEN_EFFECTS).unwrap();
-        // It ends at the next effect at the latest.
+        // Fall back to SIGKILL in case the recorder has not killed the process yet.
         kill_process(getpid(), Signal::KILL).unwrap();
     }
     if let Some(root) = variable(CHECK) {
@@ -274,7 +278,7 @@ struct Store {
 }
 
 impl Store {
-    /// Opens as the store does.
+    /// Opens sled the way the node's store does.
     fn open(path: &Path, broken: BrokenRule) -> sled::Result<Self> {
         if path.exists() && broken != BrokenRule::Unfinished {
             remove_unfinished(path);
@@ -300,13 +304,13 @@ impl Store {
         Ok(store)
     }
 
-    /// Makes what sled has flushed durable.
+    /// Flushes sled and makes the flushed data durable.
     fn sync(&self) {
         self.db.flush().unwrap();
         self.file.sync_data().unwrap();
     }
 
-    /// What is there; it has to be whole and without a hole.
+    /// Reads the store's contents. Panics if a record is corrupt or the log has a hole.
     fn contents(&self, broken: BrokenRule) -> sled::Result<StoreContents> {
         let mut records: Option<Range<u64>> = None;
         for record in &self.log {
@@ -354,7 +358,7 @@ fn remove_unfinished(path: &Path) {
     sync(path);
 }
 
-/// Appends groups of records, each record with a mark, and removes the oldest.
+/// Appends groups of records, each record with a mark, and removes the oldest records.
 fn work(path: &Path, broken: BrokenRule, notes: &Path) {
     let mut worker = Worker::start(Store::open(path, broken).unwrap(), broken, notes);
     let mut written = 0;
@@ -369,13 +373,13 @@ struct Worker {
     broken: BrokenRule,
     notes: File,
     there: Range<u64>,
-    /// The end of the records that are durable.
+    /// The end of the durable records.
     durable_end: u64,
-    /// The end of those that sled flushed.
+    /// The end of the records that sled has flushed.
     flushed_end: u64,
-    /// The bytes of the records that are there.
+    /// The total size of the current records.
     kept: usize,
-    /// The bytes of the changes since the last sync.
+    /// The bytes changed since the last fsync.
     unsynced: usize,
 }
 
@@ -405,7 +409,7 @@ impl Worker {
         worker
     }
 
-    /// Appends a group.
+    /// Appends a group and returns its size.
     fn append(&mut self) -> usize {
         let (mut log, mut marks) = (sled::Batch::default(), sled::Batch::default());
         let mut bytes = 0;
@@ -424,7 +428,7 @@ impl Worker {
         bytes
     }
 
-    /// Removes what is too old, a group at a time.
+    /// Removes the oldest records, one group at a time, until the size limit is met.
     fn remove(&mut self) {
         while KEPT_BYTES < self.kept {
             let mut log = sled::Batch::default();
@@ -435,7 +439,7 @@ impl Worker {
                 self.there.start += 1;
             }
             self.sync_if_needed(bytes);
-            // From now on they may be gone.
+            // From this point on the records may be missing.
             self.note();
             self.store.log.apply_batch(log).unwrap();
             self.flush(bytes);
@@ -443,7 +447,7 @@ impl Worker {
         }
     }
 
-    /// Syncs where further changes would be too many.
+    /// Syncs first if `bytes` more would exceed the limit on unsynced changes.
     fn sync_if_needed(&mut self, bytes: usize) {
         if self.broken.changes_bytes() < self.unsynced + bytes {
             self.store.sync();
@@ -453,7 +457,8 @@ impl Worker {
         }
     }
 
-    /// sled's own barrier, on the strength of which it uses segments again.
+    /// Flushes sled without an fsync. sled treats this as a barrier after which it may reuse
+    /// segments.
     fn flush(&mut self, bytes: usize) {
         self.store.db.flush().unwrap();
         self.unsynced += bytes;

@@ -1,4 +1,5 @@
-//! The node, and sled under the sync rules, after power cuts.
+//! Tests recovery after power cuts, for a node, for a cluster, and for sled alone under the sync
+//! rules.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -14,15 +15,16 @@ use crate::omission::Omission;
 use crate::replay::{Replay, Tally, Verdict, scratch};
 use crate::sled_only::{self, BrokenRule, SledRecording};
 
-/// How many power cuts; `HIGHWATER_TEST_POWER_CUTS` asks for more, and then for a longer recording too.
+/// The default number of power cuts. `HIGHWATER_TEST_POWER_CUTS` overrides it.
 const POWER_CUTS: usize = 50;
-/// How many of a whole cluster; `HIGHWATER_TEST_CLUSTER_POWER_CUTS` asks for more.
+/// The default number of whole-cluster power cuts. `HIGHWATER_TEST_CLUSTER_POWER_CUTS` overrides
+/// it.
 const CLUSTER_POWER_CUTS: usize = 5;
-/// As many as are worth a longer recording.
+/// The number of power cuts from which a longer recording is used.
 const POWER_CUTS_MANY: usize = 500;
-/// A fault that is there has to show within so many.
+/// An injected bug must be detected within this many power cuts.
 const POWER_CUTS_TO_DETECT: usize = 600;
-/// How many of them at a time, on each file system in turn.
+/// Power cuts per batch. Each batch covers both file system models.
 const POWER_CUTS_PER_BATCH: usize = 10;
 
 fn power_cuts() -> usize {
@@ -38,7 +40,7 @@ fn life(entries: u64, end: StopMode) -> NodeRun {
     NodeRun { entries, end }
 }
 
-/// Lives with a snapshot and a purge in them: openraft makes one every 10,000 entries.
+/// Returns runs long enough to include a snapshot and a purge, which happen every 10,000 entries.
 fn lives() -> Vec<NodeRun> {
     let (first, then) = if power_cuts() < POWER_CUTS_MANY {
         (10_200, 100)
@@ -53,7 +55,8 @@ fn lives() -> Vec<NodeRun> {
     ]
 }
 
-/// A seed of its own for each run, printed for the one that fails.
+/// Returns a generator with a fresh seed, or that of `HIGHWATER_TEST_SEED`. Prints the seed for
+/// reproducing failures.
 fn seeded() -> StdRng {
     let seed = std::env::var("HIGHWATER_TEST_SEED");
     let seed = seed.map_or_else(|_| rand::random(), |text| text.parse().unwrap());
@@ -61,7 +64,7 @@ fn seeded() -> StdRng {
     StdRng::seed_from_u64(seed)
 }
 
-/// A recorded node, and where its images are made.
+/// A node's recording and the directory for its images.
 struct RecordedNode {
     recording: Recording,
     scratch: tempfile::TempDir,
@@ -76,7 +79,7 @@ impl RecordedNode {
         Self { recording, scratch }
     }
 
-    /// Cuts the power so many times, on each file system in turn.
+    /// Cuts the power `wanted` times, split evenly between the file system models.
     async fn cut(&self, wanted: usize, omission: Omission, random: &mut StdRng) -> Tally {
         let replay = Replay {
             trace: &self.recording.trace,
@@ -97,7 +100,7 @@ impl RecordedNode {
     }
 }
 
-/// Keeps the first image at fault for whoever has to find out why.
+/// Asserts that every image recovered. Otherwise keeps the first faulty image for debugging.
 fn assert_no_fault(tally: &Tally) {
     let faults: Vec<_> = tally.faults.iter().map(ToString::to_string).collect();
     println!("{} images, {} faults", tally.images, faults.len());
@@ -126,17 +129,17 @@ async fn replayed_trace_matches_the_real_directory() {
     }
 }
 
-/// What the database says, or is found to lack, after it lost what it was given.
+/// The errors that indicate lost database writes.
 const DATA_LOSS_ERRORS: [&str; 4] = [
     "sled does not open",
     "the log ends at",
     "the log is purged to",
     "the log record at",
 ];
-/// What a node shows that has become another.
+/// The errors that indicate that the node bootstrapped a new cluster.
 const NEW_CLUSTER_ERRORS: [&str; 2] = ["it leads in term", "404"];
 
-/// Syncs left out, and what a node that misses one says or shows.
+/// Returns each omission with the errors that it may cause.
 fn omission_symptoms() -> Vec<(Omission, Vec<&'static str>)> {
     vec![
         (Omission::Everything, vec![""]),
@@ -178,8 +181,8 @@ fn omission_symptoms() -> Vec<(Omission, Vec<&'static str>)> {
     ]
 }
 
-// etcd-io/etcd#14370: a cluster of one node lost what it had acknowledged. spacejam/sled#1533, spacejam/sled#1527: a
-// crash left a store that did not open.
+// A single-node cluster must keep what it acknowledged, and a crash must not leave a store that
+// fails to open (spacejam/sled#1533, spacejam/sled#1527).
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_state_survives_power_cuts_and_every_fsync_is_needed() {
     let recorded = RecordedNode::record(&lives()).await;
@@ -214,7 +217,8 @@ async fn acknowledged_state_survives_power_cuts_and_every_fsync_is_needed() {
     }
 }
 
-// spacejam/sled#1533: always opens, also where the recovery from one crash ends in the next.
+// spacejam/sled#1533: the store must open even if a second crash interrupts recovery from the
+// first.
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_state_survives_power_cut_during_recovery() {
     let first = RecordedNode::record(&[life(300, StopMode::Kill), life(50, StopMode::Kill)]).await;
@@ -251,7 +255,7 @@ async fn acknowledged_state_survives_power_cut_during_recovery() {
     assert_no_fault(&tally);
 }
 
-// canonical/raft#199: after all nodes were killed some refused to start.
+// Every node must restart after all of them crashed together.
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_state_survives_cluster_wide_power_cut() {
     let scratch = scratch();

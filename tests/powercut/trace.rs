@@ -1,32 +1,33 @@
-//! What `tests/preload/recorder.c` wrote: everything that a process did to the files below one directory, in order.
+//! Parses the trace that the preloaded recorder writes: every file operation of a process below one
+//! directory, in order.
 
 use std::ops::Range;
 use std::path::Path;
 
-/// The inode that the recorder saw. It may be used again once its file is removed.
+/// An inode number. It may be reused after its file is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Inode(pub(crate) u64);
 
-/// Numbers the syncs of one process.
+/// The sequence number of an fsync within one process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SyncNumber(pub(crate) u64);
 
-/// A path below the root; the root itself is empty.
+/// A path relative to the root. The root itself is the empty string.
 pub(crate) type Name = String;
 
-/// What a sync promises.
+/// The kind of sync call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SyncKind {
-    /// fsync: the file's bytes and all that describes them.
+    /// fsync: persists the file's data and all its metadata.
     Full,
-    /// fdatasync: the file's bytes and its length.
+    /// fdatasync: persists the file's data and its length.
     Data,
 }
 
-/// One thing that happened.
+/// A recorded operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// A process began. Nothing of an earlier one goes on.
+    /// A process started. No descriptor or fsync of an earlier process carries over.
     Start,
     /// An existing file or directory was opened.
     Open {
@@ -41,7 +42,7 @@ pub(crate) enum Event {
     MakeDirectory {
         name: Name,
     },
-    /// Bytes were written; they stand in the trace.
+    /// Bytes were written. `bytes` is their position in the trace.
     Write {
         inode: Inode,
         offset: u64,
@@ -66,20 +67,20 @@ pub(crate) enum Event {
         sync: SyncNumber,
         kind: SyncKind,
     },
-    /// The sync succeeded: what was written before it began is durable.
+    /// The sync succeeded, so the writes made before it started are durable.
     SyncEnd {
         sync: SyncNumber,
     },
 }
 
-/// An event and the time before it happened, in nanoseconds of CLOCK_MONOTONIC.
+/// An event and the time just before it happened, in nanoseconds of `CLOCK_MONOTONIC`.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
     pub(crate) at_ns: u64,
     pub(crate) event: Event,
 }
 
-/// All records of a recording, of one process after another.
+/// All records of a recording, which may span several consecutive processes.
 #[derive(Debug)]
 pub(crate) struct Trace {
     bytes: Vec<u8>,
@@ -89,7 +90,7 @@ pub(crate) struct Trace {
 const HEADER_BYTES: usize = 32;
 
 impl Trace {
-    /// Reads a trace of what happened below `root`.
+    /// Reads a trace of the operations below `root`.
     pub(crate) fn read(path: &Path, root: &Path) -> Self {
         Self::parse(std::fs::read(path).unwrap(), root.to_str().unwrap())
     }
@@ -109,12 +110,12 @@ impl Trace {
         Self { bytes, records }
     }
 
-    /// Bytes that an event names.
+    /// Returns the bytes that a write event refers to.
     pub(crate) fn bytes(&self, range: &Range<usize>) -> &[u8] {
         &self.bytes[range.clone()]
     }
 
-    /// The time at which everything before the record at `index` had happened, and nothing from there on.
+    /// Returns a time at which all records before `index` had happened, and no later record.
     pub(crate) fn time_before(&self, index: usize) -> u64 {
         self.records
             .get(index)
@@ -143,7 +144,7 @@ impl Header {
         }
     }
 
-    /// The kinds are numbered as in the recorder.
+    /// Decodes the event. The kind numbers must match those in the recorder.
     fn event(&self, trace: &[u8], payload: Range<usize>, root: &str) -> Event {
         let (inode, number) = (self.file, self.number);
         let text = str::from_utf8(&trace[payload.clone()]);
@@ -197,12 +198,12 @@ fn name_below(path: &str, root: &str) -> Name {
     below.trim_start_matches('/').to_owned()
 }
 
-/// Traces written by hand.
+/// Helpers that build traces for unit tests.
 pub(crate) mod testing {
     use super::*;
 
-    /// A trace of these events; the first is at 1 ns, the next at 2 ns, and so on. What is written are the bytes
-    /// of `data`, to which the events' ranges refer.
+    /// Builds a trace with the events at 1 ns, 2 ns, and so on. The byte ranges of write events
+    /// refer to `data`.
     pub(crate) fn trace(data: &[u8], events: Vec<Event>) -> Trace {
         let records = (1..)
             .zip(events)

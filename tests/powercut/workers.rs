@@ -1,5 +1,5 @@
-//! Load: workers that lease, advance and read, each on a sequence of its own, and note what they asked and were told. One of the
-//! sequences has a cache.
+//! The load for power-cut tests. Each worker leases, advances and reads its own sequence, and
+//! records its requests and responses. One of the sequences is cached.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,19 +15,20 @@ use crate::history::{History, Response, Step, now_ns};
 use crate::lone;
 
 const WORKERS: u64 = 3;
-/// Which worker's sequence has a cache.
+/// The index of the worker whose sequence is cached.
 const CACHED: u64 = 2;
-/// So many values, which a few leases use up.
+/// The cache size, small enough that a few leases exhaust a window.
 const CACHE: u64 = 200;
-/// More windows than one request can have reserved: one for itself and the next, by each leader that it is sent to.
+/// An upper bound on the windows that one request can reserve. Each leader it reaches may reserve
+/// the current window and the next.
 const WINDOWS_PER_REQUEST: u64 = 8;
-/// No more windows are above a value that was granted: its own, the next, and one on its way to the log.
+/// The maximum number of windows above a granted value: its own, the next, and one being proposed.
 const WINDOWS_ABOVE: u64 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Longer than anything takes on a busy machine.
+/// A timeout longer than any operation takes on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Workers at work.
+/// A set of running workers.
 #[derive(Debug)]
 pub(crate) struct Workers {
     log: Arc<LogGrowth>,
@@ -37,8 +38,8 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// Lets them work on the nodes at these URLs, with a history that they go on from. Whatever was asked before must
-    /// have happened by now, or never will.
+    /// Starts workers on the nodes at `urls`, continuing `history`. Every earlier request must
+    /// already have been applied, or never be.
     pub(crate) fn start(urls: &[String], history: History, seed: u64) -> Self {
         let mut workers = Self {
             log: Arc::default(),
@@ -68,7 +69,7 @@ impl Workers {
         workers
     }
 
-    /// Waits until they have made the log so much longer than when this is called.
+    /// Waits until the log has grown by `entries`.
     pub(crate) async fn wait_until_grown(&self, entries: u64) {
         let before = self.log.grown();
         let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -78,7 +79,7 @@ impl Workers {
         }
     }
 
-    /// Ends them; who waits for an answer gets none.
+    /// Stops the workers, abandoning in-flight requests, and returns the history.
     pub(crate) async fn stop(self) -> History {
         self.stop.cancel();
         self.tasks.join_all().await;
@@ -86,7 +87,7 @@ impl Workers {
     }
 }
 
-/// How long the log has become.
+/// The lowest and highest log index seen in responses.
 #[derive(Debug)]
 struct LogGrowth {
     first: AtomicU64,
@@ -117,16 +118,16 @@ impl LogGrowth {
 struct Worker {
     http: reqwest::Client,
     urls: Vec<String>,
-    /// Which node is asked next.
+    /// Selects the node for the next request.
     turn: usize,
     sequence: String,
     cache: u64,
     random: StdRng,
-    /// The highest value or mark that an answer told of.
+    /// The highest value or high-water mark in any response.
     high_seen: u64,
-    /// What the mark is at most.
+    /// An upper bound on the high-water mark.
     high_max: u64,
-    /// By how much those requests may have raised it, or raise it yet, that were not answered.
+    /// The total by which unacknowledged requests may have raised the mark, or may still raise it.
     unanswered: u64,
     log: Arc<LogGrowth>,
     history: Arc<Mutex<History>>,
@@ -187,8 +188,8 @@ impl Worker {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    /// Sends a request that raises the mark by so much at most, beside what is reserved for it, and notes it, with its answer where
-    /// it was acknowledged.
+    /// Sends a request that raises the mark by at most `raise`, not counting reserved windows.
+    /// Records the request, and its response if it succeeds.
     async fn send(&mut self, raise: u64, request: reqwest::RequestBuilder) -> Option<Value> {
         let raise = raise + WINDOWS_PER_REQUEST * self.cache;
         self.high_max += raise;
@@ -200,7 +201,7 @@ impl Worker {
         });
         let answer = request.send().await;
         if answer.as_ref().is_err_and(reqwest::Error::is_connect) {
-            // Nobody was asked.
+            // The request never reached a node.
             self.high_max -= raise;
             self.unanswered -= raise;
         }

@@ -1,13 +1,17 @@
-//! Bugs that are planted on purpose: each has to be found, or what holds elsewhere shows nothing.
+//! Checks that the tests detect every injected bug. Otherwise a passing simulation would prove
+//! nothing.
 
 use super::processes::{self, SeedResult};
 use crate::planted::Bug;
 
-/// How many seeds may pass before one finds it.
+/// The number of seeds within which each bug must be detected.
 const SEEDS_MAX: u64 = 200;
 
-/// The first seeds that found them. Any change of the program may change what a seed does: then others are tried. Those that seed 1
-/// finds nearly any seed finds: they are looked for with every change. So is `StaleAcknowledgement`, which shows that the delay faults work.
+/// The first seed that detects each bug. Any code change can alter what a seed does, in which case
+/// other seeds are tried.
+///
+/// Almost any seed detects the bugs listed with seed 1, so every test run checks them. It also
+/// checks `StaleAcknowledgement`, which shows that the delay faults work.
 const FOUND_BY: [(Bug, u64); 16] = [
     (Bug::RangeEnd, 1),
     (Bug::ReplyBeforeCommit, 3),
@@ -27,8 +31,8 @@ const FOUND_BY: [(Bug, u64); 16] = [
     (Bug::StaleAcknowledgement, 1),
 ];
 
-/// Those that other tests find: no simulation has so many workers that a queue is full, and what comes of two leaders within a
-/// round trip, or of one that is cut off for a moment, is rare.
+/// The bugs that unit tests detect instead. The simulation has too few workers to fill a queue. It
+/// also rarely produces two leaders within one round trip, or a very brief partition of the leader.
 const FOUND_BY_TEST: [(Bug, &str); 4] = [
     (
         Bug::QueueUnbounded,
@@ -48,7 +52,8 @@ const FOUND_BY_TEST: [(Bug, &str); 4] = [
     ),
 ];
 
-/// The first seed from this one on that finds it, as many at once as run at once.
+/// Returns the first run that detects `bug`. Starts at seed `from`, wraps around, and runs two
+/// seeds at a time.
 fn find_failing_seed(bug: Bug, from: u64) -> Option<SeedResult> {
     let seeds = (from..=SEEDS_MAX).chain(1..from);
     let seeds: Vec<_> = seeds.map(|seed| (seed, Some(bug))).collect();
@@ -58,7 +63,8 @@ fn find_failing_seed(bug: Bug, from: u64) -> Option<SeedResult> {
     })
 }
 
-/// `HIGHWATER_TEST_SIM_FIRST=1` looks for all of them, and for the first seed that finds each, which takes some minutes.
+/// With `HIGHWATER_TEST_SIM_FIRST=1`, checks every bug and prints the first seed that detects it.
+/// That takes several minutes.
 #[test]
 fn injected_bugs_are_detected() {
     let from = processes::setting("FIRST");

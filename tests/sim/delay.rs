@@ -57,7 +57,7 @@ impl Delay {
         }
     }
 
-    /// Delivers the messages that are due. The caller invokes it on every tick.
+    /// Delivers the messages that are due. Must be called on every tick.
     pub(super) fn deliver(&mut self, sim: &Sim<'_>) {
         let now = sim.elapsed();
         let mut waiting = BTreeSet::new();

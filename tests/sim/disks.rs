@@ -1,4 +1,4 @@
-//! A machine's disk and what is to happen to it.
+//! A simulated machine's disk, with injected power cuts, slow fsyncs and data loss.
 
 use std::io;
 use std::path::Path;
@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use crate::server::store::{IoHook, MemoryDisk};
 
-/// What a node says whose power was cut within a write.
+/// The error message of a write that is interrupted by a power cut.
 pub(super) const POWER_CUT_MESSAGE: &str = "the power was cut";
 
-/// No cut is to come.
+/// The countdown value that means no power cut is scheduled.
 const NEVER: u64 = u64::MAX;
 
-/// The disk below one node's store.
+/// The disk under one node's store.
 #[derive(Debug, Clone)]
 pub(super) struct MachineDisk {
     database: MemoryDisk,
-    /// The power is cut at the so-manieth step of a write from now.
+    /// The number of write steps until the power is cut.
     cut_in: Arc<AtomicU64>,
 }
 
 impl MachineDisk {
-    /// An empty disk for the data directory at this path.
+    /// Creates an empty disk for `data_dir`.
     pub(super) fn new(data_dir: &Path) -> Self {
         Self {
             database: MemoryDisk::register(&data_dir.join("sled")),
@@ -31,7 +31,7 @@ impl MachineDisk {
         }
     }
 
-    /// What the store asks before each step of a write.
+    /// Returns the hook that the store calls before each step of a write.
     pub(super) fn io_hook(&self) -> IoHook {
         let cut_in = Arc::clone(&self.cut_in);
         IoHook::new(move |_step| {
@@ -47,23 +47,23 @@ impl MachineDisk {
         })
     }
 
-    /// The power is cut within a write to come, after so many steps of such.
+    /// Schedules a power cut after `steps` more write steps.
     pub(super) fn schedule_power_cut(&self, steps: u64) {
         self.cut_in.store(steps, Ordering::Relaxed);
     }
 
-    /// No cut is to come any more.
+    /// Cancels a scheduled power cut.
     pub(super) fn cancel_power_cut(&self) {
         self.cut_in.store(NEVER, Ordering::Relaxed);
     }
 
-    /// What was not synced is gone.
+    /// Discards all unsynced writes.
     pub(super) fn cut_power(&self) {
         self.cancel_power_cut();
         self.database.cut_power();
     }
 
-    /// Syncs take at most this long, until the next call.
+    /// Sets the maximum duration of an fsync. `None` restores the default.
     pub(super) fn slow_down(&self, sync_time_max: Option<Duration>) {
         match sync_time_max {
             Some(time) => self.database.set_sync_time_max(time),
@@ -71,7 +71,7 @@ impl MachineDisk {
         }
     }
 
-    /// The store is gone: another disk was put in its place. What the identity says stays.
+    /// Deletes the store, as if the disk had been replaced. The identity file is kept.
     pub(super) fn lose_store(&self, data_dir: &Path) {
         self.database.wipe();
         for name in ["superblock", "sled", "snapshots"] {

@@ -1,4 +1,4 @@
-//! What goes wrong in a run, and when: drawn from its seed before it begins.
+//! The fault schedule of a run. It is drawn from the seed before the run starts.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -9,40 +9,41 @@ use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::delay::{self, Scope};
 
-/// Which node.
+/// The node that a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
-    /// Whichever leads at that moment.
+    /// The leader at the time of the fault.
     Leader,
-    /// This one.
+    /// The node with this id.
     Node(u64),
 }
 
-/// What goes wrong.
+/// An injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// A machine's power is cut, between two writes.
+    /// Cuts a machine's power between two writes.
     PowerCut(Target),
-    /// All machines' power is cut at once.
+    /// Cuts the power of all machines at once.
     PowerCutAll,
-    /// A machine's power is cut within a write, at the so-manieth step of its writes.
+    /// Cuts a machine's power during a write, after the given number of write steps.
     PowerCutDuringWrite(Target, u64),
-    /// A machine is cut off from all others, not from the workers. Its power may be cut within the first writes after that,
-    /// by which a leader that was deposed gives up what it had appended.
+    /// Partitions a machine from the other machines, but not from the workers. Optionally cuts its
+    /// power the given number of write steps after the partition heals, when a deposed leader
+    /// truncates its uncommitted entries.
     Isolate(Target, Option<u64>),
-    /// What a machine sends is lost, what is sent to it arrives.
+    /// Drops a machine's outgoing peer messages. Incoming messages still arrive.
     Mute(Target),
-    /// This many of the machines are cut off from the rest.
+    /// Partitions this many machines from the rest.
     Split(u64),
-    /// A machine's messages to and from all others wait.
+    /// Holds all messages between a machine and the other machines.
     Hold(Target),
-    /// Each message is lost with this chance in a thousand, and with it the connection.
+    /// Drops each message, and breaks its connection, with this probability per thousand.
     Lossy(u32),
-    /// Syncs take up to so many milliseconds.
+    /// Makes fsyncs take up to this many milliseconds.
     SlowDisk(Target, u64),
-    /// Leadership is handed over.
+    /// Transfers leadership.
     LeaderTransfer,
-    /// A machine that does not lead loses its store for good.
+    /// Permanently deletes a machine's store, unless the machine is the leader.
     LoseStore(u64),
     /// Some flows of a machine are held for longer than an election, then released piece by piece.
     /// The number seeds the timing.
@@ -50,7 +51,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// The kinds, as they are counted.
+    /// The names under which faults are counted.
     pub(super) const KINDS: [&str; 13] = [
         "power cut",
         "power cut of all",
@@ -87,7 +88,7 @@ impl Fault {
     }
 }
 
-/// A fault and its time. Several may last at once.
+/// A fault and its time span. Spans may overlap.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ScheduledFault {
     pub(super) begins: Duration,
@@ -95,7 +96,7 @@ pub(super) struct ScheduledFault {
     pub(super) fault: Fault,
 }
 
-/// The faults of a run, by the time at which they begin.
+/// Draws the faults of a run, sorted by start time.
 pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<ScheduledFault> {
     let mut steps = Vec::new();
     let mut begins = Duration::from_millis(chance.random_range(500..1_500));
@@ -125,7 +126,8 @@ pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<Sch
             fault: Fault::Delay(Target::Leader, scope, chance.random()),
         });
     }
-    // At most one machine loses its store: the promises are kept by a majority of stores.
+    // At most one machine loses its store, because the guarantees depend on a majority of intact
+    // stores.
     if chance.random_bool(0.3) {
         steps.push(ScheduledFault {
             begins: length * 2 / 3,
@@ -153,8 +155,10 @@ fn fault(chance: &mut StdRng, nodes: u64) -> Fault {
         2 => Fault::PowerCutAll,
         3..6 => Fault::PowerCutDuringWrite(who, chance.random_range(0..6)),
         6..9 => {
-            // The first is the vote's. What was not committed goes to the database in two, is given up in two, and removed in
-            // the sixth; a node that gave it up in none removes it in the fourth. Most is at stake in the first and after that.
+            // Step 1 writes the vote. Uncommitted entries then take two steps to move to the
+            // database and two to be truncated, and step 6 removes them. A node that needs no
+            // truncation steps removes them in step 4. A cut is most dangerous at the vote and
+            // right after the truncation.
             let steps = *[0, 4, chance.random_range(0..8)].choose(chance).unwrap();
             let cut = chance.random_bool(0.5).then_some(steps);
             Fault::Isolate(who, cut)

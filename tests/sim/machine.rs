@@ -1,4 +1,5 @@
-//! A simulated machine with a node on it: everything of a node but its process, its sockets and sled.
+//! A simulated machine that runs a complete node. Only the process, the sockets and sled are
+//! replaced.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -31,10 +32,10 @@ use crate::server::types::NodeId;
 
 const API_PORT: u16 = 7100;
 pub(super) const PEER_PORT: u16 = 7200;
-/// Few, so that logs are purged and snapshots sent.
+/// Small, so that logs are purged and snapshots are sent.
 const SNAPSHOT_ENTRIES: u64 = 100;
 
-/// A machine that a node is started on, again and again.
+/// A machine on which a node can be started repeatedly.
 #[derive(Debug, Clone)]
 pub(super) struct Machine {
     pub(super) id: u64,
@@ -44,22 +45,22 @@ pub(super) struct Machine {
     pub(super) board: Observer,
 }
 
-/// The name of a node's machine.
+/// Returns the host name of a node's machine.
 pub(super) fn name(id: u64) -> String {
     format!("node-{id}")
 }
 
-/// Where a node's API is.
+/// Returns the URL of a node's API.
 pub(super) fn url(id: u64) -> String {
     format!("http://{}:{API_PORT}", name(id))
 }
 
 impl Machine {
-    /// Runs a node until it ends by itself, which is told, or the machine's power is cut.
+    /// Runs a node until its power is cut or it exits on its own. Records the reason for an exit.
     pub(super) async fn run(self) -> turmoil::Result {
         let tasks = Tasks::default();
         let Err(why) = self.serve(&tasks).await;
-        // Where the directory is differs from run to run.
+        // The directory differs between runs, so keep it out of the trace.
         let why = why.replace(&*self.directory.to_string_lossy(), "DIR");
         let consensus = self.board.record_exit(self.id, why);
         tasks.stop().await;
@@ -156,7 +157,7 @@ impl Machine {
     }
 }
 
-/// What ends a node: the same as in a process.
+/// Waits for one of the conditions that make a real node exit, and returns the reason.
 async fn wait_for_exit_reason(
     failed: FailureReceiver,
     consensus: Consensus,
@@ -179,7 +180,7 @@ async fn wait_for_exit_reason(
     }
 }
 
-/// An error with all its causes.
+/// Formats an error with its chain of causes.
 fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -214,7 +215,7 @@ async fn bind(port: u16) -> TcpListener {
     TcpListener::bind(("0.0.0.0", port)).await.unwrap()
 }
 
-/// The API's port.
+/// An adapter from turmoil's listener to axum's.
 struct HttpListener(TcpListener);
 
 impl axum::serve::Listener for HttpListener {

@@ -1,12 +1,15 @@
-//! The simulation: whole clusters with their workers in one thread, whose network, time, disks and chance a seed decides.
+//! Deterministic simulation of whole clusters and their workers on one thread. A seed determines
+//! the network, time, disks and randomness.
 //!
-//! What is real: the client, the API, the batcher, consensus and the peer port, the state machine, and the store but for
-//! sled. What is simulated: the network and time (turmoil), the medium below the store (`store::memory_disk`), and faults of
-//! all of them. It is part of the library's own tests because it looks at what no user sees.
+//! The client, API, batcher, consensus, peer listener, state machine and store are the production
+//! code. turmoil simulates the network and time, and an in-memory disk replaces sled. Faults are
+//! injected into these simulated parts. The simulation is part of the library's unit tests because
+//! it inspects private state.
 //!
-//! A seed gives the same run again. turmoil decides by its own seed; everything else that draws chance (ours, openraft's,
-//! tokio's, the order of hash maps) gets it from the system, which is asked through one library function. So each seed runs
-//! in a process of its own, in which a preloaded library (`tests/sim/seeded.c`) answers that question from the seed.
+//! A seed always reproduces the same run. turmoil has its own seeded generator. All other
+//! randomness (Highwater's, openraft's, tokio's, and hash map order) comes from the OS through one
+//! library function. Each seed therefore runs in its own process, with a preloaded library
+//! (`seeded.c`) that implements this function from the seed.
 
 mod bugs;
 mod delay;
@@ -20,7 +23,8 @@ mod run;
 mod watch;
 mod workers;
 
-/// One seed, in this process: that of `HIGHWATER_TEST_SIM_SEED`. It is how the others run theirs.
+/// Runs the seed `HIGHWATER_TEST_SIM_SEED` in this process. The other tests run their seeds by
+/// starting this test in a child process.
 #[test]
 fn one_seed_holds() {
     let seed = processes::setting("SEED").unwrap_or(1);
@@ -31,8 +35,8 @@ fn one_seed_holds() {
     assert!(broken.is_empty(), "seed {seed}:\n{}", broken.join("\n"));
 }
 
-/// `HIGHWATER_TEST_SIM_SEEDS` asks for more, `HIGHWATER_TEST_SIM_FIRST` for others.
-/// `HIGHWATER_TEST_SIM_NODES` fixes the cluster size, which the seed chooses otherwise.
+/// `HIGHWATER_TEST_SIM_SEEDS` sets the number of seeds, and `HIGHWATER_TEST_SIM_FIRST` the first
+/// seed. `HIGHWATER_TEST_SIM_NODES` fixes the cluster size, which the seed chooses otherwise.
 #[test]
 fn many_seeds_hold() {
     let first = processes::setting("FIRST").unwrap_or(1);

@@ -1,4 +1,5 @@
-//! The operator: hands leadership over when told to, and sees at the end that every node serves.
+//! The simulated operator. It transfers leadership on demand, and checks at the end that every node
+//! serves requests.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,7 +13,7 @@ use crate::sequence::RangeCount;
 
 const POLL_INTERVAL_MS: u64 = 10;
 
-/// What it works with, and how long it waits at the end.
+/// The operator's worker, its pending leadership transfers, and the timeout of its final checks.
 #[derive(Debug)]
 pub(super) struct Operator {
     pub(super) worker: Worker,
@@ -27,12 +28,12 @@ impl Operator {
             wait_ms(POLL_INTERVAL_MS).await;
             if let Some(left) = self.pending_transfers.get().checked_sub(1) {
                 self.pending_transfers.set(left);
-                // Whether it did is seen in the nodes.
+                // Ignore the result: the nodes' roles show whether the transfer happened.
                 drop(all.transfer_leader(None).await);
             }
         }
         let deadline = Instant::now() + self.timeout;
-        // What is read last has to show all that they were given.
+        // Wait for the workers to stop, so that the final reads cover all their grants.
         while 0 < self.worker.at_work.get() {
             wait_ms(POLL_INTERVAL_MS).await;
         }
@@ -50,7 +51,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Leases at one node until it has given all of it.
+    /// Leases from every sequence at `node`, retrying until the deadline.
     async fn check_node_serves(&self, node: u64, deadline: Instant) -> turmoil::Result {
         let client = client([node].into_iter());
         for sequence in sequences() {

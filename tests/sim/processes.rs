@@ -1,4 +1,4 @@
-//! Each seed in a process of its own, whose chance comes from the seed.
+//! Runs each seed in a child process whose randomness is derived from that seed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,34 +14,34 @@ use super::faults::Fault;
 use super::run::Run;
 use crate::planted::{Bug, INJECTED_BUG_VARIABLE};
 
-/// Where a process tells what it saw.
+/// The variable that names the directory for a child's results.
 const OUTPUT_DIR: &str = "HIGHWATER_TEST_SIM_TOLD";
 const SEED: &str = "HIGHWATER_TEST_SIM_SEED";
 
-/// What became of a seed.
+/// The result of running one seed.
 #[derive(Debug, Clone)]
 pub(super) struct SeedResult {
     pub(super) seed: u64,
     pub(super) bug: Option<Bug>,
     pub(super) holds: bool,
     pub(super) stats: RunStats,
-    /// What the process said, where it does not hold.
+    /// The child's standard error, which explains a failure.
     pub(super) stderr: String,
     pub(super) trace: String,
 }
 
 impl SeedResult {
-    /// What was broken, in one line.
+    /// Returns the failure reason in one line.
     pub(super) fn reason(&self) -> &str {
         let mut lines = self.stderr.lines();
-        // What follows is the panic's message.
+        // The panic message follows this line.
         lines.find(|line| line.contains("panicked at"));
         let reason = lines.find(|line| !line.starts_with("seed "));
         reason.unwrap_or("nothing was said")
     }
 }
 
-/// What a run was like.
+/// The statistics of one run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct RunStats {
     pub(super) grants: usize,
@@ -49,13 +49,13 @@ pub(super) struct RunStats {
     pub(super) happened: BTreeMap<String, u64>,
 }
 
-/// A number from the environment.
+/// Parses the variable `HIGHWATER_TEST_SIM_{name}`, if it is set.
 pub(super) fn setting(name: &str) -> Option<u64> {
     let text = std::env::var(format!("HIGHWATER_TEST_SIM_{name}")).ok()?;
     Some(text.parse().unwrap())
 }
 
-/// Tells the process that started this one.
+/// Writes the run's trace and statistics for the parent process, if there is one.
 pub(super) fn write_results(run: &Run) {
     let Ok(directory) = std::env::var(OUTPUT_DIR) else {
         return;
@@ -87,7 +87,7 @@ pub(super) fn run_one(seed: u64) -> SeedResult {
     run_with(&library(directory.path()), seed, None)
 }
 
-/// Runs seeds, each with a bug planted where one is named, as many at once as there are processors.
+/// Runs seeds in parallel, one per CPU, each with an optional injected bug.
 pub(super) fn run_all(seeds: &[(u64, Option<Bug>)]) -> Vec<SeedResult> {
     let directory = tempfile::tempdir().unwrap();
     let library = library(directory.path());
@@ -111,14 +111,14 @@ fn next<T: Copy>(left: &Mutex<std::slice::Iter<'_, T>>) -> Option<T> {
     left.lock().unwrap().next().copied()
 }
 
-/// How a test ended in a process of its own.
+/// The result of a test that ran in a child process.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) success: bool,
     stderr: String,
 }
 
-/// Runs another test of this program, with a bug planted where one is named.
+/// Runs another test of this binary in a child process, with an optional injected bug.
 pub(super) fn run_test(test: &str, bug: Option<Bug>) -> Outcome {
     run_in(&mut command(test, bug))
 }
@@ -153,7 +153,8 @@ fn run_with(library: &Path, seed: u64, bug: Option<Bug>) -> SeedResult {
     SeedResult {
         seed,
         bug,
-        // A task that panics on a simulated machine ends that task only, where it would end the process.
+        // On a simulated machine a panic stops only its task, whereas a real node would exit. Count
+        // it as a failure.
         holds: success && !stderr.contains("panicked at"),
         stats: serde_json::from_str(&stats).unwrap_or_default(),
         stderr,
@@ -173,10 +174,11 @@ fn library(directory: &Path) -> PathBuf {
     library
 }
 
-/// So many seeds have every kind of fault among them.
+/// This many seeds are expected to cover every kind of fault.
 const SEEDS_OF_ALL_KINDS: usize = 50;
 
-/// Says what happened in them. Many seeds without a kind of fault would show less than they say.
+/// Prints the totals of these runs. Given enough seeds, asserts that every kind of fault occurred,
+/// so that coverage is not overstated.
 pub(super) fn tally(ended: &[SeedResult]) {
     let happened = |kind: &str| -> u64 {
         let counts = ended

@@ -1,4 +1,5 @@
-//! One run: a cluster, its workers and its faults, from the first start to the time when all is well again.
+//! Runs one simulation: starts a cluster and its workers, injects the scheduled faults, and waits
+//! for recovery.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,31 +20,31 @@ use super::watch::{NodeExit, Observations, Observer};
 use super::workers::Worker;
 
 const TICK: Duration = Duration::from_millis(1);
-/// How long there are faults.
+/// The length of the fault phase.
 const LENGTH: Duration = Duration::from_secs(6);
-/// How long the cluster may take after the last fault until every node has served. A lost answer takes a worker's whole
-/// deadline, and a lost connection is found out after a second.
+/// The time allowed after the last fault for every node to serve a request. A lost response costs a
+/// worker its whole deadline, and a lost connection takes 1 second to detect.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(30);
 const SAMPLE_TICKS: u32 = 20;
-/// How long a machine is off whose power was cut within a write.
+/// How long a machine stays off after a power cut during a write.
 const OFF_TIME: Duration = Duration::from_millis(300);
 const WORKERS: u64 = 8;
 const OPERATOR: &str = "operator";
 const PROBER: &str = "prober";
 
-/// What was seen, and of what.
+/// The observations and faults of a finished run.
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) seen: Observations,
-    /// Which nodes reached no majority, and when.
+    /// The periods in which a node could not reach a majority.
     pub(super) cut_off: Vec<Isolation>,
-    /// How often each kind of fault happened.
+    /// The number of occurrences of each kind of fault.
     pub(super) happened: BTreeMap<&'static str, u64>,
-    /// Why it is not over, or not as it should be.
+    /// The reason the run did not finish normally, if any.
     pub(super) unfinished: Option<String>,
 }
 
-/// When a node reached no majority.
+/// A period in which a node could not reach a majority.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Isolation {
     pub(super) node: u64,
@@ -95,7 +96,7 @@ pub(super) fn run(seed: u64) -> Run {
     world.add_workers(&mut chance, nodes);
     let steps = faults::draw(&mut chance, nodes, LENGTH);
     let unfinished = world.run_schedule(&steps).err();
-    // Handles to Raft end with their runtimes, not after them.
+    // Drop the Raft handles before their runtimes.
     let seen = world.board.take();
     drop(world.sim);
     Run {
@@ -106,7 +107,8 @@ pub(super) fn run(seed: u64) -> Run {
     }
 }
 
-/// In memory where there is such a place: what is simulated waits for no real disk.
+/// Creates a temporary directory, in memory if possible, so that the simulation never waits for a
+/// real disk.
 fn memory_directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }
@@ -115,20 +117,20 @@ struct Simulation {
     sim: Sim<'static>,
     machines: Vec<Machine>,
     board: Observer,
-    /// Without power.
+    /// The machines without power.
     down: BTreeSet<u64>,
     cut_off: Vec<Isolation>,
-    /// When the power of those comes back to whom it was cut within a write.
+    /// The restart times of machines that lost power during a write.
     restarts: Vec<(Duration, u64)>,
-    /// How many ends of nodes were noticed.
+    /// The number of node exits handled so far.
     exits_handled: usize,
     happened: BTreeMap<&'static str, u64>,
-    /// How many hand-overs the operator has still to ask for.
+    /// The number of leadership transfers that the operator has yet to request.
     pending_transfers: Rc<Cell<u32>>,
     delay: Option<Delay>,
     /// Set during a delay, so that the prober keeps a request pending at every node.
     probing: Rc<Cell<bool>>,
-    /// Set when the faults are over.
+    /// Set when the fault phase is over.
     stop: Rc<Cell<bool>>,
 }
 
@@ -210,7 +212,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// A node that says that its power was cut has lost what was not synced.
+    /// Handles new node exits. A node that failed on an injected power cut loses its unsynced
+    /// writes and is restarted later.
     fn handle_exits(&mut self) {
         let ends: Vec<NodeExit> = self.board.seen().exits[self.exits_handled..].to_vec();
         self.exits_handled += ends.len();
@@ -226,7 +229,7 @@ impl Simulation {
         *self.happened.entry(kind).or_default() += 1;
     }
 
-    /// Makes it happen. The node that it befalls.
+    /// Injects a fault and returns the affected node, if any.
     fn inject(&mut self, fault: Fault) -> Option<u64> {
         let node = match fault {
             Fault::PowerCut(who)
@@ -264,7 +267,7 @@ impl Simulation {
             }
             (_, None) => false,
             (Fault::PowerCut(_), Some(node)) => self.cut_power(node),
-            // It is counted when it has happened.
+            // This fault is counted only when the cut happens.
             (Fault::PowerCutDuringWrite(_, steps), Some(node)) => {
                 self.disk(node).schedule_power_cut(steps);
                 return Some(node);
@@ -297,7 +300,7 @@ impl Simulation {
         node
     }
 
-    /// Ends it, unless another of its kind lasts: then that one is shorter for it.
+    /// Ends a fault. This also ends an overlapping fault of the same kind early.
     fn heal(&mut self, fault: Fault, node: Option<u64>) {
         self.end_partitions();
         match (fault, node) {
@@ -376,7 +379,7 @@ impl Simulation {
         self.board.note(self.sim.elapsed(), "the faults are over");
     }
 
-    /// Whether it had power.
+    /// Cuts a node's power. Returns false if it was already off.
     fn cut_power(&mut self, node: u64) -> bool {
         if !self.down.insert(node) {
             return false;
@@ -424,7 +427,7 @@ impl Simulation {
         &self.machines[usize::try_from(node - 1).unwrap()].disk
     }
 
-    /// Between a node and every other.
+    /// Applies `change` to the links between `node` and every other node.
     fn for_links_of(&self, node: u64, change: impl Fn(&Sim<'static>, String, String)) {
         self.between(
             [node],

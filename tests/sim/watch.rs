@@ -1,4 +1,4 @@
-//! What is seen of a run: by workers, and by looking into the nodes.
+//! Records a run: the workers' history, and state sampled from inside the nodes.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::sequence::StateHash;
 use crate::server::consensus::Consensus;
 use crate::server::types::{LogId, Vote};
 
-/// A table as one node had it after an entry.
+/// A node's state hash after applying an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AppliedState {
     pub(super) node: u64,
@@ -22,14 +22,14 @@ pub(super) struct AppliedState {
     pub(super) hash: StateHash,
 }
 
-/// A node that was started, and what its store held.
+/// A node start, with the vote found in its store.
 #[derive(Debug, Clone)]
 pub(super) struct NodeStart {
     pub(super) node: u64,
     pub(super) vote: Option<Vote>,
 }
 
-/// A node that ended by itself.
+/// A node that exited on its own.
 #[derive(Debug, Clone)]
 pub(super) struct NodeExit {
     pub(super) node: u64,
@@ -37,28 +37,28 @@ pub(super) struct NodeExit {
 }
 
 impl NodeExit {
-    /// Whether its power was cut within a write.
+    /// Returns whether the cause was an injected power cut during a write.
     pub(super) fn was_power_cut(&self) -> bool {
         self.why.contains(disks::POWER_CUT_MESSAGE)
     }
 }
 
-/// Everything seen so far.
+/// All observations so far.
 #[derive(Debug, Default)]
 pub(super) struct Observations {
     pub(super) lines: Vec<Line>,
     pub(super) applied: Vec<AppliedState>,
     pub(super) starts: Vec<NodeStart>,
     pub(super) exits: Vec<NodeExit>,
-    /// One line an event, in order.
+    /// One line per event, in order.
     pub(super) trace: Vec<String>,
-    /// The node whose store is gone.
+    /// The node that lost its store.
     pub(super) lost: Option<u64>,
     running: BTreeMap<u64, Consensus>,
     leaders: BTreeMap<u64, String>,
 }
 
-/// Where it is written down. Clones are the same one.
+/// A shared handle for recording observations.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Observer(Rc<RefCell<Observations>>);
 
@@ -67,7 +67,7 @@ impl Observer {
         self.0.borrow()
     }
 
-    /// All of it, at the end.
+    /// Takes all observations at the end of a run.
     pub(super) fn take(&self) -> Observations {
         let mut seen = std::mem::take(&mut *self.0.borrow_mut());
         seen.running.clear();
@@ -100,18 +100,18 @@ impl Observer {
         seen.running.remove(&node)
     }
 
-    /// The node does not run any more.
+    /// Records that the node is no longer running.
     pub(super) fn record_stopped(&self, node: u64) {
         let gone = self.0.borrow_mut().running.remove(&node);
         drop(gone);
     }
 
-    /// The node's store is gone.
+    /// Records that the node lost its store.
     pub(super) fn lost(&self, node: u64) {
         self.0.borrow_mut().lost = Some(node);
     }
 
-    /// Who leads, as far as anybody says so of himself.
+    /// Returns the node that considers itself leader, preferring the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
         let seen = self.seen();
         let leads = |consensus: &Consensus| {
@@ -124,7 +124,7 @@ impl Observer {
         leaders.max().map(|(_, id)| id)
     }
 
-    /// Looks into all nodes.
+    /// Samples the state hash and role of every running node.
     pub(super) fn sample_nodes(&self, at: Duration) {
         let mut changes = Vec::new();
         let mut seen = self.0.borrow_mut();
@@ -166,7 +166,7 @@ impl Observer {
     }
 }
 
-/// The simulation's time.
+/// Returns the simulated time.
 pub(super) fn now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }
@@ -175,7 +175,7 @@ pub(super) fn now_ns() -> u64 {
     now().as_nanos().try_into().unwrap()
 }
 
-/// Lets simulated time pass.
+/// Sleeps in simulated time.
 pub(super) async fn wait_ms(millis: u64) {
     tokio::time::sleep(Duration::from_millis(millis)).await;
 }

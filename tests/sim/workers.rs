@@ -1,4 +1,5 @@
-//! Workers on machines of their own: they lease, ask again under the same key, and read.
+//! Simulated workers, each on its own machine. They lease, retry with the same idempotency key, and
+//! read.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,22 +22,24 @@ use crate::wire::{
 };
 
 const SEQUENCES: [&str; 3] = ["photos", "videos", CACHED];
-/// Its cache is altered all the time; the others have none. So gaps in it are no fault, and its mark is ahead of grants.
+/// The only cached sequence. Its cache size changes constantly. It may have gaps, and its
+/// high-water mark runs ahead of its grants.
 const CACHED: &str = "orders";
 const CACHES: [u64; 4] = [10, 30, 100, 0];
-/// How far from the mark advances go: often they end within a window.
+/// The width of the range around the mark from which advance targets are drawn. Targets often fall
+/// inside a window.
 const ADVANCE_MAX: u64 = 40;
 const DEADLINE: Duration = Duration::from_secs(2);
 /// The deadline of a probe. It is short, so that a pending probe is always recent.
 const PROBE_DEADLINE: Duration = Duration::from_millis(100);
 const PROBE_PAUSE_MS: u64 = 30;
 const COUNT_MAX: u64 = 20;
-/// How often a request under a key is sent again where nobody knows what became of it.
+/// The number of attempts for a keyed lease that has not succeeded.
 const TRIES: usize = 3;
-/// How long after its grant a key is used again at most. Keys are kept for longer.
+/// The maximum pause before a key is reused. The cluster keeps keys for longer.
 const KEY_REUSE_DELAY_MAX_MS: u64 = 4_000;
 
-/// A worker, and when it is to stop.
+/// A simulated worker and its stop flag.
 #[derive(Debug, Clone)]
 pub(super) struct Worker {
     pub(super) name: String,
@@ -44,21 +47,21 @@ pub(super) struct Worker {
     pub(super) seed: u64,
     pub(super) board: Observer,
     pub(super) stop: Rc<Cell<bool>>,
-    /// How many workers have not stopped yet.
+    /// The number of workers still running.
     pub(super) at_work: Rc<Cell<u64>>,
 }
 
-/// All sequences that workers lease from.
+/// Returns all sequences that workers lease from.
 pub(super) fn sequences() -> impl Iterator<Item = SequenceName> {
     SEQUENCES.iter().map(|name| name.parse().unwrap())
 }
 
 impl Worker {
-    /// Leases and reads until told to stop.
+    /// Leases and reads until the stop flag is set.
     pub(super) async fn run(self) -> turmoil::Result {
         let mut chance = StdRng::seed_from_u64(self.seed);
         let client = client(1..=self.nodes);
-        // A cluster takes about so long to form.
+        // Wait roughly as long as the cluster takes to bootstrap.
         wait_ms(chance.random_range(100..200)).await;
         let mut used: Vec<(SequenceName, RangeCount, IdempotencyKey)> = Vec::new();
         while !self.stop.get() {
@@ -133,7 +136,8 @@ impl Worker {
         Ok(())
     }
 
-    /// One lease, written down whatever becomes of it. Whether it was granted.
+    /// Sends one lease through the client library and records its outcome. Returns whether it
+    /// succeeded.
     pub(super) async fn lease(
         &self,
         client: &Client,
@@ -166,7 +170,7 @@ impl Worker {
         result.is_ok()
     }
 
-    /// One lease as anybody may ask for it: without a key, and of one node.
+    /// Sends one plain HTTP lease to one node, without an idempotency key, and records its outcome.
     async fn lease_without_retry(
         &self,
         node: u64,
@@ -194,12 +198,13 @@ impl Worker {
         self.record(Some(node), sequence, sent_ns, operation);
     }
 
-    /// One read, written down where it has an answer.
+    /// Reads a sequence, and records the read if it succeeds.
     async fn read(&self, client: &Client, sequence: &SequenceName) {
         self.read_as(client, sequence, Operation::Read).await;
     }
 
-    /// One read when everybody else has stopped, written down where it has an answer. Whether it has.
+    /// Performs the final read, after all other workers have stopped. Returns whether it succeeded
+    /// and was recorded.
     pub(super) async fn read_final(&self, client: &Client, sequence: &SequenceName) -> bool {
         self.read_as(client, sequence, Operation::FinalRead).await
     }
@@ -235,7 +240,7 @@ impl Worker {
         }
     }
 
-    /// One advance to somewhere about the mark, written down whatever becomes of it.
+    /// Advances the sequence to a random value near its high-water mark, and records the outcome.
     async fn advance(&self, chance: &mut StdRng, client: &Client, sequence: &SequenceName) {
         let Ok(body) = client.show_sequence(sequence).await else {
             return;
@@ -283,7 +288,7 @@ fn mark(sequence: &SequenceName, body: &SequenceBody) -> Mark {
     }
 }
 
-/// Whether it is done is nobody's concern.
+/// Sets a random cache size and ignores the outcome.
 async fn alter_cache(chance: &mut StdRng, client: &Client, sequence: &SequenceName) {
     let cache = *CACHES.choose(chance).unwrap();
     let body = AlterBody {
@@ -293,7 +298,7 @@ async fn alter_cache(chance: &mut StdRng, client: &Client, sequence: &SequenceNa
     drop(client.alter_sequence(sequence, &body).await);
 }
 
-/// A client of these nodes.
+/// Returns a client for these nodes.
 pub(super) fn client(nodes: impl Iterator<Item = u64>) -> Client {
     let client = Client::builder()
         .nodes(nodes.map(machine::url))
@@ -302,7 +307,7 @@ pub(super) fn client(nodes: impl Iterator<Item = u64>) -> Client {
     client.build().unwrap()
 }
 
-/// What a node's answer to a lease says.
+/// Converts a lease response into its outcome.
 async fn lease_outcome(answer: reqwest::Response) -> LeaseOutcome {
     let body = answer.bytes().await.unwrap();
     if let Ok(grant) = serde_json::from_slice::<GrantBody>(&body) {

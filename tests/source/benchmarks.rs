@@ -1,4 +1,5 @@
-//! The pages of benchmarks and of scaling out against the data: tables and plot are what the data that is checked in gives.
+//! Checks that the tables and the plot on the benchmark and scaling pages match the checked-in
+//! data.
 
 #[path = "../../bench/src/checker.rs"]
 mod checker;

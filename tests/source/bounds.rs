@@ -1,11 +1,12 @@
-//! The table of bounds in ARCHITECTURE.md against the source: every bound stands in it, with its value and a test.
+//! Checks the documented table of limits against the source. Every limit must be listed, with its
+//! value and a test that reaches it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::rust_files;
 
-/// Where constants are bounds of a node or of its clients.
+/// The folders whose constants are limits of a node or its clients.
 const FOLDERS: &[&str] = &[
     "src/server",
     "src/agent",
@@ -14,15 +15,15 @@ const FOLDERS: &[&str] = &[
     "src/history",
     "src/wire",
 ];
-/// How a bound is called.
+/// The name fragments that mark a constant as a limit.
 const LIMIT_MARKERS: &[&str] = &["_MAX", "_TIMEOUT"];
-/// How a cell begins whose bound no test reaches, followed by the reason.
+/// The prefix of a cell for a limit that no test reaches. The reason follows it.
 const NOT_REACHED: &str = "not reached: ";
 
-/// A constant by its place, `batcher::QUEUE_MAX`, and what stands behind its `=`.
+/// A map from a constant's path, such as `batcher::QUEUE_MAX`, to its initializer.
 type Constants = BTreeMap<String, String>;
 
-/// A file's module below the crate, without `server`: the table is about the server.
+/// Returns a file's module path. It omits `server`, because the table is mostly about the server.
 fn module(file: &str) -> &str {
     let stem = file.trim_start_matches("src/").trim_end_matches(".rs");
     let stem = stem.trim_end_matches("/mod");
@@ -30,7 +31,7 @@ fn module(file: &str) -> &str {
     stem.trim_start_matches('/')
 }
 
-/// All constants of a file, outside its tests, that have a number or a time.
+/// Returns the constants that a file declares outside its tests.
 fn constants(file: &str, text: &str) -> Constants {
     let code = text.split("\n#[cfg(test)]\nmod tests {").next();
     let code = code.unwrap_or_default();
@@ -59,15 +60,16 @@ fn is_limit(place: &str) -> bool {
     LIMIT_MARKERS.iter().any(|mark| name.contains(mark)) && !name.ends_with("_MIN")
 }
 
-/// The value of an expression of numbers, times and other constants, in bytes, pieces or milliseconds.
+/// Evaluates expressions of numbers, durations and other constants, in bytes, counts or
+/// milliseconds.
 struct Evaluator<'a> {
     constants: &'a Constants,
-    /// Where names are looked up first.
+    /// The module in which names are looked up first.
     module: &'a str,
 }
 
 impl Evaluator<'_> {
-    /// The operators, loosest first; of equals the last is applied last.
+    /// The operators by increasing precedence. Operators of equal precedence associate to the left.
     const OPERATORS: [&'static [&'static str]; 3] = [&[" << "], &[" + ", " - "], &[" * ", " / "]];
 
     fn value(&self, text: &str) -> Option<u128> {
@@ -115,7 +117,7 @@ impl Evaluator<'_> {
     }
 }
 
-/// The last place of an operator that no bracket holds.
+/// Returns the position of the last occurrence of an operator outside parentheses.
 fn outside_brackets(text: &str, operator: &str) -> Option<usize> {
     let mut depth = 0;
     let mut found = None;
@@ -130,7 +132,7 @@ fn outside_brackets(text: &str, operator: &str) -> Option<usize> {
     found
 }
 
-/// What a cell such as `4,096`, `64 KiB` or `10 s` says.
+/// Parses a cell such as `4,096`, `64 KiB` or `10 s`.
 fn parse_cell(cell: &str) -> Option<u128> {
     let (number, unit) = cell.split_once(' ').unwrap_or((cell, ""));
     let number: u128 = number.replace(',', "").parse().ok()?;
@@ -145,7 +147,7 @@ fn parse_cell(cell: &str) -> Option<u128> {
     Some(number * unit)
 }
 
-/// Everything wrong with the page, one line each.
+/// Returns one line for each mismatch between the page and the source.
 fn violations(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut listed = Vec::new();

@@ -1,8 +1,9 @@
-//! The page about guarantees against the source: every test that it names is there.
+//! Checks that every test named on the guarantees page exists.
 
 use super::rust_files;
 
-/// What looks like a test's name: a sentence between backticks, perhaps with its modules before it.
+/// Returns the test names on a page: lowercase identifiers of 5 or more words in backticks, with
+/// any module path removed.
 fn tests_named(page: &str) -> Vec<&str> {
     let quoted = page.split('`').skip(1).step_by(2);
     let names = quoted.map(|quoted| quoted.rsplit("::").next().unwrap_or(quoted));

@@ -1,4 +1,4 @@
-//! The source text of this repository as the checks read it, and the checks that need no table of layers.
+//! Checks on the repository's source and docs, and the helper that reads the source files for them.
 
 mod benchmarks;
 mod bounds;
@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// Every Rust file below the folders named: its path from the root of the repository, and its text.
+/// Returns the text of every Rust file under these folders, keyed by its path from the repository
+/// root.
 pub(crate) fn rust_files(folders: &[&str]) -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut pending: Vec<_> = folders.iter().map(|folder| root.join(folder)).collect();

@@ -1,10 +1,11 @@
-//! The layers check seen failing: every form of an offence, planted in a small tree, is found; nothing else is.
+//! Tests the layer check itself. It must find every form of violation injected into a small source
+//! tree, and report nothing else.
 
 use std::collections::BTreeMap;
 
 use crate::{Layers, violations};
 
-/// Where an offence is planted (in its second line), what, and how it is reported.
+/// Each case has a file, source text with a violation on its second line, and the expected message.
 const VIOLATIONS: &[(&str, &str, &str)] = &[
     (
         "server/store/mod",
@@ -84,7 +85,7 @@ const VIOLATIONS: &[(&str, &str, &str)] = &[
     ("wire", "\nuse crate::*;", "`` is in no layer"),
 ];
 
-/// What looks like an offence and is none.
+/// Source text that resembles a violation but is allowed.
 const ALLOWED: &[(&str, &str)] = &[
     (
         "server/store/log",
@@ -124,7 +125,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
 ];
 
-/// A small tree without offence, in which the file named holds the text given.
+/// Returns the violations in a small valid tree after `file` is given this text.
 fn violations_with(file: &str, text: &str) -> Vec<String> {
     let layers = Layers::parse(
         "

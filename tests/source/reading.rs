@@ -1,17 +1,18 @@
-//! What one source file names: its paths, read from its tokens and resolved from the root of the crate.
+//! Extracts the paths that a source file references, and resolves them from the crate root.
 
 use std::collections::BTreeMap;
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-/// The names a file brings in and the paths it writes, both from the root of the crate (which is empty).
+/// The names that a file imports and the paths that it uses. Both are relative to the crate root,
+/// whose own path is empty.
 pub(crate) struct References {
     pub(crate) names: BTreeMap<String, String>,
-    /// With the line each stands in.
+    /// Each path with its line number.
     pub(crate) paths: Vec<(usize, String)>,
 }
 
-/// One path as it is written; a `use` of a group has several.
+/// One path as written in the source. A grouped `use` yields several.
 struct SourcePath {
     line: usize,
     path: Vec<String>,
@@ -19,7 +20,8 @@ struct SourcePath {
 }
 
 impl References {
-    /// Reads the text of one module. `main` is a crate of its own, which knows this one as `highwater`.
+    /// Scans the text of one module. `main` is a separate crate, which refers to the library as
+    /// `highwater`.
     pub(crate) fn scan(text: &str, module: &str) -> Self {
         let mut references = Self {
             names: BTreeMap::new(),
@@ -30,7 +32,7 @@ impl References {
                 .names
                 .insert("highwater".to_owned(), String::new());
         }
-        // Twice: a name may be used above the line that brings it in.
+        // Scan twice, because a name can be used above the line that imports it.
         for _ in 0..2 {
             references.paths.clear();
             references.walk(text.parse().unwrap(), module);
@@ -74,7 +76,8 @@ impl References {
                     }
                     after
                 }
-                // The rest of a path whose head was read, or one from the root of all crates.
+                // Skip the rest of a path whose head was already read, or a path with a leading
+                // `::`.
                 (colon, [second, TokenTree::Ident(_), after @ ..])
                     if is_punct(colon, ':') && is_punct(second, ':') =>
                 {
@@ -89,7 +92,7 @@ impl References {
         }
     }
 
-    /// Notes where a path leads, if that is in this crate.
+    /// Resolves and records a path if it leads into this crate.
     fn resolve(&mut self, written: &SourcePath, module: &str) -> Option<String> {
         let (head, mut rest) = written.path.split_first()?;
         let mut target = match head.as_str() {
@@ -109,7 +112,8 @@ impl References {
     }
 }
 
-/// Reads one path, or a tree of them as in `a::{b, c::d as e}`, and returns what follows it.
+/// Reads one path, or a tree such as `a::{b, c::d as e}`. Returns the paths and the remaining
+/// tokens.
 fn read_path<'t>(tokens: &'t [TokenTree], prefix: &[String]) -> (Vec<SourcePath>, &'t [TokenTree]) {
     let line = tokens.first().map_or(0, |token| token.span().start().line);
     let mut path = prefix.to_vec();
@@ -153,7 +157,8 @@ fn is_punct(token: &TokenTree, sign: char) -> bool {
     matches!(token, TokenTree::Punct(punct) if punct.as_char() == sign)
 }
 
-/// `(crate)`, `(super)`, `(in a::path)`: who may see an item is not whom it names.
+/// Returns whether the tokens are a visibility such as `(crate)`, `(super)` or `(in a::path)`,
+/// which is not an import.
 fn is_visibility(tokens: TokenStream) -> bool {
     let words: Vec<_> = tokens.into_iter().map(|token| token.to_string()).collect();
     words.first().is_some_and(|word| word == "in")

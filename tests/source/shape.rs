@@ -1,19 +1,21 @@
-//! The shape of a file: short before its tests, and tests that neither rest nor are put to rest.
+//! Style checks: a file's non-test code must be short, and tests must not sleep or be ignored.
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 use super::rust_files;
 
-/// What a reader takes in at one sitting.
+/// The maximum number of lines before a file's tests, so that it can be read in one sitting.
 const LINES_MAX: usize = 400;
 
-/// Where the tests of a file begin: nothing but tests in a `tests` folder and in a `tests.rs`.
+/// Splits a file into its code and its tests. A `tests.rs`, or a file in a `tests` folder, is all
+/// tests.
 fn split_tests<'t>(file: &str, text: &'t str) -> (&'t str, &'t str) {
     if file.starts_with("tests/") || file.contains("/tests/") || file.ends_with("tests.rs") {
         return ("", text);
     }
     let tests_start = text.match_indices("\n#[cfg(test)]\n").find(|(at, _)| {
-        // A module in a file of its own may be declared anywhere.
+        // Only an inline module starts the tests. A module in its own file can be declared
+        // anywhere.
         let line = text[*at..].lines().nth(2).unwrap_or_default();
         line.contains("mod ") && line.ends_with('{')
     });
@@ -40,7 +42,7 @@ fn violations(file: &str, text: &str) -> Vec<String> {
     found
 }
 
-/// The function around the tokens being read.
+/// The function that encloses the current tokens.
 #[derive(Default)]
 struct FunctionContext {
     function: String,

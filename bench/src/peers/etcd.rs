@@ -1,4 +1,5 @@
-//! Three members of etcd: the revision of a put is a number that nobody else gets, and a counter can be compared and swapped.
+//! A three-member etcd cluster with two workloads: the unique revision of a put, and a
+//! compare-and-swap counter.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,12 +15,12 @@ use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
 const NODES: usize = 3;
-/// With more, hardly any of them succeeds.
+/// With more workers, almost every compare-and-swap fails.
 const SWAP_WORKERS_MAX: usize = 64;
 
 pub(super) struct Etcd {
     directory: PathBuf,
-    /// Where clients, and where members reach each of them.
+    /// The client address and the peer address of each member.
     members: Vec<(SocketAddr, SocketAddr)>,
 }
 
@@ -205,10 +206,10 @@ impl Connection for Put {
     }
 }
 
-/// Compares and swaps until it succeeds.
+/// A connection that retries compare-and-swap until it succeeds.
 struct Swap {
     client: Client,
-    /// What this worker saw of the counter last.
+    /// The counter value that this worker last saw.
     value: u64,
     revision: i64,
 }

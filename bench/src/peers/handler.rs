@@ -1,4 +1,5 @@
-//! The limit of any HTTP server of this kind: a handler in a process of its own that adds to a counter in memory.
+//! The baseline for any HTTP server of this kind: a separate process whose handler increments an
+//! in-memory counter.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

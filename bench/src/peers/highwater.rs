@@ -1,4 +1,4 @@
-//! Three nodes of Highwater, with the settings that they have by themselves.
+//! A three-node Highwater cluster with the default configuration.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,53 +19,50 @@ use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
 const NODES: usize = 3;
-/// How long one question may take.
+/// The timeout of a setup or status request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
-/// The sequence that all ask for.
+/// The sequence that all workers lease from.
 const SEQUENCE: &str = "photos";
 const CACHED_SEQUENCE: &str = "cached";
 const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
-/// Leases in one request, and by how many workers they are asked for.
+/// The leases per batched request, and the worker counts at which batching is measured.
 const BATCH_LEASES: u32 = 100;
 const BATCH_WORKERS: RangeInclusive<usize> = 16..=64;
 
-/// A cluster in a directory of its own.
+/// A cluster with its own directory.
 pub(crate) struct Highwater {
     program: PathBuf,
     directory: PathBuf,
     file: PathBuf,
     apis: Vec<SocketAddr>,
-    /// Whether it has a cached sequence.
+    /// Whether the cached sequence has been created.
     cached: CreateStatus,
-    /// What the nodes are told at their next start, beside who they are.
+    /// Extra command-line options for the nodes' next start.
     pub(crate) options: &'static [&'static str],
 }
 
 enum CreateStatus {
     NotYet,
     Yes,
-    /// In the node's words.
+    /// The node rejected the settings with this message.
     Unsupported(String),
 }
 
-/// The part of a refusal that is read.
+/// The fields of an error response that the benchmark reads.
 #[derive(Deserialize)]
 struct Problem {
     code: String,
     detail: String,
 }
 
-/// A node's word on who leads.
+/// The leader according to one node.
 #[derive(Deserialize)]
 struct ClusterBody {
     leader: Option<u64>,
 }
 
 impl Highwater {
-    /// One that does not run yet.
-    ///
-    /// # Errors
-    /// Where its file cannot be written.
+    /// Writes the cluster file. Starts no node.
     pub(crate) fn new(program: PathBuf, directory: PathBuf) -> Result<Self, BenchError> {
         let mut text = "[cluster]\nname = \"local\"\n".to_owned();
         let mut apis = Vec::new();
@@ -88,10 +85,7 @@ impl Highwater {
         })
     }
 
-    /// Waits until every node says that it is ready.
-    ///
-    /// # Errors
-    /// Where one is not.
+    /// Waits until every node reports that it is ready.
     pub(crate) async fn wait_until_ready(&self, servers: &mut [Server]) -> Result<(), BenchError> {
         for (server, api) in servers.iter_mut().zip(&self.apis) {
             server
@@ -103,7 +97,7 @@ impl Highwater {
         Ok(())
     }
 
-    /// The addresses of all nodes, from this one on.
+    /// Returns the API addresses of all nodes, starting with `node`.
     pub(crate) fn addresses_from(&self, node: usize) -> Vec<SocketAddr> {
         let mut addresses = self.apis.clone();
         addresses.rotate_left(node % NODES);
@@ -114,7 +108,7 @@ impl Highwater {
         self.directory.join(format!("node-{}", node + 1))
     }
 
-    /// The files of each node's snapshots, finished or not.
+    /// Returns each node's snapshot files, including unfinished ones.
     pub(crate) fn snapshots(&self) -> [BTreeSet<PathBuf>; NODES] {
         std::array::from_fn(|node| {
             let files = self.data(node).join("snapshots").read_dir();
@@ -127,7 +121,7 @@ impl Highwater {
         })
     }
 
-    /// Makes a sequence where it is not there.
+    /// Creates a sequence unless it exists.
     async fn create(&self, name: &str, settings: &str) -> Result<CreateStatus, BenchError> {
         let failed = |fault| BenchError::Worker {
             subject: Subject::Highwater,
@@ -150,7 +144,7 @@ impl Highwater {
     }
 }
 
-/// Asks one node, on a connection of its own.
+/// Sends one request to a node over a new connection.
 pub(crate) async fn request_once(
     api: SocketAddr,
     method: &str,
@@ -197,7 +191,8 @@ impl Peer for Highwater {
                     continue;
                 };
                 let says: Option<ClusterBody> = serde_json::from_str(&body).ok();
-                // Ids begin with 1. What others say of a leader may be old.
+                // Node ids start at 1. Trust only the leader's own claim, because other nodes may
+                // have stale information.
                 let leader = says.and_then(|says| usize::try_from(says.leader?).ok());
                 if leader == Some(node + 1) {
                     return Some(node);

@@ -1,4 +1,5 @@
-//! MariaDB with InnoDB as it comes, which syncs each commit: a ticket table as Flickr had it, and a row of ranges as Leaf has it.
+//! MariaDB with default InnoDB settings, which fsync every commit. The workloads are Flickr's
+//! ticket table and Leaf's segment row.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,9 +13,9 @@ use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
-/// Above the most workers that ask at once.
+/// Above the highest worker count.
 const CONNECTIONS: &str = "--max-connections=1100";
-/// With more, they deadlock and next to nothing is granted.
+/// With more workers, deadlocks prevent almost all grants.
 const REPLACE_WORKERS_MAX: usize = 64;
 const DATABASE: &str = "bench";
 const SCHEMA: [&str; 4] = [
@@ -26,7 +27,7 @@ const SCHEMA: [&str; 4] = [
 ];
 const REPLACE: &str = "REPLACE INTO tickets (stub) VALUES ('a')";
 const LAST: &str = "SELECT LAST_INSERT_ID()";
-/// Ids that one grant takes.
+/// Ids per grant.
 const SEGMENT: u64 = 1000;
 const RAISE: &str = "UPDATE leaf SET high = high + 1000 WHERE tag = 'order'";
 const READ: &str = "SELECT high FROM leaf WHERE tag = 'order'";
@@ -59,7 +60,8 @@ impl Mariadb {
 
     fn directory_options(&self) -> [String; 2] {
         let data = format!("--datadir={}", self.home.join("data").display());
-        // A server that starts removes what another one has in a directory that both use.
+        // Use a private temporary directory: a starting server deletes other servers' files from a
+        // shared one.
         [data, format!("--tmpdir={}", self.home.display())]
     }
 
@@ -130,7 +132,8 @@ impl Peer for Mariadb {
                 "mariadb segments",
                 self.source(RequestKind::Segment),
             ),
-            // Last: the server is busy with its deadlocks after its workers have gone.
+            // Run this last, because the server is still resolving deadlocks after the workers
+            // disconnect.
             Offer {
                 workers: 1..=REPLACE_WORKERS_MAX,
                 ..Offer::new(
@@ -184,7 +187,7 @@ impl Session {
     async fn write_and_read(&mut self) -> Result<u64, mysql_async::Error> {
         self.connection.exec_drop(&self.write, ()).await?;
         let value: Option<u64> = self.connection.exec_first(&self.read, ()).await?;
-        // What was written is there.
+        // The read always returns a row after a successful write.
         Ok(value.unwrap_or_default())
     }
 

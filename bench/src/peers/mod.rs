@@ -1,4 +1,4 @@
-//! Who gives numbers: how each is started, and how a worker asks it.
+//! The systems under test: how each is started, and how workers request numbers from it.
 
 mod etcd;
 mod handler;
@@ -29,65 +29,64 @@ use crate::usage::Meter;
 
 pub(crate) use highwater::Highwater;
 
-/// A virtual machine gives freed memory back to its host, and its disk stands still for that: after 1.3 GB, for up to half a second
-/// at a time over the next seven. Who is measured next would pay for it.
+/// The pause after stopping servers, per MiB of their memory. A virtual machine returns freed
+/// memory to its host, which stalls its disk for several seconds. Without the pause, the stalls
+/// would slow down the next system measured.
 const REST_PER_MIB: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_secs(7);
 
-/// What will be there, or ends the run.
+/// A future whose error aborts the run.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BenchError>> + 'a>>;
 
-/// A system of one node or more on this machine. It keeps its data when its processes end.
+/// A system of one or more nodes on this machine. Its data survives restarts.
 pub(crate) trait Peer {
-    /// How many nodes it has, which are numbered from 0 on.
+    /// Returns the number of nodes. Nodes are numbered from 0.
     fn nodes(&self) -> usize;
 
-    /// Starts one of them.
-    ///
-    /// # Errors
-    /// Where it cannot be started.
+    /// Starts one node.
     fn start(&self, node: usize) -> Result<Server, BenchError>;
 
-    /// Waits until all nodes serve, and makes what will be asked for.
+    /// Waits until all nodes are ready, and creates the sequences or tables that the load needs.
     fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()>;
 
-    /// The node that leads, if that is known at the moment.
+    /// Returns the current leader, if known.
     fn leader_now(&self) -> Pin<Box<dyn Future<Output = Option<usize>> + '_>> {
         Box::pin(async { Some(0) })
     }
 
-    /// What it can be asked for, while this node leads.
+    /// Returns the operations to measure, given the current leader.
     fn offers(&self, leader: usize) -> Vec<Offer>;
 
-    /// Where to ask while this node ends; nothing where there is no other.
+    /// Returns the source to use while `node` is down, or `None` for a single-node system.
     fn source_without(&self, _node: usize) -> Option<Arc<dyn Source>> {
         None
     }
 
-    /// How a node is told to end.
+    /// Returns the signal that shuts a node down gracefully.
     fn shutdown_signal(&self) -> Signal {
         Signal::TERM
     }
 
-    /// What it does not offer, and why.
+    /// Returns a subject that cannot be measured, with the reason.
     fn skipped(&self) -> Option<(Subject, String)> {
         None
     }
 }
 
-/// One operation that gives numbers.
+/// One operation that returns numbers.
 pub(crate) struct Offer {
     pub(crate) subject: Subject,
-    /// What its values come from: those of one counter are unique among themselves.
+    /// The counter behind the operation. Values must be unique across all operations on the same
+    /// counter.
     pub(crate) counter: &'static str,
     pub(crate) leases: u32,
-    /// The least and the most workers that it is asked by.
+    /// The worker counts at which the operation is measured.
     pub(crate) workers: RangeInclusive<usize>,
     pub(crate) source: Arc<dyn Source>,
 }
 
 impl Offer {
-    /// One lease a request, whatever the concurrency.
+    /// Creates an operation with one lease per request, measured at every worker count.
     pub(crate) fn new(
         subject: Subject,
         counter: &'static str,
@@ -103,28 +102,19 @@ impl Offer {
     }
 }
 
-/// Starts all nodes.
-///
-/// # Errors
-/// Where one cannot be started.
+/// Starts all nodes without waiting for them.
 pub(crate) fn launch(peer: &dyn Peer) -> Result<Vec<Server>, BenchError> {
     (0..peer.nodes()).map(|node| peer.start(node)).collect()
 }
 
-/// Starts all nodes and waits until they serve.
-///
-/// # Errors
-/// Where one does not.
+/// Starts all nodes and waits until they are ready.
 pub(crate) async fn start(peer: &mut dyn Peer) -> Result<Vec<Server>, BenchError> {
     let mut servers = launch(peer)?;
     peer.ready(&mut servers).await?;
     Ok(servers)
 }
 
-/// Waits until it is known who leads.
-///
-/// # Errors
-/// Where nobody does within [`PATIENCE`].
+/// Waits up to [`WAIT_TIMEOUT`] for a leader and returns it.
 pub(crate) async fn leader(peer: &dyn Peer) -> Result<usize, BenchError> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -140,10 +130,8 @@ pub(crate) async fn leader(peer: &dyn Peer) -> Result<usize, BenchError> {
     }
 }
 
-/// Ends all nodes, and lets the machine rest for the memory that they had.
-///
-/// # Errors
-/// Where one has ended by itself: what was measured is then not of the whole cluster.
+/// Stops all nodes, then pauses in proportion to the memory they freed. Fails if a node had already
+/// exited, because the measurement then covered only part of the cluster.
 pub(crate) async fn stop(peer: &dyn Peer, mut servers: Vec<Server>) -> Result<(), BenchError> {
     servers.iter_mut().try_for_each(Server::check_running)?;
     let memory = Meter::new(&servers, &std::env::temp_dir()).memory();
@@ -158,10 +146,8 @@ pub(crate) async fn stop(peer: &dyn Peer, mut servers: Vec<Server>) -> Result<()
     Ok(())
 }
 
-/// A peer with a directory of its own below this one, and the version of its program.
-///
-/// # Errors
-/// Where there is no such program.
+/// Creates a system with its own subdirectory of `directory`, and records its version in
+/// `versions`.
 pub(crate) fn make(
     who: System,
     plan: &Plan,
@@ -184,7 +170,7 @@ pub(crate) fn make(
     })
 }
 
-/// What it is called, and the program that is it; nothing for what is a part of this one.
+/// Returns the system's name and binary, or `None` for the built-in baseline.
 fn program(who: System, plan: &Plan) -> Option<(&'static str, PathBuf)> {
     Some(match who {
         System::Ours => ("Highwater", plan.program.clone()),
@@ -193,12 +179,12 @@ fn program(who: System, plan: &Plan) -> Option<(&'static str, PathBuf)> {
         System::Etcd => ("etcd", "etcd".into()),
         System::Redis => ("Redis", "redis-server".into()),
         System::Postgres => ("PostgreSQL", postgres::programs().join("postgres")),
-        // Where only administrators look.
+        // This directory is usually only on root's `PATH`.
         System::Mariadb => ("MariaDB", "/usr/sbin/mariadbd".into()),
     })
 }
 
-/// The first word that is a version in what a program says about itself.
+/// Returns the first word of the binary's `--version` output that starts with a digit.
 fn version(name: &str, program: &Path) -> Result<String, BenchError> {
     let said = process::run(name, Command::new(program).arg("--version"))?;
     let words = said.split([' ', '=', '-', '\n']);
@@ -207,10 +193,11 @@ fn version(name: &str, program: &Path) -> Result<String, BenchError> {
     Ok(version.to_owned())
 }
 
-/// gRPC clients are made to be shared: so many connections carry the requests of all workers.
+/// The number of connections that carry all workers' requests. gRPC clients are designed to be
+/// shared.
 const POOL_SIZE: usize = 16;
 
-/// Clients that workers share.
+/// A pool of clients shared between workers.
 #[derive(Debug)]
 pub(crate) struct ClientPool<T>([OnceCell<T>; POOL_SIZE]);
 
@@ -219,10 +206,8 @@ impl<T: Clone> ClientPool<T> {
         Self([const { OnceCell::const_new() }; POOL_SIZE])
     }
 
-    /// The client of a worker, made by this where it is the first to need it, of the client's number.
-    ///
-    /// # Errors
-    /// Where it cannot be made.
+    /// Returns the client for `worker`. Creates it on first use by calling `make` with its index in
+    /// the pool.
     pub(crate) async fn get(
         &self,
         worker: usize,

@@ -1,4 +1,5 @@
-//! PostgreSQL as it comes: a sequence's nextval, and a counter in a row.
+//! PostgreSQL with default durability settings. The workloads are a sequence's `nextval` and a
+//! counter in a row.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
-/// Above the most workers that ask at once.
+/// Above the highest worker count.
 const CONNECTIONS: &str = "max_connections=1100";
 const SCHEMA: &str = "CREATE SEQUENCE IF NOT EXISTS tickets; \
     CREATE TABLE IF NOT EXISTS counter (id int PRIMARY KEY, high bigint NOT NULL); \
@@ -22,7 +23,7 @@ const SCHEMA: &str = "CREATE SEQUENCE IF NOT EXISTS tickets; \
 const NEXTVAL: &str = "SELECT nextval('tickets')";
 const UPDATE: &str = "UPDATE counter SET high = high + 1 WHERE id = 1 RETURNING high";
 
-/// Where Debian keeps the programs of the newest version that is there.
+/// Returns Debian's binary directory for the newest installed version.
 pub(super) fn programs() -> PathBuf {
     let versions = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
@@ -33,7 +34,7 @@ pub(super) fn programs() -> PathBuf {
 }
 
 pub(super) struct Postgres {
-    /// For the log.
+    /// The directory for the server's log.
     directory: PathBuf,
     data: PathBuf,
     address: SocketAddr,
@@ -110,7 +111,8 @@ impl Peer for Postgres {
         ]
     }
 
-    /// By any other the server would wait for its clients, or start again on its log.
+    /// Requests a fast shutdown. With other signals the server waits for its clients, or needs WAL
+    /// recovery at the next start.
     fn shutdown_signal(&self) -> Signal {
         Signal::INT
     }
@@ -132,7 +134,7 @@ impl Source for PostgresSource {
 
 type Wire = tokio_postgres::Connection<Socket, NoTlsStream>;
 
-/// A client together with its connection, which moves only while somebody waits for an answer.
+/// A client and its connection. The connection is polled only while a request is in flight.
 struct Session {
     client: Client,
     wire: Pin<Box<Wire>>,
@@ -146,7 +148,7 @@ fn fault(error: tokio_postgres::Error) -> Fault {
     }
 }
 
-/// What the connection carries, as far as it is needed for an answer.
+/// Polls the connection until `answer` completes.
 async fn drive<T>(
     wire: &mut Pin<Box<Wire>>,
     answer: impl Future<Output = Result<T, tokio_postgres::Error>>,

@@ -1,4 +1,4 @@
-//! Redis with an append-only file that is synced before each answer: INCRBY.
+//! Redis `INCRBY`, with an append-only file that is fsynced before each response.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

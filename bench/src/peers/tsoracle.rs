@@ -1,4 +1,5 @@
-//! Three nodes of tsoracle with its Raft driver, asked for dense numbers of one key (GetSeq).
+//! A three-node tsoracle cluster with its Raft driver. Workers request dense numbers for one key
+//! (`GetSeq`).
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
 const NODES: usize = 3;
-/// From this format on it has dense numbers, once it is told that all nodes know it.
+/// The first format version that supports dense numbers. An admin command must activate it.
 const FORMAT: &str = "5";
 const KEY: &str = "photos";
 
@@ -51,7 +52,8 @@ impl Tsoracle {
         self.directory.join(format!("node-{id}"))
     }
 
-    /// Whether a node was told to use the format. Only the leader takes it.
+    /// Tries to activate the format on each node and returns whether one accepted. Only the leader
+    /// accepts the command.
     fn activate_format(&self) -> bool {
         self.nodes.iter().any(|node| {
             let mut command = process::command(&self.program, User::Own);
@@ -132,7 +134,7 @@ impl Peer for Tsoracle {
         vec![Offer::new(Subject::Tsoracle, "tsoracle", self.source())]
     }
 
-    /// Its client asks whoever leads, and has to know all nodes for that.
+    /// Returns all endpoints, because the client finds the leader itself and needs the full list.
     fn source_without(&self, _node: usize) -> Option<Arc<dyn Source>> {
         Some(Arc::new(self.source()))
     }

@@ -1,45 +1,46 @@
-//! What a run leaves behind: what was measured, on what, and every sample of it.
+//! The format of the benchmark data file: the environment of a run and all its samples.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Everything that one run measured, as the data file holds it.
+/// All results of one run.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) about: About,
-    /// How many grants were judged, those between measurements among them.
+    /// The number of grants checked, including those outside measurement windows.
     pub(crate) verified: u64,
     pub(crate) samples: Vec<Sample>,
 }
 
-/// Where, when and how the run was made.
+/// The date, environment and parameters of the run.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct About {
-    /// The day, in UTC.
+    /// The date in UTC.
     pub(crate) date: String,
     pub(crate) processor: String,
     pub(crate) cores: usize,
     pub(crate) memory_gib: u64,
     pub(crate) kernel: String,
-    /// Of the directory that the servers wrote to.
+    /// The filesystem type of the servers' data directory.
     pub(crate) filesystem: String,
-    /// The programs that were measured, by name.
+    /// The version of each measured program, by name.
     pub(crate) versions: BTreeMap<String, String>,
     pub(crate) rounds: u32,
     pub(crate) warm_ms: u64,
     pub(crate) measured_ms: u64,
 }
 
-/// Who was asked for numbers, and by which operation.
+/// A system under test and the operation used to get numbers from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Subject {
-    /// Three nodes; the first worker asks the leader, the others are spread over all nodes.
+    /// Three nodes. The first worker connects to the leader, and the others are spread over all
+    /// nodes.
     Highwater,
-    /// The same, each worker at a follower.
+    /// Three nodes, with the worker connected to a follower.
     HighwaterFollower,
-    /// The same with a cached sequence.
+    /// Three nodes, with a cached sequence.
     HighwaterCached,
     Tsoracle,
     EtcdPut,
@@ -53,7 +54,7 @@ pub(crate) enum Subject {
 }
 
 impl Subject {
-    /// All of them, in the order of the tables.
+    /// All subjects, in table order.
     pub(crate) const ALL: [Self; 12] = [
         Self::Highwater,
         Self::HighwaterFollower,
@@ -69,7 +70,7 @@ impl Subject {
         Self::Handler,
     ];
 
-    /// What the tables call it.
+    /// Returns the name shown in tables.
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::Highwater => "Highwater",
@@ -87,7 +88,7 @@ impl Subject {
         }
     }
 
-    /// Where a number is before it is answered.
+    /// Returns where a number is stored before the response is sent.
     pub(crate) const fn kept(self) -> &'static str {
         match self {
             Self::Highwater
@@ -106,31 +107,32 @@ impl Subject {
     }
 }
 
-/// What the workers of a sample did.
+/// The parameters of a load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Work {
     pub(crate) subject: Subject,
-    /// Each with one connection and one request on its way.
+    /// The number of workers. Each has one connection and one request in flight.
     pub(crate) workers: usize,
-    /// Over so many sequences, each request at a random one.
+    /// The number of sequences in use. Each request picks one at random.
     pub(crate) sequences: u32,
-    /// How many sequences there are.
+    /// The number of sequences that exist.
     pub(crate) existing: u32,
-    /// Leases in one request.
+    /// Leases per request.
     pub(crate) leases: u32,
-    /// Whether all nodes built a snapshot meanwhile.
+    /// Whether all nodes built a snapshot during the load.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub(crate) saving: bool,
-    /// Whether it took turns with the other load of its round.
+    /// Whether the load alternated time slices with the other load of its round.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub(crate) in_turns: bool,
-    /// Whether it came right before or after the other load of its round, with the servers of both running.
+    /// Whether the load ran directly before or after the other load of its round, with both systems
+    /// running.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub(crate) back_to_back: bool,
 }
 
 impl Work {
-    /// One lease a request, all of the only sequence.
+    /// Returns a load with one lease per request, all from a single sequence.
     pub(crate) const fn plain(subject: Subject, workers: usize) -> Self {
         Self {
             subject,
@@ -144,7 +146,7 @@ impl Work {
         }
     }
 
-    /// What Highwater and etcd are asked for back to back.
+    /// Returns the load used to compare Highwater and etcd back to back.
     pub(crate) const fn back_to_back(subject: Subject) -> Self {
         Self {
             back_to_back: true,
@@ -152,7 +154,7 @@ impl Work {
         }
     }
 
-    /// What a load of many sequences is compared with.
+    /// Returns the single-sequence baseline for this load.
     pub(crate) const fn of_one_sequence(self) -> Self {
         Self {
             sequences: 1,
@@ -171,51 +173,51 @@ pub(crate) enum Sample {
     Limit(Limit),
     Failover(Failover),
     Library(Library),
-    /// Nodes that were started with everything that they had: how long until all served.
+    /// The time for nodes restarted with existing data to become ready.
     Start {
         existing: u32,
         seconds: f64,
         memory_mib: f64,
     },
-    /// What was not measured, and why.
+    /// A subject that was not measured, with the reason.
     Skipped {
         what: String,
         why: String,
     },
 }
 
-/// Workers in a closed loop.
+/// The result of a closed-loop load.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub(crate) round: u32,
     #[serde(flatten)]
     pub(crate) work: Work,
-    /// Grants answered in the window, each of them verified.
+    /// Grants received within the measurement window. All were checked.
     pub(crate) grants: u64,
     pub(crate) grants_per_second: f64,
-    /// Of a request.
+    /// The median request latency.
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
-    /// CPU time of all server processes for each grant.
+    /// CPU time of all server processes per grant.
     pub(crate) server_cpu_us: f64,
-    /// The same of the workers.
+    /// CPU time of the workers per grant.
     pub(crate) client_cpu_us: f64,
-    /// Flushes of the disk for each grant; null where the system does not count them.
+    /// Disk flushes per grant, or null if the OS does not report them.
     pub(crate) syncs: Option<f64>,
-    /// Bytes written to the disk for each grant; null likewise.
+    /// Bytes written to disk per grant, or null if the OS does not report them.
     pub(crate) written_bytes: Option<f64>,
     /// Memory of all server processes at the end.
     pub(crate) memory_mib: f64,
-    /// The share of all processors that neither servers nor workers used.
+    /// The fraction of total CPU capacity used by processes other than the servers and workers.
     pub(crate) others_busy: f64,
-    /// Of the last minute, when it ended.
+    /// The one-minute load average at the end.
     pub(crate) load_average: f64,
-    /// Requests that were refused or lost, by what was said.
+    /// The number of rejected or lost requests, by error message.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub(crate) faults: BTreeMap<String, u64>,
 }
 
-/// What the machine can do at best.
+/// A measured limit of the machine.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Limit {
     pub(crate) round: u32,
@@ -225,15 +227,15 @@ pub(crate) struct Limit {
     pub(crate) p99_us: f64,
 }
 
-/// Which limit.
+/// The kinds of machine limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum LimitKind {
-    /// 4 KiB at the end of a file, then fdatasync.
+    /// Appending 4 KiB to a file, then fdatasync.
     SyncAppend,
-    /// 4 KiB within a file, then fdatasync.
+    /// Overwriting 4 KiB of a file, then fdatasync.
     SyncOverwrite,
-    /// One byte over a TCP connection and back.
+    /// A one-byte round trip over TCP.
     Loopback,
 }
 
@@ -249,28 +251,29 @@ impl LimitKind {
     }
 }
 
-/// The leader ends while workers ask the other nodes.
+/// The result of stopping the leader while workers send requests to the other nodes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Failover {
     pub(crate) subject: Subject,
     pub(crate) ending: Ending,
-    /// From the signal to the first answer to a request that was sent after it.
+    /// The time from the signal to the first response to a request sent after it.
     pub(crate) next_grant_ms: f64,
     /// The longest time without any grant.
     pub(crate) gap_ms: f64,
     pub(crate) faults: u64,
 }
 
-/// Handles of the worker library, each on a thread of its own that takes one id after another.
+/// The result of a client library measurement. Each handle takes ids one at a time on its own
+/// thread.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Library {
     pub(crate) round: u32,
     pub(crate) handles: u32,
-    /// Of all of them together.
+    /// The total over all handles.
     pub(crate) ids_per_second: f64,
 }
 
-/// How a leader ends.
+/// The way the leader is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Ending {

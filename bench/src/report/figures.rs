@@ -1,8 +1,8 @@
-//! Samples into figures: medians with their least and their greatest.
+//! Aggregates samples into medians with their minimum and maximum, and formats numbers.
 
 use super::data::{Failover, Limit, LimitKind, Load, Run, Sample, Work};
 
-/// Of several values the median, the least and the greatest.
+/// The median, minimum and maximum of a set of values.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Spread {
     pub(crate) median: f64,
@@ -11,7 +11,7 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// Of these; nothing where there are none.
+    /// Summarizes `values`, or returns `None` if there are none.
     pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut values: Vec<f64> = values.into_iter().collect();
         values.sort_by(f64::total_cmp);
@@ -22,7 +22,7 @@ impl Spread {
         })
     }
 
-    /// As `median (min..max)`, each written by this.
+    /// Formats as `median (min..max)`, using `write` for each number.
     pub(crate) fn written(self, write: impl Fn(f64) -> String) -> String {
         let [median, min, max] = [self.median, self.min, self.max].map(write);
         if min == max {
@@ -33,14 +33,14 @@ impl Spread {
     }
 }
 
-/// The least value that so many per cent of the sorted values do not exceed.
+/// Returns the nearest-rank percentile of `sorted`.
 pub(crate) fn quantile(sorted: &[f64], percent: usize) -> Option<f64> {
     let rank = (sorted.len() * percent).div_ceil(100);
     sorted.get(rank.saturating_sub(1)).copied()
 }
 
 impl Run {
-    /// The samples of this work, by rising round.
+    /// Returns the samples of `work` in round order.
     pub(crate) fn loads(&self, work: Work) -> impl Iterator<Item = &Load> {
         self.all_loads().filter(move |load| load.work == work)
     }
@@ -59,7 +59,7 @@ impl Run {
         })
     }
 
-    /// Ids per second of so many handles, round by round.
+    /// Returns the round and ids per second of each library sample with this number of handles.
     pub(crate) fn library(&self, handles: u32) -> impl Iterator<Item = (u32, f64)> {
         self.samples.iter().filter_map(move |sample| match sample {
             Sample::Library(library) if library.handles == handles => {
@@ -76,12 +76,13 @@ impl Run {
         })
     }
 
-    /// One figure of this work over its rounds.
+    /// Summarizes one figure of `work` over all rounds.
     pub(crate) fn spread(&self, work: Work, figure: impl Fn(&Load) -> f64) -> Option<Spread> {
         Spread::of(self.loads(work).map(figure))
     }
 
-    /// One figure of a work by that of another, round by round: what slowed a round down slowed both.
+    /// Summarizes the ratio of a figure between two loads. The ratio is taken per round, because a
+    /// slow round affects both loads.
     pub(crate) fn ratio(
         &self,
         (work, other): (Work, Work),
@@ -95,7 +96,7 @@ impl Run {
     }
 }
 
-/// A number as it is read: `12,345`, `123`, `12.3`, `1.23`, `0.012`.
+/// Formats a number for display: `12,345`, `123`, `12.3`, `1.23`, `0.012`.
 pub(crate) fn number(value: f64) -> String {
     let digits = match value.abs() {
         large if 100.0 <= large => 0,
@@ -110,7 +111,7 @@ pub(crate) fn number(value: f64) -> String {
     format!("{}{point}{rest}", grouped(whole))
 }
 
-/// A count as it is read: `12,345`.
+/// Formats a count with thousands separators: `12,345`.
 pub(crate) fn count(count: u64) -> String {
     grouped(&count.to_string())
 }

@@ -1,7 +1,7 @@
-//! The tables and the plot of the pages, made of a run's data and of nothing else.
+//! Generates the tables and the plot of the benchmark pages from a run's data alone.
 //!
-//! A test of the main package reads this module as well, and compares what it makes of the data that is checked in with the
-//! pages and the plot beside it. So nothing here may need more than serde.
+//! A test in the main package also compiles this module, to check that the committed pages and plot
+//! match the committed data. The module may therefore depend only on serde.
 
 pub(crate) mod data;
 mod figures;

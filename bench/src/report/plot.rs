@@ -1,34 +1,34 @@
-//! The plot: grants per second by concurrency, both logarithmic.
+//! Plots grants per second against concurrency, on logarithmic axes.
 
 use std::fmt::Write as _;
 
 use super::data::{Run, Subject, Work};
 
-/// All sizes are in the plot's own units, which a reader scales.
+/// All sizes are in SVG user units, which the viewer scales.
 const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 560.0;
 const LEFT: f64 = 80.0;
-/// The names of the lines stand there.
+/// The right margin, which holds the line labels.
 const RIGHT: f64 = 330.0;
 const TOP: f64 = 50.0;
 const BOTTOM: f64 = 60.0;
-/// Between the names of two lines.
+/// The minimum distance between two line labels.
 const NAME_DISTANCE: f64 = 17.0;
 
-/// Told apart by those who see few colours as well; the first is Highwater's.
+/// A color-blind-safe palette. The first color is Highwater's.
 const COLOURS: [&str; 12] = [
     "#d55e00", "#e8a06a", "#8c3c00", "#0072b2", "#009e73", "#70c9ac", "#cc79a7", "#56b4e9",
     "#7da7c4", "#b8960c", "#8a8a3c", "#555555",
 ];
 
-/// One subject's medians, by rising concurrency.
+/// One subject's medians, by increasing concurrency.
 struct Line {
     subject: Subject,
     colour: &'static str,
     points: Vec<(f64, f64)>,
 }
 
-/// The whole file; nothing where nothing was measured.
+/// Returns the SVG document, or an empty string if there is too little data.
 pub(crate) fn plot(run: &Run) -> String {
     let lines = lines(run);
     let points = || lines.iter().flat_map(|line| &line.points);
@@ -66,7 +66,7 @@ fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
     values
 }
 
-/// What the axes span, as logarithms.
+/// The range of each axis, as logarithms.
 struct Axes {
     workers: (f64, f64),
     rates: (f64, f64),
@@ -98,12 +98,12 @@ fn lines(run: &Run) -> Vec<Line> {
         let point = |workers: usize| {
             let rate = run.spread(Work::plain(subject, workers), |load| load.grants_per_second);
             let column = f64::from(u32::try_from(workers).ok()?);
-            // There is no logarithm of none at all.
+            // A rate of 0 has no logarithm.
             let rate = rate.map(|rate| rate.median).filter(|rate| 1.0 <= *rate)?;
             Some((column, rate))
         };
         let points: Vec<_> = workers.into_iter().filter_map(point).collect();
-        // One point is no line.
+        // A line needs at least two points.
         if 1 < points.len() {
             lines.push(Line {
                 subject,
@@ -141,7 +141,7 @@ fn grid(svg: &mut String, axes: &Axes, columns: &[f64]) {
     );
 }
 
-/// How strongly a line is drawn.
+/// Returns the stroke width of a subject's line.
 fn width(subject: Subject) -> u32 {
     match subject {
         Subject::Highwater => 4,
@@ -164,7 +164,7 @@ fn draw(svg: &mut String, axes: &Axes, line: &Line) {
     }
 }
 
-/// Beside the end of each line its name, moved so that no two stand on each other.
+/// Draws a label at the end of each line, shifted so that labels do not overlap.
 fn names(svg: &mut String, axes: &Axes, lines: &[Line]) {
     let end = |line: &Line| line.points.last().map(|(_, rate)| axes.y(*rate));
     let mut ends: Vec<(f64, &Line)> = lines

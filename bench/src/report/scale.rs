@@ -1,20 +1,21 @@
-//! The table of the page about scaling out: what a cluster gives by each way of asking, and how many clusters that makes.
+//! Generates the table of the scaling-out page: one cluster's throughput for each access pattern,
+//! and the number of clusters that a target rate needs.
 
 use super::data::{Run, Subject, Work};
 use super::figures::{count, number};
 use super::tables::table;
 
-/// A cluster is planned to do half of what it can: the rest is for the worst minute, and for the loss of a node.
+/// Clusters are sized to run at 50% of capacity. The rest covers peaks and the loss of a node.
 const HEADROOM: f64 = 2.0;
 
-/// So many values a second are wanted.
+/// The target rates, in values per second.
 const WANTED: [u32; 3] = [100_000, 1_000_000, 10_000_000];
 
-/// A way of asking for values.
+/// An access pattern.
 struct Way {
     title: &'static str,
     work: Work,
-    /// Of one lease. What a lease costs does not depend on it.
+    /// Values per lease. The cost of a lease does not depend on it.
     values: u32,
 }
 
@@ -62,7 +63,7 @@ const WAYS: [Way; 6] = [
     ),
 ];
 
-/// A row for each way that was measured.
+/// Returns the table, with one row per measured access pattern.
 pub(crate) fn scale(run: &Run) -> String {
     let mut head = vec![
         "asked for".to_owned(),

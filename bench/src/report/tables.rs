@@ -1,4 +1,4 @@
-//! The tables of the page.
+//! Generates the tables of the benchmark page.
 
 use std::fmt::Write as _;
 
@@ -6,10 +6,10 @@ use super::data::{Ending, Failover, LimitKind, Load, Run, Sample, Subject, Work}
 use super::figures::{Spread, count, number, quantile};
 use super::targets;
 
-/// At which concurrency a grant's costs are compared.
+/// The concurrency at which per-grant costs are compared.
 const COSTS_WORKERS: usize = 64;
 
-/// All of them, each under its heading.
+/// Returns all non-empty sections, each under its heading.
 pub(crate) fn tables(run: &Run) -> String {
     let sections = [
         ("The machine, and this run", machine(run)),
@@ -33,7 +33,8 @@ pub(crate) fn tables(run: &Run) -> String {
     text
 }
 
-/// A table of these rows, the first of which is its head; nothing where that is all.
+/// Formats a Markdown table whose first row is the header. Returns an empty string if there are no
+/// other rows.
 pub(super) fn table(rows: &[Vec<String>]) -> String {
     let [head, body @ ..] = rows else {
         return String::new();
@@ -57,7 +58,7 @@ fn row<const N: usize>(cells: [&str; N]) -> Vec<String> {
     cells.map(str::to_owned).to_vec()
 }
 
-/// How many workers there were in samples of plain leases.
+/// Returns the distinct worker counts among the plain loads.
 fn concurrencies(run: &Run) -> Vec<usize> {
     let mut found: Vec<usize> = run
         .all_loads()
@@ -103,7 +104,7 @@ fn machine(run: &Run) -> String {
     ])
 }
 
-/// A row for each subject, and a column for each concurrency.
+/// Formats a table with one row per subject and one column per concurrency.
 fn by_concurrency(run: &Run, cell: impl Fn(Work) -> Option<String>) -> String {
     let concurrencies = concurrencies(run);
     let mut head = row(["", "on"]);
@@ -195,7 +196,7 @@ fn several(run: &Run) -> String {
     table(&rows)
 }
 
-/// The works of this kind, each once, in the order of the samples.
+/// Returns the distinct loads that match `kind`, in sample order.
 pub(super) fn works(run: &Run, kind: impl Fn(Work) -> bool) -> Vec<Work> {
     let mut found = Vec::new();
     for load in run.all_loads().filter(|load| kind(load.work)) {
@@ -257,7 +258,7 @@ fn sequences(run: &Run) -> String {
     format!("{table}\n{}", starts.join(""))
 }
 
-/// The seconds that starts took, by how many sequences there were.
+/// Returns the startup times in seconds, by number of sequences.
 pub(super) fn starts_by_table(run: &Run) -> Vec<(u32, Spread)> {
     let starts = || {
         run.samples.iter().filter_map(|sample| match sample {

@@ -1,15 +1,15 @@
-//! The project's own targets beside what was measured.
+//! Compares the measurements with the project's performance targets.
 
 use super::data::{Ending, Failover, LimitKind, Load, Run, Subject, Work};
 use super::figures::{Spread, number, quantile};
 use super::tables::{self, starts_by_table, works};
 
-/// How many leases are asked for at once.
+/// Leases per request in the batching target.
 const LEASES: u32 = 100;
-/// Of how many sequences a large table is.
+/// The number of sequences in the large-table targets.
 const MILLION: u32 = 1_000_000;
 
-/// On which side of it a figure has to be.
+/// A threshold that a figure must meet.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Bound {
     AtLeast(f64),
@@ -35,7 +35,7 @@ impl Bound {
     }
 }
 
-/// A bound as somebody would say it.
+/// Formats a threshold without trailing zeros.
 fn plain(bound: f64) -> String {
     if 1000.0 <= bound {
         number(bound)
@@ -44,10 +44,10 @@ fn plain(bound: f64) -> String {
     }
 }
 
-/// The word for a target that was missed.
+/// The verdict for a missed target.
 const SHORT: &str = "**short**";
 
-/// What a figure has to be, and what it is hoped to become.
+/// A required threshold, an optional stretch goal, and the measured figure.
 #[derive(Debug, Clone)]
 struct Target {
     what: String,
@@ -79,7 +79,7 @@ impl Target {
     }
 }
 
-/// A row for each; nothing where none of them was measured.
+/// Returns a table with one row per target, or an empty string if none was measured.
 pub(super) fn table(run: &Run) -> String {
     let targets = targets(run);
     if targets.iter().all(|target| target.measured.is_none()) {
@@ -91,7 +91,7 @@ pub(super) fn table(run: &Run) -> String {
     tables::table(&rows)
 }
 
-/// Each that was missed, by how much.
+/// Lists the missed targets with their measured values.
 pub(super) fn short(run: &Run) -> String {
     let targets = targets(run).into_iter();
     let missed = targets.filter(|target| target.verdict() == SHORT);
@@ -132,7 +132,7 @@ fn rate(load: &Load) -> f64 {
     load.grants_per_second
 }
 
-/// Grants per second by those of another, with as many workers.
+/// Returns the throughput of `subject` divided by that of `other`, at the same worker count.
 fn rate_by(run: &Run, subject: Subject, other: Subject, workers: usize) -> Option<Spread> {
     let works = (Work::plain(subject, workers), Work::plain(other, workers));
     run.ratio(works, rate)
@@ -254,7 +254,7 @@ fn batched(run: &Run) -> Vec<Target> {
     ]
 }
 
-/// Of the worker library: ids out of memory.
+/// Returns the targets for the client library serving ids from its buffer.
 fn library(run: &Run) -> Vec<Target> {
     use Bound::AtLeast;
 
@@ -279,7 +279,7 @@ fn library(run: &Run) -> Vec<Target> {
     ]
 }
 
-/// Over all losses of one kind, the figure that so many per cent of them do not exceed.
+/// Returns a percentile of `figure` over all of Highwater's failovers of one kind.
 fn loss(run: &Run, ending: Ending, percent: usize, figure: fn(&Failover) -> f64) -> Option<Spread> {
     let of = |f: &&Failover| f.subject == Subject::Highwater && f.ending == ending;
     let mut values: Vec<f64> = run.failovers().filter(of).map(figure).collect();
@@ -294,7 +294,7 @@ fn losses(run: &Run) -> Vec<Target> {
     let next = |percent| loss(run, Killed, percent, |failover| failover.next_grant_ms);
     let gap = loss(run, Told, 50, |failover| failover.gap_ms);
     let faults = |ending| {
-        // The greatest: one that lost a request is one too many.
+        // Use the maximum: a single failed request misses the target.
         loss(run, ending, 100, |failover| {
             f64::from(u32::try_from(failover.faults).unwrap_or(u32::MAX))
         })

@@ -1,4 +1,4 @@
-//! Nodes that come, go and become others while the cluster serves.
+//! Joining, moving and removing the node processes of a running local cluster.
 
 use std::fs;
 use std::mem;
@@ -14,15 +14,17 @@ use crate::chaos::HarnessError;
 use crate::chaos::ports::ClaimedPort;
 
 impl LocalCluster {
-    /// Starts every node by this program from now on.
+    /// Sets the binary for every node started after this call.
     pub fn start_by(&mut self, program: Program) {
         self.program = program;
     }
 
-    /// Starts one more node, which asks the others to be admitted, and waits until it has its id: that is told.
+    /// Starts a new node with `--join`, waits until the cluster has admitted it, and returns its
+    /// id.
     ///
     /// # Errors
-    /// [`HarnessError`] where its process cannot be started, or has no id within the limit.
+    /// Returns [`HarnessError`] if the process cannot be started, exits, or has no id within the
+    /// timeout.
     pub async fn join(&mut self, within: Duration) -> Result<u64, HarnessError> {
         let wait = Deadline::after(within);
         let number = self.start_join()?;
@@ -39,9 +41,10 @@ impl LocalCluster {
         }
     }
 
-    /// Starts one more node, which asks the others to be admitted. It has a number until it has an id.
+    /// Starts a new node with `--join`. Returns a provisional number that identifies it until it
+    /// has an id.
     pub(in crate::chaos) fn start_join(&mut self) -> Result<u64, HarnessError> {
-        // Each node that there ever was has a directory of its own.
+        // Count removed nodes too, so that no data directory is ever reused.
         let before = self.removed.iter().chain(&self.nodes).chain(&self.joining);
         let number = before.fold(1, |number, _| number + 1);
         let origin = NodeOrigin::Join(self.urls());
@@ -53,10 +56,10 @@ impl LocalCluster {
         Ok(number)
     }
 
-    /// The id of the node that began to join under this number, as soon as it has one: from then on it is one of all.
+    /// Returns the id of the joining node with this provisional number, or `None` if it has no id
+    /// yet. Once it has one, the node becomes a regular node of this cluster.
     ///
-    /// # Errors
-    /// [`HarnessError`] where it ended, or cannot be given its place in the network.
+    /// Fails if the node has exited or cannot be added to the network.
     pub(in crate::chaos) async fn poll_join(
         &mut self,
         number: u64,
@@ -77,8 +80,8 @@ impl LocalCluster {
         Ok(Some(id))
     }
 
-    /// Where the network can be made to fail: starts the node again, by the cluster file, which says where its proxy is.
-    /// From there the others are told that it moved.
+    /// If the cluster has a fault-injecting network, restarts the node from the cluster file, which
+    /// lists its proxy as its peer address. The node then announces the new address to its peers.
     async fn move_behind_proxy(&mut self, id: u64) -> Result<(), HarnessError> {
         if self.network.is_none() {
             return Ok(());
@@ -97,10 +100,10 @@ impl LocalCluster {
         self.start(&[id])
     }
 
-    /// Ends a node that joined, as by kill -9, and starts it again at other addresses.
+    /// Kills a node that joined the cluster (SIGKILL) and restarts it on new ports.
     ///
     /// # Errors
-    /// [`HarnessError`] where there are no ports, or its process cannot be signalled or started.
+    /// Returns [`HarnessError`] if no ports are free or the process cannot be signalled or started.
     pub async fn relocate(&mut self, id: u64) -> Result<(), HarnessError> {
         self.kill(&[id]).await?;
         if let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) {
@@ -109,10 +112,12 @@ impl LocalCluster {
         self.start(&[id])
     }
 
-    /// Ends two nodes that the cluster file names, as by kill -9, and starts each where the other one was.
+    /// Kills two nodes listed in the cluster file (SIGKILL) and restarts each on the other's
+    /// addresses.
     ///
     /// # Errors
-    /// [`HarnessError`] where a process cannot be signalled or started, or the file cannot be written.
+    /// Returns [`HarnessError`] if a process cannot be signalled or started, or the file cannot be
+    /// written.
     pub async fn swap_addresses(&mut self, one: u64, other: u64) -> Result<(), HarnessError> {
         self.kill(&[one, other]).await?;
         let swapped = |node: &&mut NodeProcess| [one, other].contains(&node.id);
@@ -125,11 +130,11 @@ impl LocalCluster {
         self.start(&[one, other])
     }
 
-    /// Waits until a node has ended that was removed from the cluster, and counts it no more. Tells how it ended, and the
-    /// last line of its log.
+    /// Waits for a node that was removed from the cluster to exit, and stops tracking it. Returns
+    /// its exit status and last log line, or `None` if it was not running.
     ///
     /// # Errors
-    /// [`HarnessError`] where it has not ended within the limit.
+    /// Returns [`HarnessError`] if the node does not exit within the timeout.
     pub async fn left(
         &mut self,
         id: u64,
@@ -145,7 +150,7 @@ impl LocalCluster {
         Ok(ended)
     }
 
-    /// Counts a node no more that has ended.
+    /// Stops tracking a node that has exited.
     pub(in crate::chaos) fn forget(&mut self, id: u64) {
         if let Some(at) = self.nodes.iter().position(|node| node.id == id) {
             let node = self.nodes.remove(at);
@@ -153,10 +158,7 @@ impl LocalCluster {
         }
     }
 
-    /// How a node's process ended, if it has, and the last line of its log.
-    ///
-    /// # Errors
-    /// [`HarnessError`] where the system does not tell.
+    /// Returns the node's exit status and last log line if its process has exited. Does not wait.
     pub(in crate::chaos) fn poll_exit(
         &mut self,
         id: u64,
@@ -169,7 +171,7 @@ impl LocalCluster {
     }
 }
 
-/// The node that a `ready.json` is of.
+/// Parses the node id from the contents of `ready.json`.
 fn parse_node_id(ready: &[u8]) -> Option<u64> {
     let ready: serde_json::Value = serde_json::from_slice(ready).ok()?;
     ready.get("node")?.as_u64()
@@ -182,7 +184,8 @@ mod tests {
     use super::*;
     use crate::chaos::ClusterSize;
 
-    // Workers of a test go on calling: another test's node there once answered them.
+    // A test's workers may keep calling a removed node, and must not reach another test's node
+    // there.
     #[tokio::test]
     async fn removed_node_keeps_its_port_claimed() {
         let directory = tempfile::tempdir().unwrap();

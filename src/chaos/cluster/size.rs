@@ -1,18 +1,19 @@
-//! The sizes that a cluster of processes can have.
+//! The supported sizes of a local cluster.
 
-/// How many nodes: an even number would tolerate no more losses than the odd one below.
+/// The number of nodes. It is always odd, because an even size tolerates no more failures than the
+/// odd size below it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterSize {
-    /// None may be lost.
+    /// Tolerates no failure.
     One,
-    /// One may be lost.
+    /// Tolerates 1 failure.
     Three,
-    /// Two may be lost.
+    /// Tolerates 2 failures.
     Five,
 }
 
 impl ClusterSize {
-    /// How many nodes.
+    /// Returns the number of nodes.
     pub const fn nodes(self) -> u64 {
         match self {
             Self::One => 1,
@@ -21,7 +22,7 @@ impl ClusterSize {
         }
     }
 
-    /// How many may be lost at once while the rest serves.
+    /// Returns how many nodes can fail at the same time while the cluster stays available.
     pub const fn losses(self) -> usize {
         match self {
             Self::One => 0,

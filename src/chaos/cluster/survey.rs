@@ -1,5 +1,7 @@
-//! What a run asks of a cluster beside what tests do, and what running nodes say of themselves, asked without holding up
-//! whoever starts and ends them.
+//! Status queries to the nodes of a local cluster, and the accessors that chaos and demo runs need.
+//!
+//! A `StatusClient` does not borrow the cluster, so a slow query never blocks the code that starts
+//! and kills nodes.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -17,10 +19,10 @@ use crate::chaos::HarnessError;
 use crate::client::connections::{Connections, Security};
 use crate::wire::ClusterBody;
 
-/// How long one question to one node may take.
+/// Timeout for one request to one node.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Nodes that can be asked: those that there were when it was made.
+/// A client that queries the status of the nodes that existed when it was created.
 #[derive(Debug, Clone)]
 pub(in crate::chaos) struct StatusClient {
     http: Connections,
@@ -28,24 +30,25 @@ pub(in crate::chaos) struct StatusClient {
     nodes: Vec<(u64, String)>,
 }
 
-/// What questions are asked with.
+/// Builds the HTTP client for status queries.
 pub(super) fn http(security: &Security) -> Result<Connections, HarnessError> {
     Ok(Connections::without_keep_alive(REQUEST_TIMEOUT, security)?)
 }
 
 impl LocalCluster {
-    /// Has its nodes called at `https://` from now on, whose certificates are from an authority in this file: their
-    /// `--tls-cert` and `--tls-key` are to be given by [`Self::serve_with`].
+    /// Switches the cluster's URLs to `https://` and verifies the nodes against the CA certificates
+    /// in `authorities`. Pass `--tls-cert` and `--tls-key` to the nodes with [`Self::serve_with`].
     ///
     /// # Errors
-    /// [`HarnessError`] where the file is of no use.
+    /// Returns [`HarnessError`] if the file is unreadable or invalid.
     pub fn call_over_tls(&mut self, authorities: &Path) -> Result<(), HarnessError> {
         self.http = http(&Security::tls(Some(authorities))?)?;
         self.scheme = "https";
         Ok(())
     }
 
-    /// Gives the process of each node what this says, by the name of its directory, into its environment from now on.
+    /// Sets the function that maps a node's directory name to extra environment variables. Applies
+    /// to nodes started after this call.
     pub(in crate::chaos) fn set_environment(
         &mut self,
         environment: impl Fn(&str) -> Vec<(OsString, OsString)> + Send + Sync + 'static,
@@ -53,42 +56,39 @@ impl LocalCluster {
         self.environment = Box::new(environment);
     }
 
-    /// What every node is started by.
+    /// Returns the binary that the nodes run.
     pub(in crate::chaos) fn program(&self) -> Program {
         self.program.clone()
     }
 
-    /// Where a node listens for workers.
+    /// Returns the address of the node's API listener.
     pub(in crate::chaos) fn api_address(&self, id: u64) -> Option<SocketAddr> {
         self.node(id).map(|node| node.api.address())
     }
 
-    /// The ids of those that run, as far as is known.
+    /// Returns the ids of the nodes that were started and have not been seen to exit.
     pub(in crate::chaos) fn running(&self) -> Vec<u64> {
         let running = self.nodes.iter().filter(|node| node.is_running());
         running.map(|node| node.id).collect()
     }
 
-    /// What its directory and its log are called.
+    /// Returns the base name of the node's data directory and log file.
     pub(in crate::chaos) fn name(&self, id: u64) -> Option<&str> {
         self.node(id).map(NodeProcess::name)
     }
 
-    /// The last line that it logged.
+    /// Returns the last line of the node's log.
     pub(in crate::chaos) fn last_line(&self, id: u64) -> Option<String> {
         self.node(id).map(NodeProcess::last_line)
     }
 
-    /// Says so where this node ended by itself.
-    ///
-    /// # Errors
-    /// [`HarnessError`] with the last line of its log.
+    /// Fails with the node's last log line if it has exited unexpectedly.
     pub(in crate::chaos) fn check_node_alive(&mut self, id: u64) -> Result<(), HarnessError> {
         let mut node = self.nodes.iter_mut().filter(|node| node.id == id);
         node.try_for_each(NodeProcess::check_alive)
     }
 
-    /// What to say of a node that was waited for in vain.
+    /// Builds the error for a node that did not become ready in time.
     pub(in crate::chaos) fn not_ready(&self, id: u64, within: Duration) -> HarnessError {
         match self.node(id) {
             Some(node) => node.not_ready(within),
@@ -96,7 +96,7 @@ impl LocalCluster {
         }
     }
 
-    /// The nodes as they are now.
+    /// Returns a status client for the current set of nodes.
     pub(in crate::chaos) fn status_client(&self) -> StatusClient {
         let url = |id| Some((id, self.url(id)?));
         StatusClient {
@@ -108,19 +108,21 @@ impl LocalCluster {
 }
 
 impl StatusClient {
-    /// Which node leads. Of several the newest: one that was deposed may not know it yet.
+    /// Returns the leader. If several nodes claim to be leader, the highest term wins, because a
+    /// deposed leader may not have noticed yet.
     pub(in crate::chaos) async fn leader(&self) -> Option<u64> {
         let claims = join_all(self.nodes.iter().map(|node| self.leader_term(node))).await;
         claims.into_iter().flatten().max().map(|(_, leader)| leader)
     }
 
-    /// The term in which the node leads, by its own word: what others say of it may be old.
+    /// Returns the node's term and id if it reports itself as leader. Reports from other nodes may
+    /// be stale.
     async fn leader_term(&self, node: &(u64, String)) -> Option<(u64, u64)> {
         let (id, cluster) = (node.0, self.status_of(node).await?);
         (cluster.leader == Some(id)).then_some((cluster.term, id))
     }
 
-    /// The cluster as each node that answers sees it.
+    /// Returns the cluster status as seen by each reachable node.
     pub(in crate::chaos) async fn statuses(&self) -> Vec<ClusterBody> {
         let request = self.nodes.iter().map(|node| self.status_of(node));
         join_all(request).await.into_iter().flatten().collect()
@@ -135,7 +137,7 @@ impl StatusClient {
         timeout(REQUEST_TIMEOUT, answer).await.ok()?
     }
 
-    /// What is answered, if that is a success.
+    /// Sends a GET request and returns the response unless it is an error.
     async fn get(&self, url: &str) -> Option<Response> {
         let mut request = self.http.request(Method::GET, url.parse().ok()?);
         if let Some(shown) = &self.authorization {
@@ -145,7 +147,7 @@ impl StatusClient {
         answer.error_for_status().ok()
     }
 
-    /// The first that does not say that it is ready.
+    /// Returns the first node that does not report ready.
     pub(in crate::chaos) async fn first_unready(&self) -> Option<u64> {
         let request = self
             .nodes
@@ -154,7 +156,7 @@ impl StatusClient {
         join_all(request).await.into_iter().flatten().next()
     }
 
-    /// Whether this node says that it is ready.
+    /// Returns whether the node reports ready.
     pub(in crate::chaos) async fn is_ready(&self, node: u64) -> bool {
         match self.nodes.iter().find(|(id, _)| *id == node) {
             Some((_, url)) => self.check_readyz(url).await,

@@ -1,4 +1,5 @@
-//! The beat of a run: again and again the leader is killed, of five nodes one more with it, and what was killed comes back.
+//! The demo's kill schedule. It repeatedly kills the leader (and one follower in a cluster of 5),
+//! then restarts the killed nodes. It never kills a node that the quorum needs.
 
 use std::time::Duration;
 
@@ -9,36 +10,37 @@ use super::view::KillStatus;
 use crate::chaos::HarnessError;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
-/// From kill to kill, as a part of the run and within bounds: several kills also in a short run.
+/// The time between kills is the run's duration divided by this, clamped to the limits below, so
+/// that even a short run has several kills.
 const KILLS_PER_RUN: u32 = 6;
 const KILL_PERIOD_MIN: Duration = Duration::from_secs(1);
 const KILL_PERIOD_MAX: Duration = Duration::from_secs(5);
-/// Who takes part is given time to see what comes of it.
+/// Minimum time left in the run after a key press, so that the user can see the effect.
 const TIME_AFTER_INPUT: Duration = Duration::from_secs(20);
 
-/// Where in its beat a run is.
+/// The state of the kill schedule.
 #[derive(Debug)]
 pub(super) struct Nemesis {
     period: Duration,
     until: Instant,
     step: Step,
     paused: bool,
-    /// Since when a leader has been looked for in vain.
+    /// When the current search for a leader first failed.
     leaderless_since: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    /// All is well until the next kill.
+    /// Waiting for the next kill.
     Idle { next: Instant },
-    /// What was killed at its time stays down for a while.
+    /// The killed nodes stay down until `until`.
     Down { killed: Instant, until: Instant },
-    /// It was started again.
+    /// The killed nodes were restarted and are not ready yet.
     Restarting { killed: Instant },
 }
 
 impl Nemesis {
-    /// From now on for this long.
+    /// Starts a schedule that runs for `duration`.
     pub(super) fn start(duration: Duration) -> Self {
         let now = Instant::now();
         let period = (duration / KILLS_PER_RUN).clamp(KILL_PERIOD_MIN, KILL_PERIOD_MAX);
@@ -53,22 +55,22 @@ impl Nemesis {
         }
     }
 
-    /// Whether the run is over.
+    /// Returns whether the run's time is up.
     pub(super) fn is_finished(&self) -> bool {
         self.until <= Instant::now()
     }
 
-    /// Goes on for a while at least.
+    /// Extends the run so that at least `TIME_AFTER_INPUT` remains.
     pub(super) fn extend(&mut self) {
         self.until = self.until.max(Instant::now() + TIME_AFTER_INPUT);
     }
 
-    /// When the run is over.
+    /// Returns the time at which the run ends.
     pub(super) fn until(&self) -> Instant {
         self.until
     }
 
-    /// Pauses, or goes on.
+    /// Pauses or resumes the kills, and returns a message for the event log.
     pub(super) fn toggle_pause(&mut self) -> &'static str {
         self.paused = !self.paused;
         if self.paused {
@@ -78,7 +80,7 @@ impl Nemesis {
         }
     }
 
-    /// Does what it is time for, and tells what is next.
+    /// Performs the kill or restart that is due, if any, and returns the schedule's status.
     pub(super) async fn tick(&mut self, nodes: &mut Nodes<'_>) -> Result<KillStatus, HarnessError> {
         let now = Instant::now();
         match self.step {
@@ -117,7 +119,7 @@ impl Nemesis {
             self.step = postponed;
             return Ok(KillStatus::Unsafe);
         }
-        // After the last kill there is time to see that service resumed.
+        // Leave time after the last kill to show that the cluster recovers.
         if self.until < next + self.period {
             self.step = postponed;
             return Ok(KillStatus::Finished);

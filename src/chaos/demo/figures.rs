@@ -1,4 +1,5 @@
-//! What the lines of a history say while they pass: how fast, how slow, who got what last, and faults that show at once.
+//! Live statistics for the demo screen, computed from history lines as they are recorded: grant
+//! rate, latency, each worker's last grant, and violations found by the online checker.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,21 +11,22 @@ use super::view::{LastGrant, Latency, StatsView, WorkerView};
 use crate::history::{LeaseOutcome, Line};
 use crate::sequence::SequenceName;
 
-/// As long as an election, so that one is seen.
+/// Width of one time slice. About as long as an election, so that an election is visible in the
+/// chart.
 const SLICE: Duration = Duration::from_millis(250);
-/// The widest trace that is drawn.
+/// Number of slices kept, enough for the widest chart.
 const SLICES_MAX: usize = 240;
-/// A second.
+/// The rate covers the last second.
 const RATE_SLICES: usize = 4;
-/// Five seconds.
+/// Latency percentiles cover the last 5 seconds.
 const LATENCY_SLICES: usize = 20;
-/// A request has an answer or none by then.
+/// Upper limit of the histograms. Every request completes or times out sooner.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 
-/// The figures of a run.
+/// The live statistics of a run.
 #[derive(Debug)]
 pub(super) struct Stats {
-    /// The slice of time that `slices` ends with.
+    /// Index of the last slice in `slices`.
     latest: u64,
     slices: VecDeque<Slice>,
     workers: Vec<WorkerStats>,
@@ -48,7 +50,7 @@ struct WorkerStats {
 }
 
 impl Stats {
-    /// The figures of these workers, each with its sequence.
+    /// Creates empty statistics for the given workers, each paired with its sequence.
     pub(super) fn new(workers: impl IntoIterator<Item = (String, SequenceName)>) -> Self {
         #[expect(clippy::expect_used, reason = "constants that every run passes")]
         let empty = Histogram::new_with_bounds(1, micros(LATENCY_MAX), 2).expect("bounds");
@@ -67,7 +69,7 @@ impl Stats {
         }
     }
 
-    /// Sees one more line.
+    /// Updates the statistics with one history line.
     pub(super) fn observe(&mut self, line: &Line) {
         let checker = self.checkers.entry(line.sequence.clone()).or_default();
         let is_new = checker.observe(line);
@@ -94,15 +96,15 @@ impl Stats {
         }
     }
 
-    /// What is shown of them at this time of the history's clock.
+    /// Returns a snapshot of the statistics at `now_ns` on the history clock.
     pub(super) fn view(&mut self, now_ns: u64) -> StatsView {
         self.advance(now_ns);
-        // The latest slice is not over.
+        // Skip the latest slice, which is incomplete.
         let complete = || self.slices.iter().rev().skip(1);
         let grants = complete().take(RATE_SLICES).map(|slice| slice.grants);
         let mut latencies = self.empty.clone();
         for slice in self.slices.iter().rev().take(LATENCY_SLICES) {
-            // All of them have the same bounds.
+            // Cannot fail: all histograms have the same bounds.
             latencies.add(&slice.latencies).ok();
         }
         let at = |quantile| Duration::from_micros(latencies.value_at_quantile(quantile));
@@ -137,7 +139,7 @@ impl Stats {
         }
     }
 
-    /// Time goes on, also without a grant.
+    /// Appends empty slices up to `now_ns` and drops the oldest ones.
     fn advance(&mut self, now_ns: u64) {
         let now = slice_of(now_ns);
         let passed = if self.slices.is_empty() {
@@ -176,7 +178,7 @@ fn slice_of(at_ns: u64) -> u64 {
     at_ns / u64::try_from(SLICE.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// At least one, which is the least that is told apart.
+/// Converts to microseconds, rounding up to 1, the lowest value that the histograms distinguish.
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros())
         .unwrap_or(u64::MAX)
@@ -196,7 +198,7 @@ mod tests {
         Stats::new(["w1", "w2"].map(|name| (name.to_owned(), sequence.clone())))
     }
 
-    /// A grant of one value.
+    /// Builds a line that grants one value.
     fn granted(worker: &str, value: u64, (sent_ms, received_ms): (u64, u64)) -> Line {
         Line {
             worker: worker.to_owned(),
@@ -256,7 +258,7 @@ mod tests {
         let mut stats = stats();
         stats.observe(&granted("w1", 1, (1_000, 1_001)));
         stats.observe(&granted("w1", 2, (1_002, 1_003)));
-        // Who is no worker of the run has no place.
+        // Workers that were not passed to `new` are not listed.
         stats.observe(&granted("last-1", 3, (1_004, 1_005)));
 
         let workers = stats.view(1_503 * MS).workers;

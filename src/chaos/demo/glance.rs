@@ -1,49 +1,51 @@
-//! Checks of one sequence's grants in passing: cheap, at once, and less than the checker does in the end.
+//! A cheap online check of one sequence's grants for uniqueness (I1) and ordering (I2).
 //!
-//! Whatever is counted here is a fault. What is not may be one all the same: a line that is written late is not held
-//! against those that were written before it.
+//! Every violation that it counts is real, but it can miss some: a line that is recorded late is
+//! not checked for ordering against every line recorded before it. The full checker runs at the
+//! end.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::history::{LeaseOutcome, Line, Operation};
 
-/// For how long an answer is held against requests that were sent after it: longer than any request takes.
+/// How long individual responses are kept for the ordering check. Longer than any request takes.
 const RETENTION_NS: u64 = 30_000_000_000;
 
-/// What was granted of one sequence, whose increment is 1.
+/// An incremental checker for one sequence with an increment of 1.
 #[derive(Debug, Default)]
 pub(super) struct OnlineChecker {
-    /// The values granted, in stretches without a gap: last by first. There are as many as there are gaps.
+    /// The granted values as contiguous ranges, mapping first value to last. The size grows only
+    /// with the number of gaps.
     granted_ranges: BTreeMap<u64, u64>,
-    /// By the time at which they were received.
+    /// Recent responses, sorted by receive time.
     responses: VecDeque<Response>,
-    /// What each worker last asked for under a key: a repetition is granted the same.
+    /// Each worker's latest request with an idempotency key. A retry returns the same range.
     keyed: BTreeMap<String, KeyedRequest>,
-    /// Leases that were granted, each key's once.
+    /// Number of grants, counting each idempotency key once.
     pub(super) grants: u64,
-    /// Grants that share a value with another.
+    /// Number of grants that overlap another grant.
     pub(super) duplicates: u64,
-    /// Grants that are not above one that was received before they were asked for.
+    /// Number of grants that are not above a grant received before their request was sent.
     pub(super) order_violations: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Response {
     received_ns: u64,
-    /// The highest value of all grants received until then.
+    /// The highest value in all grants received up to this time.
     high: u64,
 }
 
 #[derive(Debug)]
 struct KeyedRequest {
     key: String,
-    /// Of the first time: the answer may be that to the first request.
+    /// Send time of the first attempt, because a retry may return the first attempt's grant.
     sent_ns: u64,
     granted: Option<(u64, u64)>,
 }
 
 impl OnlineChecker {
-    /// Looks at one more line of the sequence, and says whether something is granted there that was not before.
+    /// Checks one history line. Returns `true` if it holds a new grant and not a replay.
     pub(super) fn observe(&mut self, line: &Line) -> bool {
         let Operation::Lease { key, outcome, .. } = &line.operation else {
             return false;
@@ -89,7 +91,7 @@ impl OnlineChecker {
         }
     }
 
-    /// Keeps an answer in its place by time: nearly always the last.
+    /// Inserts a response in order of receive time, which is nearly always at the end.
     fn receive(&mut self, received_ns: u64, last: u64) {
         let at = self
             .responses
@@ -100,7 +102,7 @@ impl OnlineChecker {
         for later in self.responses.range_mut(at..) {
             later.high = later.high.max(high);
         }
-        // The last one that is forgotten stands for all before it, so one always stays.
+        // Keep the newest expired response, because its `high` summarizes all earlier ones.
         let cutoff = received_ns.saturating_sub(RETENTION_NS);
         while self
             .responses
@@ -111,11 +113,11 @@ impl OnlineChecker {
         }
     }
 
-    /// Whether none of the values was granted before. They are now.
+    /// Marks the range as granted. Returns `false` if it overlaps an earlier grant.
     fn insert_range(&mut self, first: u64, last: u64) -> bool {
         let mut is_new = true;
         let (mut from, mut to) = (first, last);
-        // Those that share a value, and those that touch, become one with it.
+        // Merge overlapping and adjacent ranges into this one.
         while let Some((&low, &high)) = self
             .granted_ranges
             .range(..=to.saturating_add(1))
@@ -139,7 +141,7 @@ mod tests {
     use super::*;
     use crate::sequence::RangeCount;
 
-    /// A grant by this worker under this key, from the one moment to the other.
+    /// Builds a lease line. `times` holds the send and receive times.
     fn line(worker: &str, key: Option<&str>, times: (u64, u64), outcome: LeaseOutcome) -> Line {
         Line {
             worker: worker.to_owned(),
@@ -163,7 +165,7 @@ mod tests {
         }
     }
 
-    /// The duplicates and the disorders of these lines, in this order.
+    /// Checks the lines and returns the counts of duplicates and order violations.
     fn violations(lines: &[Line]) -> (u64, u64) {
         let mut checker = OnlineChecker::default();
         for line in lines {
@@ -204,9 +206,9 @@ mod tests {
         let sent_at = |sent| line("w2", None, (sent, sent + 9), range(7, 7));
 
         assert_eq!(violations(&[high.clone(), sent_at(6)]), (0, 1));
-        // It was on its way already.
+        // The requests were concurrent, so either order is valid.
         assert_eq!(violations(&[high.clone(), sent_at(5)]), (0, 0));
-        // A higher answer that was received later says nothing, and hides nothing.
+        // A higher grant received later neither causes nor hides a violation.
         let later = line("w3", None, (1, 20), range(50, 50));
         assert_eq!(
             violations(&[later.clone(), high.clone(), sent_at(6)]),
@@ -245,7 +247,7 @@ mod tests {
         let other_key = line("w1", Some("k2"), (5, 6), range(1, 3));
         assert_eq!(violations(&[first, between.clone(), other_key]), (1, 1));
 
-        // The first answer was lost: what it granted is as old as the first question.
+        // The first response was lost, so the grant is ordered by the first attempt's send time.
         let lost = line("w1", key, (1, 2), LeaseOutcome::Unknown);
         let again = line("w1", key, (5, 6), range(1, 3));
         assert_eq!(violations(&[lost, between, again]), (0, 0));

@@ -1,4 +1,7 @@
-//! The nodes of a run, and who ended which: the run itself, which starts them again, or a person, who alone does.
+//! Tracks the state of the demo's node processes.
+//!
+//! The demo restarts the nodes that it killed itself. A node that the user killed or stopped stays
+//! down until the user restarts it or the run finishes. Any other exit fails the run.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,13 +16,14 @@ use crate::chaos::HarnessError;
 use crate::chaos::cluster::{ClusterSize, LocalCluster, StatusClient};
 use crate::chaos::node::Program;
 
-/// A first start forms the cluster; a restart replays a log. Both take well under a second on a quiet machine.
+/// Time allowed for a node to become ready. Bootstrap and log replay both take well under a second
+/// on an idle machine.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the nodes are looked at while nothing else happens.
+/// How often node states are polled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The cluster, and how each node of it is.
+/// The local cluster and the state of each node.
 #[derive(Debug)]
 pub(super) struct Nodes<'a> {
     reporter: &'a Reporter<'a>,
@@ -27,7 +31,7 @@ pub(super) struct Nodes<'a> {
     status_client: StatusClient,
     size: ClusterSize,
     nodes: Vec<Node>,
-    /// Those that became ready, until it is told.
+    /// Nodes that became ready and have not been reported yet.
     newly_ready: Vec<u64>,
 }
 
@@ -39,7 +43,7 @@ struct Node {
 }
 
 impl<'a> Nodes<'a> {
-    /// Nodes that do not run yet.
+    /// Creates the cluster without starting any node.
     pub(super) fn create(
         directory: &Path,
         size: ClusterSize,
@@ -74,7 +78,8 @@ impl<'a> Nodes<'a> {
         })
     }
 
-    /// Starts every node that does not run, whoever ended it, and waits until all serve.
+    /// Starts every node that is down, including those that the user stopped, and waits until all
+    /// are ready.
     pub(super) async fn start_all(&mut self) -> Result<(), HarnessError> {
         while self.any(NodeState::Stopping) {
             self.poll().await?;
@@ -93,7 +98,7 @@ impl<'a> Nodes<'a> {
         Ok(())
     }
 
-    /// Asks every node to end.
+    /// Shuts down all nodes.
     pub(super) async fn stop_all(&mut self) -> Result<(), HarnessError> {
         for id in self.cluster.ids() {
             self.set_state(id, NodeState::Stopping);
@@ -101,23 +106,23 @@ impl<'a> Nodes<'a> {
         self.cluster.stop_all(STOP_TIMEOUT).await
     }
 
-    /// Who leads, by its own word.
+    /// Returns the node that reports itself as leader.
     pub(super) async fn leader(&self) -> Option<u64> {
         self.status_client.leader().await
     }
 
-    /// How many nodes may be lost now while the others serve on.
+    /// Returns how many more nodes can fail without losing the quorum.
     pub(super) fn spare(&self) -> usize {
         spare(&self.nodes, self.size)
     }
 
-    /// Whether all nodes serve but those that a person ended.
+    /// Returns whether all nodes are ready, apart from those that the user killed or stopped.
     pub(super) fn are_recovered(&self) -> bool {
         !self.any(NodeState::Starting) && !self.any(NodeState::Down)
     }
 
-    /// Kills the leader, and as many others as the cluster can lose with it. Nobody, where it can lose none, or where
-    /// the leader itself is not ready yet.
+    /// Kills the leader and as many followers as the quorum can spare, and returns their ids. Kills
+    /// nothing if no node can be spared or the leader is not ready yet.
     pub(super) async fn kill_leader(&mut self, leader: u64) -> Result<Vec<u64>, HarnessError> {
         let victims = victims(leader, &self.nodes, self.size);
         self.cluster.kill(&victims).await?;
@@ -136,13 +141,13 @@ impl<'a> Nodes<'a> {
         Ok(victims)
     }
 
-    /// Starts what the run itself killed.
+    /// Restarts the nodes that the demo killed itself.
     pub(super) fn start_killed(&mut self) -> Result<(), HarnessError> {
         self.start_where(|node| node.state == NodeState::Down)
             .map(drop)
     }
 
-    /// Does what a person wants done: see [`Command::Do`](super::view::Command::Do).
+    /// Performs a user's action: see [`Command::Node`](super::view::Command::Node).
     pub(super) async fn perform(
         &mut self,
         action: NodeAction,
@@ -198,7 +203,7 @@ impl<'a> Nodes<'a> {
         Ok(())
     }
 
-    /// A node that is down stays so.
+    /// Keeps a node that is already down from being restarted automatically.
     fn keep_down(&mut self, id: u64) {
         if self.state(id) == NodeState::Down {
             self.set_state(id, NodeState::KilledByUser);
@@ -208,7 +213,7 @@ impl<'a> Nodes<'a> {
         ));
     }
 
-    /// Starts those of these nodes that do not run.
+    /// Starts the selected nodes that are not running, and returns their ids.
     fn start_where(&mut self, chosen: impl Fn(&Node) -> bool) -> Result<Vec<u64>, HarnessError> {
         let down = |node: &&Node| !node.state.is_running() && chosen(node);
         let down: Vec<u64> = self.nodes.iter().filter(down).map(|node| node.id).collect();
@@ -219,7 +224,7 @@ impl<'a> Nodes<'a> {
         Ok(down)
     }
 
-    /// Sees which nodes ended and which became ready.
+    /// Updates the state of nodes that have exited or become ready.
     pub(super) async fn poll(&mut self) -> Result<(), HarnessError> {
         let running = self
             .nodes
@@ -249,7 +254,7 @@ impl<'a> Nodes<'a> {
                         self.set_state(id, NodeState::Ready);
                         self.newly_ready.push(id);
                     } else if running < quorum(self.size) {
-                        // It waits for those that a person ended.
+                        // Without a quorum the node cannot become ready, so reset its timeout.
                         self.set_state(id, NodeState::Starting);
                     } else if READY_TIMEOUT < since.elapsed() {
                         return Err(self.cluster.not_ready(id, READY_TIMEOUT));
@@ -311,7 +316,7 @@ fn spare(nodes: &[Node], size: ClusterSize) -> usize {
     size.losses().saturating_sub(missing.count())
 }
 
-/// The leader first, then as many others as the cluster can lose with it.
+/// Returns the leader, followed by as many random followers as the quorum can spare.
 fn victims(leader: u64, nodes: &[Node], size: ClusterSize) -> Vec<u64> {
     let mut ready: Vec<u64> = nodes
         .iter()
@@ -343,14 +348,14 @@ mod tests {
     use crate::chaos::demo::beats::Nemesis;
     use crate::chaos::demo::view::{DemoView, KillStatus};
 
-    /// Whoever is asked to end does, and none answers.
+    /// Shell arguments for a fake node that exits on SIGTERM and serves no requests.
     const SLEEPERS: [&str; 2] = ["-c", "exec sleep 600"];
 
     fn reporter() -> Reporter<'static> {
         Reporter::new(None, watch::Sender::new(DemoView::default()))
     }
 
-    /// Three nodes that run, and that were seen to be ready.
+    /// Starts three fake nodes and marks them ready.
     fn ready<'a>(directory: &Path, reporter: &'a Reporter<'a>) -> Nodes<'a> {
         let program = Program {
             path: "/bin/sh".into(),

@@ -1,4 +1,5 @@
-//! One run, from the first process to the last.
+//! One demo run: starts the nodes and workers, kills leaders, takes the final leases and reads, and
+//! shuts the cluster down.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -26,18 +27,18 @@ use crate::history::{LeaseOutcome, Line, Operation};
 use crate::sequence::{RangeCount, SequenceName};
 use crate::wire::{ClusterBody, CreateBody};
 
-/// Each with its cache: half of the workers lease from each.
+/// Sequence names and cache sizes. Half of the workers lease from each sequence.
 const SEQUENCES: [(&str, u64); 2] = [("demo", 0), ("demo-cached", 100)];
 const SEQUENCE_START: u64 = 1;
 const WORKERS: usize = 8;
-/// How often a screen is told how it goes.
+/// How often the screen's view is refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What a person wants while it goes on.
+/// User input for a running demo.
 #[derive(Debug)]
 pub(super) struct Controls {
     pub(super) commands: mpsc::Receiver<Command>,
-    /// To end early.
+    /// Cancelled when the user asks to finish early.
     pub(super) finish: CancellationToken,
 }
 
@@ -76,7 +77,7 @@ impl<'a> Run<'a> {
     pub(super) async fn execute(&self, controls: Controls) -> Result<(), HarnessError> {
         let program = Program::current()?;
         let mut nodes = Nodes::create(self.directory, self.plan.size, program, self.reporter)?;
-        // Whoever tries something beside the workers need not create it first.
+        // Let the user lease from any other sequence without creating it first.
         nodes.cluster.serve_with(&["--auto-create"]);
         let status_client = nodes.cluster.status_client();
         tokio::select! {
@@ -112,7 +113,7 @@ impl<'a> Run<'a> {
         self.reporter
             .log("workers stopped; one more lease of each kind from each node");
         stop.cancel();
-        // First of all, so that the workers' last requests are answered.
+        // Restart the nodes first, so that the workers' last requests can complete.
         nodes.start_all().await?;
         while !workers.is_empty() {
             join_worker(&mut workers).await?;
@@ -139,7 +140,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Records that nothing is granted yet, and with what grants begin.
+    /// Records an initial read of each sequence, so that the checker knows its start value and that
+    /// nothing is granted yet.
     async fn record_initial_reads(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
         let urls = cluster.urls();
         for sequence in &self.sequences {
@@ -165,7 +167,7 @@ impl<'a> Run<'a> {
         Ok(started)
     }
 
-    /// Kills leaders, brings back what was killed, and does what a person wants meanwhile.
+    /// Runs the kill schedule and handles user commands until the run ends.
     async fn kill_leaders(
         &self,
         nodes: &mut Nodes<'_>,
@@ -198,7 +200,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// All nodes serve again, and what was acknowledged is below what they grant now.
+    /// Leases once from each sequence at each node, then records the final reads. This shows that
+    /// all nodes serve again and grant above every acknowledged value.
     async fn finish(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
         let urls = cluster.urls();
         let mut last = None;
@@ -214,7 +217,7 @@ impl<'a> Run<'a> {
         if let (DemoInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, last) {
             self.reporter
                 .log("planting a duplicate: the last grant is recorded a second time");
-            // The recorder lives as long as this sender.
+            // The recorder runs as long as this sender exists.
             drop(self.lines.send(duplicate_of(&grant, sequence)).await);
         }
         for sequence in &self.sequences {
@@ -226,7 +229,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Tells those who read lines how it goes. Never ends.
+    /// Prints a progress line at regular intervals in plain mode. Never returns.
     async fn report_progress(&self) {
         let Some(every) = self.reporter.line_interval() else {
             return std::future::pending().await;
@@ -246,7 +249,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Shows how the nodes are, and what the workers get. Never ends.
+    /// Refreshes the node status and the statistics in the view. Never returns.
     async fn refresh_view(&self, status_client: &StatusClient) {
         let stats = async {
             loop {
@@ -274,13 +277,14 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The workers, and from which sequence each leases.
+/// Returns each worker's name and sequence.
 fn workers(sequences: &[SequenceName]) -> Vec<(String, SequenceName)> {
     let names = (1..=WORKERS).map(|number| format!("w{number}"));
     names.zip(sequences.iter().cycle().cloned()).collect()
 }
 
-/// Who leads by its own word, which alone counts. Of several the newest: one that was deposed may not know it yet.
+/// Returns the node that reports itself as leader. If there are several, the highest term wins,
+/// because a deposed leader may not have noticed yet.
 fn leader(statuses: &[ClusterBody]) -> Option<Leader> {
     let leads = |body: &&ClusterBody| body.leader == Some(body.node);
     let newest = statuses.iter().filter(leads).max_by_key(|body| body.term)?;
@@ -290,7 +294,7 @@ fn leader(statuses: &[ClusterBody]) -> Option<Leader> {
     })
 }
 
-/// What a node says of itself, and the leader of how far it is.
+/// Returns a node's status: its own term, and its applied index and lag as the leader reports them.
 fn node_status(id: u64, statuses: &[ClusterBody]) -> Option<NodeStatus> {
     let own = statuses.iter().find(|body| body.node == id)?;
     let leads = leader(statuses);
@@ -305,7 +309,8 @@ fn node_status(id: u64, statuses: &[ClusterBody]) -> Option<NodeStatus> {
     })
 }
 
-/// Waits for one worker. A panic in it ends the process by the panic hook; else it says itself how it ended.
+/// Waits for one worker and returns its result. Ignores panics, because the panic hook exits the
+/// process.
 async fn join_worker(workers: &mut JoinSet<Result<(), HarnessError>>) -> Result<(), HarnessError> {
     match workers.join_next().await {
         Some(Ok(result)) => result,
@@ -313,7 +318,7 @@ async fn join_worker(workers: &mut JoinSet<Result<(), HarnessError>>) -> Result<
     }
 }
 
-/// The same grant once more, to another worker.
+/// Builds a history line that gives the same grant to a second worker.
 pub(in crate::chaos) fn duplicate_of(grant: &Grant, sequence: &SequenceName) -> Line {
     let now = monotonic_ns();
     Line {

@@ -1,4 +1,4 @@
-//! How a run says how it goes: in lines, for a log, and in a view, for a screen.
+//! Progress reporting for the demo: text lines for plain mode, and a `DemoView` for the screen.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,14 +9,14 @@ use tokio::time::Instant;
 
 use super::view::{DemoView, EVENTS_MAX, Event};
 
-/// What is told is told to both: whoever does not follow hears nothing.
+/// Publishes events to the view and, in plain mode, to the line sink.
 pub(super) struct Reporter<'a> {
     started: Instant,
     lines: Option<LineSink<'a>>,
     views: watch::Sender<DemoView>,
 }
 
-/// What takes lines, and how often one is to tell how it goes.
+/// A callback that prints one line, and the interval between progress lines.
 pub(crate) type LineSink<'a> = (&'a dyn Fn(String), Duration);
 
 impl<'a> Reporter<'a> {
@@ -28,7 +28,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Tells what happened.
+    /// Reports an event.
     pub(super) fn log(&self, text: impl ToString) {
         let text = text.to_string();
         let event = Event {
@@ -41,17 +41,17 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// How often a line is to tell how it goes; never, where a screen shows it.
+    /// Returns the interval between progress lines, or `None` if the screen shows progress.
     pub(super) fn line_interval(&self) -> Option<Duration> {
         self.lines.map(|(_, interval)| interval)
     }
 
-    /// Tells how something is from now on.
+    /// Updates the published view.
     pub(super) fn update_view(&self, change: impl FnOnce(&mut DemoView)) {
         self.views.send_modify(change);
     }
 
-    /// What is known now.
+    /// Returns the current view.
     pub(super) fn view(&self) -> watch::Ref<'_, DemoView> {
         self.views.borrow()
     }

@@ -1,4 +1,5 @@
-//! What a run shows of itself while it goes on, and what can be asked of it: plain data, for whoever draws it.
+//! The interface between a demo run and its user interface: a snapshot of the run as plain data,
+//! and the commands that a user can send.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,86 +10,86 @@ use tokio_util::sync::CancellationToken;
 
 use crate::chaos::signals::interrupted;
 
-/// What was told last; what was told before is gone.
+/// Number of recent events kept.
 pub(super) const EVENTS_MAX: usize = 64;
-/// A person presses no more keys than that between two looks.
+/// Capacity of the command queue. More than a user can type between two polls.
 const COMMANDS_MAX: usize = 16;
 
-/// A run as it is at one moment.
+/// A snapshot of a demo run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DemoView {
     pub(crate) phase: Phase,
-    /// How long workers have been leasing.
+    /// Time since the workers started.
     pub(crate) elapsed: Duration,
-    /// How long they are to.
+    /// Planned running time of the workers.
     pub(crate) duration: Duration,
-    /// By rising id.
+    /// In ascending order of id.
     pub(crate) nodes: Vec<NodeView>,
-    /// How many nodes a grant needs.
+    /// Number of nodes that a grant needs.
     pub(crate) quorum: usize,
-    /// Who leads by its own word, in which term.
+    /// The node that reports itself as leader.
     pub(crate) leader: Option<Leader>,
     pub(crate) kills: KillStatus,
-    /// How many leaders were killed, whoever did it.
+    /// Number of leaders killed, by the demo or by the user.
     pub(crate) leader_kills: u64,
-    /// Leases of which nobody knows whether they were granted.
+    /// Number of leases with an unknown outcome.
     pub(crate) unknown: u64,
     pub(crate) stats: StatsView,
-    /// The latest last.
+    /// Oldest first.
     pub(crate) events: VecDeque<Event>,
 }
 
-/// How far a run is.
+/// The phase of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// The nodes start.
+    /// The nodes are starting.
     #[default]
     Starting,
-    /// Workers lease.
+    /// The workers are leasing.
     Running,
-    /// Workers have been told to stop; all nodes are to serve once more.
+    /// The workers are stopping, and each node serves a final lease.
     Finishing,
-    /// The checker is at work.
+    /// The checker is running.
     Checking,
 }
 
-/// Who leads.
+/// The leader and its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leader {
     pub(crate) node: u64,
     pub(crate) term: u64,
 }
 
-/// One node.
+/// The state of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeView {
     pub(crate) id: u64,
-    /// Where workers reach it, as a URL.
+    /// The node's API URL.
     pub(crate) url: String,
     pub(crate) state: NodeState,
-    /// What it said of itself when it was asked last; none where it did not answer.
+    /// The result of the last status query, or `None` if the node did not respond.
     pub(crate) status: Option<NodeStatus>,
 }
 
-/// How the process of a node is.
+/// The state of a node's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeState {
-    /// It runs, and is not ready yet.
+    /// Running but not ready yet.
     Starting,
-    /// It was seen to be ready.
+    /// Has reported ready.
     Ready,
-    /// It was told to end (SIGTERM), and has not yet.
+    /// Has received SIGTERM and not exited yet.
     Stopping,
-    /// It was killed, and is started again by itself.
+    /// Killed by the demo, which will restart it.
     Down,
-    /// A person killed it: it stays down until it is restarted.
+    /// Killed by the user. Stays down until the user restarts it.
     KilledByUser,
-    /// A person stopped it: the same.
+    /// Stopped by the user. Stays down until the user restarts it.
     StoppedByUser,
 }
 
 impl NodeState {
-    /// Whether its process runs.
+    /// Returns whether the process is running.
     pub(crate) fn is_running(self) -> bool {
         match self {
             Self::Starting | Self::Ready | Self::Stopping => true,
@@ -97,62 +98,60 @@ impl NodeState {
     }
 }
 
-/// What a node says of itself.
+/// A node's Raft status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NodeStatus {
     pub(crate) is_leader: bool,
     pub(crate) term: u64,
-    /// The last log index that its state holds, by the leader's survey.
+    /// The node's last applied log index, as reported by the leader.
     pub(crate) applied: Option<u64>,
-    /// How many entries it is behind the leader, by the leader's word.
+    /// Number of entries that the node is behind, as reported by the leader.
     pub(crate) lag: Option<u64>,
 }
 
-/// What becomes of the kills that nobody has to ask for.
+/// The status of the automatic kill schedule.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum KillStatus {
-    /// The nodes killed last are on their way back.
+    /// The nodes killed last are recovering.
     #[default]
     Recovering,
-    /// The next one comes in this time.
+    /// The next kill is due after this time.
     Next(Duration),
-    /// A person paused them.
+    /// Paused by the user.
     Paused,
-    /// One more node lost would leave no majority.
+    /// Suspended, because another failure would break the quorum.
     Unsafe,
-    /// What is left of the run is for seeing that service resumed.
+    /// No more kills. The rest of the run shows the cluster recovering.
     Finished,
 }
 
-/// What the answers say that workers got.
+/// Statistics computed from the responses that the workers received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct StatsView {
-    /// Leases that were granted, each key's once.
+    /// Number of grants, counting each idempotency key once.
     pub(crate) grants: u64,
-    /// Grants a second, over the last second.
+    /// Grants per second, over the last second.
     pub(crate) rate: u64,
-    /// Of the grants of the last seconds; none without any.
+    /// Latency of the grants in the last 5 seconds, or `None` if there were none.
     pub(crate) latency: Option<Latency>,
-    /// Grants a second, slice after slice of time, the latest last.
+    /// Grants per second for each time slice, oldest first.
     pub(crate) trace: Vec<u64>,
-    /// In the order in which they were started.
+    /// In start order.
     pub(crate) workers: Vec<WorkerView>,
-    /// Grants that share a value with another, as far as was seen in passing.
+    /// Number of grants that the online checker found to overlap another.
     pub(crate) duplicates: u64,
-    /// Grants that are not above one that was received before they were asked for, as far as was seen in passing.
+    /// Number of grants that the online checker found to be out of order.
     pub(crate) order_violations: u64,
 }
 
-/// From the question to the answer.
+/// Request latency percentiles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Latency {
-    /// Half of the grants took no longer.
     pub(crate) p50: Duration,
-    /// 99 of 100 took no longer.
     pub(crate) p99: Duration,
 }
 
-/// A worker, and what it was granted last.
+/// A worker and its latest grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WorkerView {
     pub(crate) name: String,
@@ -160,47 +159,48 @@ pub(crate) struct WorkerView {
     pub(crate) last: Option<LastGrant>,
 }
 
-/// A grant.
+/// A worker's latest grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LastGrant {
     pub(crate) first: u64,
     pub(crate) last: u64,
-    /// The node that answered.
+    /// The node that responded.
     pub(crate) node: Option<u64>,
-    /// How long ago.
+    /// Time since the response.
     pub(crate) age: Duration,
 }
 
-/// Something that happened.
+/// An entry in the event log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Event {
-    /// Since the beginning of the run.
+    /// Time since the start of the run.
     pub(crate) at: Duration,
     pub(crate) text: String,
 }
 
-/// What a person wants done.
+/// A command from the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Command {
-    /// To this node. Where none is named: to the leader, and a restart to all that are down.
+    /// Acts on the given node. Without a node, kill and stop apply to the leader, and restart
+    /// applies to all nodes that are down.
     Node(NodeAction, Option<u64>),
-    /// No more kills by themselves, or again.
+    /// Pauses or resumes the automatic kills.
     PauseKills,
-    /// Nothing but time: whoever reads or chooses has not seen enough.
+    /// Only extends the run, because the user is still interacting with it.
     Extend,
 }
 
-/// What can be done to a node.
+/// An action on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeAction {
-    /// As by kill -9.
+    /// Sends SIGKILL.
     Kill,
-    /// Told to end (SIGTERM).
+    /// Sends SIGTERM.
     Stop,
     Restart,
 }
 
-/// The run's end of what leads to a person.
+/// The run's end of the channels to the user interface.
 pub(crate) struct Console {
     pub(super) views: watch::Sender<DemoView>,
     pub(super) commands: mpsc::Receiver<Command>,
@@ -209,7 +209,7 @@ pub(crate) struct Console {
     pub(super) interrupted: BoxFuture<'static, ()>,
 }
 
-/// A person's end.
+/// The user interface's end of the channels to a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Remote {
     views: watch::Receiver<DemoView>,
@@ -218,7 +218,8 @@ pub(crate) struct Remote {
     abort: CancellationToken,
 }
 
-/// Both ends, in a runtime. From now on a signal ends the run, and not the process.
+/// Creates both ends of the channels. Must be called inside a Tokio runtime. After this call,
+/// SIGINT and SIGTERM abort the run instead of killing the process.
 pub(crate) fn remote() -> (Console, Remote) {
     let (views, view_receiver) = watch::channel(DemoView::default());
     let (command_sender, commands) = mpsc::channel(COMMANDS_MAX);
@@ -240,18 +241,19 @@ pub(crate) fn remote() -> (Console, Remote) {
 }
 
 impl Remote {
-    /// How the run is now; nothing once it has ended.
+    /// Returns the current view, or `None` once the run has ended.
     pub(crate) fn view(&mut self) -> Option<DemoView> {
         self.views.has_changed().ok()?;
         Some(self.views.borrow_and_update().clone())
     }
 
-    /// Has something done. What comes faster than it can be done is dropped.
+    /// Sends a command. Drops it if the queue is full.
     pub(crate) fn send(&self, command: Command) {
         self.commands.try_send(command).ok();
     }
 
-    /// Has the run end early, with its verdict. Asked for again, or when it is finishing: at once and without.
+    /// Asks the run to finish early, with a verdict. Aborts the run if called again or while it is
+    /// already finishing.
     pub(crate) fn request_finish(&self) {
         let phase = self.views.borrow().phase;
         if self.finish.is_cancelled() || phase == Phase::Finishing {
@@ -260,7 +262,7 @@ impl Remote {
         self.finish.cancel();
     }
 
-    /// Has the run end at once.
+    /// Aborts the run immediately.
     pub(crate) fn abort(&self) {
         self.abort.cancel();
     }
@@ -270,7 +272,8 @@ impl Remote {
 mod tests {
     use super::*;
 
-    /// Whether a run that is told to end so often in this phase is to finish, and is to end at once.
+    /// Calls `request_finish` the given number of times in `phase`. Returns whether the run is to
+    /// finish and whether it is to abort.
     fn finish_and_abort_flags(times: usize, phase: Phase) -> (bool, bool) {
         let (console, remote) = remote();
         console.views.send_modify(|view| view.phase = phase);
@@ -298,7 +301,7 @@ mod tests {
         assert!(remote.view().is_none());
     }
 
-    // A person whose keys do nothing for a while presses them again.
+    // Dropping is harmless: a user whose key press has no effect presses it again.
     #[tokio::test]
     async fn full_command_queue_drops_commands() {
         let (mut console, remote) = remote();

@@ -1,4 +1,5 @@
-//! Backups that are taken while all goes wrong, by the command that an operator has, and looked into by another.
+//! The backup step of a chaos run. It takes a backup with `highwater backup` while faults are
+//! active, and reads it back with `highwater restore`.
 
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -13,7 +14,7 @@ use crate::chaos::{HarnessError, Program};
 use crate::sequence::SequenceName;
 use crate::wire::Number;
 
-/// What `restore` shows of a backup, where nobody says how far to raise it.
+/// The backup's contents, as `restore --json` prints them when no advance is given.
 #[derive(Debug, Deserialize)]
 struct BackupContents {
     sequences: Vec<BackupSequence>,
@@ -34,7 +35,8 @@ impl BackupContents {
 }
 
 impl RunContext<'_> {
-    /// Takes a backup from a node. It holds all that was granted before it was asked for.
+    /// Takes a backup from a node and checks that it covers every grant made before the request
+    /// (I6, linearizable reads).
     pub(super) async fn backup(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
             return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
@@ -69,7 +71,7 @@ impl RunContext<'_> {
         Ok(StepOutcome::NoEffect(text))
     }
 
-    /// The marks, if somebody serves.
+    /// Returns the high-water mark of each sequence, or `None` if the cluster is unavailable.
     async fn high_water_marks(
         &self,
     ) -> Result<Option<Vec<(SequenceName, Option<u64>)>>, HarnessError> {
@@ -84,7 +86,7 @@ impl RunContext<'_> {
         Ok(Some(high_water_marks))
     }
 
-    /// Whether it is there, whole and on disk.
+    /// Runs `highwater backup` and returns whether it succeeded.
     async fn run_backup(
         &self,
         (node, program): (u64, &Program),
@@ -108,7 +110,7 @@ async fn contents(program: &Program, file: &Path) -> Result<BackupContents, Harn
     contents.map_err(HarnessError::file(file, "shown by restore"))
 }
 
-/// Runs a verb to its end, if it comes to one.
+/// Runs a subcommand to completion. Returns `None` on timeout.
 async fn run<'a>(
     program: &Program,
     arguments: impl Iterator<Item = &'a std::ffi::OsStr>,

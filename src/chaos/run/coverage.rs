@@ -1,28 +1,28 @@
-//! Which faults happened, and what came of them.
+//! Fault coverage of a chaos run: which faults were tried, which took effect, and their results.
 
 use serde::Serialize;
 
 use super::kind::Kind;
 
-/// How often a kind was tried, and how often it was seen to happen.
+/// How often one kind of fault was tried and how often it took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct KindCoverage {
-    /// What.
     pub(crate) kind: Kind,
-    /// How often the schedule came to it.
+    /// Number of times that the schedule reached this kind.
     pub(crate) tried: u64,
-    /// How often it was seen: a process had ended, a sync had failed, a link had held something back.
+    /// Number of times that its effect was observed, such as a process exit, a failed fsync or held
+    /// traffic.
     pub(crate) happened: u64,
 }
 
-/// The same of all kinds that were chosen.
+/// The coverage of all selected kinds.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Coverage {
     kinds: Vec<KindCoverage>,
 }
 
 impl Coverage {
-    /// None has happened.
+    /// Creates zeroed counters for the given kinds.
     pub(crate) fn of(kinds: &[Kind]) -> Self {
         let none = |kind: &Kind| KindCoverage {
             kind: *kind,
@@ -51,33 +51,34 @@ impl Coverage {
             .for_each(count);
     }
 
-    /// The chosen kinds that were never seen to happen.
+    /// Returns the selected kinds that never took effect.
     pub(crate) fn missing(&self) -> Vec<Kind> {
         let missing = |covered: &&KindCoverage| covered.happened == 0;
         let missing = self.kinds.iter().filter(missing);
         missing.map(|covered| covered.kind).collect()
     }
 
-    /// One entry a kind, in the order of the kinds.
+    /// Returns one entry per kind, in the order given to `of`.
     pub(crate) fn into_kinds(self) -> Vec<KindCoverage> {
         self.kinds
     }
 }
 
-/// What came of the faults.
+/// Counts of the effects of the faults.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Tally {
     /// Processes that were killed.
     pub(crate) kills: u64,
-    /// Processes that ended for a fault of their disk.
+    /// Processes that exited because of a disk fault.
     pub(crate) disk_ends: u64,
-    /// Times that the links between nodes were at fault.
+    /// Faults injected into the links between nodes.
     pub(crate) links: u64,
-    /// Bits that were flipped in a store.
+    /// Bits flipped in data directories.
     pub(crate) flips: u64,
-    /// Directories that a node refused, or was refused for.
+    /// Starts that failed because the node or its peers rejected the data directory.
     pub(crate) refused: u64,
-    /// Harmed directories that a node started from: what it had promised was there.
+    /// Starts that succeeded on a damaged directory, because the vote and acknowledged entries were
+    /// intact.
     pub(crate) healed: u64,
     /// Nodes that joined.
     pub(crate) joined: u64,

@@ -1,4 +1,7 @@
-//! Directories that are not what their node promised: older ones, empty ones, damaged ones.
+//! Data directory faults: restarting a node on a stale, wiped or corrupt directory.
+//!
+//! A node that has lost its persisted vote or acknowledged entries must refuse to start, and its
+//! error must say how to recover (I7, vote, log and snapshot never regress).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,22 +14,24 @@ use super::stage::{Claim, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome};
 use crate::chaos::HarnessError;
 use crate::wire::{MemberBody, MemberRole};
 
-/// What a refusal says of the way out: of a directory that is damaged, incomplete or older, and of one that is new, where those
-/// who answer know the node only by the log.
+/// Recovery advice that a startup error must contain. The first is for a corrupt, incomplete or
+/// stale directory. The second is for an empty one, if the reachable peers know the node only from
+/// the log.
 const RECOVERY_HINTS: [&str; 2] = ["replace the node by a new one", "join it as a new node"];
 
-/// What a node made of its directory.
+/// The result of starting a node on its directory.
 enum StartOutcome {
-    /// It ended with this line.
+    /// The node exited with this last log line.
     Refused(String),
-    /// It serves.
+    /// The node became ready.
     Ready,
-    /// Neither.
+    /// The node neither exited nor became ready in time.
     TimedOut,
 }
 
 impl RunContext<'_> {
-    /// A node is killed, its directory harmed, and the node started again. Refused, it is replaced.
+    /// Kills a node, damages its directory and restarts it. Replaces the node if it refuses to
+    /// start.
     pub(super) async fn damage_directory(
         &self,
         victim: Victim,
@@ -72,9 +77,12 @@ impl RunContext<'_> {
         Ok(StepOutcome::Happened)
     }
 
-    /// A node is killed, runs again for a while, and is started with its directory as it was in between: alone with a cluster
-    /// whose other nodes hold everything. They were told more than the copy holds, and whoever of them forgot it needs no
-    /// vote and no copy of what this node forgot, since all others have it.
+    /// Restarts a node on a stale copy of its directory. The node is killed, copied, run until it
+    /// has acknowledged more entries, killed again and restarted on the copy.
+    ///
+    /// No other fault runs concurrently, and all other voters hold the whole log first. The peers
+    /// have therefore seen the node acknowledge more than the copy holds. Even if they forget that,
+    /// no data is at risk, because they all have the entries that the node lost.
     pub(super) async fn old_directory(
         &self,
         victim: Victim,
@@ -120,8 +128,8 @@ impl RunContext<'_> {
         Ok(StepOutcome::Happened)
     }
 
-    /// Has a node that was killed run until it holds more, kills it again, and waits until the others hold all that it can
-    /// hold. Tells whether all that came about.
+    /// Restarts a killed node until it has acknowledged a new entry, kills it again, and waits
+    /// until the other voters hold every entry that it could have. Returns `false` on timeout.
     async fn advance_log(&self, node: u64) -> Result<bool, HarnessError> {
         let Some(held) = self.wait_for_other_voters(node, 0).await? else {
             return Ok(false);
@@ -140,7 +148,7 @@ impl RunContext<'_> {
         directory.ok_or(HarnessError::NoNode { node })
     }
 
-    /// Starts a node, and waits until it serves or has ended.
+    /// Starts a node and waits until it is ready or exits.
     async fn start_and_wait(&self, node: u64) -> Result<StartOutcome, HarnessError> {
         self.cluster.lock().await.start(&[node])?;
         let deadline = Instant::now() + STEP_TIMEOUT;
@@ -169,7 +177,7 @@ impl RunContext<'_> {
         Ok(StartOutcome::TimedOut)
     }
 
-    /// Waits until the leader knows that this node holds its log up to here.
+    /// Waits until the leader reports a match index of at least `index` for `node`.
     async fn wait_for_match_index(&self, node: u64, index: u64) -> Result<bool, HarnessError> {
         let holds = |members: &[MemberBody]| {
             let mut own = members.iter().filter(|member| member.id == node);
@@ -178,8 +186,8 @@ impl RunContext<'_> {
         Ok(self.wait_for_members(holds).await?.is_some())
     }
 
-    /// Waits until all voters but this node hold what the leader has at some moment after now, this much at least, and tells how
-    /// much that is.
+    /// Waits until all voters except `node` reach a target index, and returns it. The target is
+    /// their highest match index at the first poll, but at least `least`.
     async fn wait_for_other_voters(
         &self,
         node: u64,
@@ -202,7 +210,7 @@ impl RunContext<'_> {
         Ok(self.wait_for_members(hold).await?.and(wanted))
     }
 
-    /// Waits until the members are as wanted.
+    /// Polls the member list until `wanted` accepts it. Returns `None` on timeout.
     async fn wait_for_members(
         &self,
         mut wanted: impl FnMut(&[MemberBody]) -> bool,

@@ -1,4 +1,5 @@
-//! Disks that are slow, hang, fail or are full, and clocks that are wrong: each node has its own.
+//! Disk and clock faults of a chaos run: slow, hung, failing or full disks, and wall clock offsets.
+//! Each fault affects one node.
 
 use std::ffi::OsString;
 use std::io;
@@ -20,23 +21,24 @@ const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 const WRITES: &str = "write,pwrite";
 const SYNCS: &str = "fsync,fdatasync";
-/// A wrong clock that is not seen so soon is asked for again.
+/// How long to keep probing for a log line with a shifted timestamp.
 const CLOCK_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// What is less wrong than this may be a slow machine.
+/// Minimum offset that counts as a shifted clock. A smaller one could come from a slow machine.
 const CLOCK_SKEW_MIN: Duration = Duration::from_secs(1_800);
 
-/// The libraries that are preloaded into the nodes, as far as the chosen kinds need them.
+/// The libraries preloaded into the nodes. Only those that the selected fault kinds need are
+/// loaded.
 #[derive(Debug, Clone)]
 pub(super) struct FaultLibraries {
     directory: PathBuf,
-    /// Ours, for disks.
+    /// The disk fault library.
     faults: Option<PathBuf>,
-    /// The one for clocks.
+    /// libfaketime, for clock faults.
     faketime: Option<PathBuf>,
 }
 
 impl FaultLibraries {
-    /// What these kinds need, in this directory.
+    /// Compiles or locates the libraries that `kinds` need. Control files go into `directory`.
     pub(super) fn prepare(directory: &Path, kinds: &[Kind]) -> Result<Self, HarnessError> {
         let need = |need| kinds.iter().any(|kind| kind.need() == need);
         let compiled = need(Need::Compiler).then(|| compile_faults(directory));
@@ -47,7 +49,7 @@ impl FaultLibraries {
         })
     }
 
-    /// What is to be in the environment of the node whose directory has this name.
+    /// Returns the environment variables for the node whose directory is called `name`.
     pub(super) fn environment(&self, name: &str) -> Vec<(OsString, OsString)> {
         let libraries = self.faults.iter().chain(&self.faketime);
         let libraries: Vec<String> = libraries.map(|path| path.display().to_string()).collect();
@@ -70,13 +72,13 @@ impl FaultLibraries {
         FaultyClock::new(self.directory.join(format!("{name}.clock")))
     }
 
-    /// The disk of this node, and the part that all paths of its files have.
+    /// Returns the node's disk, and the substring common to the paths of all its files.
     fn disk(&self, cluster: &LocalCluster, node: u64) -> Option<(FaultyDisk, String)> {
         let name = cluster.name(node)?;
         Some((self.disk_of(name), format!("/{name}/")))
     }
 
-    /// All disks are whole again.
+    /// Lifts the disk faults of all nodes.
     pub(super) fn lift_all(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
         for node in cluster.ids() {
             if let Some((disk, _)) = self.disk(cluster, node) {
@@ -92,7 +94,7 @@ impl FaultLibraries {
 }
 
 impl RunContext<'_> {
-    /// Gives a node's disk a fault, and tells which disk.
+    /// Injects a fault into a node's disk and returns the disk.
     async fn inject_disk_fault(
         &self,
         node: u64,
@@ -112,14 +114,14 @@ impl RunContext<'_> {
         Ok(disk)
     }
 
-    /// Each sync takes longer, or none comes to its end.
+    /// Delays or hangs every fsync of one node for `lasts`.
     pub(super) async fn stall_syncs(
         &self,
         victim: Victim,
         action: DiskAction,
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
-        // Whoever is started on a disk that hangs gives up.
+        // A node that is restarted on a hung disk exits, so keep other steps from killing it.
         let claim = match action {
             DiskAction::Hang => Claim::Exclusive,
             _ => Claim::Shared,
@@ -144,7 +146,7 @@ impl RunContext<'_> {
         })
     }
 
-    /// One call fails: its node ends, and is started again.
+    /// Fails one write or fsync. The node must exit, and is then restarted.
     pub(super) async fn failing_sync(
         &self,
         victim: Victim,
@@ -155,7 +157,8 @@ impl RunContext<'_> {
             .await
     }
 
-    /// No write finds room: its node ends, and is started again once there is some.
+    /// Fails all writes with `ENOSPC`. The node must exit, and is restarted after the fault is
+    /// lifted.
     pub(super) async fn full_disk(
         &self,
         victim: Victim,
@@ -198,7 +201,7 @@ impl RunContext<'_> {
         Ok(outcome)
     }
 
-    /// A node's wall clock is wrong for a while, and right again.
+    /// Shifts a node's wall clock for `lasts`, then resets it.
     pub(super) async fn skew_clock(
         &self,
         victim: Victim,
@@ -224,7 +227,7 @@ impl RunContext<'_> {
         let mut outcome =
             StepOutcome::NoEffect(format!("node {node} logged nothing by a wrong clock"));
         while outcome != StepOutcome::Happened && Instant::now() < deadline {
-            // It writes a line about a stranger who says nonsense, with the time.
+            // Sending garbage to the peer port makes the node log a timestamped line.
             if let Some(peer) = peer
                 && let Ok(mut probe) = TcpStream::connect(peer).await
             {
@@ -241,7 +244,7 @@ impl RunContext<'_> {
     }
 }
 
-/// Whether the time at the beginning of this line of a log is far from now.
+/// Returns whether the timestamp at the start of a log line is far from `now`.
 fn is_skewed(line: &str, now: SystemTime) -> bool {
     let Some(written) = seconds_of_day(line) else {
         return false;
@@ -256,7 +259,7 @@ fn is_skewed(line: &str, now: SystemTime) -> bool {
 
 const DAY: u64 = 24 * 60 * 60;
 
-/// Of `2026-11-30T19:37:33.043268Z …`.
+/// Parses the time of day from a line such as `2026-11-30T19:37:33.043268Z …`.
 fn seconds_of_day(line: &str) -> Option<u64> {
     let (_date, rest) = line.split_once('T')?;
     let mut parts = rest.get(..8)?.split(':').map(str::parse::<u64>);

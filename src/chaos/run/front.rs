@@ -1,4 +1,5 @@
-//! Those who lease: workers at every node, each behind a proxy that can lose answers.
+//! The client workload of a chaos run. Each node has its own workers, which reach it through a
+//! proxy that can drop responses.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use crate::chaos::{FlowFault, HarnessError};
 use crate::history::Line;
 use crate::sequence::SequenceName;
 
-/// All workers. What makes one of them end its run is told.
+/// The workers of all nodes. A worker's fatal error is sent to `failures`.
 #[derive(Debug)]
 pub(super) struct Workload {
     sequences: Vec<SequenceName>,
@@ -24,7 +25,7 @@ pub(super) struct Workload {
     lines: mpsc::Sender<Line>,
 }
 
-/// Those at one node.
+/// The proxy and stop token of one node's workers.
 #[derive(Debug)]
 struct NodeWorkers {
     proxy: Proxy,
@@ -32,7 +33,8 @@ struct NodeWorkers {
 }
 
 impl Workload {
-    /// Nobody yet, for these sequences; and what makes the run fail.
+    /// Creates a workload without workers. Also returns the channel that receives a fatal worker
+    /// error.
     pub(super) fn new(
         sequences: &[SequenceName],
         lines: &mpsc::Sender<Line>,
@@ -48,12 +50,12 @@ impl Workload {
         (workload, failed)
     }
 
-    /// From which sequences is leased.
+    /// Returns the sequences that the workers lease from.
     pub(super) fn sequences(&self) -> &[SequenceName] {
         &self.sequences
     }
 
-    /// Has workers lease at this node, one from each sequence.
+    /// Starts one worker per sequence against this node.
     pub(super) async fn add_node(&self, node: u64, api: SocketAddr) -> Result<(), HarnessError> {
         let proxy = Proxy::start(api).await?;
         let stop = CancellationToken::new();
@@ -64,7 +66,7 @@ impl Workload {
             let (stop, failures) = (stop.clone(), self.failures.clone());
             self.tasks.borrow_mut().spawn(async move {
                 if let Err(error) = worker.run(stop).await {
-                    // One is enough to end the run.
+                    // The channel may be full: one error is enough to end the run.
                     failures.try_send(error).ok();
                 }
             });
@@ -74,21 +76,21 @@ impl Workload {
         Ok(())
     }
 
-    /// The node leaves: what is under way at it comes to its end.
+    /// Stops the workers of a node that is leaving, and closes their proxy.
     pub(super) fn remove_node(&self, node: u64) {
         if let Some(workers) = self.nodes.borrow_mut().remove(&node) {
             workers.stop.cancel();
         }
     }
 
-    /// From now on answers to workers arrive like this.
+    /// Sets the fault on all responses to workers.
     pub(super) fn set_response_fault(&self, fault: FlowFault) {
         for workers in self.nodes.borrow().values() {
             workers.proxy.link().answers.set(fault);
         }
     }
 
-    /// How many answers were lost, of the nodes that there are.
+    /// Returns the number of responses dropped by the proxies of the current nodes.
     pub(super) fn lost_responses(&self) -> u64 {
         let nodes = self.nodes.borrow();
         nodes
@@ -97,12 +99,12 @@ impl Workload {
             .sum()
     }
 
-    /// Has all workers end what they do, and waits for that.
+    /// Stops all workers and waits for their in-flight requests.
     pub(super) async fn shutdown(&self) {
         for workers in self.nodes.borrow().values() {
             workers.stop.cancel();
         }
-        // Those that end the process by their panic are not waited for.
+        // Ignore join errors, because a panic exits the process.
         let mut tasks = self.tasks.take();
         while tasks.join_next().await.is_some() {}
     }

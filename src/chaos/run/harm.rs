@@ -1,4 +1,5 @@
-//! What befalls the directory of a node while it is stopped. One harm is one place: a bit, a page, an end.
+//! Corrupts the data directory of a stopped node. Each call damages one location: some bits of one
+//! page, or the tail of the database.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,15 +10,15 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-/// Where most of the bytes are that a node cannot lose.
+/// The file that holds most of a node's durable state.
 const DATABASE: &str = "sled/db";
-/// What holds nothing of a node: it may be gone.
+/// Files that hold no node state, so corrupting them would test nothing.
 const STATELESS_FILES: [&str; 2] = ["ballast", "ready.json"];
 const PAGE: usize = 4_096;
 const FLIPS_MAX: u64 = 8;
 const TORN_BYTES_MAX: usize = 16 * 1024;
 
-/// Copies all that is in a directory into a new one.
+/// Copies a directory recursively. Fails if `to` exists.
 pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {
@@ -32,7 +33,8 @@ pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Flips some bits of one page that is used. Tells in which file, and how many.
+/// Flips a few bits in one non-empty page of a random file. Returns the file and the number of
+/// flips.
 pub(super) fn flip_bits(directory: &Path, seed: u64) -> io::Result<(PathBuf, u64)> {
     let mut rng = StdRng::seed_from_u64(seed);
     let path = pick_file(directory, &mut rng)?;
@@ -54,7 +56,8 @@ pub(super) fn flip_bits(directory: &Path, seed: u64) -> io::Result<(PathBuf, u64
     Ok((path, flips))
 }
 
-/// Takes away the end of the database: it reads as zeros, or is not there. Tells how many bytes were used of it.
+/// Truncates or zeroes the tail of the database. Returns the length of the lost tail, not counting
+/// trailing zeros.
 pub(super) fn tear_tail(directory: &Path, seed: u64) -> io::Result<usize> {
     let mut rng = StdRng::seed_from_u64(seed);
     let path = directory.join(DATABASE);
@@ -76,7 +79,7 @@ fn used_bytes(bytes: &[u8]) -> impl Iterator<Item = usize> {
     used.map(|(at, _)| at)
 }
 
-/// Half of the time the database; else any that counts.
+/// Picks the database half of the time, and otherwise any non-empty file that holds state.
 fn pick_file(directory: &Path, rng: &mut StdRng) -> io::Result<PathBuf> {
     if rng.random() {
         return Ok(directory.join(DATABASE));
@@ -95,7 +98,7 @@ fn pick_file(directory: &Path, rng: &mut StdRng) -> io::Result<PathBuf> {
             }
         }
     }
-    // The order in which a directory is read is not the seed's.
+    // Directory order is arbitrary. Sort, so that the seed alone determines the choice.
     found.sort();
     found
         .choose(rng)
@@ -107,7 +110,7 @@ fn pick_file(directory: &Path, rng: &mut StdRng) -> io::Result<PathBuf> {
 mod tests {
     use super::*;
 
-    /// A directory as a node's.
+    /// Creates a directory laid out like a node's data directory.
     fn directory() -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("sled")).unwrap();
@@ -137,7 +140,7 @@ mod tests {
             let differ = differ.filter(|(_, (one, other))| one != other);
             let pages: std::collections::BTreeSet<usize> =
                 differ.map(|(at, _)| at / PAGE).collect();
-            // Two flips of one bit are none.
+            // Two flips of the same bit cancel out, so no page may differ at all.
             assert!(pages.len() <= 1, "{pages:?}");
             files.insert(file);
         }

@@ -1,4 +1,7 @@
-//! After the faults: everybody serves, and all hold one state. What does not come about in time is found.
+//! The recovery check at the end of a chaos run.
+//!
+//! After all faults are lifted, every node must serve requests (I10, liveness) and all members must
+//! reach the same state (I8, determinism). Missing the deadline is a violation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,18 +19,19 @@ use crate::history::Line;
 use crate::sequence::{RangeCount, SequenceName};
 use crate::wire::MemberBody;
 
-/// Time enough for starts, elections and a snapshot on a busy machine, and for a person to wait.
+/// Time allowed for recovery. Covers restarts, elections and a snapshot transfer on a busy machine,
+/// yet is short enough for a user to wait.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How it was at last.
+/// The result of a completed recovery check.
 #[derive(Debug)]
 pub(super) struct Recovery {
-    /// How long it took until all was well.
+    /// Time from lifting the faults to the end of the check.
     pub(super) duration: Duration,
 }
 
 impl RunContext<'_> {
-    /// Ends all that is wrong, and waits until all is well.
+    /// Lifts all faults, restarts all nodes, and checks that the cluster recovers.
     pub(super) async fn check_recovery(
         &self,
         lines: &mpsc::Sender<Line>,
@@ -59,7 +63,7 @@ impl RunContext<'_> {
             .await?;
         if let (ChaosInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, grant) {
             self.log("planting a duplicate: the last grant is recorded a second time");
-            // The recorder lives as long as this sender.
+            // The recorder runs as long as this sender exists.
             drop(lines.send(duplicate_of(&grant, &sequence)).await);
         }
         let members = wait_for_convergence(&self.client().await?, deadline, &mut findings).await;
@@ -95,10 +99,10 @@ impl RunContext<'_> {
     }
 }
 
-/// Where each node serves.
+/// The id and URL of each node.
 pub(super) struct NodeEndpoints {
     pub(super) urls: Vec<(u64, String)>,
-    /// How they are called: all but their addresses.
+    /// Client options for reaching the nodes, without their addresses.
     client: ClientBuilder,
 }
 
@@ -107,7 +111,7 @@ impl NodeEndpoints {
         Self { urls, client }
     }
 
-    /// Somebody who asks this node only.
+    /// Creates a worker that sends requests to this node only.
     pub(super) fn worker(
         &self,
         name: String,
@@ -119,7 +123,8 @@ impl NodeEndpoints {
         Worker::with_client(name, (*node, client), sequence, lines)
     }
 
-    /// Every sequence is served through every node, and what comes is recorded. Tells the last grant.
+    /// Leases from every sequence through every node, retrying until the deadline, and records the
+    /// results. Returns the last grant.
     pub(super) async fn final_leases(
         &self,
         sequences: &[SequenceName],
@@ -148,7 +153,7 @@ impl NodeEndpoints {
         Ok(last)
     }
 
-    /// The marks, which every node has to show: each is a final read of the history.
+    /// Reads every high-water mark through every node, and records each as a final read.
     pub(super) async fn final_reads(
         &self,
         sequences: &[SequenceName],
@@ -175,7 +180,8 @@ impl NodeEndpoints {
     }
 }
 
-/// Waits until all members have applied the same entries: then they hold the same. Tells who they are.
+/// Waits until all members have applied the same index, then checks that their state hashes match
+/// (I8, determinism). Returns the members.
 pub(super) async fn wait_for_convergence(
     client: &Client,
     deadline: Instant,

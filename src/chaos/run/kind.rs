@@ -1,4 +1,4 @@
-//! The kinds of faults, by the names that `--faults` and the report use.
+//! The kinds of fault, under the names that `--faults` and the report use.
 
 use std::fmt;
 
@@ -6,16 +6,16 @@ use serde::Serialize;
 
 use crate::chaos::cluster::ClusterSize;
 
-/// Faults that follow one another; those of different lanes happen at the same time.
+/// A group of faults that run one after another. Different lanes run concurrently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
-    /// What ends a process, and what happens to its directory then.
+    /// Faults that terminate a process, and possibly damage its data directory.
     Processes,
-    /// What befalls the links between nodes, and those of the workers.
+    /// Network faults between nodes, or between workers and nodes.
     Links,
-    /// What surrounds a process that goes on: its time, its disk, its clock.
+    /// Faults in the environment of a running process: pauses, disk stalls and clock offsets.
     Surroundings,
-    /// What an operator does meanwhile.
+    /// Operator actions: membership changes, backups and leadership transfers.
     Members,
 }
 
@@ -28,16 +28,16 @@ impl Lane {
     ];
 }
 
-/// What a kind needs that not every machine has.
+/// A prerequisite of a fault kind that may not be met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// Nothing.
+    /// No prerequisite.
     Nothing,
-    /// A library between nodes and their disks, which is compiled by a C compiler.
+    /// A C compiler, to build the disk fault library.
     Compiler,
     /// libfaketime.
     Faketime,
-    /// More nodes than three.
+    /// A cluster of 5 nodes.
     FiveNodes,
 }
 
@@ -50,25 +50,25 @@ macro_rules! kinds {
         }
 
         impl Kind {
-            /// All of them, in the order of the report.
+            /// All kinds, in report order.
             pub(crate) const ALL: &[Self] = &[$(Self::$kind),*];
 
-            /// What it is called.
+            /// Returns the name used by `--faults`.
             pub(crate) const fn name(self) -> &'static str {
                 match self { $(Self::$kind => $name),* }
             }
 
-            /// Which others it follows.
+            /// Returns the lane in which this kind runs.
             pub(crate) const fn lane(self) -> Lane {
                 match self { $(Self::$kind => Lane::$lane),* }
             }
 
-            /// What it needs.
+            /// Returns the prerequisite of this kind.
             pub(crate) const fn need(self) -> Need {
                 match self { $(Self::$kind => Need::$need),* }
             }
 
-            /// What happens.
+            /// Returns a one-line description.
             pub(crate) const fn what(self) -> &'static str {
                 match self { $(Self::$kind => $what),* }
             }
@@ -110,7 +110,7 @@ kinds! {
 }
 
 impl Kind {
-    /// The kind of this name.
+    /// Looks up a kind by name.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         let mut kinds = Self::ALL.iter().copied();
         kinds.find(|kind| kind.name() == name)
@@ -130,7 +130,7 @@ impl Serialize for Kind {
 }
 
 impl Need {
-    /// Why it is not there; nothing where it is.
+    /// Returns why the prerequisite is not met, or `None` if it is.
     pub(crate) fn unmet_reason(self, size: ClusterSize) -> Option<&'static str> {
         match self {
             Self::Nothing => None,

@@ -1,4 +1,5 @@
-//! Plays the schedule: four lanes side by side, each step to its end.
+//! Executes the fault schedule. The four lanes run concurrently, and each finishes one step before
+//! it starts the next.
 
 use std::time::Duration;
 
@@ -10,14 +11,16 @@ use super::schedule::{Fault, Step};
 use super::stage::{RunContext, StepOutcome};
 use crate::chaos::{DiskAction, HarnessError};
 
-/// A run goes on for so much longer at most until every chosen kind has happened: a slow machine needs more time for a round.
+/// Maximum extra time for a lane in which a selected kind has not taken effect yet. A slow machine
+/// needs longer for a round.
 const OVERTIME_MAX: Duration = Duration::from_secs(120);
 
 impl RunContext<'_> {
-    /// Plays all lanes until the time is over, and every chosen kind was seen to happen or too much more time has passed.
+    /// Runs all lanes until the duration has passed and every selected kind has taken effect, or
+    /// until `OVERTIME_MAX` has passed too.
     pub(super) async fn run_lanes(&self) -> Result<(), HarnessError> {
         let [processes, links, surroundings, members] = Lane::ALL.map(|lane| self.run_lane(lane));
-        // Each is large: they live on the heap.
+        // Box the futures, which are large.
         tokio::try_join!(
             Box::pin(processes),
             Box::pin(links),
@@ -62,7 +65,7 @@ impl RunContext<'_> {
     }
 
     async fn inject(&self, Step { fault, lasts, .. }: Step) -> Result<StepOutcome, HarnessError> {
-        // It takes the whole cluster for itself.
+        // This fault takes `step_lock` exclusively, so it must not hold the shared lock below.
         if let Fault::OldDirectory(victim, recovery) = fault {
             return self.old_directory(victim, recovery).await;
         }

@@ -1,4 +1,4 @@
-//! Links that fail: between the nodes, and between workers and nodes.
+//! Network faults of a chaos run: between nodes, and between workers and nodes.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use super::schedule::{LinkScope, Victim};
 use super::stage::{RunContext, StepOutcome};
 use crate::chaos::{Flow, FlowFault, HarnessError, Network};
 
-/// A fault that met nothing so far goes on for so much longer at most.
+/// A fault that has affected no traffic yet is extended, up to this many times its planned
+/// duration.
 const PERIODS_MAX: u32 = 8;
 
 impl RunContext<'_> {
-    /// Links are like this for a while; longer, where nothing has gone that way meanwhile.
+    /// Applies a fault to the links in `scope` for `lasts`. Extends it if no traffic was affected.
     pub(super) async fn fault_links(
         &self,
         (scope, fault): (LinkScope, FlowFault),
@@ -48,7 +49,7 @@ impl RunContext<'_> {
         Ok(outcome)
     }
 
-    /// Of the answers to workers one in so many is lost with its connection.
+    /// Drops every nth response to the workers and closes its connection.
     pub(super) async fn lost_replies(
         &self,
         every: NonZeroU64,
@@ -71,7 +72,7 @@ impl RunContext<'_> {
     }
 }
 
-/// Those that there are when a fault begins.
+/// The nodes and the leader at the start of a fault.
 struct Topology {
     ids: Vec<u64>,
     leader: Option<u64>,
@@ -91,14 +92,14 @@ impl Topology {
         chosen.or(self.ids.first().copied()).unwrap_or(0)
     }
 
-    /// This one first, and then the others by id.
+    /// Returns all ids, with `first` moved to the front.
     fn starting_with(&self, first: u64) -> Vec<u64> {
         let others = self.ids.iter().copied().filter(|id| *id != first);
         std::iter::once(first).chain(others).collect()
     }
 }
 
-/// Makes the links so, and says how.
+/// Applies the fault to the network and returns a description of it.
 fn apply_fault(
     network: &Network,
     (scope, fault): (LinkScope, FlowFault),

@@ -1,4 +1,5 @@
-//! What an operator does while all goes wrong: nodes come and go, and leadership moves.
+//! Operator actions during a chaos run: adding, removing and replacing members, and transferring
+//! leadership.
 
 use std::cell::Cell;
 
@@ -10,11 +11,12 @@ use crate::chaos::HarnessError;
 use crate::client::{Client, ClientError};
 use crate::wire::{MemberBody, MemberRole};
 
-/// What a node says last that was removed.
+/// Text that the last log line of a removed node must contain.
 const REMOVED: &str = "was removed from its cluster";
 
 impl RunContext<'_> {
-    /// Asks until it is done: whoever is needed may be gone for a while. What is not done in time is found.
+    /// Retries a request until it succeeds, because the nodes that it needs may be down for a
+    /// while. Reports a liveness violation (I10) after `STEP_TIMEOUT`.
     async fn retry<T>(
         &self,
         description: &str,
@@ -22,7 +24,7 @@ impl RunContext<'_> {
     ) -> Result<StepOutcome, HarnessError> {
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
-            // The nodes that there are change meanwhile.
+            // Build a new client for each attempt, because the set of nodes changes.
             let client = self.client().await?;
             let Err(error) = request(&client).await else {
                 return Ok(StepOutcome::Happened);
@@ -36,8 +38,9 @@ impl RunContext<'_> {
         }
     }
 
-    /// One more node, with workers at it. It does not vote yet, and is not to be lost before it does: whoever waits for that
-    /// would wait in vain.
+    /// Joins a new learner and starts workers against it. The returned guard keeps other steps from
+    /// removing or damaging the node before it is promoted, which would make the promotion wait
+    /// forever.
     async fn join(&self) -> Result<Option<ClaimGuard<'_>>, HarnessError> {
         let number = self.cluster.lock().await.start_join()?;
         let deadline = Instant::now() + STEP_TIMEOUT;
@@ -63,7 +66,8 @@ impl RunContext<'_> {
         Ok(None)
     }
 
-    /// A node that has ended for good leaves the harness as well.
+    /// Stops the workers and the process of a node that has left the cluster, and stops tracking
+    /// it.
     async fn forget(&self, node: u64) -> Result<(), HarnessError> {
         self.workload.remove_node(node);
         let mut cluster = self.cluster.lock().await;
@@ -73,8 +77,9 @@ impl RunContext<'_> {
         Ok(())
     }
 
-    /// Puts a new node in the place of one that will not run again. Its caller holds `changing`, from before it was harmed: until
-    /// then no other voter may go.
+    /// Replaces a permanently failed node with a new one. The caller must have held
+    /// `membership_lock` since before it damaged the node, so that no other voter is removed in the
+    /// meantime.
     pub(super) async fn replace(&self, old: u64) -> Result<(), HarnessError> {
         if let Some(held) = self.join().await? {
             let new = held.node;
@@ -88,7 +93,7 @@ impl RunContext<'_> {
         self.forget(old).await
     }
 
-    /// Waits until a node that was removed has ended for that.
+    /// Waits for a removed node to exit, and checks that it gave its removal as the reason.
     async fn await_removed_exit(&self, node: u64) -> Result<(), HarnessError> {
         match self.wait_for_exit(node, STEP_TIMEOUT).await? {
             Some((Some(1), line)) if line.contains(REMOVED) => {}
@@ -119,7 +124,8 @@ impl RunContext<'_> {
         self.remove(victim).await
     }
 
-    /// Whether one voter can go, and there are as many as planned. A node that has lost its directory is one until it is replaced.
+    /// Returns whether there are more voters than the planned cluster size. A node that lost its
+    /// directory counts as a voter until it is replaced.
     async fn has_voters_to_spare(&self) -> Result<bool, HarnessError> {
         let voters = Cell::new(0);
         let listed = async |client: &Client| {

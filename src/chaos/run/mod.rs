@@ -1,5 +1,6 @@
-//! `highwater chaos`: a cluster of real processes to which everything happens at once, workers who go on all the while, and a
-//! verdict over all that was seen.
+//! The engine of `highwater chaos`. It starts a local cluster, keeps workers leasing while a seeded
+//! schedule injects concurrent faults, checks that the cluster recovers, and runs the checker on
+//! the recorded history.
 
 mod backups;
 mod coverage;
@@ -50,49 +51,50 @@ pub(crate) use schedule::Schedule;
 pub(crate) use summary::{ChaosSummary, SkippedKind};
 pub(crate) use target::{TargetPlan, run_target};
 
-/// Sequences that are leased from: their names, and where they start.
+/// The names and start values of the run's sequences.
 const SEQUENCES: [(&str, u64); 3] = [("chaos-a", 1), ("chaos-b", 1_000), (CACHED, 1)];
-/// One of them has a cache, of so many values that a window lasts for a moment.
+/// The cached sequence. Its cache is small, so that windows are replaced often.
 const CACHED: &str = "chaos-cached";
 const CACHE: u64 = 500;
-/// A first start forms the cluster.
+/// Time allowed for the cluster to bootstrap.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// What the nodes log where nobody says otherwise, as without a run.
+/// The nodes' log filter if `HIGHWATER_LOG` is not set. Equal to a node's own default.
 const LOG_FILTER: &str = "info,openraft=error,sled=error";
-/// Beside that, connections that are not let in: a wrong clock is seen by the times of these lines.
+/// Also logs rejected peer connections. The clock fault is detected from the timestamps of these
+/// lines.
 const LOG_FILTER_CLOCK: &str = "highwater::server::consensus::listener=debug";
 
-/// What the run is to do.
+/// The configuration of a chaos run.
 #[derive(Debug, Clone)]
 pub(crate) struct ChaosPlan {
-    /// How many nodes there are to begin with.
+    /// The initial cluster size.
     pub(crate) size: ClusterSize,
-    /// What goes wrong when.
+    /// The fault schedule.
     pub(crate) schedule: Schedule,
-    /// What could not be chosen here.
+    /// Fault kinds that are unavailable in this run.
     pub(crate) left_out: Vec<SkippedKind>,
-    /// Where all that it writes is.
+    /// Where the run writes its files.
     pub(crate) paths: RunPaths,
-    /// A fault of the harness.
+    /// A defect to inject into the harness.
     pub(crate) injection: ChaosInjection,
-    /// The command that does it again.
+    /// The command line that repeats this run.
     pub(crate) repeat: String,
 }
 
-/// A fault that is planted into the harness, to see that it can fail.
+/// A defect injected into the harness to show that a run can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChaosInjection {
-    /// None.
+    /// No defect.
     Nothing,
-    /// No fault of the schedule is carried out.
+    /// Skips every fault in the schedule.
     Idle,
-    /// One grant is recorded a second time, for another worker.
+    /// Records one grant a second time, under another worker's name.
     Duplicate,
 }
 
-/// Runs the plan to its verdict. `tell` is given a line about each thing that happens.
+/// Runs the plan and returns its verdict. Calls `log` with one line per event.
 pub(crate) async fn run_chaos(plan: &ChaosPlan, log: &dyn Fn(String)) -> RunResult<ChaosSummary> {
     let started = Instant::now();
     let (recorded, kept) =
@@ -122,7 +124,7 @@ async fn run_in(plan: &ChaosPlan, directory: &Path, log: &dyn Fn(String)) -> Run
     .await
 }
 
-/// A cluster that serves, with workers at all nodes, and what makes one of them end the run.
+/// Starts the cluster and the workers. Also returns the channel that receives a fatal worker error.
 async fn prepare<'a>(
     (plan, log): (&'a ChaosPlan, &'a dyn Fn(String)),
     directory: &Path,
@@ -179,7 +181,8 @@ async fn create_sequences(cluster: &LocalCluster) -> Result<Vec<SequenceName>, H
     Ok(names)
 }
 
-/// Records that nothing is granted yet, and with what grants begin.
+/// Records an initial read of each sequence, so that the checker knows its start value and that
+/// nothing is granted yet.
 async fn record_initial_reads(
     urls: &[String],
     sequences: &[SequenceName],
@@ -195,7 +198,7 @@ async fn record_initial_reads(
 }
 
 impl RunContext<'_> {
-    /// Plays the schedule, heals, and ends.
+    /// Executes the schedule, checks recovery, and shuts the cluster down.
     async fn run(
         self,
         (progress, mut failed): (&Progress, mpsc::Receiver<HarnessError>),
@@ -207,7 +210,7 @@ impl RunContext<'_> {
         };
         let outcome = tokio::select! {
             result = Box::pin(result) => result,
-            // These only end by what ends the run.
+            // The remaining branches complete only on a fatal error.
             Err(error) = self.restart_crashed_nodes() => Err(error),
             Some(error) = failed.recv() => Err(error),
             () = self.report_progress(progress) => Err(HarnessError::Interrupted),

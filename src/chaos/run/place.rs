@@ -1,4 +1,5 @@
-//! Where a run keeps what it writes, and whether that is left for a look.
+//! Chooses the directory and history file of a chaos run, and decides whether to keep them
+//! afterwards.
 
 use std::path::{Path, PathBuf};
 
@@ -7,24 +8,26 @@ use super::summary::verdict;
 use crate::chaos::HarnessError;
 use crate::chaos::summary::RunVerdict;
 
-/// What was asked for.
+/// The output paths that the user asked for.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RunPaths {
-    /// Where the history is; in the directory, where nothing is named.
+    /// The history file. Defaults to a file in the run's directory.
     pub(crate) history: Option<PathBuf>,
-    /// What is made for the run and left; a temporary one, removed after a run that holds, where nothing is named.
+    /// A directory to create and keep. Defaults to a temporary one, which is deleted if the run
+    /// passes.
     pub(crate) directory: Option<PathBuf>,
 }
 
 impl RunPaths {
-    /// Where the history is.
+    /// Returns the path of the history file.
     pub(super) fn history(&self, directory: &Path) -> PathBuf {
         let in_directory = || directory.join("history.ndjson");
         self.history.clone().unwrap_or_else(in_directory)
     }
 }
 
-/// Runs in a directory, and tells where that is left: of a run that went wrong it is all there is to look at.
+/// Creates the run's directory and calls `run` in it. Also returns the directory if it is kept. A
+/// failed run always keeps it, for debugging.
 pub(super) async fn run_in_directory(
     paths: &RunPaths,
     run: impl AsyncFnOnce(&Path) -> RunRecord,

@@ -1,4 +1,4 @@
-//! Processes that are killed, told to end, or stand still.
+//! Process faults of a chaos run: SIGKILL, SIGTERM and SIGSTOP.
 
 use std::time::Duration;
 
@@ -28,14 +28,15 @@ impl RunContext<'_> {
         Ok(StepOutcome::Happened)
     }
 
-    /// A machine room without power: what hung before does not hang afterwards.
+    /// Kills all nodes at once, as in a power outage. Lifts disk faults before the restart, as a
+    /// reboot would.
     pub(super) async fn kill_all(&self, lasts: Duration) -> Result<StepOutcome, HarnessError> {
         let mut cluster = self.cluster.lock().await;
         let running = cluster.running();
         self.log(format_args!("kill nodes {running:?}, which are all"));
         cluster.kill(&running).await?;
         self.update_tally(|tally| tally.kills += running.len() as u64);
-        // Nobody else starts one meanwhile.
+        // Hold the cluster lock, so that no other step starts a node.
         sleep(lasts).await;
         self.disks.lift_all(&cluster)?;
         cluster.start(&running)?;
@@ -89,7 +90,7 @@ impl RunContext<'_> {
         self.log(format_args!("stop node {node} for {lasts:?}"));
         let frozen = self.cluster.lock().await.freeze(node, STEP_TIMEOUT).await;
         sleep(lasts).await;
-        // It may have been killed meanwhile; then nothing stands still.
+        // The node may have been killed in the meantime, in which case this has no effect.
         self.cluster.lock().await.thaw(node)?;
         frozen.map(|()| StepOutcome::Happened)
     }

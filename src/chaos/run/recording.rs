@@ -1,4 +1,5 @@
-//! The history of a run, and what was seen beside it.
+//! Records and checks the history of a chaos run, and collects the results that are not part of the
+//! history.
 
 use std::path::Path;
 
@@ -12,30 +13,30 @@ use crate::chaos::HarnessError;
 use crate::chaos::recorder::{Progress, Recorder};
 use crate::history::{Checker, GapRule, Line, Report, Source};
 
-/// What was seen beside the history.
+/// The results of a run other than its history.
 #[derive(Debug, Default)]
 pub(super) struct Observations {
     pub(super) coverage: Coverage,
     pub(super) tally: Tally,
     pub(super) findings: Vec<Finding>,
-    /// None where the run broke off.
+    /// `None` if the run was aborted.
     pub(super) recovery: Option<Recovery>,
     pub(super) failure: Option<HarnessError>,
     pub(super) sequence_use: SequenceUse,
 }
 
-/// Who leases from the sequences of a run.
+/// Which clients lease from the run's sequences.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum SequenceUse {
-    /// The run's workers.
+    /// Only the run's workers.
     #[default]
     Exclusive,
-    /// Whoever else may.
+    /// Other clients may lease too.
     Shared,
 }
 
 impl Observations {
-    /// Nothing was.
+    /// Creates the result of a run that failed without observing anything.
     pub(super) fn failed(failure: HarnessError) -> Self {
         Self {
             failure: Some(failure),
@@ -44,10 +45,10 @@ impl Observations {
     }
 }
 
-/// What the checker found, where there is a history, and what was seen beside it.
+/// The checker's report, if the history could be checked, and the run's other results.
 pub(super) type RunRecord = (Option<Report>, Observations);
 
-/// Makes the history and judges it, also where the run broke off.
+/// Records the history of `execute` and checks it, even if the run was aborted.
 pub(super) async fn record(
     path: &Path,
     execute: impl AsyncFnOnce(&Progress, &mpsc::Sender<Line>) -> Observations,
@@ -60,7 +61,7 @@ pub(super) async fn record(
     let mut recording = JoinSet::new();
     recording.spawn(recorder.run());
     let mut observations = execute(&progress, &lines).await;
-    // The last sender: the recorder ends.
+    // Drop the last sender so that the recorder finishes.
     drop(lines);
     match recording.join_next().await {
         Some(Ok(Ok(()))) => {}
@@ -68,12 +69,13 @@ pub(super) async fn record(
             observations.failure.get_or_insert(error);
             return (None, observations);
         }
-        // A panic ends the process by the panic hook.
+        // The panic hook exits the process on a panic.
         Some(Err(_)) | None => return (None, observations),
     }
     let gap_rule = match (&observations.recovery, observations.sequence_use) {
         (Some(_), SequenceUse::Exclusive) => GapRule::MustBeExplained,
-        // Leases under way, or other users' leases, were not recorded: they would be gaps without an explanation.
+        // In-flight leases and other clients' leases were not recorded, so they would show up as
+        // unexplained gaps.
         _ => GapRule::Allowed,
     };
     match Checker::new(gap_rule).source(Source::file(path)).check() {

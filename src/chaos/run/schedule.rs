@@ -1,7 +1,8 @@
-//! What goes wrong when: the same for the same seed, kinds and duration, in one version of Highwater.
+//! The fault schedule of a chaos run. Within one version of Highwater, it is determined by the
+//! seed, the fault kinds and the duration.
 //!
-//! Four lanes go side by side, so faults of several happen at once. In a lane one fault follows another, in rounds: each round
-//! has every kind once, in an order of its own.
+//! The four lanes run concurrently, so faults from different lanes overlap. Each lane runs its
+//! faults one at a time, in rounds. A round contains each selected kind once, in random order.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -15,76 +16,79 @@ use rand::{Rng as _, SeedableRng as _};
 use super::kind::{Kind, Lane};
 use crate::chaos::flow::FlowFault;
 
-/// Between two faults of a lane, so that grants go on now and then.
+/// Pause between two faults of a lane, so that grants can make progress.
 const PAUSE_MS: RangeInclusive<u64> = 200..=1_000;
-/// From well below an election time-out to many of them; as all times, for a run of a minute.
+/// Duration of a fault, from well below an election timeout to many of them. Like the pause, it
+/// applies to a 60-second run and is scaled by `TIME_SCALE`.
 const DURATION_MS: RangeInclusive<u64> = 200..=2_500;
-/// A node stands still for so long at least, and for at most half a minute or this part of the run.
+/// A SIGSTOP lasts at least `STOP_MS_MIN`, and at most the smaller of `STOP_MS_MAX` and the run's
+/// duration divided by `STOP_PART`.
 const STOP_MS_MIN: u64 = 100;
 const STOP_MS_MAX: u64 = 30_000;
 const STOP_PART: u32 = 6;
-/// Longer than a leader waits for its disk before it hands over.
+/// Longer than a leader waits for its disk before it transfers leadership.
 const HANG_MS: RangeInclusive<u64> = 3_200..=5_000;
 const SLOW_MS: RangeInclusive<u32> = 5..=100;
-/// Late enough for an election where it is heartbeats that are late.
+/// The longest delays are enough to trigger an election by delaying heartbeats.
 const DELAY_MS: RangeInclusive<u64> = 1..=300;
-/// From a rate at which heartbeats alone pass to one that load does not reach.
+/// From a rate that fits only heartbeats to one that the workload never reaches.
 const BYTES_PER_SECOND: RangeInclusive<u64> = 10_000..=1_000_000;
 const LOSE_EVERY: RangeInclusive<u64> = 2..=50;
-/// A call of the disk within the first few groups.
+/// Which matching disk call fails. It falls within the first few group commits.
 const CALL_NUMBER: RangeInclusive<u32> = 1..=8;
-/// For how much of its times a run of a minute is taken: shorter ones have shorter faults, within bounds.
+/// Limits on the factor that scales pauses and fault durations. The factor is the run's duration
+/// divided by 60 seconds.
 const TIME_SCALE: RangeInclusive<f64> = 0.4..=2.0;
 
-/// Which node.
+/// Selects the node that a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Victim {
-    /// Whichever leads when the fault begins.
+    /// The leader at the start of the fault.
     Leader,
-    /// Of the others that it can befall then, by id, the one of this number; counted on from the first after the last.
+    /// The nth eligible non-leader in order of id, wrapping around.
     Other(u8),
 }
 
-/// Which links between nodes, both directions of each unless said.
+/// The links between nodes that a fault affects, in both directions unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkScope {
-    /// All.
+    /// All links.
     All,
-    /// Those of one node.
+    /// All links of one node.
     Of(Victim),
-    /// What one node sends.
+    /// Traffic from one node.
     From(Victim),
-    /// What is sent to one node.
+    /// Traffic to one node.
     To(Victim),
-    /// Those between a minority, with this node in it, and the others.
+    /// The links between a minority that includes this node and the other nodes.
     Minority(Victim),
-    /// Those between two sides that both have this node.
+    /// The links between two halves of the cluster. Both halves still reach this node.
     Bridge(Victim),
-    /// Those between nodes that are no neighbours in a ring.
+    /// The links between nodes that are not neighbors in a ring.
     Across,
 }
 
-/// How a directory is harmed while its node is stopped.
+/// The damage done to the data directory of a stopped node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Damage {
-    /// Nothing is left.
+    /// The directory is deleted.
     Wiped,
-    /// Some bits are others, which this chooses.
+    /// Some bits are flipped. The value seeds the choice.
     FlippedBits(u64),
-    /// The end of the database is gone, of a length that this chooses.
+    /// The tail of the database is lost. The value seeds its length.
     TornTail(u64),
 }
 
-/// What becomes of a node that was refused for its old directory.
+/// How a node recovers after it has refused to start on a stale directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StaleRecovery {
-    /// Its directory is put back.
+    /// Its current directory is put back.
     PutBack,
-    /// It is replaced by a new node.
+    /// A new node replaces it.
     Replaced,
 }
 
-/// What goes wrong.
+/// A fault and its parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     Kill(Victim),
@@ -107,18 +111,18 @@ pub(crate) enum Fault {
     MoveLeader,
 }
 
-/// A fault and its time.
+/// A fault and its timing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) kind: Kind,
     pub(crate) fault: Fault,
-    /// What is waited for before, since the last one of its lane ended.
+    /// Delay between the end of the lane's previous step and this one.
     pub(crate) pause: Duration,
-    /// Until it is over, where it is something that lasts.
+    /// How long the fault lasts, if it has a duration.
     pub(crate) lasts: Duration,
 }
 
-/// The steps of all lanes, without end.
+/// The parameters that generate an infinite series of steps for each lane.
 #[derive(Debug, Clone)]
 pub(crate) struct Schedule {
     pub(crate) seed: u64,
@@ -127,7 +131,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// The steps of a lane; none where no kind of it was chosen.
+    /// Returns the steps of a lane. The iterator is empty if none of the lane's kinds is selected.
     pub(crate) fn lane(&self, lane: Lane) -> Steps {
         let kinds = self.kinds.iter().copied();
         let seed = self.seed.wrapping_mul(8).wrapping_add(lane as u64);
@@ -142,12 +146,12 @@ impl Schedule {
     }
 }
 
-/// The steps of one lane.
+/// An iterator over the steps of one lane.
 #[derive(Debug, Clone)]
 pub(crate) struct Steps {
     rng: StdRng,
     kinds: Vec<Kind>,
-    /// What is left of this round.
+    /// The kinds remaining in the current round.
     round: Vec<Kind>,
     time_scale: f64,
     stop_max: Duration,

@@ -1,9 +1,11 @@
-//! What the lanes share: the cluster, who works there, which nodes are taken, and what was seen.
+//! The state that the lanes of a chaos run share: the cluster, the workload, the claims on nodes,
+//! and the findings.
 //!
-//! The rule of damage: what a node promised is taken from at most one node at a time (an older directory, none, another one's
-//! bits), and from the next only once that one is whole or replaced: the lane of processes does all of it, one step after another.
-//! There are never fewer voters than planned, three at least. So it is a minority, and what was acknowledged has to survive it,
-//! whatever else happens meanwhile.
+//! Invariant: at most one node at a time loses durable state (through a stale, wiped or corrupt
+//! directory). Only the process lane causes such loss, and it moves on only after the node has
+//! recovered or been replaced. The cluster never has fewer voters than planned, which is at least
+//! 3. The damage is therefore limited to a minority, and every acknowledged grant must survive it,
+//! whatever other faults are active.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -23,23 +25,24 @@ use crate::chaos::HarnessError;
 use crate::chaos::cluster::LocalCluster;
 use crate::client::Client;
 
-/// How often a condition is looked at again.
+/// How often a condition is polled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a step waits for a leader before it goes on without.
+/// How long a step waits for a leader before it continues without one.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a step waits for a leader that it needs, or for a node that no other step has taken.
+/// How long a step waits to claim its victim, which may have to be the leader.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long one call of an operator takes before it is made again.
+/// Deadline for one attempt of an operator's request.
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
-/// Whatever has to come about meanwhile comes about by then, also with a few elections, partitions and starts between.
+/// Time allowed for any expected outcome, even with several elections, partitions and restarts in
+/// between.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Something that must not be: a promise was broken, which the history need not show.
+/// A violated invariant that the history does not necessarily show.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
-    /// Which promise.
+    /// The invariant's number, such as "I10".
     pub(crate) invariant: &'static str,
-    /// What was seen.
+    /// A description of what was observed.
     pub(crate) text: String,
 }
 
@@ -55,21 +58,21 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum StepOutcome {
-    /// It was seen to happen.
+    /// The fault was observed to take effect.
     Happened,
-    /// It was not, for this reason.
+    /// The fault did not take effect, for this reason.
     NoEffect(String),
 }
 
-/// How much of a node a step takes.
+/// The kind of claim that a step holds on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// Whoever kills it meanwhile does no harm to the step.
+    /// Another step may kill the node without disturbing this one.
     Shared,
-    /// All of it: it may end, and nobody else touches it.
+    /// No other step may touch the node, and the node is allowed to exit.
     Exclusive,
 }
 
@@ -83,14 +86,14 @@ pub(super) struct RunContext<'a> {
     pub(super) coverage: RefCell<Coverage>,
     pub(super) tally: RefCell<Tally>,
     pub(super) findings: RefCell<Vec<Finding>>,
-    /// Held for reading while a step goes on. Who holds it for writing is alone with the cluster.
+    /// Each step holds this for reading. A step that needs the whole cluster holds it for writing.
     pub(super) step_lock: RwLock<()>,
-    /// Held by whoever changes the members: what it counts stays so.
+    /// Held during a membership change, so that the number of voters stays as counted.
     pub(super) membership_lock: Mutex<()>,
     claims: RefCell<Vec<(u64, Claim)>>,
 }
 
-/// A node that a step has taken. Given back when it is dropped.
+/// A step's claim on a node. Dropping it releases the claim.
 pub(super) struct ClaimGuard<'a> {
     claims: &'a RefCell<Vec<(u64, Claim)>>,
     pub(super) node: u64,
@@ -149,7 +152,7 @@ impl<'a> RunContext<'a> {
         self.coverage.borrow().missing()
     }
 
-    /// Whoever a call reaches first serves it.
+    /// Builds a client for all current nodes.
     pub(super) async fn client(&self) -> Result<Client, HarnessError> {
         let nodes = Client::builder().nodes(self.cluster.lock().await.urls());
         Ok(nodes.deadline(CALL_DEADLINE).build()?)
@@ -169,7 +172,7 @@ impl<'a> RunContext<'a> {
         }
     }
 
-    /// Takes the victim, as soon as it is free for that.
+    /// Waits until the victim has no other claims, then claims it. Returns `None` on timeout.
     pub(super) async fn claim_victim(
         &self,
         victim: Victim,
@@ -179,7 +182,7 @@ impl<'a> RunContext<'a> {
             .await
     }
 
-    /// The same of one that may be killed, whatever else goes on with it.
+    /// Claims the victim exclusively in order to kill it. Shared claims do not block this.
     pub(super) async fn claim_for_kill(&self, victim: Victim) -> Option<ClaimGuard<'_>> {
         let free = |claims: &[Claim]| !claims.contains(&Claim::Exclusive);
         self.claim_where(victim, Claim::Exclusive, free).await
@@ -220,7 +223,7 @@ impl<'a> RunContext<'a> {
         }
     }
 
-    /// Takes this node.
+    /// Claims the given node without checking for other claims.
     pub(super) fn claim_node(&self, node: u64, claim: Claim) -> ClaimGuard<'_> {
         self.claims.borrow_mut().push((node, claim));
         ClaimGuard {
@@ -230,7 +233,7 @@ impl<'a> RunContext<'a> {
         }
     }
 
-    /// Which nodes may end without having to say why.
+    /// Returns the nodes with an exclusive claim, whose exit is expected.
     fn exclusively_claimed(&self) -> BTreeSet<u64> {
         let claims = self.claims.borrow();
         let exclusive = claims
@@ -239,7 +242,7 @@ impl<'a> RunContext<'a> {
         exclusive.map(|(node, _)| *node).collect()
     }
 
-    /// Looks for nodes that end though nobody did anything to them, and starts them again.
+    /// Reports and restarts nodes that exit unexpectedly. Returns only on error.
     pub(super) async fn restart_crashed_nodes(&self) -> Result<(), HarnessError> {
         loop {
             let mut cluster = self.cluster.lock().await;
@@ -262,7 +265,7 @@ impl<'a> RunContext<'a> {
         }
     }
 
-    /// Waits until a node has ended, and tells how: its exit code, and the last line of its log.
+    /// Waits for a node to exit and returns its exit code and last log line, or `None` on timeout.
     pub(super) async fn wait_for_exit(
         &self,
         node: u64,

@@ -1,4 +1,4 @@
-//! What a run comes to.
+//! The summary and verdict of a chaos run.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,50 +12,48 @@ use super::recording::RunRecord;
 use crate::chaos::summary::{RunResult, RunVerdict};
 use crate::history::{Report, Verdict};
 
-/// A kind that could not be had here.
+/// A fault kind that was skipped because it is unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct SkippedKind {
-    /// What.
     pub(crate) kind: Kind,
-    /// Why.
+    /// The missing prerequisite.
     pub(crate) why: &'static str,
 }
 
-/// What came out.
+/// The result of a chaos run, as printed by `--json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct ChaosSummary {
-    /// In one word.
     pub(crate) verdict: RunVerdict,
-    /// What makes the same schedule, where there is one.
+    /// The seed that reproduces the schedule. `None` for a run with `--target`.
     pub(crate) seed: Option<u64>,
-    /// The command that does it again.
+    /// The command line that repeats this run.
     pub(crate) repeat: String,
-    /// Ranges granted.
+    /// Number of ranges granted.
     pub(crate) grants: u64,
-    /// Leases without an answer.
+    /// Number of leases with an unknown outcome.
     pub(crate) unknown: u64,
-    /// Grants that share a value with another.
+    /// Number of grants that overlap another grant.
     pub(crate) overlaps: u64,
-    /// Grants below one that was received before they were sent.
+    /// Number of grants below a grant received before their request was sent.
     pub(crate) order_violations: u64,
-    /// Gaps between grants, explained or not.
+    /// Number of gaps between grants, explained or not.
     pub(crate) gaps: u64,
-    /// What came of the faults.
+    /// Counts of the effects of the faults.
     #[serde(flatten)]
     pub(crate) tally: Tally,
-    /// Each chosen kind of fault.
+    /// The coverage of each selected fault kind.
     pub(crate) faults: Vec<KindCoverage>,
-    /// Kinds that could not be had here.
+    /// Fault kinds that were unavailable.
     pub(crate) left_out: Vec<SkippedKind>,
-    /// Broken promises that the history does not show.
+    /// Violations that were detected outside the history.
     pub(crate) findings: Vec<String>,
-    /// From the end of all faults until all was well.
+    /// Time from lifting all faults until the cluster had recovered.
     pub(crate) healing_seconds: Option<f64>,
-    /// From the first process to the verdict.
+    /// Total time, from starting the first process to the verdict.
     pub(crate) seconds: f64,
 }
 
-/// What is known of a run beside what it saw.
+/// The parts of the summary that do not come from observing the cluster.
 pub(super) struct RunMetadata {
     pub(super) seed: Option<u64>,
     pub(super) repeat: String,
@@ -64,7 +62,7 @@ pub(super) struct RunMetadata {
 }
 
 impl RunMetadata {
-    /// What a run comes to that began then.
+    /// Builds the result of a run that began at `started`.
     pub(super) fn into_result(
         self,
         recorded: RunRecord,
@@ -105,7 +103,7 @@ impl RunMetadata {
     }
 }
 
-/// In one word: what broke a promise counts more than what went wrong with the run.
+/// Returns the run's verdict. A violation takes precedence over a harness failure.
 pub(super) fn verdict((report, observations): &RunRecord) -> RunVerdict {
     match (report.as_ref().map(Report::verdict), &observations.failure) {
         (Some(Verdict::Violated), _) => RunVerdict::Violated,

@@ -1,4 +1,5 @@
-//! The same workers and the same verdict over a cluster that somebody else breaks.
+//! `highwater chaos --target`: runs the workers and the checker against an existing cluster, while
+//! the user injects the faults.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,29 +23,29 @@ use crate::history::Line;
 use crate::sequence::SequenceName;
 use crate::wire::CreateBody;
 
-/// Where nobody names a sequence, one is made whose name begins so.
+/// Name prefix of the sequence that the run creates if the user names none.
 const NAME_PREFIX: &str = "chaos-";
 const WORKERS_PER_NODE: usize = 2;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the run is to do.
+/// The configuration of a run against an existing cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct TargetPlan {
-    /// Where the nodes serve.
+    /// The API URLs of the nodes.
     pub(crate) urls: Vec<String>,
-    /// How they are called: all but their addresses.
+    /// Client options for reaching the nodes, without their addresses.
     pub(crate) client: ClientBuilder,
-    /// The sequence to lease from; one of its own, retired at the end, where none is named.
+    /// The sequence to lease from. If `None`, the run creates one and retires it at the end.
     pub(crate) sequence: Option<SequenceName>,
-    /// How long workers lease.
+    /// How long the workers lease.
     pub(crate) duration: Duration,
-    /// Where all that it writes is.
+    /// Where the run writes its files.
     pub(crate) paths: RunPaths,
-    /// The command that does it again.
+    /// The command line that repeats this run.
     pub(crate) repeat: String,
 }
 
-/// Has workers lease, and judges what they saw. `tell` is given a line now and then about how it goes.
+/// Runs the workers and checks their history. Calls `log` with periodic progress lines.
 pub(crate) async fn run_target(plan: &TargetPlan, log: &dyn Fn(String)) -> RunResult<ChaosSummary> {
     let started = Instant::now();
     let run = async |directory: &Path| {
@@ -102,14 +103,14 @@ async fn execute(
     ));
     tokio::select! {
         () = sleep(plan.duration) => {}
-        // Whoever has seen enough gets the verdict over that.
+        // An interrupt ends the workload early, but the run still produces a verdict.
         () = interrupted() => log("ends sooner".to_owned()),
         () = report_progress(progress, log) => {}
         Some(Ok(Err(error))) = workers.join_next() => return Err(error),
     }
     stop.cancel();
     while let Some(result) = workers.join_next().await {
-        // A panic ends the process by the panic hook.
+        // The panic hook exits the process on a panic.
         result.unwrap_or(Ok(()))?;
     }
     let started = Instant::now();
@@ -131,7 +132,7 @@ async fn execute(
     })
 }
 
-/// Which node serves at each of these.
+/// Asks each target URL for its node id.
 async fn discover_nodes(plan: &TargetPlan) -> Result<NodeEndpoints, HarnessError> {
     let mut nodes = Vec::new();
     for url in &plan.urls {
@@ -144,7 +145,7 @@ async fn discover_nodes(plan: &TargetPlan) -> Result<NodeEndpoints, HarnessError
     Ok(NodeEndpoints::new(nodes, plan.client.clone()))
 }
 
-/// A sequence that nobody else has.
+/// Creates a sequence with a random name for this run.
 async fn create_private_sequence(client: &Client) -> Result<SequenceName, HarnessError> {
     let name = format!("{NAME_PREFIX}{:016x}", rand::random::<u64>());
     #[expect(clippy::expect_used, reason = "letters, digits and a hyphen")]

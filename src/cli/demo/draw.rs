@@ -1,4 +1,5 @@
-//! One look at a run, drawn. Nothing here knows where what it shows comes from.
+//! Renders one frame of the demo screen from a `DemoView`. It does not depend on the running
+//! cluster.
 
 mod help;
 mod nodes;
@@ -18,13 +19,13 @@ use crate::chaos::demo_view::{DemoView, Event, KillStatus, Leader, Phase, StatsV
 use crate::cli::screen::Colours;
 use places::ScreenLayout;
 
-/// What stands left of the trace of grants.
+/// Width of the statistics to the left of the grant chart.
 const STATS_WIDTH: u16 = 46;
-/// In a narrower window less is said.
+/// Narrower terminals get shorter texts.
 const FULL_TEXT_WIDTH_MIN: u16 = 76;
 const ABORT_HINT: &str = "end at once, without a verdict";
 
-/// Draws a run over all of the frame.
+/// Draws the whole screen.
 pub(super) fn draw(frame: &mut Frame<'_>, view: &DemoView, input: InputState, colours: Colours) {
     let layout = ScreenLayout::of(frame.area(), view);
     let header = vec![
@@ -46,7 +47,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &DemoView, input: InputState, co
     }
 }
 
-/// A rule with a title above what follows.
+/// Returns a block with a titled top border.
 fn section(title: &str) -> Block<'_> {
     Block::new().borders(Borders::TOP).title_top(title)
 }
@@ -76,7 +77,7 @@ fn title(view: &DemoView, colours: Colours) -> Line<'static> {
     ])
 }
 
-/// What there is to say in one sentence.
+/// Returns the one-sentence status line.
 fn status(view: &DemoView, input: InputState, width: u16, colours: Colours) -> Line<'static> {
     let (of, quorum) = (view.nodes.len(), view.quorum);
     let text = match (view.phase, view.leader) {
@@ -119,7 +120,7 @@ fn running(view: &DemoView) -> usize {
         .count()
 }
 
-/// Whether enough nodes run for grants.
+/// Returns whether enough nodes are running to form a quorum.
 fn has_quorum(view: &DemoView) -> bool {
     view.quorum <= running(view)
 }
@@ -166,7 +167,7 @@ fn draw_stats(frame: &mut Frame<'_>, view: &DemoView, area: Rect, colours: Colou
         width: inner.width.saturating_sub(STATS_WIDTH + 1),
         ..inner
     };
-    // A sparkline drops what does not fit at its end.
+    // A sparkline cuts off the end of its data, so drop the oldest points here instead.
     let hidden = trace.len().saturating_sub(chart_area.width.into());
     let shown = trace.get(hidden..).unwrap_or_default();
     let sparkline = Sparkline::default()
@@ -240,7 +241,7 @@ fn keys(view: &DemoView, input: InputState, width: u16) -> Line<'static> {
     Line::from(spans)
 }
 
-/// A duration in at most seven letters.
+/// Formats a duration in at most 7 characters.
 fn format_latency(duration: Duration) -> String {
     let ms = duration.as_secs_f64() * 1e3;
     if ms < 100.0 {
@@ -252,7 +253,7 @@ fn format_latency(duration: Duration) -> String {
     }
 }
 
-/// A text in at most this many letters.
+/// Truncates `text` to at most `max_chars` characters, with an ellipsis.
 fn truncate(text: &str, max_chars: usize) -> String {
     if text.chars().count() <= max_chars {
         return text.to_owned();

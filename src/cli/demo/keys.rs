@@ -1,30 +1,30 @@
-//! What a key means.
+//! Key bindings of the demo screen.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use crate::chaos::demo_view::{Command, NodeAction};
 
-/// What a person has chosen so far.
+/// The state that key presses have set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct InputState {
-    /// The node that the next key is for; the leader, where none is.
+    /// The selected node. If `None`, kill and stop apply to the leader.
     pub(super) node: Option<u64>,
     pub(super) help: bool,
-    /// The run was told to end.
+    /// Whether the user has asked to quit.
     pub(super) quit_requested: bool,
 }
 
-/// What is to be done now.
+/// The effect of a key press.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    /// The run is to do this.
+    /// Send this command to the run.
     Send(Command),
-    /// The run is to end.
+    /// End the run.
     Quit,
 }
 
 impl InputState {
-    /// Takes a key, in a cluster of nodes 1 to `nodes`.
+    /// Handles a key press. The cluster has the node ids 1 to `nodes`.
     pub(super) fn press(&mut self, key: KeyEvent, nodes: u64) -> Action {
         let action = self.action_for(key, nodes);
         self.quit_requested |= action == Action::Quit;
@@ -33,7 +33,7 @@ impl InputState {
 
     fn action_for(&mut self, key: KeyEvent, nodes: u64) -> Action {
         let none = Action::Send(Command::Extend);
-        // Raw mode makes a key of what is a signal otherwise.
+        // In raw mode, Ctrl-C arrives as a key press instead of a signal.
         if key.modifiers.contains(KeyModifiers::CONTROL) {
             return match key.code {
                 KeyCode::Char('c' | 'd') => Action::Quit,
@@ -53,11 +53,11 @@ impl InputState {
             KeyCode::Char(digit) => {
                 let digit = digit.to_digit(10).map(u64::from);
                 if let Some(node) = digit.filter(|node| (1..=nodes).contains(node)) {
-                    // The same once more takes it back.
+                    // Pressing the same digit again clears the selection.
                     self.node = (self.node != Some(node)).then_some(node);
                 }
             }
-            // Out of what is on top.
+            // Esc closes the help if it is open, and otherwise clears the selection.
             KeyCode::Esc if !help => self.node = None,
             _ => {}
         }
@@ -71,7 +71,8 @@ mod tests {
 
     const NOTHING: Action = Action::Send(Command::Extend);
 
-    /// What these keys, one after another, come to in a cluster of three.
+    /// Presses the keys in order, in a cluster of 3 nodes. Returns the actions that do more than
+    /// extend the run.
     fn press_keys(input: &mut InputState, keys: &str) -> Vec<Action> {
         let code = |key| match key {
             '\x1b' => KeyCode::Esc,

@@ -1,5 +1,5 @@
-//! What a person needs to know before they restore: what the backup holds, how old it is, and how much may have been granted
-//! since, as far as that can be told.
+//! The preview that `restore` prints before the operator decides: the backup's contents, its age,
+//! and an estimate of how many ids were granted since.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -11,27 +11,28 @@ use crate::cli::output::{Table, or_dash};
 use crate::sequence::{Sequence, SequenceName, Settings, Skip};
 use crate::server::offline::Backup;
 
-/// How many times what the rate makes of the age is suggested: rates change, and values that are skipped cost nothing.
+/// Safety factor on rate × age. Rates change, and skipped values cost nothing.
 const SAFETY_FACTOR: u128 = 10;
 
-/// What is told of a backup.
+/// The preview of a backup, with suggested advances.
 #[derive(Debug, Serialize)]
 pub(super) struct Advice {
     cluster: String,
     epoch: u64,
-    /// The last log entry in it.
+    /// Index of the last log entry in the backup.
     index: Option<u64>,
     taken_ms: u64,
-    /// None where this machine's clock is behind.
+    /// `None` if the local clock is behind the backup's timestamp.
     age_seconds: Option<u64>,
-    /// The time over which rates were measured; none where there are none.
+    /// The period over which rates were measured, or `None` if the backup has no rates.
     window_seconds: Option<u64>,
-    /// One value for `--advance-by`. It must suit the smallest sequence, so it can be far below the suggestion for a large one.
+    /// One value for `--advance-by`. It must suit the smallest sequence, so it can be far below the
+    /// suggestion for a large one.
     suggested_advance: u64,
     sequences: Vec<AdviceRow>,
 }
 
-/// A sequence, were nothing raised, and what is suggested.
+/// A sequence as it would be restored without an advance, and its suggested advance.
 #[derive(Debug, Serialize)]
 struct AdviceRow {
     #[serde(flatten)]
@@ -68,7 +69,7 @@ impl Advice {
         }
     }
 
-    /// The suggested advance of each sequence.
+    /// Returns the suggested advance of each sequence.
     pub(super) fn estimates(self) -> BTreeMap<SequenceName, u64> {
         let rows = self.sequences.into_iter();
         rows.map(|shown| (shown.row.sequence, shown.suggested_advance))
@@ -112,13 +113,14 @@ impl Advice {
     }
 }
 
-/// The larger of the rate estimate and a percentage of the remaining ids.
+/// Returns the larger of the rate estimate and a percentage of the remaining ids.
 fn suggested(backup: &Backup, (name, sequence): (&SequenceName, &Sequence), age: Duration) -> u64 {
     let percent = Skip::Percent.distance(&sequence.settings, sequence.high);
     rate_estimate(backup, name, age).max(percent)
 }
 
-/// Covers the rate estimate and one largest lease of every sequence, and the percentage of the smallest one.
+/// Returns one advance for all sequences. It covers every sequence's rate estimate and largest
+/// lease, and the percentage of the smallest sequence.
 fn common_advance(backup: &Backup, age: Duration) -> u64 {
     let mut needed = 0;
     // New sequences with default settings must remain possible.
@@ -132,7 +134,7 @@ fn common_advance(backup: &Backup, age: Duration) -> u64 {
     needed.max(affordable)
 }
 
-/// Rate × age × 10.
+/// Returns rate × age × `SAFETY_FACTOR`.
 fn rate_estimate(backup: &Backup, name: &SequenceName, age: Duration) -> u64 {
     let rise = backup.growth.by_name.get(name).copied().unwrap_or_default();
     let window_ms = u128::from(backup.growth.window_ms.max(1));
@@ -143,7 +145,7 @@ fn rate_estimate(backup: &Backup, name: &SequenceName, age: Duration) -> u64 {
     u64::try_from(since).unwrap_or(u64::MAX)
 }
 
-/// A time in its two largest units.
+/// Formats a duration in its two largest units.
 fn format_age(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {
@@ -167,7 +169,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// `busy` rose by 500 in 100 s, `idle` by nothing; the largest lease is 100.
+    /// Builds a backup in which `busy` rose by 500 in 100 s and `idle` did not change. The largest
+    /// lease is 100.
     fn backup() -> Backup {
         let mut table = Sequences::default();
         for text in ["busy", "idle"] {

@@ -1,4 +1,4 @@
-//! Floors as they are given: `NAME=VALUE` as an argument, `NAME,VALUE` as a line of a file.
+//! Parses restore floors: `NAME=VALUE` in an argument, or `NAME,VALUE` on each line of a file.
 
 use std::path::Path;
 use std::str::FromStr;
@@ -6,25 +6,20 @@ use std::str::FromStr;
 use crate::cli::error::CliError;
 use crate::sequence::{NameError, SequenceName};
 
-/// The least mark that a sequence is to have.
+/// The minimum high-water mark of a sequence after the restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Floor {
     pub(super) name: SequenceName,
     pub(super) value: u64,
 }
 
-/// A text that is no floor.
+/// An invalid floor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FloorError {
-    /// Not two parts, or the second is no number.
+    /// The separator is missing, or the value is not a number.
     #[error("{text:?} is not a floor: write a name, {separator:?} and a number up to 2^64 - 1")]
-    Form {
-        /// What was given.
-        text: String,
-        /// What stands between name and value.
-        separator: char,
-    },
-    /// The first part is no name.
+    Form { text: String, separator: char },
+    /// The sequence name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
 }
@@ -51,7 +46,7 @@ impl FromStr for Floor {
     }
 }
 
-/// The floors in a file.
+/// Reads floors from a file. Fails if it contains none.
 pub(super) fn read(path: &Path) -> Result<Vec<Floor>, CliError> {
     let name = path.display();
     let text = std::fs::read_to_string(path).map_err(|source| CliError::Open {
@@ -66,7 +61,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<Floor>, CliError> {
     Ok(floors)
 }
 
-/// Parses lines separated by a comma or a tab. Skips blank lines and a header. An error has the line number.
+/// Parses one floor per line, with a comma or tab as separator. Skips blank lines and a header. An
+/// error includes the line number.
 fn parse(text: &str) -> Result<Vec<Floor>, (usize, FloorError)> {
     let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
     let mut filled = lines.filter(|(_, line)| !line.trim().is_empty()).peekable();
@@ -83,7 +79,8 @@ fn parse(text: &str) -> Result<Vec<Floor>, (usize, FloorError)> {
         .collect()
 }
 
-/// A header names its first column and has no digit, so that a mistyped floor is not skipped.
+/// Returns whether the line is a header: it names its first column and has no digits, so that a
+/// mistyped floor is not skipped.
 fn is_header(line: &str) -> bool {
     let first = line.split([',', '\t']).next().unwrap_or(line).trim();
     ["sequence", "name"]

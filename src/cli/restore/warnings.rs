@@ -1,4 +1,5 @@
-//! The results of a restore that need the operator's attention. Every affected name is listed.
+//! Warnings about the results of a restore that need the operator's attention. Each warning lists
+//! every affected sequence.
 
 use serde::Serialize;
 
@@ -12,7 +13,8 @@ pub(super) struct Warnings {
     exhausted: Vec<SequenceName>,
     /// Names that have a floor but are not in the backup.
     unknown_floors: Vec<SequenceName>,
-    /// Sequences without a floor whose suggested advance is smaller than two leases or two cached windows.
+    /// Sequences without a floor whose suggested advance is smaller than two leases or two cached
+    /// windows.
     low_estimates: Vec<SequenceName>,
 }
 

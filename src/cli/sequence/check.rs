@@ -1,4 +1,5 @@
-//! `highwater sequence check`: whether sequences cover the values that a database has.
+//! `highwater sequence check`: verifies that each sequence's high-water mark covers the ids that a
+//! database already holds.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -52,8 +53,11 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     })
 }
 
-/// The sequences of which a mark may not be covered, and what is there of each. What an import would leave as it is, is
-/// covered: that is asked of many at once. Only the others are read.
+/// Returns the sequences that may not cover their listed value, each with its current state or
+/// `None` if it does not exist.
+///
+/// A dry-run import checks the values in bulk: a value that would change nothing is covered. Only
+/// the other sequences are read individually.
 async fn possibly_uncovered(
     client: &Client,
     marks: &[Mark],
@@ -95,7 +99,7 @@ async fn find_sequence(
     }
 }
 
-/// What is wrong with a mark, if anything.
+/// Returns a finding unless the sequence exists and covers the listed value.
 fn finding<'a>(mark: &'a Mark, found: Option<&SequenceBody>) -> Option<Finding<'a>> {
     let Mark {
         location,
@@ -117,7 +121,8 @@ fn finding<'a>(mark: &'a Mark, found: Option<&SequenceBody>) -> Option<Finding<'
     })
 }
 
-/// Whether a value is at or below the mark. Below the first mark are the values below the first that will be granted.
+/// Returns whether `value` is at or below the high-water mark. Before the first grant, the values
+/// below the next value are covered.
 fn is_covered(value: Number, found: &SequenceBody) -> bool {
     let value = value.get();
     match (found.high, found.next) {

@@ -1,10 +1,11 @@
-//! `--column` of `sequence create` and `sequence alter`.
+//! The `--column` option of `sequence create` and `sequence alter`.
 
 use super::super::error::CliError;
 use super::super::told::Diagnostic;
 use crate::wire::{Column, ColumnType, Number};
 
-/// Converts `--max-value` and `--column` to fields that a 0.1.0 node accepts. Such a node knows only the types of [`Column`].
+/// Converts `--max-value` and `--column` to fields that a 0.1.0 node accepts. Such a node knows
+/// only the types of [`Column`].
 pub(super) fn limit(
     max_value: Option<u64>,
     column: Option<ColumnType>,

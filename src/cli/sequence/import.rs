@@ -1,4 +1,5 @@
-//! `highwater sequence import`: takes over the marks that other counters have reached.
+//! `highwater sequence import`: creates or advances sequences to the values that other counters
+//! have reached.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,7 +31,7 @@ finished by running it again. A line whose sequence is there with other
 settings, or retired, is refused (exit code 4), and the others are imported
 nevertheless.";
 
-/// With a terminal a line a second tells how far it is.
+/// Interval between progress lines on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
@@ -60,8 +61,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     Ok(report.exit())
 }
 
-/// Warns if one file lists a name twice, which may merge two unrelated counters. The same name in several files is normal: each
-/// server of a pair has its own file.
+/// Warns if one file lists a name twice, which may merge two unrelated counters. The same name in
+/// several files is normal: each server of a pair has its own file.
 fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
     let mut highest: BTreeMap<_, &Mark> = BTreeMap::new();
     for mark in marks {
@@ -87,7 +88,8 @@ fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
     }
 }
 
-/// Part after part, each in one commit. What is refused is told at once: a later part may not be served.
+/// Imports the list in chunks of one commit each. Prints rejected lines immediately, because a
+/// later chunk may fail.
 async fn import(
     changes: Changes<'_>,
     run: Run,
@@ -119,7 +121,8 @@ async fn import(
     Ok(results)
 }
 
-/// Names the line that the cluster says is wrong, or else the first of those that were not served.
+/// Builds the error for a failed chunk. It names the line that the cluster rejected, or else the
+/// chunk's first line.
 fn import_error(part: &[Mark], run: Run, done: usize, source: Box<ClientError>) -> CliError {
     let wrong = source.position().and_then(|position| part.get(position));
     match wrong.or(part.first()) {
@@ -133,7 +136,7 @@ fn import_error(part: &[Mark], run: Run, done: usize, source: Box<ClientError>) 
     }
 }
 
-/// What became of a list.
+/// The result of an import.
 #[derive(Debug, Serialize)]
 struct Report<'a> {
     created: usize,
@@ -144,7 +147,7 @@ struct Report<'a> {
     sequences: Vec<Line<'a>>,
 }
 
-/// What became of one line.
+/// The result for one line.
 #[derive(Debug, Serialize)]
 struct Line<'a> {
     file: &'a str,
@@ -196,7 +199,7 @@ impl<'a> Report<'a> {
         format!("{created} created, {advanced} advanced, {unchanged} unchanged{refused}")
     }
 
-    /// That of the first line that is refused.
+    /// Returns the exit code for the first rejected line, or success if there is none.
     fn exit(&self) -> Exit {
         let mut problems = (self.sequences.iter()).filter_map(|line| line.answer.problem.as_ref());
         problems.next().map_or(Exit::Ok, problem_exit)

@@ -1,7 +1,8 @@
-//! Lists of sequences and the marks that other counters have reached: CSV, JSON, or one JSON object a line.
+//! Parses import lists: sequence names with the values that other counters have reached, as CSV, a
+//! JSON array or one JSON object per line.
 //!
-//! A list is read whole before anything is sent, and every line that is none is found: what a bad export would do by half
-//! is not done at all.
+//! The whole list is read and validated before anything is sent, so a malformed export is never
+//! partly imported.
 
 use std::fmt;
 use std::fs::File;
@@ -16,7 +17,7 @@ use super::super::error::CliError;
 use crate::sequence::{NameError, RangeCount, SequenceName, Settings, SettingsError};
 use crate::wire::{ColumnOverflow, ImportBody, Number, WithColumn};
 
-/// How a list is written, for the help of the verbs that read one.
+/// Help text that describes the list formats.
 pub(super) const FORMATS: &str = "\
 A list names sequences and marks, in one of three forms, which it is known by:
   CSV                      a first line of names, separated by commas or tabs:
@@ -28,7 +29,7 @@ Whatever `sequence create` takes may stand there too: start, increment,
 max_value, column, cache, max_lease. Numbers are exact up to 2^64 - 1, also as
 strings.";
 
-/// The names of a CSV file's columns.
+/// The valid CSV column names.
 const COLUMNS: [&str; 8] = [
     "sequence",
     "at_least",
@@ -39,10 +40,10 @@ const COLUMNS: [&str; 8] = [
     "cache",
     "max_lease",
 ];
-/// The largest list, in bytes: several times what the names of a full cluster take.
+/// Maximum size of a list. Several times the size of a list with the maximum number of sequences.
 const LIST_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// One sequence of a list.
+/// One entry of a list.
 #[derive(Debug)]
 pub(super) struct Mark {
     pub(super) location: Location,
@@ -50,7 +51,7 @@ pub(super) struct Mark {
     pub(super) body: ImportBody,
 }
 
-/// Where it stands: `marks.csv:7`.
+/// A file name and line number, such as `marks.csv:7`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cli) struct Location {
     pub(super) file: Arc<str>,
@@ -63,67 +64,47 @@ impl fmt::Display for Location {
     }
 }
 
-/// Why a line is none of a list's.
+/// The reason why a line is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli) enum LineError {
-    /// The first line of a CSV file does not name what every line has.
+    /// The CSV header lacks a required column.
     #[error(
         "no column is called {missing}: the first line names the columns, as in sequence,at_least"
     )]
-    MissingColumn {
-        /// The column.
-        missing: &'static str,
-    },
-    /// A column that means nothing.
+    MissingColumn { missing: &'static str },
+    /// The CSV header has an unknown column.
     #[error("unknown column {found:?}: columns are {}", COLUMNS.join(", "))]
-    UnknownColumn {
-        /// What the first line calls it.
-        found: String,
-    },
-    /// A column that stands twice.
+    UnknownColumn { found: String },
+    /// The CSV header has a duplicate column.
     #[error("column {found} stands there twice")]
-    DuplicateColumn {
-        /// Which one.
-        found: String,
-    },
-    /// A line of a CSV file that is shorter or longer than the first.
+    DuplicateColumn { found: String },
+    /// A CSV line has more or fewer fields than the header.
     #[error("{found} fields where the first line names {expected} columns")]
-    Fields {
-        /// How many the line has.
-        found: usize,
-        /// How many there are columns.
-        expected: usize,
-    },
-    /// What stands there is not what is meant.
+    Fields { found: usize, expected: usize },
+    /// The line cannot be deserialized.
     #[error("{reason}")]
-    Content {
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// A name that no sequence has.
+    Content { reason: String },
+    /// The sequence name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// A number that no sequence has.
+    /// A number is out of range.
     #[error("{field} is out of bounds: 0 to 2^64 - 1")]
-    OutOfBounds {
-        /// Which one.
-        field: &'static str,
-    },
-    /// Settings that make no sequence.
+    OutOfBounds { field: &'static str },
+    /// The settings are invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
     /// A `max_value` that overflows the line's `column`.
     #[error(transparent)]
     Column(#[from] ColumnOverflow),
-    /// A `max_lease` that no lease could have.
+    /// `max_lease` is out of range.
     #[error("max_lease is out of bounds: 1 to 2^32 - 1")]
     MaxLease,
-    /// A list without a sequence: mostly an export that failed.
+    /// The list is empty, which usually means that the export failed.
     #[error("the list names no sequence")]
     Empty,
 }
 
-/// The marks of all these lists, in their order.
+/// Reads and validates the files, and returns their entries in order.
 pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Mark>, CliError> {
     let lists = files.iter().map(|file| {
         let name = display_name(file);
@@ -171,7 +152,7 @@ fn read_limited(source: impl Read, limit: u64) -> io::Result<String> {
     Ok(text)
 }
 
-/// A list as it is read: what was understood, and what was not.
+/// A parser for one list. Collects both the valid entries and the errors.
 struct ListParser<'text> {
     file: Arc<str>,
     text: &'text str,
@@ -183,7 +164,7 @@ impl<'text> ListParser<'text> {
     fn new(file: &str, text: &'text str) -> Self {
         Self {
             file: file.into(),
-            // Spreadsheets write a mark before the first line that is none of its text.
+            // Spreadsheets write a byte order mark before the first line.
             text: text.trim_start_matches('\u{feff}'),
             marks: Vec::new(),
             errors: Vec::new(),
@@ -220,7 +201,8 @@ impl<'text> ListParser<'text> {
         };
         let (mut line, mut rest) = (1, self.text);
         for element in elements {
-            // Between two elements there is nothing but a comma and blanks.
+            // Only a comma and whitespace separate two elements, so the first match is this
+            // element.
             let (before, after) = rest.split_once(element.get()).unwrap_or(("", rest));
             line += lines(before);
             self.object(line, element.get());
@@ -235,7 +217,7 @@ impl<'text> ListParser<'text> {
         }
     }
 
-    /// One JSON object that begins in this line.
+    /// Parses one JSON object that starts on `line`.
     fn object(&mut self, line: usize, text: &str) {
         if !text.starts_with('{') {
             let reason = "not an object".to_owned();
@@ -325,7 +307,7 @@ fn validate(row: WithColumn<ImportBody>) -> Result<(SequenceName, ImportBody), L
     Ok((body.sequence.parse()?, body))
 }
 
-/// Refuses settings that make no sequence, so that nothing is imported of a list that has them.
+/// Rejects invalid settings, so that no part of a list that contains them is imported.
 fn check_settings(body: &ImportBody) -> Result<(), LineError> {
     let default = Settings::default();
     let value =
@@ -357,7 +339,8 @@ fn check_columns(columns: &[&str]) -> Result<(), LineError> {
     }
 }
 
-/// What the parser says, without the place, which it counts from where it was let begin.
+/// Wraps a parser error without its position, which is relative to the parsed fragment and not to
+/// the file.
 fn content_error(error: &impl fmt::Display) -> LineError {
     let text = error.to_string();
     let reason = text.rsplit_once(" at line ").map(|(reason, _)| reason);
@@ -366,7 +349,7 @@ fn content_error(error: &impl fmt::Display) -> LineError {
     }
 }
 
-/// The lines that are not empty, each with its number from 1 on.
+/// Returns the non-empty lines with their 1-based numbers.
 fn numbered(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = (1..).zip(text.lines());
     lines.filter(|(_, line)| !line.trim().is_empty())
@@ -376,7 +359,8 @@ fn lines(text: &str) -> usize {
     text.matches('\n').count()
 }
 
-/// A cell without its quotes. No name and no number has a comma or a quote in it, so nothing else can be quoted.
+/// Trims a cell and strips its quotes. Names and numbers contain no commas or quotes, so no other
+/// CSV quoting is needed.
 fn cell(text: &str) -> &str {
     let text = text.trim();
     let inner = text

@@ -1,10 +1,10 @@
-//! Sequences as people read them.
+//! Text output for the `sequence` subcommands.
 
 use super::super::output::{Table, format_duration, or_dash};
 use crate::client::Run;
 use crate::wire::{AdvancedBody, SequenceBody, SequencesBody};
 
-/// Many sequences, one a row.
+/// Formats a list of sequences, one per row.
 pub(super) fn list_table(listed: &SequencesBody) -> Table {
     let heading = Table::new().row(["NAME", "HIGH", "NEXT", "REMAINING", "USED", "RETIRED"]);
     listed.sequences.iter().fold(heading, |table, sequence| {
@@ -19,7 +19,7 @@ pub(super) fn list_table(listed: &SequencesBody) -> Table {
     })
 }
 
-/// Those that come near their end, with when they are there.
+/// Formats sequences that are near exhaustion, with their rate and remaining time.
 pub(super) fn exhaustion_table(listed: &SequencesBody) -> Table {
     let heading = Table::new().row(["NAME", "USED", "REMAINING", "IDS/S", "ENDS IN"]);
     listed.sequences.iter().fold(heading, |table, sequence| {
@@ -42,7 +42,7 @@ fn yes_or_no(sequence: &SequenceBody) -> &'static str {
     if sequence.retired { "yes" } else { "no" }
 }
 
-/// One sequence, one setting a row.
+/// Formats one sequence, with one field per row.
 pub(super) fn table(sequence: &SequenceBody) -> Table {
     Table::new()
         .row(["sequence", sequence.sequence.as_str()])

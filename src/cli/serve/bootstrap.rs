@@ -1,4 +1,4 @@
-//! The options that keep a node with a lost data directory from starting a new cluster.
+//! The options that keep a node with a lost data directory from bootstrapping a new cluster.
 
 use clap::builder::BoolishValueParser;
 

@@ -1,4 +1,4 @@
-//! Settings of a node that are numbers, from wherever they are given.
+//! The numeric options of `serve`, merged from flags, environment variables and the config file.
 
 use super::{Args, ConfigFile};
 use crate::sequence::FeatureLevel;
@@ -6,7 +6,7 @@ use crate::server::config::{
     Config, ConfigError, FreeSpaceThreshold, QuotaRule, SnapshotInterval, Threads, Timing,
 };
 
-/// What is told in numbers.
+/// The numeric options and quota rules, before validation.
 pub(super) struct NumericOptions {
     heartbeat_ms: Option<u64>,
     disk_free_mib_min: Option<u64>,
@@ -31,7 +31,7 @@ impl NumericOptions {
         }
     }
 
-    /// Each within its bounds.
+    /// Validates each option and stores it in `config`.
     pub(super) fn apply(self, config: &mut Config) -> Result<(), ConfigError> {
         if let Some(heartbeat) = self.heartbeat_ms {
             config.timing = Timing::from_heartbeat_ms(heartbeat)?;

@@ -1,4 +1,5 @@
-//! The files that protect a node, from flags, the environment and the settings file.
+//! The TLS and peer authentication options of `serve`, merged from flags, environment variables and
+//! the config file.
 
 use std::path::PathBuf;
 
@@ -32,7 +33,7 @@ pub(super) struct SecurityFiles {
 }
 
 impl SecurityFiles {
-    /// Each of these, or the same of the others.
+    /// Fills each unset option from `fallback`.
     pub(super) fn or(self, fallback: Self) -> Self {
         Self {
             tls_cert: self.tls_cert.or(fallback.tls_cert),
@@ -45,7 +46,8 @@ impl SecurityFiles {
         }
     }
 
-    /// What they protect.
+    /// Checks that the options are consistent and converts them to the node's security
+    /// configuration.
     pub(super) fn into_config(self) -> Result<SecurityConfig, CliError> {
         let api = match (self.tls_cert, self.tls_key) {
             (Some(certificate), Some(key)) => Some(CertificateFiles { certificate, key }),

@@ -1,4 +1,4 @@
-//! One look at a cluster, drawn.
+//! Renders one frame of `highwater top`.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,10 +13,10 @@ use crate::cli::output::or_dash;
 use crate::cli::screen::Colours;
 use crate::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceBody};
 
-/// From here on a sync is told as slow, as on the status page.
+/// An fsync that takes at least this long is shown as slow, as on the status page.
 const SYNC_SLOW_MS: f64 = 100.0;
 
-/// Draws what is known over all of the frame.
+/// Draws the whole screen.
 pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, colours: Colours) {
     let Some(sample) = &dashboard.sample else {
         let status = dashboard
@@ -53,7 +53,7 @@ fn keys() -> Line<'static> {
     ])
 }
 
-/// What an operator asks first.
+/// Returns the summary lines: leader, fault tolerance, next exhaustion and disk health.
 fn summary(sample: &Sample, dashboard: &Dashboard, colours: Colours) -> Vec<Line<'static>> {
     let cluster = &sample.cluster;
     let ClusterBody { node, term, .. } = cluster;
@@ -83,7 +83,7 @@ fn summary(sample: &Sample, dashboard: &Dashboard, colours: Colours) -> Vec<Line
     ]
 }
 
-/// Whether a node may be lost now.
+/// Returns the line that shows how many more nodes can fail.
 fn fault_tolerance_line(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
     let voters = || (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner);
     let reachable = voters().filter(|member| member.reachable == Some(true));
@@ -106,7 +106,7 @@ fn fault_tolerance_line(cluster: &ClusterBody, colours: Colours) -> Line<'static
     }
 }
 
-/// What ends first, and when.
+/// Returns the line that shows which sequence will be exhausted first, and when.
 fn exhaustion_line(sequences: &[SequenceBody], colours: Colours) -> Line<'static> {
     let Some(first) = sequences.first() else {
         return Line::raw(" There is no sequence.");
@@ -159,7 +159,7 @@ fn section(title: &str) -> Block<'_> {
     Block::new().borders(Borders::TOP).title_top(title)
 }
 
-/// A rule with a title above a table with a heading.
+/// Builds a table with a titled top border and a header row.
 fn table<'a, const N: usize>(
     title: &'a str,
     columns: [(&'a str, u16); N],
@@ -255,7 +255,7 @@ fn draw_sequences(frame: &mut Frame<'_>, area: Rect, sample: &Sample, colours: C
     frame.render_widget(table(title, columns, rows), area);
 }
 
-/// A column a look, the newest at the right.
+/// Draws the rate and latency charts, with one column per refresh and the newest on the right.
 fn draw_charts(frame: &mut Frame<'_>, area: Rect, loads: &VecDeque<Load>) {
     let [left, right] = Layout::horizontal([Constraint::Fill(1); 2])
         .spacing(2)
@@ -286,7 +286,7 @@ fn percent(sequence: &SequenceBody) -> String {
 
 const DAY: u64 = 86_400;
 
-/// A time as people say it.
+/// Formats a duration in words, such as "5 days".
 fn format_duration(seconds: u64) -> String {
     let units = [
         ("years", 365 * DAY),

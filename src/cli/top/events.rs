@@ -1,4 +1,4 @@
-//! What happened lately, as the node that is asked tells it.
+//! Follows a node's event stream for `highwater top`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,12 +13,12 @@ use tokio_util::codec::{Decoder, LinesCodec};
 use super::Dashboard;
 use crate::client::{Client, Download};
 
-/// What a screen of 24 lines has room for.
+/// Number of events that fit on a 24-line screen.
 const EVENTS_MAX: usize = 4;
-/// Many times the longest event.
+/// Maximum length of a line. Many times the longest event.
 const LINE_BYTES_MAX: usize = 4096;
 
-/// Any event, also one of a later version.
+/// An event of any type, including types added in later versions.
 #[derive(Deserialize)]
 struct Event {
     at: String,
@@ -27,10 +27,10 @@ struct Event {
     facts: BTreeMap<String, Value>,
 }
 
-/// Follows one node's events, and the next one's where they end.
+/// Follows the event stream, and reconnects to any available node when it ends.
 pub(super) async fn follow(client: &Client, interval: Duration, dashboard: &Sender<Dashboard>) {
     loop {
-        // Why no node answers is told by the looks.
+        // Ignore connection errors: the polling task already reports them.
         if let Ok(stream) = client.events().await {
             read(stream, dashboard).await;
         }
@@ -38,7 +38,8 @@ pub(super) async fn follow(client: &Client, interval: Duration, dashboard: &Send
     }
 }
 
-/// Each stream begins with all that its node remembers.
+/// Reads one stream. It starts with all events that its node retains, so it replaces the displayed
+/// ones.
 async fn read(mut stream: Download, dashboard: &Sender<Dashboard>) {
     let mut lines = LinesCodec::new_with_max_length(LINE_BYTES_MAX);
     let (mut bytes, mut newest) = (BytesMut::new(), VecDeque::new());
@@ -54,7 +55,7 @@ async fn read(mut stream: Download, dashboard: &Sender<Dashboard>) {
     }
 }
 
-/// The event in a line of the stream, where it has one.
+/// Formats the event on one line of the stream. Returns `None` if the line holds no event.
 pub(super) fn format_event(line: &str) -> Option<String> {
     let Event { at, event, facts } = serde_json::from_str(line.strip_prefix("data:")?).ok()?;
     let second = at.split(['.', 'Z']).next()?.replace('T', " ");

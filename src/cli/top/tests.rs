@@ -62,7 +62,7 @@ fn sample() -> Sample {
     }
 }
 
-/// What stands on a terminal of 80 columns.
+/// Renders the dashboard at 80x24 and returns its text.
 fn shown(dashboard: &Dashboard) -> String {
     let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
     let draw = |frame: &mut ratatui::Frame<'_>| draw::draw(frame, dashboard, Colours::Disabled);
@@ -96,7 +96,7 @@ fn renders_summary_members_and_sequences() {
     assert_eq!(lines[12], "orders 5 days 90.00 % - 100", "{shown}");
 }
 
-/// A line without what only makes columns.
+/// Collapses the padding between columns.
 fn collapse_spaces(line: &str) -> String {
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }

@@ -15,9 +15,10 @@ use crate::client::nodes::backoff;
 use crate::client::{Client, ClientError, NodeUrl, Setback, SetbackReason};
 use crate::wire::Problem;
 
-/// How long the other nodes have after the first response. It is shorter than the agent's readiness check.
+/// How long the client waits for the other nodes after the first response. It is shorter than the
+/// agent's readiness check.
 const WAIT_MAX: Duration = Duration::from_millis(800);
-/// How long they have if a majority of the nodes reports one cluster.
+/// How long the client waits for the other nodes if a majority reports the same cluster.
 const WAIT_WITH_MAJORITY_MAX: Duration = Duration::from_millis(250);
 
 /// The part of `GET /v1/cluster` that identifies a cluster.
@@ -66,7 +67,8 @@ impl Report {
 }
 
 impl Client {
-    /// Returns one report for each known node, once at least one node has responded and the others have had their time.
+    /// Returns one report per known node, once at least one node has responded and the wait for the
+    /// others is over.
     ///
     /// # Errors
     /// [`ClientError::Unavailable`] if that has not happened by `latest`.
@@ -116,7 +118,8 @@ impl Client {
         }
     }
 
-    /// How long to wait after the first response. Most of the deadline remains for the call itself.
+    /// Returns how long to wait after the first response. Leaves most of the deadline for the call
+    /// itself.
     fn straggler_wait(&self, reports: &[(NodeUrl, Report)]) -> Duration {
         let identities = || reports.iter().filter_map(|(_, report)| report.identity());
         let has_majority = identities().any(|one| {
@@ -135,7 +138,8 @@ impl Client {
         if let Some(earlier) = failures.checked_sub(1) {
             sleep(backoff(earlier)).await;
         }
-        // Any token may read this route. The node reports its own cluster id even if its peers do not respond in time.
+        // Any token may read this route. The node reports its own cluster id even if its peers do
+        // not respond in time.
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
             .with_node_timeout(NODE_TIMEOUT_MIN);
         let attempt_budget = FIRST_ATTEMPT_BUDGET.saturating_mul(1 << failures.min(2));

@@ -1,7 +1,7 @@
-//! The thread on which ranges are fetched: one for a client, from its first handle on.
+//! The background thread that runs refills. Each client has one, started with its first handle.
 //!
-//! What waits for values may be any executor's task or a plain thread, and may keep its own runtime busy; the fetching goes on
-//! beside it, over connections that no other runtime drives.
+//! A caller that waits for ids may be a task on any executor or a plain thread, and it may block
+//! its own runtime. Refills therefore run on a separate runtime with its own connections.
 
 use std::future::Future;
 use std::io;
@@ -17,15 +17,16 @@ use tokio::time::interval;
 use super::OpenError;
 use crate::client::Client;
 
-/// How often it is asked who the members are.
+/// The interval between refreshes of the member list.
 const MEMBER_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Runs the client's refills. Ends with the last handle, and the client.
+/// The runtime for a client's refills. Its thread exits once the client and all handles are
+/// dropped.
 #[derive(Debug)]
 pub(in crate::client) struct Background {
     runtime: Handle,
     client: Client,
-    /// Its end ends the thread.
+    /// Dropping this sender stops the thread.
     _running: oneshot::Sender<()>,
 }
 
@@ -42,7 +43,7 @@ impl Background {
         }))
     }
 
-    /// The client whose connections this thread drives.
+    /// Returns the client whose connections this thread drives.
     pub(super) fn client(&self) -> &Client {
         &self.client
     }
@@ -66,21 +67,22 @@ fn spawn_thread(shutdown: oneshot::Receiver<()>) -> io::Result<Handle> {
         .name("highwater-refill".to_owned())
         .spawn(move || {
             running.wait();
-            // Nothing is sent: the other end goes.
+            // Nothing is ever sent. The receiver completes when the sender is dropped.
             drop(runtime.block_on(shutdown));
         })?;
-    // A starting thread holds a lock of the standard library. A child forked at that moment could not start any thread.
+    // A starting thread holds a lock of the standard library. A child forked at that moment could
+    // not start any thread.
     started.wait();
     Ok(handle)
 }
 
-/// A cluster's members change while a worker runs.
+/// Refreshes the member list periodically, because membership can change while a worker runs.
 async fn refresh_members(client: Client) {
     let mut ticks = interval(MEMBER_REFRESH_INTERVAL);
     // The first tick is immediate.
     ticks.tick().await;
     loop {
-        // Where nobody tells, those that are known stay.
+        // On failure, keep the known addresses.
         if let Err(error) = client.learn_members().await {
             tracing::debug!(%error, "members were not learned");
         }

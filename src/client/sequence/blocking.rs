@@ -1,4 +1,4 @@
-//! Values for code that is not asynchronous.
+//! The blocking interface to a sequence handle, for synchronous code.
 
 use std::future::Future;
 use std::iter;
@@ -9,8 +9,10 @@ use super::{NextError, Sequence};
 use crate::client::Grant;
 use crate::sequence::{Range, RangeCount};
 
-/// A handle whose calls hold their thread until they are done: see [`Sequence::blocking`]. Ranges are fetched on another thread,
-/// so it may be called within a runtime, of which it then holds a thread.
+/// A blocking view of a [`Sequence`], returned by [`Sequence::blocking`].
+///
+/// Refills run on a separate thread, so these methods do not deadlock inside an async runtime. They
+/// do block one of its threads while they wait.
 #[derive(Debug, Clone, Copy)]
 pub struct BlockingSequence<'a> {
     sequence: &'a Sequence,
@@ -21,10 +23,10 @@ impl<'a> BlockingSequence<'a> {
         Self { sequence }
     }
 
-    /// [`Sequence::next_id`].
+    /// Returns the next id, blocking if the buffer is empty. See [`Sequence::next_id`].
     ///
     /// # Errors
-    /// [`NextError`] where the ranges are used up and there was no other within the client's deadline.
+    /// As for [`Sequence::next_id`].
     #[inline]
     pub fn next_id(self) -> Result<u64, NextError> {
         match self.sequence.try_next_id() {
@@ -33,15 +35,15 @@ impl<'a> BlockingSequence<'a> {
         }
     }
 
-    /// [`Sequence::next_ids`].
+    /// Returns the next `count` ids, blocking until they are available. See [`Sequence::next_ids`].
     ///
     /// # Errors
-    /// [`NextError`] where the ranges are used up and there was no other within the client's deadline.
+    /// As for [`Sequence::next_ids`].
     pub fn next_ids(self, count: u32) -> Result<Vec<u64>, NextError> {
         block_on(self.sequence.next_ids(count))
     }
 
-    /// [`Sequence::lease`].
+    /// Leases a separate range, blocking until the cluster responds. See [`Sequence::lease`].
     ///
     /// # Errors
     /// As for [`Client::lease`](crate::client::Client::lease).
@@ -49,7 +51,8 @@ impl<'a> BlockingSequence<'a> {
         block_on(self.sequence.lease(count))
     }
 
-    /// [`Sequence::ids`].
+    /// Returns a blocking iterator over the handle's ids. It continues after an error and ends when
+    /// the handle is closed.
     pub fn ids(self) -> impl Iterator<Item = Result<u64, NextError>> + use<'a> {
         iter::from_fn(move || match self.next_id() {
             Err(NextError::Closed) => None,
@@ -57,14 +60,16 @@ impl<'a> BlockingSequence<'a> {
         })
     }
 
-    /// [`Sequence::close`].
+    /// Closes the handle and returns its unused ids, blocking until a refill in flight completes.
+    /// See [`Sequence::close`].
     pub fn close(self) -> Vec<Range> {
         block_on(self.sequence.close())
     }
 }
 
-/// Holds this thread until it is done.
+/// Blocks the current thread until `work` completes.
 fn block_on<T>(work: impl Future<Output = T>) -> T {
-    // A task of tokio's that has waited often is told to let others go on, and woken only once it has: which it cannot, here.
+    // Disable tokio's cooperative budget. A task that exhausts it is woken only after it yields to
+    // the runtime, which a blocked thread never does.
     pollster::block_on(unconstrained(work))
 }

@@ -1,21 +1,24 @@
-//! The two ranges that a handle gives values from, and how far the first is used: all a caller touches while values are there.
+//! The lock-free double buffer from which a handle serves ids: the current range and the next one.
 //!
-//! It is free of locks. One word says which range is in use and how much of it is gone, so whoever moves the word on owns what it
-//! moved over. The word counts ranges as well: a caller that fell asleep over a range that is long used up, whose slot holds a
-//! later one, fails to move it, and looks again. Only the refill writes slots, and only the one that is not in use.
+//! One atomic word, the cursor, holds the generation of the current range and the number of ids
+//! used from it. A caller owns exactly the ids over which its compare-and-swap moves the cursor.
+//! The generation prevents ABA: a caller that stalls until its slot holds a later range fails the
+//! compare-and-swap and retries. Only the refill task writes slots, and only the slot that is not
+//! in use.
 //!
-//! This file is also read by `tests/buffer_model.rs`, with loom's atomics for those of the standard library.
+//! The loom test `buffer_model` also compiles this file, with loom's atomics in place of the
+//! standard ones.
 
 use std::{fmt, iter};
 
 use super::atomics::{AtomicBool, AtomicU64, Ordering};
 
-/// Set for good once the handle is closed. Nothing is taken any more.
+/// The cursor bit that is set permanently when the handle is closed.
 const CLOSED: u64 = 1 << 63;
-/// How much of the range in use is gone: a range has at most 2^32 − 1 values.
+/// The cursor bits that count the used ids of the current range. A range has at most 2^32 − 1 ids.
 const USED: u64 = (1 << 32) - 1;
 
-/// So many values in one go: `first, first + increment, …`.
+/// A run of `count` consecutive ids: `first, first + increment, …`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Piece {
     pub(super) first: u64,
@@ -29,14 +32,14 @@ impl fmt::Debug for Piece {
     }
 }
 
-/// What a caller took, and whether it is the one to have the next range fetched.
+/// The ids that a caller took, and whether the buffer now needs a refill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Allocation {
     pub(super) piece: Piece,
     pub(super) is_low: bool,
 }
 
-/// Why there is nothing to take.
+/// The reason that no ids are available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Empty {
     /// Both ranges are used up.
@@ -45,7 +48,7 @@ pub(super) enum Empty {
     Closed,
 }
 
-/// The word: which range is in use, counted from the first, and how many of its values are gone.
+/// The generation of the current range, the number of its used ids, and the closed flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cursor(u64);
 
@@ -65,23 +68,23 @@ impl Cursor {
         self.0 & CLOSED != 0
     }
 
-    /// The beginning of the range after this one. The count of ranges starts over after 2^31 of them: for a sleeper to be fooled
-    /// that many refills have to pass while it is between two instructions.
+    /// Returns the cursor at the start of the next range. The generation wraps at 2^31, so ABA
+    /// would require that many refills while a caller stalls between two instructions.
     #[inline]
     fn next(self) -> Self {
         Self(((self.generation() + 1) << 32) & !CLOSED)
     }
 }
 
-/// A range and from where on the next one is wanted. Written by the refill while it is not in use.
+/// A range and its refill threshold. The refill task writes a slot only while it is not in use.
 #[derive(Debug)]
 struct Slot {
-    /// Which range it holds; written last.
+    /// The generation of the range. It is written last, which publishes the slot.
     generation: AtomicU64,
     first: AtomicU64,
     increment: AtomicU64,
     count: AtomicU64,
-    /// Once so many are used the next range is to be fetched.
+    /// The number of used ids at which the next range is requested.
     low_at: AtomicU64,
 }
 
@@ -96,7 +99,7 @@ impl Slot {
         }
     }
 
-    /// What is left of it where so many are used.
+    /// Returns the ids that remain after `used` ids, if any.
     #[inline]
     fn remainder(&self, used: u64) -> Option<Piece> {
         let count = self.count.load(Ordering::Acquire).checked_sub(used)?;
@@ -104,7 +107,8 @@ impl Slot {
         let increment = self.increment.load(Ordering::Acquire);
         let first = self.first.load(Ordering::Acquire);
         Some(Piece {
-            // Where another range was written meanwhile this is no value at all, and the caller's place is gone as well.
+            // If the slot was overwritten concurrently, this value is garbage. The cursor has then
+            // moved too, so the caller's compare-and-swap fails.
             first: first.wrapping_add(used.wrapping_mul(increment)),
             increment,
             count,
@@ -112,31 +116,29 @@ impl Slot {
     }
 }
 
-/// Two ranges and the place in the first. On a cache line pair of its own: threads with a handle each do not meet.
+/// Two range slots and the cursor. Aligned to a pair of cache lines to avoid false sharing between
+/// handles.
 #[derive(Debug)]
 #[repr(align(128))]
 pub(super) struct Buffer {
     cursor: AtomicU64,
     slots: [Slot; 2],
-    /// Whether somebody was told to fetch the next range.
+    /// Whether a caller has claimed the next refill.
     refill_claimed: AtomicBool,
 }
 
 impl Buffer {
-    /// Without a value.
+    /// Creates an empty buffer.
     pub(super) fn new() -> Self {
         Self {
             cursor: AtomicU64::new(0),
-            // The second holds no range either: its number is one that the first range in it does not have.
+            // The second slot will first hold generation 1, so generation 0 marks it as empty.
             slots: [Slot::empty(0), Slot::empty(0)],
             refill_claimed: AtomicBool::new(false),
         }
     }
 
-    /// Takes up to `most` values that follow one another. Values rise from one caller's piece to its next.
-    ///
-    /// # Errors
-    /// [`Empty`] where there is none.
+    /// Takes up to `max_count` consecutive ids. Each caller's successive results are increasing.
     #[inline]
     pub(super) fn take(&self, max_count: u32) -> Result<Allocation, Empty> {
         loop {
@@ -157,7 +159,7 @@ impl Buffer {
         }
     }
 
-    /// Goes on to the next range.
+    /// Moves the cursor to the next range.
     #[cold]
     fn advance_range(&self, cursor: Cursor) -> Result<(), Empty> {
         if cursor.is_closed() {
@@ -166,28 +168,29 @@ impl Buffer {
         if !self.holds(cursor.next()) {
             return Err(Empty::Drained);
         }
-        // Where another caller did so first, the place is where it should be.
+        // If this fails, another caller has already moved the cursor.
         self.try_move(cursor, cursor.next());
         Ok(())
     }
 
-    /// True for the one caller that is to have the next range fetched. Nobody else is, until [`Buffer::refilled`], after which it is to be seen
-    /// whether the buffer is low again.
+    /// Claims the next refill. Returns `true` for exactly one caller until
+    /// [`Buffer::finish_refill`] is called.
     pub(super) fn claim_refill(&self) -> bool {
         !self.refill_claimed.swap(true, Ordering::AcqRel)
     }
 
-    /// The fetching is over, whatever came of it: somebody can be asked again.
+    /// Releases the refill claim, whether or not the refill succeeded. The caller must then check
+    /// [`Buffer::is_low`] again.
     pub(super) fn finish_refill(&self) {
-        // Exchanged, not stored: who saw that somebody was asked already, moved the place before, and is seen to have done so
-        // by whoever looks after this.
+        // Use a swap, not a store, to synchronize with callers whose claim failed. They moved the
+        // cursor before their claim, so the next `is_low` sees that move and no refill is missed.
         self.refill_claimed.swap(false, Ordering::AcqRel);
     }
 
-    /// Puts a range behind the one in use. Only who was asked may, and only once.
+    /// Stores the next range. Only the holder of the refill claim may call this, once per claim.
     ///
     /// # Errors
-    /// The range, where the handle is closed or holds two already.
+    /// Returns the range if the handle is closed or the next slot is already filled.
     pub(super) fn put(&self, range: Piece, low_at: u32) -> Result<(), Piece> {
         let cursor = self.cursor();
         if cursor.is_closed() || self.holds(cursor.next()) {
@@ -203,7 +206,7 @@ impl Buffer {
         Ok(())
     }
 
-    /// Takes all values. The caller must prevent a concurrent [`Buffer::put`].
+    /// Takes all ids. The caller must prevent a concurrent [`Buffer::put`].
     pub(super) fn drain(&self) -> Vec<Piece> {
         iter::from_fn(|| Some(self.take(u32::MAX).ok()?.piece)).collect()
     }
@@ -212,14 +215,16 @@ impl Buffer {
         self.cursor().is_closed()
     }
 
-    /// Ends it: nothing is taken from now on. The place where it ended, for the first that ends it.
+    /// Closes the buffer, so that no more ids can be taken. Returns the final cursor to the first
+    /// caller only.
     pub(super) fn close(&self) -> Option<Cursor> {
-        // All of the range counts as used, so that callers leave the fast path.
+        // Mark the whole range as used, so that callers leave the fast path.
         let final_cursor = Cursor(self.cursor.fetch_or(CLOSED | USED, Ordering::AcqRel));
         (!final_cursor.is_closed()).then_some(final_cursor)
     }
 
-    /// What nobody took, of a buffer that was closed there and into which nothing is put any more.
+    /// Returns the unused ids of a buffer that was closed at `final_cursor`. The caller must ensure
+    /// that no further `put` occurs.
     pub(super) fn unused(&self, final_cursor: Cursor) -> Vec<Piece> {
         let rest = self.slot(final_cursor).remainder(final_cursor.used());
         let next = self.slot(final_cursor.next()).remainder(0);
@@ -227,7 +232,7 @@ impl Buffer {
         rest.into_iter().chain(next).collect()
     }
 
-    /// How many values there are.
+    /// Returns the number of buffered ids.
     pub(super) fn remaining(&self) -> u64 {
         let cursor = self.cursor();
         if cursor.is_closed() {
@@ -239,7 +244,7 @@ impl Buffer {
             + count(next.filter(|_| self.holds(cursor.next())))
     }
 
-    /// Whether the next range is to be fetched.
+    /// Returns whether the buffer needs a refill.
     pub(super) fn is_low(&self) -> bool {
         let cursor = self.cursor();
         let low_at = self.slot(cursor).low_at.load(Ordering::Acquire);
@@ -268,7 +273,7 @@ impl Buffer {
         }
     }
 
-    /// Whether the range that begins there is in its slot.
+    /// Returns whether the range that starts at this cursor is in its slot.
     #[inline]
     fn holds(&self, start: Cursor) -> bool {
         self.slot(start).generation.load(Ordering::Acquire) == start.generation()

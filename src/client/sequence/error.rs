@@ -1,52 +1,53 @@
-//! Why a handle gives no value.
+//! Errors from opening and using a sequence handle.
 
 use std::io;
 
 use crate::client::{BuildError, ClientError};
 use crate::sequence::NameError;
 
-/// Why there is no value.
+/// An error from requesting ids from a [`Sequence`](super::Sequence).
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum NextError {
-    /// The ranges are used up, and there is no other.
+    /// The handle needed a lease from the cluster, and the lease failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The handle was closed.
+    /// The handle is closed.
     #[error("this handle is closed: ask its client for another")]
     Closed,
-    /// This process is a forked child and could not start its own background thread. The next call tries again.
+    /// This process is a forked child and could not start its own background thread. The next call
+    /// tries again.
     #[error(
         "this process was forked from process {parent} and cannot start its own thread to lease ranges: check its limits on threads and open files"
     )]
     Forked {
-        /// The process that made the client.
+        /// The id of the process that opened the handle.
         parent: u32,
     },
 }
 
-/// Why there is no handle.
+/// An error from opening a [`Sequence`](super::Sequence).
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// There cannot be such a sequence.
+    /// The sequence name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The sizes of ranges leave none.
+    /// The range of sizes is empty or includes 0.
     #[error(
         "ranges of {smallest} to {largest} values are none: the smallest has at least 1, the largest no less"
     )]
     Sizes {
-        /// The lower bound given.
+        /// The given lower limit.
         smallest: u32,
-        /// The upper bound given.
+        /// The given upper limit.
         largest: u32,
     },
-    /// The client has no connections of its own for the thread that fetches.
+    /// The HTTP client for the background thread could not be initialized.
     #[error(transparent)]
     Build(#[from] BuildError),
-    /// The machine gave no thread.
+    /// The background thread could not be started.
     #[error("the thread that fetches ranges cannot be started")]
     Thread {
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }

@@ -1,4 +1,5 @@
-//! The part of a [`Sequence`](super::Sequence) that belongs to one process: its buffer and its refill task.
+//! The part of a [`Sequence`](super::Sequence) that belongs to one process: its buffer and its
+//! refill task.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,7 +26,7 @@ pub(super) struct Handle {
 #[derive(Debug)]
 struct RefillTask {
     task: JoinHandle<Option<Piece>>,
-    /// Dropping it stops the task.
+    /// Dropping this sender stops the task.
     closing: oneshot::Sender<()>,
 }
 

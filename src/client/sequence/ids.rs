@@ -1,4 +1,4 @@
-//! Values as a stream.
+//! A handle's ids as an async stream.
 
 use std::fmt;
 use std::future::Future;
@@ -11,8 +11,8 @@ use super::{NextError, Sequence};
 
 type Next<'a> = Pin<Box<dyn Future<Output = Result<u64, NextError>> + Send + 'a>>;
 
-/// The values of a handle, one after another: see [`Sequence::ids`]. After an error it goes on with the next value; it ends
-/// where the handle is closed.
+/// A stream of a handle's ids, returned by [`Sequence::ids`]. It continues after an error and ends
+/// when the handle is closed.
 pub struct Ids<'a> {
     sequence: &'a Sequence,
     waiting: Option<Next<'a>>,

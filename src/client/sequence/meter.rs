@@ -1,6 +1,8 @@
-//! What handles count for the worker's own metrics, through the `metrics` facade: nothing without the feature of that name.
+//! Client-side metrics, reported through the `metrics` facade. Without the `metrics` feature,
+//! nothing is recorded.
 //!
-//! A value that is taken is not counted, which would cost more than to take it: the values that were leased are.
+//! Ids are counted when they are leased, not when they are taken, because counting an id would cost
+//! more than taking it.
 
 use std::time::Duration;
 
@@ -33,23 +35,23 @@ mod facade {
     pub(super) fn count(_name: &'static str, _sequence: &SequenceName, _by: u64) {}
 }
 
-/// A range was leased, and how long that took.
+/// Records a successful lease and its latency.
 pub(super) fn record_lease(sequence: &SequenceName, count: u32, elapsed: Duration) {
     facade::record_lease(sequence, count, elapsed);
 }
 
-/// A lease failed, however often it was tried.
+/// Records a lease that failed after all its retries.
 pub(super) fn record_failure(sequence: &SequenceName, error: &ClientError) {
     tracing::debug!(%sequence, %error, "no range was leased");
     facade::count("highwater_client_leases_failed_total", sequence, 1);
 }
 
-/// A caller found no value, and waits.
+/// Records that a caller had to wait for ids.
 pub(super) fn record_wait(sequence: &SequenceName) {
     facade::count("highwater_client_waits_total", sequence, 1);
 }
 
-/// A handle discarded these values or was closed with them.
+/// Records ids that a handle discarded or still held when it was closed.
 pub(super) fn record_unused(sequence: &SequenceName, ranges: &[Range]) {
     let count = ranges.iter().map(Range::count).sum();
     facade::count("highwater_client_values_unused_total", sequence, count);

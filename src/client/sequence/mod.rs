@@ -1,7 +1,10 @@
-//! A sequence's values out of memory: two ranges, of which one is used while the next is there or on its way.
+//! Sequence handles, which serve ids from memory. A handle uses one range while the next is
+//! buffered or being leased.
 //!
-//! In the order of a call: [`supply`] has what callers touch, over [`buffer`], which is free of locks; [`refill`] leases what
-//! [`size`] says, on the thread of [`background`]. A [`handle`] holds these for one process, and a forked child opens its own.
+//! A request for an id goes to [`supply`], which takes it from the lock-free [`buffer`] or
+//! registers the caller as a waiter. When the buffer runs low, the [`refill`] task leases a range
+//! on the [`background`] thread, and [`size`] chooses its size. A [`handle`] holds these parts for
+//! one process, and a forked child opens its own.
 
 mod background;
 mod blocking;
@@ -15,7 +18,7 @@ mod registry;
 mod size;
 mod supply;
 
-/// What the buffer is made of: loom's where its races are checked.
+/// The buffer's atomics. The loom test substitutes its own.
 mod atomics {
     pub(super) use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 }
@@ -37,8 +40,12 @@ use super::{Client, Grant};
 use crate::sequence::{IdForm, Range, RangeCount, SequenceName};
 use handle::Handle;
 
-/// A handle to one sequence: see [`Client::sequence`](super::Client::sequence). It is shared by reference, and every caller gets
-/// values of its own, each caller's rising. Two handles have each their ranges and no order between them.
+/// A handle that serves one sequence's ids from memory, opened by
+/// [`Client::sequence`](super::Client::sequence).
+///
+/// Threads and tasks can share a handle by reference. Every id is returned once, and each caller's
+/// ids are increasing. Separate handles lease separate ranges, so their ids are not ordered
+/// relative to each other.
 #[derive(Debug)]
 pub struct Sequence {
     handle: PerProcess<Handle>,
@@ -67,26 +74,29 @@ impl Sequence {
         })
     }
 
-    /// Which sequence.
+    /// Returns the sequence's name.
     #[must_use]
     pub fn name(&self) -> &SequenceName {
         &self.name
     }
 
-    /// The next value: out of memory while there is one, which asks nobody and waits for nothing.
+    /// Returns the next id. If an id is buffered, this returns immediately, without a network
+    /// request.
     ///
     /// # Errors
-    /// [`NextError`] where the ranges are used up and there was no other within the client's deadline. No value is lost by it.
+    /// [`NextError`] if the handle is closed, or if the buffer is empty and the refill is rejected
+    /// or does not complete within the client's deadline. An error consumes no ids.
     #[inline]
     pub async fn next_id(&self) -> Result<u64, NextError> {
         match self.try_next_id() {
             Some(id) => Ok(id),
-            // Boxed: what has a value at hand is not to carry all that waiting needs.
+            // Box the slow path to keep the fast path's future small.
             None => Box::pin(self.wait()).await,
         }
     }
 
-    /// The next value, if it is in memory. If not, it is fetched.
+    /// Returns the next id if one is buffered. Otherwise starts a refill and returns `None` without
+    /// waiting.
     #[inline]
     #[must_use]
     pub fn try_next_id(&self) -> Option<u64> {
@@ -103,10 +113,10 @@ impl Sequence {
         }
     }
 
-    /// The next `count` values, rising, which need not follow one another.
+    /// Returns the next `count` ids in increasing order. They are not necessarily consecutive.
     ///
     /// # Errors
-    /// As for [`Sequence::next_id`]. Those that were taken by then are nobody's: a gap.
+    /// As for [`Sequence::next_id`]. Ids that the call took before the error become a gap.
     pub async fn next_ids(&self, count: u32) -> Result<Vec<u64>, NextError> {
         loop {
             let handle = self.own_handle()?;
@@ -116,7 +126,8 @@ impl Sequence {
         }
     }
 
-    /// Leases a range of its own from the cluster, beside those in memory and above them.
+    /// Leases a separate range directly from the cluster. It lies above the buffered ids, which
+    /// remain available.
     ///
     /// # Errors
     /// As for [`Client::lease`](super::Client::lease).
@@ -129,34 +140,36 @@ impl Sequence {
         }
     }
 
-    /// All values from now on, one after another. It ends with the handle.
+    /// Returns a stream of the handle's ids. The stream ends when the handle is closed.
     #[must_use]
     pub fn ids(&self) -> Ids<'_> {
         Ids::new(self)
     }
 
-    /// The same for code that is not asynchronous. It waits by holding its thread, within a runtime as well as without.
+    /// Returns a blocking view of this handle for synchronous code. It works both inside and
+    /// outside an async runtime.
     #[must_use]
     pub fn blocking(&self) -> BlockingSequence<'_> {
         BlockingSequence::new(self)
     }
 
-    /// How values of this sequence are written in JSON, according to the latest grant. Numbers before the first grant.
+    /// Returns whether this sequence's ids are JSON numbers or strings, according to the latest
+    /// grant. Returns [`IdForm::Number`] before the first grant.
     #[must_use]
     pub fn id_form(&self) -> IdForm {
         let handle = self.handle.get();
         handle.map_or(IdForm::Number, |handle| handle.supply.form())
     }
 
-    /// How many values are in memory.
+    /// Returns the number of buffered ids.
     #[must_use]
     pub fn remaining(&self) -> u64 {
         let handle = self.handle.get();
         handle.map_or(0, |handle| handle.supply.remaining())
     }
 
-    /// Drops the buffered ids and returns them. The range of a refill in flight is dropped when it arrives, so every later call
-    /// gets ids that were leased after this one.
+    /// Drops the buffered ids and returns them. The range of a refill in flight is dropped when it
+    /// arrives, so every later call gets ids that were leased after this one.
     ///
     /// Call it after another client has advanced or retired the sequence.
     pub fn discard(&self) -> Vec<Range> {
@@ -164,8 +177,10 @@ impl Sequence {
         handle.map_or_else(Vec::new, |handle| handle.supply.discard())
     }
 
-    /// Ends the handle, and tells what nobody took of it, which nobody will get. It waits for a lease that is under way. Nothing
-    /// where the handle was closed before. In a forked child it closes only the child's ranges.
+    /// Closes the handle and returns its unused ids. The cluster never grants them again.
+    ///
+    /// Waits for a refill in flight and includes its range. Returns an empty list if the handle was
+    /// already closed. In a forked child, this closes only the child's ranges.
     pub async fn close(&self) -> Vec<Range> {
         let Ok(handle) = self.own_handle() else {
             return Vec::new();
@@ -191,7 +206,8 @@ impl Sequence {
         })
     }
 
-    /// Runs `work` on `handle`. Returns `None` in a child that inherits the unfinished future, whose result belongs to the parent.
+    /// Runs `work` on `handle`. Returns `None` in a child that inherits the unfinished future,
+    /// whose result belongs to the parent.
     async fn unless_forked<T>(&self, handle: &Handle, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         poll_fn(|context| match self.handle.get() {

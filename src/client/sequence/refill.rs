@@ -1,7 +1,9 @@
-//! The one task that leases for a handle: a range at a time, ahead of use, through whichever node serves it.
+//! The refill task. Each handle has one, which leases one range at a time, ahead of demand.
 //!
-//! A failure is heard of by those that wait, each once it has waited for the client's deadline, and by nobody while there are
-//! values. A refusal, which another try does not change, is told to them at once.
+//! The task wakes when the buffer runs low, leases a range through the client and puts it into the
+//! buffer. Callers do not see failures while ids remain. A waiting caller receives a transient
+//! error once it has waited for the client's deadline, and receives a rejection or a fencing error
+//! immediately.
 
 use std::future::{Future, pending};
 use std::mem;
@@ -21,34 +23,36 @@ use crate::client::{ClientError, Grant, Setback, SetbackReason, quota};
 use crate::sequence::RangeCount;
 use crate::wire::Problem;
 
-/// How long it rests after a first failure: the call itself has asked every node, again and again, for its whole deadline.
+/// The backoff after the first failure. It is short because the failed call has already retried
+/// every node for its whole deadline.
 const BACKOFF_FIRST: Duration = Duration::from_millis(100);
-/// The longest rest, where nobody waits. Who begins to wait ends it.
+/// The longest backoff, used only while no caller is waiting. A new waiter interrupts it.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// How often a lease shrinks to fit a limit, a quota or the rest of a sequence. The last attempt requests one value.
+/// How often a lease may shrink to fit a limit, a quota or the rest of a sequence. The last attempt
+/// requests one id.
 const SMALLER_LEASES_MAX: u32 = 5;
 /// The divisor for a lease that competes with other workers for a rate quota.
 const CONTENDED_DIVISOR: u32 = 4;
 
-/// The task of one handle.
+/// The state of one handle's refill task.
 #[derive(Debug)]
 pub(super) struct Refill {
     supply: Arc<Supply>,
     sizer: Sizer,
-    /// The highest value granted so far.
+    /// The highest id granted so far.
     highest: Option<u64>,
     /// How many changes to the sequence the last lease accounted for.
     changes: u64,
-    /// Why the last lease failed, and how often leases have failed since one did not.
+    /// The last error and the number of consecutive failures.
     failures: Option<(ClientError, u32)>,
 }
 
-/// What comes after a failure.
+/// The next step after a failed lease.
 #[derive(Debug, PartialEq, Eq)]
 enum NextStep {
-    /// Another try.
+    /// Lease again.
     Retry,
-    /// None, until values are asked for again.
+    /// Stop until a caller requests ids again.
     Idle,
 }
 
@@ -63,7 +67,8 @@ impl Refill {
         }
     }
 
-    /// Leases whenever values are wanted, until the handle is closed. What it was granted then, which is nobody's.
+    /// Refills the buffer on demand until the handle is closed. Returns a range that arrived after
+    /// the close, if any.
     pub(super) async fn run(mut self, mut closing: oneshot::Receiver<()>) -> Option<Piece> {
         let supply = Arc::clone(&self.supply);
         loop {
@@ -72,7 +77,8 @@ impl Refill {
                 () = supply.wait_for_demand() => {}
             }
             while supply.is_low() || supply.finish_refill() {
-                // A lease that was begun is waited for also where the handle is closed: its values are to be told of.
+                // Finish a lease in flight even if the handle closes, so that `close` can report
+                // its ids as unused.
                 match self.fetch().await {
                     Ok(None) => {}
                     Ok(unused) => return unused,
@@ -91,7 +97,8 @@ impl Refill {
         }
     }
 
-    /// Leases a range. What of it is nobody's, because the handle was closed.
+    /// Leases a range and puts it into the buffer. Returns the range instead if the handle was
+    /// closed in the meantime.
     async fn fetch(&mut self) -> Result<Option<Piece>, ClientError> {
         let supply = Arc::clone(&self.supply);
         let started = Instant::now();
@@ -101,7 +108,7 @@ impl Refill {
         }
         let failure = self.failures.as_ref().map(|(error, _)| error.clone());
         let count = match &failure {
-            // How many are used while there are none says nothing.
+            // Keep the previous size: the usage rate during an outage does not reflect demand.
             Some(_) => self.sizer.current(),
             None => self.sizer.next(started, supply.used()),
         };
@@ -134,7 +141,7 @@ impl Refill {
         Ok(supply.put(range, grant.id_form(), low_at, version).err())
     }
 
-    /// Leases `count` values, or fewer if a limit, a quota or the end of the sequence requires it.
+    /// Leases `count` ids, or fewer if a limit, a quota or the end of the sequence requires it.
     async fn lease(&mut self, mut count: RangeCount) -> Result<Grant, ClientError> {
         let (client, sequence) = (self.supply.client().clone(), self.supply.sequence().clone());
         let mut tries_left = SMALLER_LEASES_MAX;
@@ -187,14 +194,15 @@ impl Refill {
             self.sizer.limit(Instant::now(), state.max_lease);
         }
         let left = match state.remaining.get().unwrap_or(u64::MAX) {
-            // The last values of a cached sequence are reserved, and do not count as remaining.
+            // The last ids of a cached sequence are reserved, and do not count as remaining.
             0 if 0 < state.cache => count / 2,
             left => u32::try_from(left).unwrap_or(u32::MAX),
         };
         Ok(left.min(state.max_lease).min(count))
     }
 
-    /// Tells who has to know, and waits until another try makes sense.
+    /// Fails all waiters after a permanent error, or the expired waiters after a transient one.
+    /// Then waits until the next attempt is due.
     async fn back_off(&mut self, error: ClientError) -> NextStep {
         meter::record_failure(self.supply.sequence(), &error);
         let failed_before = self.failures.take().map_or(0, |(_, times)| times);
@@ -220,9 +228,10 @@ impl Refill {
             let delay = BACKOFF_FIRST.saturating_mul(1 << failed_before.min(10));
             delay.min(BACKOFF_MAX)
         };
-        // Workers that failed together shall not come back together.
+        // Add jitter, so that workers that failed together do not retry together.
         let until = Instant::now() + delay.mul_f64(rand::rng().random_range(1.0..1.25));
-        // Who has waited for long enough is told by the next try.
+        // Wake by the earliest waiter's deadline, so that the next attempt can fail that waiter on
+        // time.
         let until = self
             .supply
             .earliest_deadline()
@@ -240,7 +249,7 @@ impl Refill {
     }
 }
 
-/// Does the work, and tells those meanwhile who have waited for long enough.
+/// Runs `work`, and meanwhile fails each waiter whose deadline passes.
 pub(super) async fn run_with_waiter_timeouts<T>(
     supply: &Supply,
     failure: Option<ClientError>,
@@ -257,7 +266,7 @@ pub(super) async fn run_with_waiter_timeouts<T>(
         };
         tokio::select! {
             done = &mut work => return done,
-            // Another waits, for a time of its own.
+            // A new waiter has arrived, so recompute the earliest deadline.
             () = supply.wait_for_demand() => {}
             () = first_due => supply.wake_waiters(|waiter| {
                 let is_due = waiter.until <= Instant::now();
@@ -267,7 +276,7 @@ pub(super) async fn run_with_waiter_timeouts<T>(
     }
 }
 
-/// What a caller is told whose time is over while a lease is under way.
+/// Returns the error for a waiter whose deadline passes while a lease is in flight.
 fn elapsed(supply: &Supply, failure: Option<&ClientError>) -> ClientError {
     let client = supply.client();
     failure

@@ -8,7 +8,7 @@ use crate::sequence::{Range, SequenceName};
 
 type Supplies = BTreeMap<SequenceName, Vec<Weak<Supply>>>;
 
-/// The open handles. Each one removes itself when it is dropped.
+/// The open handles of a client. A handle removes itself when it is dropped.
 #[derive(Debug, Default)]
 pub(in crate::client) struct Registry(Mutex<Supplies>);
 

@@ -1,42 +1,49 @@
-//! How many values to lease at a time: as many as are used in ten seconds, so that few requests are made, few values are
-//! lost with a worker, and an outage of seconds is not noticed.
+//! Chooses the size of each range from the recent usage rate.
 //!
-//! After Leaf's double buffer (Meituan-Dianping, "Leaf: a distributed ID generation system", 2017), whose step doubles
-//! where a range lasted for less than a quarter of an hour and halves where it lasted for twice as long.
+//! A range should last 10 seconds. That keeps requests rare, limits the ids lost in a crash, and
+//! hides short outages.
+//!
+//! The design follows Leaf's double buffer (Meituan-Dianping, "Leaf: a distributed ID generation
+//! system", 2017). Leaf doubles its step if a range lasted under 15 minutes, and halves it if a
+//! range lasted over 30 minutes.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use crate::sequence::RangeCount;
 
-/// A range is to last so long.
+/// How long a range should last.
 const RANGE_DURATION: Duration = Duration::from_secs(10);
-/// The next range is fetched while the one in use lasts so long, or has the part below left, whichever is more.
+/// A refill starts when the current range has this much time left, or the fraction set by
+/// `REFILL_DIVISOR`, whichever comes first.
 const REFILL_LEAD_TIME: Duration = Duration::from_secs(2);
-/// The part of a range, a fifth, with which the next is fetched.
+/// A refill starts at the latest when 1/5 of the current range is left.
 const REFILL_DIVISOR: u32 = 5;
-/// From one range to the next the size at most doubles and at most halves: a burst is no rate.
+/// The largest factor by which the size grows or shrinks between ranges. It keeps a burst from
+/// being mistaken for a sustained rate.
 const GROWTH_FACTOR: u32 = 2;
-/// The size of a first range, within the bounds.
+/// The size of the first range, before it is clamped to the handle's limits.
 const INITIAL_SIZE: u32 = 100;
-/// How long a limit from the cluster applies. A larger lease then detects whether the limit was raised.
+/// How long a limit from the cluster applies. A larger lease then detects whether the limit was
+/// raised.
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Sizes of ranges, and when each is low.
+/// Chooses the size and refill threshold of each range.
 #[derive(Debug)]
 pub(super) struct Sizer {
     bounds: RangeInclusive<u32>,
     size: u32,
-    /// The largest lease that the cluster allows, and when it reported that. Takes precedence over `bounds`.
+    /// The largest lease that the cluster allows, and when it reported that. Takes precedence over
+    /// `bounds`.
     limit: Option<(u32, Instant)>,
-    /// When the last range was fetched, and how many values had been used by then.
+    /// The time of the last refill, and the total number of ids used by then.
     last: Option<(Instant, u64)>,
-    /// How many were used between the last two, and in which time.
+    /// The number of ids used between the last two refills, and the time between them.
     rate: Option<(u64, Duration)>,
 }
 
 impl Sizer {
-    /// Within these bounds, whose lower end is at least 1.
+    /// Creates a sizer. The lower end of `bounds` must be at least 1.
     pub(super) fn new(bounds: RangeInclusive<u32>) -> Self {
         let size = INITIAL_SIZE.clamp(*bounds.start(), *bounds.end());
         Self {
@@ -48,7 +55,8 @@ impl Sizer {
         }
     }
 
-    /// A range is fetched now: how many values it is to have, where so many were used in all.
+    /// Updates the usage rate and returns the size of the next range. `used` is the total number of
+    /// ids used so far.
     pub(super) fn next(&mut self, now: Instant, used: u64) -> RangeCount {
         self.limit
             .take_if(|(_, since)| *since + LIMIT_AGE_MAX <= now);
@@ -67,7 +75,7 @@ impl Sizer {
         count
     }
 
-    /// The last range was not granted: how many values are to be asked for once more.
+    /// Returns the current size within all limits, without updating the usage rate.
     pub(super) fn current(&self) -> RangeCount {
         let size = self.size.clamp(*self.bounds.start(), *self.bounds.end());
         let size = self
@@ -76,12 +84,13 @@ impl Sizer {
         RangeCount::try_from(u64::from(size)).unwrap_or(RangeCount::ONE)
     }
 
-    /// After an outage the pace is measured from now on, where so many were used in all.
+    /// Restarts the rate measurement after an outage. `used` is the total number of ids used so
+    /// far.
     pub(super) fn restart_measurement(&mut self, now: Instant, used: u64) {
         self.last = Some((now, used));
     }
 
-    /// Records that the cluster allows at most `most` values in one lease.
+    /// Records that the cluster allows at most `max_count` ids in one lease.
     pub(super) fn limit(&mut self, now: Instant, max_count: u32) {
         self.limit = Some((max_count, now));
     }
@@ -91,14 +100,14 @@ impl Sizer {
         self.limit = None;
     }
 
-    /// How many values of a range are used when the next is to be fetched.
+    /// Returns how many ids of a range may be used before the next refill starts.
     pub(super) fn low_at(&self, count: u32) -> u32 {
         let soon = self.rate.map_or(0, |rate| used_in(REFILL_LEAD_TIME, rate));
         count.saturating_sub(soon.max(count.div_ceil(REFILL_DIVISOR)))
     }
 }
 
-/// How many values are used in this time, at a pace of so many in such a time.
+/// Returns how many ids are used in `time` at the given rate.
 fn used_in(time: Duration, (used, within): (u64, Duration)) -> u32 {
     let used = u128::from(used).saturating_mul(time.as_nanos()) / within.as_nanos().max(1);
     u32::try_from(used).unwrap_or(u32::MAX)
@@ -108,7 +117,7 @@ fn used_in(time: Duration, (used, within): (u64, Duration)) -> u32 {
 mod tests {
     use super::*;
 
-    /// The sizes of ranges that are each used up in this time.
+    /// Returns the sizes of successive ranges if each one is used up in `lasts`.
     fn sizes(sizer: &mut Sizer, lasts: Duration, ranges: u32) -> Vec<u32> {
         let begin = Instant::now();
         let mut used = 0;
@@ -124,7 +133,7 @@ mod tests {
     fn size_doubles_under_high_demand() {
         let mut sizer = Sizer::new(10..=1_000_000);
 
-        // Each is used up within a second: what ten seconds use is out of reach.
+        // Each range lasts only 1 second, so the size doubles every time.
         let fast = sizes(&mut sizer, Duration::from_secs(1), 5);
 
         assert_eq!(fast, [100, 200, 400, 800, 1600]);
@@ -141,9 +150,9 @@ mod tests {
         });
 
         assert_eq!(steady.last(), Some(500));
-        // Of 500 a fifth is left, which is what two seconds use.
+        // The refill starts with 100 of 500 ids left, which is both 20% and 2 seconds of use.
         assert_eq!(sizer.low_at(500), 400);
-        // Of a smaller one two seconds' use is more than a fifth.
+        // In a smaller range, 2 seconds of use exceed 20%.
         assert_eq!(sizer.low_at(150), 50);
         assert_eq!(sizer.low_at(60), 0);
     }

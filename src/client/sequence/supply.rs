@@ -1,6 +1,7 @@
-//! What a handle and its refill have in common: the values, and who waits for more.
+//! The state shared by a handle's callers and its refill task: the buffer and the list of waiters.
 //!
-//! Values are taken without a lock. Only who finds none stands in a list, and is told there is something to take, or why not.
+//! Callers take ids without a lock. A caller that finds the buffer empty registers as a waiter, and
+//! the refill task wakes it when ids arrive or sends it an error.
 
 use std::mem;
 use std::num::NonZeroU64;
@@ -14,43 +15,44 @@ use super::{NextError, meter};
 use crate::client::Client;
 use crate::sequence::{IdForm, Range, RangeCount, SequenceName};
 
-/// Values of one sequence, for one handle.
+/// The buffered ids and waiters of one handle.
 #[derive(Debug)]
 pub(super) struct Supply {
     client: Client,
     sequence: SequenceName,
     buffer: Buffer,
-    /// Held while a range is put or the buffer is drained, so that no stale range enters the buffer after a discard.
+    /// Held while a range is put or the buffer is drained, so that no stale range enters the buffer
+    /// after a discard.
     ledger: Mutex<Ledger>,
     waiters: Mutex<Vec<Waiter>>,
-    /// Somebody waits, or the buffer is low.
+    /// Wakes the refill task when a caller starts waiting or the buffer runs low.
     wake: Notify,
-    /// The client changed the sequence.
+    /// Wakes the refill task when the client has changed the sequence.
     changed: Notify,
 }
 
 #[derive(Debug)]
 struct Ledger {
     version: Version,
-    /// The form of the latest range.
+    /// The JSON form of the latest range's ids.
     form: IdForm,
-    /// How many values were put into the buffer and not discarded.
+    /// How many ids were put into the buffer and not discarded.
     supplied: u64,
 }
 
 /// Counts the events that make the result of an earlier lease request stale.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Version {
-    /// Each one invalidates errors and size limits.
+    /// The number of changes to the sequence. A change invalidates errors and size limits.
     pub(super) changes: u64,
-    /// Each one invalidates granted ranges.
+    /// The number of discards. A discard invalidates granted ranges.
     discards: u64,
 }
 
-/// A caller that found no value.
+/// A caller that is waiting for ids.
 #[derive(Debug)]
 pub(super) struct Waiter {
-    /// For so long.
+    /// The caller's deadline.
     pub(super) until: Instant,
     reply: oneshot::Sender<Result<(), NextError>>,
 }
@@ -88,7 +90,7 @@ impl Supply {
         self.ledger().version
     }
 
-    /// How many values callers have taken in total.
+    /// Returns how many ids callers have taken in total.
     pub(super) fn used(&self) -> u64 {
         let ledger = self.ledger();
         ledger.supplied.saturating_sub(self.remaining())
@@ -102,7 +104,8 @@ impl Supply {
         self.buffer.remaining()
     }
 
-    /// Takes what is there, up to `most` values that follow one another.
+    /// Takes up to `max_count` consecutive ids without waiting. Requests a refill if the buffer is
+    /// low or empty.
     #[inline]
     pub(super) fn take(&self, max_count: u32) -> Option<Piece> {
         match self.take_buffered(max_count) {
@@ -114,7 +117,7 @@ impl Supply {
         }
     }
 
-    /// Takes it, and has the next range fetched where this one is low then.
+    /// Takes ids from the buffer, and requests a refill if that leaves it low.
     #[inline]
     fn take_buffered(&self, max_count: u32) -> Result<Piece, Empty> {
         let Allocation { piece, is_low } = self.buffer.take(max_count)?;
@@ -124,7 +127,7 @@ impl Supply {
         Ok(piece)
     }
 
-    /// Waits for values, at most for the client's deadline.
+    /// Waits for up to `max_count` consecutive ids, for at most the client's deadline.
     pub(super) async fn wait(&self, max_count: u32) -> Result<Piece, NextError> {
         let until = Instant::now() + self.client.deadline();
         meter::record_wait(&self.sequence);
@@ -132,7 +135,8 @@ impl Supply {
             let (reply, replies) = oneshot::channel();
             self.waiters().push(Waiter { until, reply });
             self.wake.notify_one();
-            // Once more: what came before this stood in the list was told to nobody.
+            // Check again after registering: a range that arrived just before would not have woken
+            // this caller.
             match self.take_buffered(max_count) {
                 Ok(piece) => return Ok(piece),
                 Err(Empty::Closed) => return Err(NextError::Closed),
@@ -145,7 +149,7 @@ impl Supply {
         }
     }
 
-    /// Has the next range fetched, where nobody else does.
+    /// Wakes the refill task, unless a refill is already claimed.
     #[cold]
     fn request_refill(&self) {
         if self.buffer.claim_refill() {
@@ -153,7 +157,7 @@ impl Supply {
         }
     }
 
-    /// Empties the buffer and invalidates the range of a lease in flight. Returns the dropped values.
+    /// Empties the buffer and invalidates the range of a lease in flight. Returns the dropped ids.
     pub(super) fn discard(&self) -> Vec<Range> {
         let mut ledger = self.ledger();
         ledger.version.discards += 1;
@@ -182,32 +186,35 @@ impl Supply {
         unused
     }
 
-    /// Whether somebody waits.
+    /// Returns whether any caller is still waiting.
     pub(super) fn has_waiters(&self) -> bool {
         let waiting = self.waiters();
         waiting.iter().any(|waiting| !waiting.reply.is_closed())
     }
 
-    /// Whether a range is to be fetched. Whoever waits found that it is.
+    /// Returns whether the buffer needs a refill. An empty buffer is always low, so this also
+    /// covers waiters.
     pub(super) fn is_low(&self) -> bool {
         self.buffer.is_low()
     }
 
-    /// Until somebody begins to wait, or the buffer is low and nobody was asked.
+    /// Waits until a caller starts waiting or requests a refill.
     pub(super) async fn wait_for_demand(&self) {
         self.wake.notified().await;
     }
 
-    /// The fetching is over, whatever came of it. True where there is to be more.
+    /// Releases the refill claim, whether or not the refill succeeded. Returns whether another
+    /// refill is needed.
     pub(super) fn finish_refill(&self) -> bool {
         self.buffer.finish_refill();
         self.buffer.is_low()
     }
 
-    /// Puts a range behind the one in use, or drops it if there was a discard since it was `requested`.
+    /// Stores the next range and wakes the waiters. Drops the range if there was a discard since it
+    /// was `requested`.
     ///
     /// # Errors
-    /// The range, where the handle was closed meanwhile.
+    /// Returns the range if the handle was closed in the meantime.
     pub(super) fn put(
         &self,
         range: Piece,
@@ -229,7 +236,7 @@ impl Supply {
         Ok(())
     }
 
-    /// Tells those that wait: all of them, or those for whom there is an answer.
+    /// Wakes each waiter for which the callback returns a result. The others keep waiting.
     pub(super) fn wake_waiters(&self, reply: impl Fn(&Waiter) -> Option<Result<(), NextError>>) {
         let mut waiting = self.waiters();
         let (replies, others) = mem::take(&mut *waiting)
@@ -239,29 +246,29 @@ impl Supply {
         waiting.extend(others.into_iter().map(|(_, waiting)| waiting));
         drop(waiting);
         for (reply, waiting) in replies {
-            // Who went away needs no answer.
+            // A send fails only if the waiter was cancelled.
             drop(reply.map(|reply| waiting.reply.send(reply)));
         }
     }
 
-    /// When the first of those that wait has waited for long enough.
+    /// Returns the earliest deadline among the waiters.
     pub(super) fn earliest_deadline(&self) -> Option<Instant> {
         self.waiters().iter().map(|waiting| waiting.until).min()
     }
 
-    /// Nothing is taken from now on, and nobody waits. The place where it ended, for the first that closes it.
+    /// Closes the buffer and fails all waiters. Returns the final cursor to the first caller only.
     pub(super) fn close(&self) -> Option<Cursor> {
         let final_cursor = self.buffer.close();
         self.wake_waiters(|_| Some(Err(NextError::Closed)));
         final_cursor
     }
 
-    /// What nobody took, once the refill has ended.
+    /// Returns the unused ids. Call it only after the refill task has exited.
     pub(super) fn unused(&self, final_cursor: Cursor) -> Vec<Piece> {
         self.buffer.unused(final_cursor)
     }
 
-    /// Has somebody wait until then.
+    /// Registers a waiter with the deadline `until`.
     #[cfg(test)]
     pub(super) fn add_waiter_for_test(
         &self,
@@ -271,7 +278,7 @@ impl Supply {
         self.waiters().push(Waiter { until, reply });
     }
 
-    /// Whether nobody had been asked to fetch a range.
+    /// Claims the next refill. Returns `false` if it was already claimed.
     #[cfg(test)]
     pub(super) fn claim_refill_for_test(&self) -> bool {
         self.buffer.claim_refill()

@@ -1,4 +1,4 @@
-//! Handles over a cluster in memory.
+//! Tests of sequence handles against a `FakeCluster`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,10 +19,10 @@ use super::*;
 use crate::client::{Client, ClientError, FakeCluster, FakeFault};
 use crate::wire::{CreateBody, ProblemOutcome};
 
-/// For what has to happen: a minute, which nothing needs.
+/// A generous timeout for events that must happen.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster with a sequence `photos`, and a client that tries for this long.
+/// Returns a cluster with the sequence `photos`, and a client with this deadline.
 async fn cluster(settings: CreateBody, deadline: Duration) -> (FakeCluster, Client) {
     let cluster = FakeCluster::new();
     let client = cluster.client_builder().deadline(deadline).build().unwrap();
@@ -117,7 +117,7 @@ async fn buffered_ids_hide_an_outage() {
     let mut ids = take_ids(&photos, 50).await;
     cluster.set_fault(FakeFault::Unreachable);
 
-    // It begins to fetch at 80, which fails; the hundredth is there nevertheless.
+    // The refill that starts at id 80 fails, but ids up to 100 are still buffered.
     ids.extend(take_ids(&photos, 50).await);
     assert_eq!(photos.try_next_id(), None);
     cluster.set_fault(FakeFault::None);
@@ -130,7 +130,7 @@ async fn buffered_ids_hide_an_outage() {
 async fn hanging_refill_does_not_block_buffered_ids() {
     let (cluster, photos) = photos(CreateBody::default()).await;
     let first = photos.next_id().await.unwrap();
-    // The second range is asked for on the way, and never comes.
+    // The refill that starts along the way never completes.
     cluster.set_fault(FakeFault::NotAnswered);
 
     let buffered = std::iter::from_fn(|| photos.try_next_id());
@@ -241,7 +241,7 @@ async fn close_includes_the_range_of_a_refill_in_flight() {
     let (cluster, photos) = photos(CreateBody::default()).await;
     take_ids(&photos, 1).await;
     cluster.set_fault(FakeFault::AnswersLost);
-    // Low: a second range is granted, and its answer is lost.
+    // The buffer runs low, so a second range is granted. Its response is lost.
     take_ids(&photos, 90).await;
     wait_until("a second range is granted", || cluster.leases() == 2).await;
 
@@ -286,7 +286,7 @@ fn blocking_handle_works_without_a_runtime() {
 
 #[tokio::test]
 async fn blocking_handle_works_inside_a_runtime() {
-    // One thread for all: were ranges fetched on it, this would wait for ever.
+    // This runtime has one thread, so the test would deadlock if refills ran on it.
     let (_cluster, photos) = photos(CreateBody::default()).await;
 
     assert!(
@@ -303,7 +303,7 @@ async fn blocking_handle_works_inside_a_runtime() {
 async fn blocking_handle_ignores_cooperative_budget() {
     let (_cluster, photos) = photos(CreateBody::default()).await;
 
-    // More often than tokio lets a task go on without a break.
+    // 1,000 calls exceed tokio's cooperative budget.
     let leased = (0..1_000).map(|_| photos.blocking().lease(RangeCount::ONE));
 
     assert!(
@@ -358,7 +358,7 @@ async fn outage_does_not_shrink_ranges() {
     cluster.set_fault(FakeFault::None);
     photos.next_id().await.unwrap();
 
-    // A range of 100 doubles up to here.
+    // The size has doubled from 100 to at least 800.
     assert!(800 <= photos.remaining(), "{}", photos.remaining());
 }
 

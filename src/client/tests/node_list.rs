@@ -1,8 +1,8 @@
-//! The check that all listed nodes belong to one cluster.
+//! Tests of the check that all listed nodes belong to one cluster.
 
 use super::*;
 
-/// A node of this cluster that grants 3 ids at a time, starting at `first`.
+/// Starts a node of this cluster that grants 3 ids at a time, beginning at `first`.
 async fn node(cluster: &str, epoch: u64, first: u64) -> Stub {
     let grants = (0..10).map(|number| {
         let body = grant_of("photos", first + number * 3, 3);

@@ -1,13 +1,13 @@
-//! Histories that do not fit into the memory they are given.
+//! Tests with histories that exceed the checker's memory budget.
 
 use proptest::prelude::*;
 
 use super::reference::history;
 use super::*;
 
-/// Enough for many runs in a temporary file.
+/// Enough lines to spill many runs.
 const LINES: u64 = 200_000;
-/// A small part of what those take.
+/// A small fraction of the memory that `LINES` lines need.
 const MEMORY_BYTES: usize = 512 * 1024;
 
 fn check_with_memory(lines: &str, memory_bytes: usize) -> Report {
@@ -27,7 +27,7 @@ proptest! {
 #[test]
 fn faults_in_large_history_are_found_with_and_without_spilling() {
     let all = (1..=LINES).map(|value| {
-        // Each goes on while the next two hundred are asked for, and they are not told in order.
+        // Each request overlaps the next 200 or so, and responses arrive out of order.
         let times = (value * 10, value * 10 + 2_000 + value % 7 * 100);
         match value % 5 {
             0 => keyed(grant(times, value, value), &value.to_string()),

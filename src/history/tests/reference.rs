@@ -1,5 +1,7 @@
-//! The slow judge: is there any order in which one counter could have answered all this? It tries them all. And the rules
-//! one by one, by all pairs of lines.
+//! Reference checkers for property tests.
+//!
+//! The brute-force checker tries every order in which a single counter could have served a history.
+//! The pairwise checker tests each rule on all pairs of lines.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +9,21 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A counter, as far as it is known.
+/// The model: a sequential counter, whose state may be partly unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Counter {
-    /// None where nothing was seen of it yet.
+    /// The mark, or `None` until an operation reveals it.
     mark: Option<Option<u64>>,
     keys: BTreeMap<String, (u64, (u64, u64))>,
 }
 
-/// The lattice, where there is one that fits all grants.
+/// A lattice that fits all grants.
 #[derive(Debug, Clone)]
 struct Values {
     start: Option<u64>,
     increment: u64,
     origin: u64,
-    /// What each key got, where some answer says so.
+    /// The range of each idempotency key, if a response revealed it.
     by_key: BTreeMap<String, (u64, u64)>,
 }
 
@@ -96,7 +98,8 @@ fn granted(line: &Line) -> Option<Granted<'_>> {
 }
 
 impl Counter {
-    /// The counter after this line, if it can have answered so.
+    /// Returns the state after this line, or `None` if the counter could not have produced the
+    /// line.
     fn after(&self, line: &Line, values: &Values) -> Option<Self> {
         let mut after = self.clone();
         match &line.operation {
@@ -121,7 +124,8 @@ impl Counter {
                         let first = values.next(mark);
                         Some((first, first + (count - 1) * values.increment))
                     }
-                    // Whatever was before, an answer tells, or one to a retry.
+                    // The mark is unknown, so take the range from this response or from the
+                    // response to a retry.
                     None => {
                         let by_key = key.as_ref().and_then(|key| values.by_key.get(key));
                         range.or(by_key.copied())
@@ -171,7 +175,7 @@ fn has_known_outcome(line: &Line) -> bool {
     )
 }
 
-/// Whether the lines that are left can follow.
+/// Returns whether the remaining lines can be linearized from this state.
 fn is_linearizable(counter: &Counter, left: &[&Line], values: &Values) -> bool {
     if !left.iter().any(|line| has_known_outcome(line)) {
         return true;
@@ -201,12 +205,12 @@ fn brute_force_verdict(lines: &[Line]) -> Verdict {
     }
 }
 
-/// What was asked of a counter.
+/// A generated request.
 #[derive(Debug, Clone)]
 struct Request {
     sent: u64,
     took: u64,
-    /// When it was carried out, from the first moment to the last.
+    /// The time at which the request takes effect, between its send and its response.
     done_at: u64,
     kind: RequestKind,
     answered: bool,
@@ -242,7 +246,7 @@ prop_compose! {
     }
 }
 
-/// What a counter answers that carries out everything at its moment.
+/// Returns the history of a correct counter that applies each request at its `done_at` time.
 fn correct_history(request: &[Request], start: u64, increment: u64) -> Vec<Line> {
     let mut by_time = request.to_vec();
     by_time.sort_by_key(|request| request.done_at);
@@ -305,7 +309,7 @@ fn correct_history(request: &[Request], start: u64, increment: u64) -> Vec<Line>
     by_time.into_iter().map(answer).collect()
 }
 
-/// A fault in a history.
+/// A fault to inject into a history.
 #[derive(Debug, Clone, Copy)]
 enum Fault {
     None,
@@ -376,7 +380,7 @@ fn inject_fault(mut lines: Vec<Line>, fault: Fault, position: prop::sample::Inde
 }
 
 prop_compose! {
-    /// A history of a counter, mostly with a fault.
+    /// Generates a counter's history, usually with injected faults.
     pub(super) fn history()(
         request in prop::collection::vec(request(), 0..8),
         start in 0..3_u64,
@@ -389,14 +393,14 @@ prop_compose! {
     }
 }
 
-// The rules one by one.
+// The pairwise checker.
 
 struct Pairs<'a> {
     lines: &'a [Line],
 }
 
 impl Pairs<'_> {
-    /// How many lines have some other line to which they stand so.
+    /// Counts the lines for which `bad(other, line)` holds for some other line.
     fn count(&self, bad: impl Fn(&Line, &Line) -> bool) -> u64 {
         let others = |index: usize| {
             let (before, after) = self.lines.split_at(index);
@@ -412,12 +416,12 @@ fn before(earlier: &Line, later: &Line) -> bool {
     earlier.received_ns < later.sent_ns
 }
 
-/// The range of a grant.
+/// Returns the range of a grant.
 fn range(line: &Line) -> Option<(u64, u64)> {
     granted(line).map(|(_, first, last, ..)| (first, last))
 }
 
-/// What a read shows.
+/// Returns the mark of a read.
 fn mark(line: &Line) -> Option<u64> {
     match line.operation {
         Operation::Read(Mark { high, .. }) => high,

@@ -1,11 +1,11 @@
-//! The lines that show a violation show it alone, and no less than all of them.
+//! Tests that each witness reproduces its violation and contains no unnecessary line.
 
 use proptest::prelude::*;
 
 use super::reference::history;
 use super::*;
 
-/// What is wrong with these lines, but for how often.
+/// Returns the kind and description of each violation, without its count.
 fn faults(lines: &[Line]) -> Vec<(ViolationKind, String)> {
     let violations = check(lines).violations.into_iter();
     violations

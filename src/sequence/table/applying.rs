@@ -1,4 +1,9 @@
-//! One entry's way into the table: its batches in order, each command by itself.
+//! Applies one log entry to the table.
+//!
+//! [`Table::apply`] passes each batch of the entry to an [`EntryApplier`]. The applier uses the
+//! batch's session to skip duplicates, executes the commands in order, and returns their outcomes.
+//! It also replays the stored reply for a known idempotency key, closes the windows of changed
+//! sequences, and keeps the state hash current.
 
 mod creating;
 
@@ -19,18 +24,19 @@ use crate::sequence::{
     SessionId, Settings, TokenChange, Window, WindowParts, WindowRange,
 };
 
-/// One entry while it is applied.
+/// The state of applying one entry.
 pub(super) struct EntryApplier<'table> {
     table: &'table mut Table,
     entry: EntryId,
-    /// What it touched last: a run of grants of one sequence is hashed once.
+    /// The most recently changed sequence. Deferring its hash update lets consecutive grants of one
+    /// sequence share a single update.
     pending: Option<PendingChange>,
 }
 
-/// A sequence that an entry touched.
+/// A changed sequence whose hash update is pending.
 struct PendingChange {
     name: SequenceName,
-    /// What it was, if it was there.
+    /// The state before the first change, or `None` if the sequence is new.
     before: Option<Sequence>,
     now: Sequence,
 }
@@ -44,7 +50,8 @@ impl<'table> EntryApplier<'table> {
         }
     }
 
-    /// Brings what is counted over all sequences, the state hash above all, up to what the entry has done so far.
+    /// Applies the pending change to the state hash and the set of cached names. Must be called at
+    /// the end of the entry.
     pub(super) fn flush(&mut self) {
         if let Some(PendingChange { name, before, now }) = self.pending.take()
             && before.as_ref() != Some(&now)
@@ -54,7 +61,7 @@ impl<'table> EntryApplier<'table> {
         }
     }
 
-    /// Applies the batches in no order that another node would have.
+    /// Applies the batches in a random order, for the injected bug `HashOrder`.
     #[cfg(test)]
     pub(super) fn apply_in_hash_order(mut self, batches: &[Batch]) -> EntryOutcome {
         let hasher = RandomState::new();
@@ -70,7 +77,7 @@ impl<'table> EntryApplier<'table> {
         }
     }
 
-    /// Applies a batch, once.
+    /// Applies a batch, unless its session shows that it is a duplicate or stale.
     pub(super) fn apply_batch(&mut self, batch: &Batch) -> BatchOutcome {
         if batch.session == SessionId::NONE {
             return BatchOutcome::Applied(self.apply_commands(batch));
@@ -98,10 +105,10 @@ impl<'table> EntryApplier<'table> {
         }
     }
 
-    /// Applies a command. Of what it changes, the windows end.
+    /// Applies a command, and closes the windows of the sequences that it changes.
     pub(super) fn apply_command(&mut self, command: &Command) -> Outcome {
         let outcome = self.execute(command);
-        // Of an import some parts may be refused.
+        // An import can be partly rejected, so it closes windows itself, part by part.
         let is_atomic = !matches!(command, Command::Import { .. });
         if is_atomic && !self.table.windows.is_empty() && !outcome.is_unchanged() {
             command.for_each_closed_window(|name| self.table.set_window(name, None));
@@ -245,7 +252,8 @@ impl<'table> EntryApplier<'table> {
         Outcome::GrantedAll { grants }
     }
 
-    /// Does what was not done under this key before. What is refused may be tried under it again.
+    /// Runs `work` and stores its reply under `key`, or replays the stored reply if the key is
+    /// known. A rejection is not stored, so the client can retry with the same key.
     fn with_idempotency_key(
         &mut self,
         key: RequestKey,
@@ -315,7 +323,8 @@ impl<'table> EntryApplier<'table> {
         }
     }
 
-    /// Does something to a sequence. Where that is refused, it has changed nothing.
+    /// Runs `work` on a sequence and records the change. `work` must leave the sequence unchanged
+    /// if it fails.
     fn change<T>(
         &mut self,
         name: &SequenceName,
@@ -351,7 +360,7 @@ impl<'table> EntryApplier<'table> {
     }
 }
 
-/// A lease of what comes next.
+/// Pairs a lease with no window range, so that it gets the next values above the mark.
 fn without_window(part: &GrantPart) -> (&GrantPart, Option<&WindowRange>) {
     (part, None)
 }

@@ -1,8 +1,9 @@
-//! Request keys: a request that is repeated under its key gets what it got before (I4).
+//! Idempotency keys: a request that is retried with the same key gets its original reply
+//! (idempotency, I4).
 //!
-//! A key is kept for a time that the log itself counts, so that every node forgets it at the same entry. It costs memory for
-//! each range that it stands for, which is bounded; where that is used up the oldest goes first, but never one whose
-//! request may still be repeated by somebody who waits.
+//! Keys expire by state time, which comes from the log, so every node removes a key at the same
+//! entry. Memory use is limited by the total number of ranges in the stored replies. At that limit
+//! the oldest key is evicted, but never one so recent that its client may still be retrying.
 
 use std::sync::Arc;
 
@@ -14,41 +15,39 @@ use crate::planted::Bug;
 use crate::sequence::state_hash::{Part, PartsSum};
 use crate::sequence::{EntryId, KeyedReply, Refusal, RequestKey};
 
-/// How long a key is kept, in milliseconds of state time.
+/// How long a key is retained, in milliseconds of state time.
 pub(crate) const RETENTION_MS: u64 = 10 * 60 * 1_000;
-/// How long it is kept whatever comes, in milliseconds of state time: a request with the default deadline may be repeated as
-/// often as that.
+/// How long a key is retained even at the size limit, in milliseconds of state time. It covers the
+/// retries of a request with the default deadline.
 pub(crate) const RETENTION_MIN_MS: u64 = 15 * 1_000;
-/// The most ranges that all keys together stand for; an advance counts as one.
+/// The maximum number of ranges in all stored replies. An advance counts as one.
 pub(crate) const GRANTS_MAX: usize = 1_000_000;
-/// The most keys that one entry forgets because of their age.
+/// The maximum number of expired keys that one entry removes.
 const EXPIRED_PER_ENTRY_MAX: usize = 1_000;
 
-/// All keys.
+/// The stored idempotency keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Keys {
     by_id: OrdMap<u128, Arc<StoredReply>>,
-    /// The ids, the oldest first.
+    /// The key ids, oldest first.
     by_order: OrdMap<u64, u128>,
-    /// The ranges that they stand for.
+    /// The number of ranges in all stored replies.
     grants: usize,
-    /// The same ranges by the second of state time in which their keys were stored. This index is not part of snapshots or
-    /// of the state hash, and no command depends on it.
+    /// The number of ranges by the second of state time in which their keys were stored. This index
+    /// is not part of snapshots or of the state hash, and no command depends on it.
     grants_by_second: OrdMap<u64, usize>,
 }
 
-/// What is kept of a request.
+/// An idempotency key and the reply to its request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredReply {
-    /// Its key.
     pub(crate) key: RequestKey,
-    /// Rises from each key to the next.
+    /// The insertion order: it increases with each key.
     pub(crate) order: u64,
-    /// State time when it was applied, in milliseconds.
+    /// The state time at which the request was applied, in milliseconds.
     pub(crate) at_ms: u64,
-    /// The entry that applied it.
+    /// The entry that applied the request.
     pub(crate) entry: EntryId,
-    /// What it was answered.
     pub(crate) reply: KeyedReply,
 }
 
@@ -70,33 +69,33 @@ impl StoredReply {
 }
 
 impl Keys {
-    /// All of them, the oldest first.
+    /// Iterates over the stored replies, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &StoredReply> {
         let ids = self.by_order.values();
         ids.filter_map(|id| self.by_id.get(id).map(|stored| &**stored))
     }
 
-    /// How many there are. A snapshot with two of them at one place is found out by it: only one of those is there.
+    /// Returns the number of keys. Keys with the same `order` count once, which lets the snapshot
+    /// reader detect such duplicates.
     pub(crate) fn len(&self) -> usize {
         self.by_order.len()
     }
 
-    /// Whether a key with this id is stored.
+    /// Returns whether a key with this id is stored.
     pub(crate) fn contains(&self, key: RequestKey) -> bool {
         self.by_id.contains_key(&key.id)
     }
 
-    /// The ranges of all keys that are too recent to be evicted at this state time. It includes up to 1 second of older keys.
+    /// Counts the ranges of the keys that are too recent to evict at this state time. The count
+    /// includes up to 1 second of older keys.
     pub(crate) fn recent_grants(&self, now_ms: u64) -> usize {
         let since = now_ms.saturating_sub(RETENTION_MIN_MS) / 1_000;
         let seconds = self.grants_by_second.range(since..);
         seconds.map(|(_, grants)| grants).sum()
     }
 
-    /// What the same request was answered before; `None` where the key is new.
-    ///
-    /// # Errors
-    /// [`Refusal::KeyReused`] where another request was.
+    /// Returns the stored reply to this request, or `None` if the key is new. Fails with
+    /// [`Refusal::KeyReused`] if a different request used the key.
     pub(super) fn find(&self, key: RequestKey) -> Result<Option<&StoredReply>, Refusal> {
         match self.by_id.get(&key.id) {
             Some(stored) if stored.key.request == key.request => Ok(Some(stored)),
@@ -105,7 +104,7 @@ impl Keys {
         }
     }
 
-    /// Forgets what is too old, some of it by each entry.
+    /// Removes up to [`EXPIRED_PER_ENTRY_MAX`] expired keys.
     pub(super) fn expire(&mut self, now_ms: u64, sum: &mut PartsSum) {
         for _ in 0..EXPIRED_PER_ENTRY_MAX {
             let retention_ms = RETENTION_MS;
@@ -121,10 +120,8 @@ impl Keys {
         }
     }
 
-    /// Whether there is room for a key that stands for so many ranges, or can be made.
-    ///
-    /// # Errors
-    /// [`Refusal::TooManyKeys`] where those that would have to go are too young.
+    /// Checks that a reply with `grants` ranges fits, if necessary after evicting old keys. Fails
+    /// with [`Refusal::TooManyKeys`] if those keys are too recent to evict.
     pub(super) fn check_capacity(&self, grants: usize, now_ms: u64) -> Result<(), Refusal> {
         let mut left = self.grants + grants;
         for stored in self.iter() {
@@ -142,7 +139,8 @@ impl Keys {
         Ok(())
     }
 
-    /// Keeps what a new request was answered, for which there is room. The oldest go for it.
+    /// Stores the reply to a new request, and evicts the oldest keys if necessary. The caller must
+    /// have checked the capacity.
     pub(super) fn insert(
         &mut self,
         key: RequestKey,
@@ -162,7 +160,7 @@ impl Keys {
         while GRANTS_MAX < self.grants && self.remove_oldest(RETENTION_MIN_MS, at_ms, sum) {}
     }
 
-    /// Puts back one key of a snapshot.
+    /// Inserts a stored reply, such as one from a snapshot.
     pub(super) fn restore(&mut self, stored: StoredReply, sum: &mut PartsSum) {
         self.remove(stored.key.id, sum);
         sum.add(Part::Key(&stored));
@@ -172,7 +170,7 @@ impl Keys {
         self.by_id.insert(stored.key.id, Arc::new(stored));
     }
 
-    /// Forgets the oldest, if it is at least this old.
+    /// Removes the oldest key if it is at least `age_ms` old. Returns whether it did.
     fn remove_oldest(&mut self, age_ms: u64, now_ms: u64, sum: &mut PartsSum) -> bool {
         let oldest = self.by_order.get_min().map(|(_, id)| *id);
         let oldest = oldest.filter(|id| {
@@ -213,7 +211,7 @@ mod tests {
         RequestKey { id, request: 1 }
     }
 
-    /// So many leases of one value under this key.
+    /// Builds a keyed command of `count` leases of one value each.
     fn leases(key: RequestKey, count: usize) -> Command {
         let part = GrantPart {
             sequence: name(),
@@ -236,7 +234,7 @@ mod tests {
         table
     }
 
-    /// Applies the commands by one entry, so many milliseconds after the last.
+    /// Applies the commands as one entry, `elapsed_ms` after the previous one.
     fn run(table: &mut Table, elapsed_ms: u32, commands: Vec<Command>) -> Vec<Outcome> {
         let position = Position {
             elapsed_ms,
@@ -371,7 +369,7 @@ mod tests {
         assert_eq!(left, [1_500, 500, 0, 0]);
     }
 
-    /// A table whose keys stand for as many ranges as may be, in this many keys.
+    /// Returns a table whose keys hold the maximum number of ranges, and the number of those keys.
     fn full() -> (Table, u128) {
         let mut table = table();
         let keys = GRANTS_MAX / 250;
@@ -399,7 +397,7 @@ mod tests {
         );
         assert_eq!(table, before, "I5");
 
-        // One that is older goes for it, and only that one.
+        // Once the keys are old enough, only the oldest is evicted.
         let granted = run(&mut table, 1, vec![leases(key(next), 250)]);
         assert!(
             matches!(granted[..], [Outcome::GrantedAll { .. }]),

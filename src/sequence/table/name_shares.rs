@@ -1,9 +1,11 @@
 //! The number of names that each non-admin token has created, and its limit.
 //!
-//! Names are never removed, so without a limit one token could fill the table permanently (I9). A token without the `admin` scope
-//! creates names only through auto-create. Counting starts at feature level 3.
+//! Names are never removed, so without a limit one token could fill the table permanently (bounded
+//! resources, I9). A token without the `admin` scope creates names only through auto-create.
+//! Counting starts at feature level 3.
 //!
-//! These types are stored with a positional codec: a change of order or type is a change of format.
+//! These types are stored with a positional codec: changing the order or type of a field changes
+//! the format.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +15,8 @@ use crate::sequence::{Refusal, TokenName};
 
 /// The default limit of one token.
 const TOKEN_NAMES_MAX: u64 = 100_000;
-/// The table size at which non-admin tokens can no longer create names. The rest is reserved for admins.
+/// The table size at which non-admin tokens can no longer create names. The rest is reserved for
+/// admins.
 const UNRESERVED_NAMES_MAX: usize = SEQUENCES_MAX - 100_000;
 
 /// One token's use of the name table.
@@ -21,17 +24,17 @@ const UNRESERVED_NAMES_MAX: usize = SEQUENCES_MAX - 100_000;
 pub(crate) struct NameShare {
     /// The names it has created since counting started.
     pub(crate) created: u64,
-    /// The most names it may create.
+    /// The maximum number of names it may create.
     pub(crate) limit: u64,
 }
 
 impl Table {
-    /// The shares of all tokens that have created a name or have their own limit.
+    /// Iterates over the shares of all tokens that have created a name or have their own limit.
     pub(crate) fn name_shares(&self) -> impl ExactSizeIterator<Item = (&TokenName, &NameShare)> {
         self.name_shares.iter()
     }
 
-    /// The share of this token.
+    /// Returns the share of this token.
     pub(crate) fn name_share(&self, token: &TokenName) -> NameShare {
         self.name_shares.get(token).copied().unwrap_or(NameShare {
             created: 0,
@@ -50,7 +53,7 @@ impl Table {
         }
     }
 
-    /// The name of the token that has this secret, unless it is an admin token.
+    /// Returns the name of the token that has this secret, unless it is an admin token.
     pub(crate) fn non_admin_token(&self, id: TokenId) -> Option<&TokenName> {
         let mut tokens = self.tokens.iter();
         let (name, token) =
@@ -59,9 +62,6 @@ impl Table {
     }
 
     /// Checks that this many more names fit outside the admin reserve.
-    ///
-    /// # Errors
-    /// [`Refusal::NamesReserved`] if they do not.
     pub(crate) fn check_unreserved(&self, names: usize) -> Result<(), Refusal> {
         if self.len() + names <= UNRESERVED_NAMES_MAX {
             return Ok(());
@@ -104,7 +104,7 @@ mod tests {
         outcomes(table.apply(at(1), &[batch(vec![command])]))[0][0].clone()
     }
 
-    /// Has the tokens `worker` and `admin`.
+    /// Returns a table at this level with the tokens `worker` and `admin`.
     fn table_at(level: FeatureLevel) -> Table {
         let mut table = Table::default();
         run(&mut table, Command::RaiseLevel { to: level });

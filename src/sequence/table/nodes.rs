@@ -1,5 +1,8 @@
-//! The nodes that the cluster knows: its members, and those that were admitted to become members. An id is given once and
-//! never again, also after its node is gone: what still runs under an id cannot be taken for somebody else.
+//! The registry of nodes: the cluster's members, and the nodes that were admitted but are not
+//! members yet.
+//!
+//! A node id is never reused, even after its node is removed. A process that still runs under an
+//! old id therefore cannot be mistaken for another node.
 
 use std::collections::BTreeMap;
 
@@ -9,31 +12,30 @@ use serde::{Deserialize, Serialize};
 use crate::sequence::Refusal;
 use crate::sequence::state_hash::{Part, PartsSum};
 
-/// The most nodes, members and admitted ones together: a membership of so many, with the longest addresses, fits one
-/// record, also while it changes.
+/// The maximum number of members and admitted nodes together. A membership of this size with the
+/// longest addresses fits in one record, even as a joint configuration.
 pub(crate) const NODES_MAX: usize = 16;
 
-/// A node as it introduces itself.
+/// A node's identity and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeInfo {
-    /// Its data directory's.
+    /// The identity of the node's data directory.
     pub(crate) incarnation: u128,
-    /// Where workers reach it.
+    /// The address for clients.
     pub(crate) api: String,
-    /// Where its peers reach it.
+    /// The address for peers.
     pub(crate) peer: String,
 }
 
 /// A node that has an id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownNode {
-    /// Who it is.
     pub(crate) info: NodeInfo,
-    /// Whether the last committed membership names it.
+    /// Whether the node is in the last committed membership.
     pub(crate) member: bool,
 }
 
-/// All nodes by their ids, and the next id.
+/// All nodes by id, and the next id to assign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Nodes {
     next: u64,
@@ -50,28 +52,28 @@ impl Default for Nodes {
 }
 
 impl Nodes {
-    /// The id that the next node is given.
+    /// Returns the id that the next node will get.
     pub(crate) fn next(&self) -> u64 {
         self.next
     }
 
-    /// All of them by rising id.
+    /// Iterates over the nodes in id order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&u64, &KnownNode)> {
         self.by_id.iter()
     }
 
-    /// Those that were admitted and are no members yet.
+    /// Iterates over the nodes that were admitted but are not members yet.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = (&u64, &NodeInfo)> {
         let waiting = self.by_id.iter().filter(|(_, node)| !node.member);
         waiting.map(|(id, node)| (id, &node.info))
     }
 
-    /// Whether a node had this id, and nobody has it any more.
+    /// Returns whether this id was assigned to a node that has since been removed.
     pub(crate) fn has_left(&self, id: u64) -> bool {
         id < self.next && !self.by_id.contains_key(&id)
     }
 
-    /// Puts back what a snapshot holds.
+    /// Loads the nodes from a snapshot.
     pub(super) fn restore(
         &mut self,
         next: u64,
@@ -84,14 +86,14 @@ impl Nodes {
         }
     }
 
-    /// Gives the node an id. It may ask again: one directory is one node.
+    /// Assigns an id to a node. Safe to retry: the same incarnation gets the same id.
     pub(super) fn admit(&mut self, info: &NodeInfo, sum: &mut PartsSum) -> Result<u64, Refusal> {
         let known = self
             .by_id
             .iter()
             .find(|(_, known)| known.info.incarnation == info.incarnation);
         let id = match known {
-            // The addresses of a member are the membership's.
+            // A member's addresses change only through the membership.
             Some((id, KnownNode { member: true, .. })) => return Ok(*id),
             Some((id, _)) => *id,
             None if NODES_MAX <= self.by_id.len() => {
@@ -110,7 +112,7 @@ impl Nodes {
         Ok(id)
     }
 
-    /// A membership is committed: who was a member and is not named is gone.
+    /// Applies a committed membership. Former members that it does not list are removed.
     pub(super) fn set_members(&mut self, members: &BTreeMap<u64, NodeInfo>, sum: &mut PartsSum) {
         let gone = self
             .by_id
@@ -154,7 +156,7 @@ mod tests {
         }
     }
 
-    /// The members 1 to 3 of a cluster that was just formed.
+    /// Returns the table of a newly formed cluster with members 1 to 3.
     fn three_members() -> Table {
         let mut table = Table::default();
         table.set_members((1..=3).map(|id| (id, info(id.into()))).collect());
@@ -185,7 +187,8 @@ mod tests {
         assert_eq!(waiting, [4, 5]);
     }
 
-    // openraft's FAQ on reuse of node ids, databendlabs/openraft#2002: a new node under an old id makes two quorums.
+    // A new node under an old id could form a second quorum. See openraft's FAQ on reusing node
+    // ids, and databendlabs/openraft#2002.
     #[test]
     fn id_of_removed_node_is_not_reused() {
         let mut table = three_members();
@@ -242,7 +245,7 @@ mod tests {
 
         assert_ne!(before, waiting);
         assert_ne!(waiting, member);
-        // The same nodes as before, and another next id.
+        // The nodes are the same as before, but the next id differs.
         assert_ne!(gone, before);
         let mut rebuilt = Table::with_header(table.header());
         let nodes = table.nodes().iter().map(|(id, node)| (*id, node.clone()));

@@ -1,6 +1,8 @@
-//! Predicts whether the log would reject a lease of a cached sequence. Nothing here changes the table.
+//! Predicts whether the log would reject a lease of a cached sequence. Nothing here changes the
+//! table.
 //!
-//! Values that leave a window cannot be returned to it, so a node rejects a lease before it takes them.
+//! Values that leave a window cannot be returned to it, so a node rejects a lease before it takes
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +11,19 @@ use crate::sequence::{
     GrantPart, GrantParts, Range, Refusal, WindowPart, WindowParts, WindowRange,
 };
 
-/// Whether the log would reserve a window for a lease.
+/// A prediction of whether the log would reserve a window for a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reservable {
-    /// It would.
+    /// The reservation would succeed.
     Yes,
     /// The sequence does not exist, is retired or has no cache.
     NotCached,
-    /// It would reject the reservation.
+    /// The reservation would be rejected.
     No(Refusal),
 }
 
 impl Table {
-    /// Whether the log would reserve a window for this lease now.
+    /// Predicts whether the log would reserve a window for this lease now.
     pub(crate) fn reservable(&self, part: &GrantPart) -> Reservable {
         match self.get(&part.sequence) {
             Some(mut sequence) if sequence.is_cached() => match sequence.reserve(0, part.count) {
@@ -32,10 +34,12 @@ impl Table {
         }
     }
 
-    /// These leases as they would be proposed if the latest window of each sequence were still unused. If a dry run rejects
-    /// the result, the log would reject the request whatever the leader could take for it. Never propose the result.
+    /// Returns these leases as they would be proposed if the latest window of each sequence were
+    /// still unused. If a dry run rejects the result, the log would reject the request whatever the
+    /// leader could take for it. Never propose the result.
     pub(crate) fn best_case(&self, parts: &GrantParts) -> WindowParts {
-        // The first value of each window that an earlier part has not used. `None`: the window ends at `u64::MAX`.
+        // The first value of each window that an earlier part has not used. `None`: the window ends
+        // at `u64::MAX`.
         let mut unused = BTreeMap::new();
         parts.map(|part| {
             let mut take = || {

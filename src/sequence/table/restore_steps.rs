@@ -1,9 +1,11 @@
 //! The advances and floors that restores leave behind for names that were not in the backup.
 //!
-//! The old cluster may have created such a name after the backup and granted ids from it. When the name is created again, its mark
-//! is raised as if it had been in the backup without a grant (I1). This state exists only from feature level 3 on.
+//! The old cluster may have created such a name after the backup and granted ids from it. When the
+//! name is created again, its mark is raised as if it had been in the backup without a grant
+//! (uniqueness, I1). This state exists only from feature level 3 on.
 //!
-//! These types are stored with a positional codec: a change of order or type is a change of format.
+//! These types are stored with a positional codec: changing the order or type of a field or variant
+//! changes the format.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -24,7 +26,8 @@ pub(crate) enum Skip {
 impl Skip {
     /// Leaves the mark unchanged.
     pub(crate) const NONE: Self = Self::Distance(0);
-    /// The size of [`Skip::Percent`]: 9 × 10^14 ids with default settings, and 90% of any sequence stays usable.
+    /// The size of [`Skip::Percent`]: 9 × 10^14 ids with default settings, and 90% of any sequence
+    /// stays usable.
     pub(crate) const PERCENT: u64 = 10;
 
     /// Returns the distance for a sequence with these settings and this mark.
@@ -53,7 +56,8 @@ pub(crate) struct RestoreStep {
 impl RestoreStep {
     /// Returns the highest of the mark, the advanced mark and the floor.
     ///
-    /// The result may exceed `max_value`, because the old cluster may have raised `max_value` after the backup.
+    /// The result may exceed `max_value`, because the old cluster may have raised `max_value` after
+    /// the backup.
     pub(crate) fn raise(self, settings: &Settings, high: Option<u64>) -> Option<u64> {
         let distance = self.skip.distance(settings, high);
         // A mark can be far below `start`, and grants begin at `start`.
@@ -73,27 +77,27 @@ pub(crate) struct RestoreSteps {
 }
 
 impl RestoreSteps {
-    /// Whether creating a sequence is unaffected by restores.
+    /// Returns whether creating a sequence is unaffected by restores.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.named.is_empty()
     }
 
-    /// The steps for names without a floor.
+    /// Returns the steps for names without a floor.
     pub(crate) fn pending(&self) -> &[RestoreStep] {
         &self.pending
     }
 
-    /// The steps that apply to this name.
+    /// Returns the steps that apply to this name.
     pub(super) fn for_name(&self, name: &SequenceName) -> &[RestoreStep] {
         self.named.get(name).unwrap_or(&self.pending)
     }
 
-    /// The names that have a floor and do not exist yet, in order.
+    /// Iterates in order over the names that have a floor and do not exist yet.
     pub(crate) fn names(&self) -> impl ExactSizeIterator<Item = &SequenceName> {
         self.named.keys()
     }
 
-    /// All steps, in the form that [`Table::push_restore_step`] takes.
+    /// Iterates over all steps, in the form that [`Table::push_restore_step`] takes.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Option<&SequenceName>, RestoreStep)> {
         let pending = self.pending.iter().map(|step| (None, *step));
         let named = self.named.iter();
@@ -104,12 +108,13 @@ impl RestoreSteps {
 }
 
 impl Table {
-    /// The steps that apply to names created from now on.
+    /// Returns the steps that apply to names created from now on.
     pub(crate) fn restore_steps(&self) -> &RestoreSteps {
         &self.restore_steps
     }
 
-    /// Appends a step for one name, or for all other names. Raises the feature level to the one that stores steps.
+    /// Appends a step for one name, or for all other names. Raises the feature level to the one
+    /// that stores steps.
     pub(crate) fn push_restore_step(&mut self, name: Option<&SequenceName>, step: RestoreStep) {
         self.header.level = self.header.level.max(FeatureLevel::NEW_NAMES);
         let steps = match name {
@@ -148,10 +153,12 @@ impl Table {
 }
 
 impl Sequence {
-    /// Raises the mark as if the backup had held this sequence with the mark `from`. Repeating the call changes nothing.
+    /// Raises the mark as if the backup had held this sequence with the mark `from`. Repeating the
+    /// call changes nothing.
     ///
     /// # Errors
-    /// [`Refusal::RestoreExhausts`] if that would leave no id. The mark is unchanged then, because it could never be lowered again.
+    /// [`Refusal::RestoreExhausts`] if that would leave no id. The mark is unchanged then, because
+    /// it could never be lowered again.
     pub(super) fn replay(
         &mut self,
         steps: &[RestoreStep],
@@ -171,8 +178,9 @@ impl Sequence {
         Ok(())
     }
 
-    /// Skips a percentage of the range that a higher `max_value` has opened. The old cluster may have used that range, and a
-    /// percentage of the narrower range does not cover it. A fixed distance was already applied in full.
+    /// Skips a percentage of the range that a higher `max_value` has opened. The old cluster may
+    /// have used that range, and a percentage of the narrower range does not cover it. A fixed
+    /// distance was already applied in full.
     pub(super) fn skip_widened_range(&mut self, steps: &[RestoreStep]) {
         for step in steps.iter().filter(|step| step.skip == Skip::Percent) {
             self.high = step.raise(&self.settings, self.high);

@@ -1,4 +1,8 @@
-//! One sequence: its settings, how far it has come, and each way in which it goes further.
+//! One sequence and the operations on it: grant, reserve, advance, alter and retire.
+//!
+//! The entry applier calls these methods to execute commands. A grant takes the next values above
+//! the high-water mark and raises the mark to the last of them. The mark never decreases, which
+//! gives uniqueness (I1) and ordering (I2). A method that fails leaves the sequence unchanged (I5).
 
 use serde::{Deserialize, Serialize};
 
@@ -9,21 +13,21 @@ use crate::sequence::{
     WindowRange,
 };
 
-/// One sequence: its settings and how far it has come.
+/// The state of one sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sequence {
-    /// What it was created with, or altered to.
+    /// The current settings.
     pub(crate) settings: Settings,
-    /// The highest value covered by a grant or an advance, `None` before the first. Never falls. A restore may raise it
-    /// above `max_value`.
+    /// The high-water mark: the highest value covered by a grant or an advance, or `None` before
+    /// the first. It never decreases. A restore may raise it above `max_value`.
     pub(crate) high: Option<u64>,
-    /// The log index of its last grant.
+    /// The log index of the last grant.
     pub(crate) last_grant_index: Option<u64>,
-    /// A retired name keeps its mark for ever.
+    /// A retired sequence keeps its mark permanently.
     pub(crate) retired: bool,
 }
 
-/// Where a mark was, and where it is.
+/// The mark before and after an advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Advance {
     pub(super) previous: Option<u64>,
@@ -40,12 +44,12 @@ impl Sequence {
         }
     }
 
-    /// Whether its values are reserved ahead.
+    /// Returns whether the sequence has a cache and is not retired.
     pub(super) fn is_cached(&self) -> bool {
         0 < self.settings.cache() && !self.retired
     }
 
-    /// The sequence, where it can still grant.
+    /// Returns the sequence, or [`Refusal::Retired`] if it is retired.
     pub(super) fn active(&mut self) -> Result<&mut Self, Refusal> {
         if self.retired {
             Err(Refusal::Retired)
@@ -64,7 +68,8 @@ impl Sequence {
         })
     }
 
-    /// Takes the next values for a window: as many as the sequence's cache, but at least `count`, and not more than are left.
+    /// Reserves the next values for a window: `cache` or `count` values, whichever is more, but no
+    /// more than remain. Fails if fewer than `count` remain.
     pub(super) fn reserve(
         &mut self,
         index: u64,
@@ -87,7 +92,8 @@ impl Sequence {
         })
     }
 
-    /// Gives what was taken out of the sequence's window for this lease, where that is the window it was taken from.
+    /// Grants a range that the leader took from a window. Fails with [`Refusal::WindowClosed`]
+    /// unless that window is still open, contains the range, and the range has `count` values.
     pub(super) fn grant_from_window(
         &mut self,
         index: u64,
@@ -121,7 +127,7 @@ impl Sequence {
         Ok(())
     }
 
-    /// The next values above the mark.
+    /// Returns the next `count` values above the mark, without raising it.
     fn next_range(&self, count: RangeCount) -> Result<Range, Refusal> {
         let range = self
             .settings
@@ -129,7 +135,7 @@ impl Sequence {
             .and_then(|first| Range::starting_at(first, count, self.settings.increment()))
             .filter(|range| range.last() <= self.settings.max_value());
         range.ok_or_else(|| {
-            // What did not fit is fewer than were asked for, so it fits 32 bits.
+            // Fewer than `count` values remain, so their number fits in 32 bits.
             let left = self
                 .settings
                 .remaining_above(self.high)
@@ -161,7 +167,8 @@ impl Sequence {
             return Err(Refusal::AboveMaximum { to, max_value });
         }
         let previous = self.high;
-        // Also below `start`: created again, the sequence may start lower.
+        // Raise the mark even if `to` is below `start`: the sequence may be re-created with a lower
+        // `start`.
         if self.high < Some(to) {
             self.raise(to);
         }
@@ -189,7 +196,7 @@ impl Sequence {
         Ok(())
     }
 
-    /// Gives a retired name new settings. Its mark stays, so it continues above.
+    /// Re-creates a retired sequence with new settings. It keeps its mark and continues above it.
     pub(super) fn revive(&mut self, settings: Settings) -> Result<(), Refusal> {
         self.check_max_value(settings.max_value())?;
         self.settings = settings;

@@ -1,11 +1,14 @@
-//! All sequences by name, laid out so that one of a million is found about as soon as the only one.
+//! An ordered map from names to sequences, in which a lookup among a million is about as fast as in
+//! a table of one.
 //!
-//! What a search costs is memory that is not in the processor's cache, and a tree of a million has much of it on every path. So
-//! sequences stand in rows, in the order in which they came, and are never moved: no name is ever removed. A tree tells the row of
-//! each name, and their order. A hash index tells it sooner, but only as a hint which is checked: no outcome depends on a hash (I8),
-//! and names that were made to collide cost what the tree costs.
+//! Lookup time is dominated by CPU cache misses, and a large tree has many on every path. Sequences
+//! are therefore stored in rows, in insertion order. Rows never move, because names are never
+//! removed. A tree maps each name to its row and provides name order. A hash index finds the row
+//! faster, but only as a hint that is verified. No outcome depends on a hash (determinism, I8), and
+//! names crafted to collide cost only a tree lookup.
 //!
-//! A row has two columns, which lie apart: while a snapshot holds a clone, grants copy only marks, which are a third of it.
+//! Each row is split into two separately stored columns. While a snapshot holds a clone, grants
+//! copy only the marks, which are a third of the data.
 
 use std::fmt;
 use std::hint::black_box;
@@ -20,17 +23,20 @@ use twox_hash::XxHash3_128;
 use super::{SEQUENCES_MAX, Sequence};
 use crate::sequence::{Command, SequenceName, Settings};
 
-/// Rows that are copied together, where one changes while a clone has it: 32 KiB of marks. A full table has about as many pages, whose
-/// addresses stay in the processor's cache. Small pages would be strewn all over memory by copies, for the next snapshot to collect.
+/// Rows per copy-on-write page: 32 KiB of marks. A full table has about 1,024 pages, whose pointers
+/// stay in the CPU cache. Copying would scatter smaller pages across memory and slow down the next
+/// snapshot.
 const PAGE_ROWS: usize = 1024;
-/// So many sequences stay in the processor's cache by themselves.
+/// Up to this many sequences stay in the CPU cache without prefetching.
 const FEW_ROWS: usize = 256;
-/// Parts of the index. Each grows, and is copied, by itself: at once that would hold up an entry for milliseconds.
+/// The number of index shards. Each is resized and copied separately, because doing so for the
+/// whole index would stall an entry for milliseconds.
 const SHARDS: usize = 256;
-/// The most hints of one, which is twice its share. Further names are found by the tree.
+/// The maximum number of hints per shard, twice its expected share. Further names are found through
+/// the tree.
 const SHARD_HINTS_MAX: usize = 2 * SEQUENCES_MAX / SHARDS;
 
-/// What no grant changes of a sequence.
+/// The fields of a sequence that grants do not change.
 #[derive(Clone)]
 struct Definition {
     name: SequenceName,
@@ -38,7 +44,7 @@ struct Definition {
     retired: bool,
 }
 
-/// What every grant changes.
+/// The fields of a sequence that every grant changes.
 #[derive(Clone, Copy)]
 struct Mark {
     high: Option<u64>,
@@ -54,7 +60,8 @@ impl Mark {
     }
 }
 
-/// An ordered map. A clone shares structure with the original and costs next to nothing.
+/// An ordered map of sequences. Cloning is cheap, because a clone shares structure with the
+/// original.
 #[derive(Clone, Default)]
 pub(super) struct Sequences {
     definitions: Column<Definition>,
@@ -72,7 +79,8 @@ impl Sequences {
         self.row(self.find(name)?)
     }
 
-    /// Does something to a sequence, if it is there.
+    /// Runs `work` on the sequence and stores the result. Returns `None` if the sequence does not
+    /// exist.
     pub(super) fn change<T>(
         &mut self,
         name: &SequenceName,
@@ -90,7 +98,7 @@ impl Sequences {
         Some(done)
     }
 
-    /// Returns what the name had before.
+    /// Inserts or replaces a sequence, and returns the previous one.
     pub(super) fn insert(&mut self, name: SequenceName, sequence: Sequence) -> Option<Sequence> {
         if let Some(before) = self.change(&name, |found| replace(found, sequence.clone())) {
             return Some(before);
@@ -110,12 +118,12 @@ impl Sequences {
         None
     }
 
-    /// All, in the order of their names.
+    /// Iterates over all sequences in name order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&SequenceName, Sequence)> {
         self.iter_from(Bound::Unbounded)
     }
 
-    /// The same from a name on.
+    /// Iterates in name order, starting at `from`.
     pub(super) fn iter_from<'a>(
         &'a self,
         from: Bound<&SequenceName>,
@@ -126,9 +134,11 @@ impl Sequences {
         names.filter_map(|(name, number)| Some((name, self.row(*number)?)))
     }
 
-    /// Brings what these commands will look for into the processor's cache. One search waits for memory step after step; the same
-    /// step of many waits for all of them at once (group prefetching: Chen et al., "Improving Hash Join Performance through
-    /// Prefetching", 2004).
+    /// Loads the rows that these commands will use into the CPU cache.
+    ///
+    /// Each step of a single lookup waits for memory. Running the same step for many lookups
+    /// overlaps those waits (group prefetching: Chen et al., "Improving Hash Join Performance
+    /// through Prefetching", 2004).
     pub(super) fn prefetch<'a>(&self, commands: impl Iterator<Item = &'a Command>) {
         if self.len() <= FEW_ROWS {
             return;
@@ -144,7 +154,7 @@ impl Sequences {
         let numbers: Vec<usize> = hints.into_iter().filter_map(Hint::number).collect();
         let row = |number| self.definitions.get(number).zip(self.marks.get(number));
         let rows: Vec<_> = numbers.into_iter().filter_map(row).collect();
-        // Little is done for each, so that the processor gets far ahead.
+        // Do minimal work per row, so that the CPU can run far ahead.
         for (definition, mark) in rows {
             black_box(
                 definition.retired ^ definition.name.as_str().is_empty() ^ mark.high.is_some(),
@@ -166,7 +176,8 @@ impl Sequences {
         };
         match self.index.hint(digest) {
             Some(number) if holds_name(number) => Some(number),
-            // The name would have left one. A start asks this of each that it reads.
+            // The shard is not full, so an existing name would have a hint. Startup takes this path
+            // for every name it loads.
             None if self.index.has_capacity(digest) => None,
             Some(_) | None => self.order.get(name).copied(),
         }
@@ -183,7 +194,8 @@ impl Sequences {
     }
 }
 
-/// Whatever their rows are: a node that has read a snapshot has others than one that applied the log.
+/// Ignores row numbers, which differ between a node that loaded a snapshot and one that applied the
+/// log.
 impl PartialEq for Sequences {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -198,7 +210,8 @@ impl fmt::Debug for Sequences {
     }
 }
 
-/// A part of each row by its number, in pages. imbl's `Vector` has twice as many steps to a row.
+/// One column of the rows, in copy-on-write pages. imbl's `Vector` needs twice as many steps to
+/// reach a row.
 #[derive(Clone)]
 struct Column<T>(Arc<Vec<Arc<Vec<T>>>>);
 
@@ -227,7 +240,7 @@ impl<T: Clone> Column<T> {
     }
 }
 
-/// The row of the first name that had a digest.
+/// A sharded hash index from a digest to the row of the first name that had it.
 #[derive(Clone)]
 struct Index(Arc<[Arc<HashTable<Hint>>]>);
 
@@ -243,7 +256,7 @@ impl Hint {
     }
 }
 
-/// Forty bits of a name's hash.
+/// 40 bits of a name's hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Digest {
     shard: u8,
@@ -270,12 +283,13 @@ impl Index {
         hints.find(widened(tag), |hint| hint.tag == tag)?.number()
     }
 
-    /// Where it nearly always is, found without a look at it.
+    /// Returns the slot that almost always holds the digest's hint, without reading the slot.
     fn probable_slot(&self, Digest { shard, tag }: Digest) -> Option<&Hint> {
         self.0.get(usize::from(shard))?.find(widened(tag), |_| true)
     }
 
-    /// Where it has, it always had: no hint is removed.
+    /// Returns whether the digest's shard has space. Hints are never removed, so a shard that has
+    /// space has never dropped one.
     fn has_capacity(&self, digest: Digest) -> bool {
         let hints = self.0.get(usize::from(digest.shard));
         hints.is_some_and(|hints| hints.len() < SHARD_HINTS_MAX)
@@ -293,7 +307,8 @@ impl Index {
     }
 }
 
-/// A hash table looks at both ends of 64 bits.
+/// Repeats the tag in both halves of a `u64`, because the hash table uses both the high and the low
+/// bits.
 fn widened(tag: u32) -> u64 {
     (u64::from(tag) << u32::BITS) | u64::from(tag)
 }
@@ -328,7 +343,8 @@ mod tests {
         let (mut sequences, mut model) = (Sequences::default(), BTreeMap::new());
         let mut clones = Vec::new();
 
-        // Several pages, each name twice, and clones at many places of a page.
+        // Fills several pages, inserts each name twice, and takes clones at many offsets within a
+        // page.
         for step in 0..10_000 {
             let name = name(step * 7_919 % 5_000);
             let before = sequences.insert(name.clone(), at(step));
@@ -375,7 +391,7 @@ mod tests {
     #[test]
     fn names_with_colliding_digests_stay_distinct() {
         let mut sequences = of([1]);
-        // As if it were the first one's.
+        // Simulate a collision: point the second name's digest at the first name's row.
         sequences.index.add(Digest::of(&name(2)), 0);
 
         assert_eq!(sequences.insert(name(2), at(2)), None);

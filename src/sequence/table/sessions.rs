@@ -1,7 +1,9 @@
-//! Sessions make a batch safe to send again: it is applied once, and its outcomes are kept until its origin has them
-//! (Raft dissertation §6.3).
+//! Sessions make batches safe to retry (Raft dissertation §6.3). A batch is applied at most once,
+//! and its result is stored until its origin acknowledges it.
 //!
-//! An origin numbers its batches from 1 on, and with each says up to which number it waits for nothing any more.
+//! The origin numbers its batches from 1. Each batch also carries `ack`, the number up to which the
+//! origin waits for no more results. The entry applier consults the session before it applies a
+//! batch.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -9,68 +11,69 @@ use serde::{Deserialize, Serialize};
 use crate::sequence::state_hash::{Part, PartsSum};
 use crate::sequence::{Batch, BatchHash, BatchResult, Origin, SessionId};
 
-/// Batches of one session whose outcomes are kept; an origin has fewer in flight. What comes beyond is stale.
+/// The maximum number of stored results per session. An origin has fewer batches in flight. Further
+/// batches are treated as stale.
 pub(crate) const RESULTS_MAX: usize = 64;
-/// Sessions of one node: of its present life, and of the one before, whose batches may still be on their way.
+/// The maximum number of sessions per node: one for the current process, and one for the previous
+/// process, whose batches may still be in flight.
 pub(crate) const SESSIONS_PER_NODE_MAX: usize = 2;
 
-/// All sessions, the oldest first.
+/// All sessions, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Sessions {
     by_id: OrdMap<SessionId, Session>,
 }
 
-/// An origin's batches.
+/// The deduplication state of one origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Session {
-    /// Whose they are.
     pub(crate) origin: Origin,
-    /// The origin waits for no batch up to this number. Never falls.
+    /// The origin waits for no batch up to this number. It never decreases.
     pub(crate) ack: u64,
-    /// What became of those above it that are applied.
+    /// The results of the applied batches above `ack`, by batch number.
     pub(crate) results: OrdMap<u64, StoredResult>,
 }
 
-/// What became of a batch, and which one it was.
+/// The stored result of a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredResult {
-    /// The batch's.
+    /// The batch's hash.
     pub(crate) hash: BatchHash,
-    /// What its origin is told, however often it asks.
+    /// The result, which every retry of the batch receives.
     pub(crate) result: BatchResult,
 }
 
-/// What to do with a batch of a session.
+/// The action to take for a batch that belongs to a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum BatchAction {
-    /// It is new: apply it, and [`Sessions::keep`] what it was answered.
+    /// The batch is new. Apply it, then call [`Sessions::store_result`].
     Apply,
-    /// It was applied before.
+    /// The batch was already applied. Return this result.
     Replay(BatchResult),
-    /// Nothing.
+    /// Do not apply the batch.
     Stale,
 }
 
 impl Sessions {
-    /// All of them in the order of their opening.
+    /// Iterates over the sessions in the order in which they were opened.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&SessionId, &Session)> {
         self.by_id.iter()
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Puts back one session of a snapshot.
+    /// Inserts a session from a snapshot.
     pub(super) fn restore(&mut self, id: SessionId, session: Session, sum: &mut PartsSum) {
         self.drop_session(id, sum);
         add_to_sum(id, &session, sum);
         self.by_id.insert(id, session);
     }
 
-    /// The origin's session: the one it has, or a new one under this id; `None` where that is another origin's. Of the
-    /// node's older ones only the newest stay.
+    /// Returns the origin's session, opening one with `id` if it has none. Returns `None` if `id`
+    /// belongs to another origin. Removes the node's oldest sessions beyond
+    /// [`SESSIONS_PER_NODE_MAX`].
     pub(super) fn open(
         &mut self,
         origin: Origin,
@@ -102,7 +105,7 @@ impl Sessions {
         Some(id)
     }
 
-    /// What is to be done with this batch. Forgets what its origin waits for no more.
+    /// Discards the results that the batch acknowledges, and decides what to do with the batch.
     pub(super) fn classify(&mut self, batch: &Batch, sum: &mut PartsSum) -> BatchAction {
         let Some(session) = self.by_id.get_mut(&batch.session) else {
             return BatchAction::Stale;
@@ -113,15 +116,15 @@ impl Sessions {
         }
         match session.results.get(&batch.number) {
             Some(known) if known.hash == batch.hash => BatchAction::Replay(known.result.clone()),
-            // Another batch under the same number is a fault of its origin. To stop over it would stop every node that
-            // has it in its log, for ever.
+            // A different batch with the same number is a bug in the origin. Panicking here would
+            // permanently stop every node that has the entry in its log.
             Some(_) => BatchAction::Stale,
             None if session.results.len() < RESULTS_MAX => BatchAction::Apply,
             None => BatchAction::Stale,
         }
     }
 
-    /// Keeps what a new batch was answered.
+    /// Stores the result of a newly applied batch.
     pub(super) fn store_result(&mut self, batch: &Batch, result: BatchResult, sum: &mut PartsSum) {
         if let Some(session) = self.by_id.get_mut(&batch.session) {
             let hash = batch.hash;
@@ -136,7 +139,7 @@ impl Sessions {
         }
     }
 
-    /// Drops the sessions of all nodes but these.
+    /// Removes the sessions of all nodes for which `keep` returns false.
     pub(super) fn retain_nodes(&mut self, keep: impl Fn(u64) -> bool, sum: &mut PartsSum) {
         let gone = self.by_id.iter().filter(|(_, of)| !keep(of.origin.node));
         let gone: Vec<SessionId> = gone.map(|(id, _)| *id).collect();
@@ -198,7 +201,7 @@ mod tests {
         }
     }
 
-    /// Opens a session by the entry at this index.
+    /// Opens a session with the entry at this index.
     fn open(table: &mut Table, origin: Origin, index: u64) -> Option<SessionId> {
         let open = batch(vec![Command::OpenSession { origin }]);
         match &apply(table, index, &open) {
@@ -217,7 +220,7 @@ mod tests {
             .remove(0)
     }
 
-    /// A table with a sequence `p` and a session.
+    /// Returns a table with the sequence `p` and one session.
     fn with_session() -> (Table, SessionId) {
         let mut table = Table::default();
         let create = Command::Create {
@@ -233,7 +236,7 @@ mod tests {
         table.get(&"p".parse().unwrap()).unwrap().high
     }
 
-    /// A batch of one lease, that differs from others of its number by its hash.
+    /// Builds a batch of one lease, with a hash derived from its number.
     fn lease(session: SessionId, number: u64, ack: u64) -> Batch {
         Batch {
             session,
@@ -392,7 +395,8 @@ mod tests {
         assert_ne!(table.state_hash(), empty_hash, "the grants are there still");
     }
 
-    /// What is sent: which of some batches, each frozen once, in any order and as often as it likes.
+    /// Generates batches as (number, ack) pairs, and a delivery order that may reorder, drop and
+    /// repeat them.
     fn deliveries() -> impl Strategy<Value = (Vec<(u64, u64)>, Vec<prop::sample::Index>)> {
         let batches = prop::collection::vec(0..4_u64, 1..30);
         let acks = batches.prop_map(|lags| {
@@ -406,7 +410,8 @@ mod tests {
     }
 
     proptest! {
-        // I1, I4: an origin sends a batch to whoever leads until it is answered; networks and old leaders keep copies.
+        // An origin retries a batch until it gets a response, and networks and old leaders can
+        // deliver extra copies. Uniqueness (I1) and idempotency (I4) must still hold.
         #[test]
         fn reordered_and_duplicated_batches_apply_at_most_once((places, order) in deliveries()) {
             let (mut table, session) = with_session();
@@ -428,7 +433,7 @@ mod tests {
                     }
                     BatchOutcome::Stale => prop_assert!(number <= acked),
                 }
-                // One value each, in the order in which they were applied first.
+                // Each applied batch has granted exactly one value.
                 prop_assert_eq!(high(&table).unwrap_or(0), result.len() as u64);
                 let hash = table.state_hash();
                 let mut rebuilt = Table::with_header(table.header());

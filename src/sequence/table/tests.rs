@@ -169,7 +169,7 @@ fn create_with_same_settings_is_idempotent() {
     );
 }
 
-// duckdb/duckdb#2692: the last value can be granted once, and a range past it is refused whole.
+// The last value can be granted once, and a range that goes past it is rejected entirely.
 #[test]
 fn range_past_max_value_is_rejected_entirely() {
     for max_value in [20, NUMBER_SAFE_MAX, u64::MAX] {
@@ -323,7 +323,7 @@ fn grant_all(parts: &[(&str, u32)], create: Option<Settings>) -> Command {
     }
 }
 
-/// Each command is refused like this, and the table is what it was, by its hash too.
+/// Asserts that each command is rejected as expected, and leaves the table and its hash unchanged.
 fn assert_rejected(
     table: &mut Table,
     cases: impl IntoIterator<Item = (Command, Refusal, &'static str)>,
@@ -340,7 +340,7 @@ fn assert_rejected(
     }
 }
 
-// yugabyte/yugabyte-db#26657: a changed setting is no reservation, nothing that was free is used up by it.
+// Altering a setting must not consume any values.
 #[test]
 fn alter_consumes_no_values() {
     let mut table = Table::default();
@@ -397,7 +397,8 @@ fn alter_consumes_no_values() {
     );
 }
 
-/// Of `p`, which starts at 10 in steps of 2 and has come to 14, `wide` up to 2^64 − 1, and `none` of 5 to 9.
+/// Returns invalid alterations of three sequences: `p` (start 10, increment 2, mark 14), `wide` (up
+/// to 2^64 − 1) and `none` (5 to 9, no grants).
 fn invalid_alterations() -> [(Command, Refusal, &'static str); 7] {
     let start = Changes {
         start: Some(11),
@@ -541,7 +542,7 @@ fn retired_sequence_rejects_commands_and_keeps_mark() {
     );
 }
 
-// pingcap/tidb#69781: what undoes or repeats a creation never takes a mark back.
+// Retiring and re-creating a sequence must never lower its mark.
 #[test]
 fn recreated_sequence_continues_above_mark_with_new_settings() {
     let mut table = Table::default();
@@ -689,7 +690,7 @@ fn multi_lease_is_ordered_and_atomic() {
         (&[("none", 1), ("p", 1)][..], 0, unknown.clone()),
         (&[("p", 1), ("q", 1), ("none", 1)], 2, unknown),
         (&[("q", 1), ("gone", 1)], 1, Refusal::Retired),
-        // Together they do not fit, though each would.
+        // Each lease fits alone, but not all together.
         (&[("p", 2), ("q", 1), ("p", 3)], 2, exhausted),
     ] {
         let before = table.clone();
@@ -754,7 +755,7 @@ fn full_table_rejects_new_names_and_counts_retired_ones() {
         retired: true,
         ..Sequence::new(Settings::default())
     };
-    // Not by `restore`: a million hashes take their time.
+    // Bypass `restore`, because computing a million hashes is slow.
     for number in 0..SEQUENCES_MAX - 1 {
         let name = name(&format!("s{number:06}"));
         table.sequences.insert(name, retired.clone());
@@ -822,7 +823,7 @@ fn dry_run_matches_apply_and_changes_nothing() {
     }
 }
 
-/// So many sequences, made by as few entries as a node would.
+/// Returns a table with this many sequences, created 1,000 per entry.
 fn many(sequences: usize) -> Table {
     let names: Vec<String> = (0..sequences).map(|number| format!("s{number}")).collect();
     let mut table = Table::default();
@@ -901,7 +902,8 @@ fn page_filters_by_prefix_and_cursor() {
     assert_eq!(page("c", ""), [""; 0]);
 }
 
-/// The simplest thing that could be right: for each name, all values up to its bound, without those up to its mark.
+/// A sequence in the reference model. Its free values are all values up to `max_value` that are
+/// above the mark.
 #[derive(Debug, Clone)]
 struct ModelSequence {
     settings: Settings,
@@ -950,7 +952,7 @@ impl Model {
         self.take(id, of, of.max(cache.try_into().unwrap()))
     }
 
-    /// Takes so many values or fewer, if there are as many as are needed.
+    /// Takes up to `wanted` values, or nothing if fewer than `needed` remain.
     fn take(&mut self, id: &str, needed: u32, wanted: u32) -> Option<Vec<u64>> {
         let known = self.active(id)?;
         let settings = known.settings;
@@ -1061,7 +1063,7 @@ fn feature_level_never_decreases() {
 
     assert_ne!(table.state_hash(), before, "I8");
     assert_eq!(rebuilt(&table), table);
-    // What the sequences hold may be of that level.
+    // A restore keeps the level, because the sequences may depend on it.
     assert_eq!(table.restored(9).header().level, level(3));
 }
 
@@ -1131,7 +1133,7 @@ fn values(range: Range) -> Vec<u64> {
     (range.first()..=range.last()).step_by(step).collect()
 }
 
-/// The same table from nothing, as a snapshot brings it back.
+/// Rebuilds the table from scratch, as loading a snapshot does.
 fn rebuilt(table: &Table) -> Table {
     let mut copy = Table::with_header(table.header());
     for (name, sequence) in table.iter() {
@@ -1151,7 +1153,7 @@ fn rebuilt(table: &Table) -> Table {
     copy
 }
 
-/// What the model says of the command: the grants, or at which part it is refused.
+/// Applies the command to the model. Returns the granted values, or the index of the rejected part.
 fn expected(model: &mut Model, command: &Command) -> Result<Vec<Vec<u64>>, usize> {
     let done = |done: bool| if done { Ok(Vec::new()) } else { Err(0) };
     match command {
@@ -1183,7 +1185,7 @@ fn expected(model: &mut Model, command: &Command) -> Result<Vec<Vec<u64>>, usize
     }
 }
 
-/// What the table did, in the model's words.
+/// Converts an outcome to the form that `expected` returns.
 fn actual(outcome: &Outcome) -> Result<Vec<Vec<u64>>, usize> {
     match outcome {
         Outcome::Granted(grant) => Ok(vec![values(grant.range)]),
@@ -1211,7 +1213,7 @@ fn actual(outcome: &Outcome) -> Result<Vec<Vec<u64>>, usize> {
     }
 }
 
-/// The names whose values a command asks for, in the order of its grants.
+/// Returns the names that a command leases from, in the order of its grants.
 fn requested(command: &Command) -> Vec<SequenceName> {
     match command {
         Command::Grant { sequence, .. } | Command::Reserve { sequence, .. } => {
@@ -1248,7 +1250,8 @@ proptest! {
         }
     }
 
-    // I8: how a log is cut into entries and batches is no part of the marks it leaves.
+    // The resulting state must not depend on how commands are split into entries and batches
+    // (determinism, I8).
     #[test]
     fn state_is_independent_of_batch_boundaries(commands in commands(), cut in 1..7_usize) {
         let mut whole = Table::default();

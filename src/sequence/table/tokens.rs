@@ -1,7 +1,8 @@
-//! Tokens: who may ask for what, the same at every node. Only their hashes are here, so nobody can use what a snapshot, a backup
-//! or a log holds.
+//! The replicated API tokens, with their scopes and limits.
 //!
-//! What a clock says travels in the commands. Whether a token has expired is judged where it is shown.
+//! Only hashes of the secrets are stored, so a snapshot, backup or log reveals no usable token.
+//! Wall-clock times arrive in the commands, which keeps the table deterministic. Expiry is checked
+//! by the node to which a client presents the token, not here.
 
 use std::fmt;
 
@@ -11,22 +12,23 @@ use serde::{Deserialize, Serialize};
 use crate::sequence::state_hash::{Part, PartsSum};
 use crate::sequence::{Refusal, Scopes, TokenLimits, TokenName};
 
-/// The most tokens, expired ones among them: some for each application and operator, and one request shows them all.
+/// The maximum number of tokens, including expired ones. It allows several per application and
+/// operator, and one response can still list them all.
 pub(crate) const TOKENS_MAX: usize = 1_024;
 
-/// Names one secret of one token, and never another one.
+/// The id of one secret of one token. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct TokenId(u64);
 
 impl TokenId {
-    /// As a number, for what compares tables.
+    /// Returns the id as a number, for the state hash.
     pub(in crate::sequence) fn get(self) -> u64 {
         self.0
     }
 }
 
-/// BLAKE3 of a token's text.
+/// The BLAKE3 hash of a token's secret.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct TokenHash(pub(crate) [u8; 32]);
@@ -38,38 +40,37 @@ impl fmt::Debug for TokenHash {
     }
 }
 
-/// A secret that is accepted, less the secret.
+/// The hash and validity period of one secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Credential {
-    /// Which.
     pub(crate) id: TokenId,
-    /// Of its text.
+    /// The hash of the secret.
     pub(crate) hash: TokenHash,
-    /// When it was made, in milliseconds since 1970.
+    /// The creation time, in Unix milliseconds.
     pub(crate) made_ms: u64,
-    /// When it ends, in milliseconds since 1970; `None`: never.
+    /// The expiry time, in Unix milliseconds. `None` means that it never expires.
     pub(crate) expires_ms: Option<u64>,
 }
 
-/// What is known of a token.
+/// The replicated state of a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Token {
-    /// What it is good for, as long as it is there.
+    /// The operations that the token authorizes. They never change.
     pub(crate) scopes: Scopes,
-    /// How much may be asked with it.
+    /// The token's quotas.
     pub(crate) limits: TokenLimits,
-    /// When it was made, in milliseconds since 1970.
+    /// The creation time, in Unix milliseconds.
     pub(crate) made_ms: u64,
-    /// When it was used last, as far as nodes have told, in milliseconds since 1970.
+    /// The last use that a node has reported, in Unix milliseconds.
     pub(crate) used_ms: Option<u64>,
-    /// Its secret.
+    /// The current secret.
     pub(crate) credential: Credential,
-    /// The one before, which ends soon.
+    /// The previous secret, which stays valid for a grace period after a rotation.
     pub(crate) former: Option<Credential>,
 }
 
 impl Token {
-    /// How long its secret is good in all; `None`: for ever.
+    /// Returns the total validity period of the current secret, or `None` if it never expires.
     pub(crate) fn lifetime_ms(&self) -> Option<u64> {
         let Credential {
             made_ms,
@@ -79,90 +80,83 @@ impl Token {
         Some(expires_ms?.saturating_sub(made_ms))
     }
 
-    /// All that are accepted for it.
+    /// Iterates over the current secret and the previous one, if any.
     pub(crate) fn credentials(&self) -> impl Iterator<Item = &Credential> {
         std::iter::once(&self.credential).chain(&self.former)
     }
 }
 
-/// One change of the tokens.
+/// A change to the set of tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TokenChange {
-    /// Make one. It may be asked for again.
+    /// Creates a token. Safe to retry.
     Create {
-        /// Its name.
         name: TokenName,
-        /// Of its text.
+        /// The hash of the secret.
         hash: TokenHash,
-        /// What it is good for.
+        /// The operations that the token authorizes.
         scopes: Scopes,
-        /// How much may be asked with it.
+        /// The token's quotas.
         limits: TokenLimits,
-        /// When that is, in milliseconds since 1970.
+        /// The creation time, in Unix milliseconds.
         now_ms: u64,
-        /// When it ends, in milliseconds since 1970; `None`: never.
+        /// The expiry time, in Unix milliseconds. `None` means that it never expires.
         expires_ms: Option<u64>,
     },
-    /// Give it another secret. It may be asked for again.
+    /// Gives a token a new secret. Safe to retry.
     Rotate {
-        /// Which.
         name: TokenName,
-        /// Of the new text.
+        /// The hash of the new secret.
         hash: TokenHash,
-        /// When that is, in milliseconds since 1970.
+        /// The time of the rotation, in Unix milliseconds.
         now_ms: u64,
-        /// When that ends, in milliseconds since 1970; `None`: never.
+        /// The new secret's expiry time, in Unix milliseconds. `None` means that it never expires.
         expires_ms: Option<u64>,
-        /// Until when the old one is accepted too, in milliseconds since 1970.
+        /// The time until which the old secret stays valid, in Unix milliseconds.
         former_until_ms: u64,
     },
-    /// End it, with all its secrets.
-    Revoke {
-        /// Which.
-        name: TokenName,
-    },
-    /// Note when secrets were used last, in milliseconds since 1970. Who is not there any more is passed over.
+    /// Removes a token and all its secrets.
+    Revoke { name: TokenName },
+    /// Records when secrets were last used. Unknown ids are ignored.
     RecordUses {
-        /// Which, and when.
+        /// Each secret's id and last use, in Unix milliseconds.
         uses: Vec<(TokenId, u64)>,
     },
 }
 
-/// All tokens by their names.
+/// All tokens by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Tokens {
-    /// How often they were changed, but for notes of their use. It never falls: also without any token it tells that there were some.
+    /// The number of changes, not counting usage records. It never decreases, so it shows that
+    /// tokens have existed even after all are revoked.
     changes: u64,
     by_name: OrdMap<TokenName, Token>,
-    /// Whose secrets are accepted.
+    /// The ids of all secrets that have not been revoked or rotated out.
     active: OrdSet<TokenId>,
 }
 
 impl Tokens {
-    /// How often they were changed, but for notes of their use; 0 where there never was any.
+    /// Returns the number of changes, not counting usage records. It is 0 if no token has ever
+    /// existed.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.by_name.len()
     }
 
-    /// All of them in the order of their names.
+    /// Iterates over the tokens in name order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&TokenName, &Token)> {
         self.by_name.iter()
     }
 
-    /// The token of this name.
+    /// Returns the token with this name.
     pub(crate) fn get(&self, name: &TokenName) -> Option<&Token> {
         self.by_name.get(name)
     }
 
-    /// Sees that a secret was not revoked since it was shown.
-    ///
-    /// # Errors
-    /// [`Refusal::Revoked`] where it was.
+    /// Checks that a secret has not been revoked since the client presented it.
     pub(crate) fn check(&self, id: TokenId) -> Result<(), Refusal> {
         if self.active.contains(&id) {
             Ok(())
@@ -171,7 +165,7 @@ impl Tokens {
         }
     }
 
-    /// Puts back what a snapshot holds.
+    /// Loads the tokens from a snapshot.
     pub(super) fn restore(
         &mut self,
         changes: u64,
@@ -184,10 +178,7 @@ impl Tokens {
         }
     }
 
-    /// Changes them.
-    ///
-    /// # Errors
-    /// [`Refusal`] where nothing is changed.
+    /// Applies a change. On error, nothing has changed.
     pub(super) fn change(
         &mut self,
         change: &TokenChange,
@@ -265,7 +256,7 @@ impl Tokens {
         Ok(())
     }
 
-    /// One text is one token, because it says who asks.
+    /// Checks that no token has this secret. A secret identifies the caller, so it must be unique.
     fn check_secret_unused(&self, hash: TokenHash) -> Result<(), Refusal> {
         let mut known = self.by_name.values().flat_map(Token::credentials);
         if known.any(|credential| credential.hash == hash) {
@@ -274,7 +265,7 @@ impl Tokens {
         Ok(())
     }
 
-    /// A new one, which nobody else's number was.
+    /// Creates a credential with an id that has never been used.
     fn new_credential(
         &mut self,
         hash: TokenHash,
@@ -314,7 +305,8 @@ impl Tokens {
     }
 
     fn set_changes(&mut self, changes: u64, sum: &mut PartsSum) {
-        // Where there never was a token, the state is what it was before there were any at all.
+        // A count of 0 is not hashed, so the hash of a cluster that never had tokens is unchanged
+        // from feature level 1.
         if 0 < self.changes {
             sum.remove(Part::TokenChanges(self.changes));
         }
@@ -389,7 +381,7 @@ mod tests {
         run(table, Command::Token(change))
     }
 
-    /// The ids that are accepted for a token.
+    /// Returns the ids of a token's secrets.
     fn ids(table: &Table, text: &str) -> Vec<TokenId> {
         let token = table.tokens().get(&name(text)).unwrap();
         token
@@ -435,12 +427,12 @@ mod tests {
             assert_eq!(former, old);
             assert_ne!(new, old);
             let token = table.tokens().get(&name("w")).unwrap();
-            // Never later than it would have without.
+            // A rotation never extends the old secret's validity.
             assert_eq!(
                 token.former.as_ref().unwrap().expires_ms,
                 Some(until_ms.min(100))
             );
-            // Another rotation ends it at once.
+            // A second rotation invalidates the oldest secret immediately.
             change(&mut table, rotate("w", 3, until_ms));
             assert_eq!(table.tokens().check(old), Err(Refusal::Revoked));
             assert_eq!(table.tokens().check(new), Ok(()));
@@ -487,7 +479,7 @@ mod tests {
         assert_eq!(high(&table), before);
         let unknown = Outcome::Refused(Refusal::UnknownToken);
         assert_eq!(change(&mut table, revoke("w")), unknown);
-        // The same text again is another token's.
+        // Creating a token with the same secret again gives it a new id.
         change(&mut table, create("w", 1));
         assert_ne!(ids(&table, "w"), [token]);
     }

@@ -1,4 +1,5 @@
-//! Several leases of one command: each sees what those before it took, and nothing is taken before all are granted.
+//! Staging for commands with several leases. Each lease sees the effect of those before it, and the
+//! table changes only if all succeed.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -7,16 +8,18 @@ use super::Table;
 use super::sequence::Sequence;
 use crate::sequence::{Refusal, SequenceName, Settings};
 
-/// Copies that several leases are taken from. They become the table only if none of the leases is refused.
+/// Working copies of the sequences that a command leases from. They are written to the table only
+/// if no lease is rejected.
 #[derive(Default)]
 pub(super) struct StagedGrants<'part> {
     pub(super) copies: BTreeMap<&'part SequenceName, Sequence>,
-    /// How many of them the table does not have yet.
+    /// The number of copies that are not in the table yet.
     new_count: usize,
 }
 
 impl<'part> StagedGrants<'part> {
-    /// The copy of this sequence, made where there is none yet.
+    /// Returns the working copy of a sequence. On first use, copies it from the table or
+    /// auto-creates it with the settings in `create`.
     pub(super) fn working_copy(
         &mut self,
         table: &Table,

@@ -1,10 +1,15 @@
-//! Who asks, and whether they may. It is decided here for every request, before its handler and before its body is read; what only the
-//! path or the body tells, the names of sequences, is held against the [`Caller`] where it is parsed.
+//! Authentication and authorization of API requests.
 //!
-//! A node asks for tokens once it was given the first one's file, or once the cluster ever had a token. It judges by its own copy of the
-//! table, so that a lease costs a hash and a look-up. That a token was revoked a moment ago may not be in that copy yet. Therefore the
-//! log itself refuses its leases ([`Command::entitled`](crate::sequence::Command::entitled)), a change by an admin is judged again after a
-//! proof that the copy is fresh, and what was read is judged again before it is answered.
+//! `Guarded` checks the bearer token and the route's `Permission` before the handler runs and
+//! before the body is read. Sequence names come from the path or the body, so the code that parses
+//! them checks them against the [`Caller`].
+//!
+//! A node requires tokens if it has an admin token file, or if the cluster has ever had a token. It
+//! checks tokens against its local table, so authenticating a lease costs one hash and one lookup.
+//! The local table may lag behind a revocation. Three further checks cover that case:
+//! - The state machine rejects leases that carry a revoked token (`Command::with_token`).
+//! - An admin change rechecks the token after a linearizable read.
+//! - A read rechecks the token before its response is sent.
 
 mod known;
 
@@ -33,38 +38,39 @@ use crate::secrets::TokenSecret;
 use crate::sequence::{GrantPart, SequenceName, TokenHash, TokenId};
 use crate::server::store::TableReader;
 
-/// What a route needs of whoever asks. `admin` is enough for all.
+/// The permission that a route requires. The `admin` scope satisfies all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Permission {
-    /// Nothing: probes have no token.
+    /// No token. Used for health probes.
     Nothing,
-    /// Nothing: the page for those who look after the cluster asks for their token itself.
+    /// No token. Used for the status page, which prompts the operator for a token itself.
     Page,
-    /// A token, whatever it is good for: every worker learns where the nodes are.
+    /// Any valid token, because every client needs to discover the nodes.
     Token,
-    /// `read`.
+    /// The `read` scope.
     Read,
-    /// `read`, or the lease of the sequence in the path.
+    /// The `read` scope, or a lease scope for the sequence in the path.
     ReadSequence,
-    /// The lease of the sequence in the path.
+    /// A lease scope for the sequence in the path.
     Lease,
-    /// The lease of the sequences that the body names.
+    /// A lease scope for every sequence in the body.
     Leases,
-    /// `admin`.
+    /// The `admin` scope.
     Admin,
 }
 
-/// What this node knows of tokens.
+/// This node's state for verifying tokens.
 #[derive(Debug, Default)]
 pub(crate) struct Authenticator {
-    /// The token in the node's own file.
+    /// The token from the node's admin token file.
     admin: Option<Arc<CachedCredential>>,
     tables: OnceLock<TableReader>,
     token_cache: RwLock<Arc<TokenCache>>,
 }
 
 impl Authenticator {
-    /// With the token of the node's own file, if it has one: then everybody needs one.
+    /// Creates an authenticator. If the node has an `admin` token, it requires tokens from the
+    /// start.
     pub(crate) fn new(admin: Option<&TokenSecret>) -> Self {
         let admin =
             admin.map(|token| Arc::new(CachedCredential::for_admin_file(TokenHash(token.hash()))));
@@ -74,9 +80,9 @@ impl Authenticator {
         }
     }
 
-    /// What is known of the cluster's tokens now.
+    /// Returns the token cache, rebuilding it first if the table's tokens have changed.
     pub(super) fn token_cache(&self, tables: &TableReader) -> Arc<TokenCache> {
-        // Nothing panics while it is held.
+        // Nothing panics while the lock is held.
         let known = Arc::clone(
             &self
                 .token_cache
@@ -95,7 +101,7 @@ impl Authenticator {
     }
 }
 
-/// The name of the token that was shown, in the answer: for the audit log.
+/// A response extension that carries the name of the caller's token to the audit log.
 #[derive(Debug, Clone)]
 pub(super) struct CallerName(SmolStr);
 
@@ -111,7 +117,7 @@ impl fmt::Display for CallerName {
     }
 }
 
-/// Who asks, by the token that was shown, and for what.
+/// An authenticated client: its credential, and the permission that the route requires.
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
     credential: Arc<CachedCredential>,
@@ -119,31 +125,30 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// The token's name. That of a node's own file has one that no other token can have.
+    /// Returns the token's name. The admin file token has a reserved name.
     pub(super) fn name(&self) -> &str {
         self.credential.name()
     }
 
-    /// The secret that was shown; `None` where it is that of the node's own file.
+    /// Returns the id of the presented credential, or `None` for the admin file token.
     pub(super) fn token(&self) -> Option<TokenId> {
         self.credential.id()
     }
 
-    /// The token's recent idempotency keys; `None` for an admin token, whose share is not limited.
+    /// Returns the token's recent idempotency key usage, or `None` for an admin token, whose share
+    /// is not limited.
     pub(super) fn key_usage(&self) -> Option<&KeyUsage> {
         let is_limited = !self.credential.scopes().administer();
         is_limited.then(|| self.credential.quota().key_usage())
     }
 
-    /// Charges values that a request discards to the token, if its rate has room for them.
+    /// Charges values that a request discards to the token's quota. Returns false if they exceed
+    /// its rate.
     pub(super) fn charge_discarded(&self, values: u64) -> bool {
         self.credential.quota().charge_discarded(values)
     }
 
-    /// Counts the leases against what may be asked with the token.
-    ///
-    /// # Errors
-    /// [`ApiError::Quota`].
+    /// Charges the leases' values to the token's quota.
     pub(super) fn charge_ids<'a>(
         &self,
         parts: impl Iterator<Item = &'a GrantPart>,
@@ -152,10 +157,7 @@ impl Caller {
         Ok(self.credential.quota().charge_ids(counts)?)
     }
 
-    /// Holds the sequence in the path against what the route needs.
-    ///
-    /// # Errors
-    /// [`ApiError::Denied`].
+    /// Checks that the token has the route's permission for the sequence in the path.
     pub(super) fn check_path(&self, sequence: &SequenceName) -> Result<(), ApiError> {
         match self.permission {
             Permission::ReadSequence if self.credential.scopes().read() => self.allow(),
@@ -164,10 +166,7 @@ impl Caller {
         }
     }
 
-    /// Sees that this sequence may be leased from.
-    ///
-    /// # Errors
-    /// [`ApiError::Denied`].
+    /// Checks that the token may lease from `sequence`.
     pub(super) fn check_lease(&self, sequence: &SequenceName) -> Result<(), ApiError> {
         if self.credential.scopes().lease(sequence) {
             return self.allow();
@@ -175,7 +174,7 @@ impl Caller {
         Err(self.denied(format!("lease:{sequence}")))
     }
 
-    /// What is refused is no use of a token.
+    /// Records a use of the token. Denied requests do not count as uses.
     fn allow(&self) -> Result<(), ApiError> {
         self.credential.record_use();
         Ok(())
@@ -184,7 +183,7 @@ impl Caller {
     fn check_permission(&self) -> Result<(), ApiError> {
         let scopes = self.credential.scopes();
         let (is_enough, missing) = match self.permission {
-            // The path and the body tell more.
+            // These depend on sequence names, and are checked when the path or body is parsed.
             Permission::ReadSequence | Permission::Lease | Permission::Leases => return Ok(()),
             Permission::Nothing | Permission::Page | Permission::Token => (true, ""),
             Permission::Read => (scopes.read(), "read"),
@@ -206,11 +205,14 @@ impl Caller {
 }
 
 impl Api {
-    /// Who asks, and that it is enough; `None` where nobody is asked for a token.
+    /// Verifies the request's token and permission, and charges the token's connection and request
+    /// quotas. Returns `None` if no token is required.
     ///
     /// # Errors
-    /// [`ApiError::Unauthenticated`] without a token that counts, [`ApiError::Denied`] where it is not good for this, and
-    /// [`ApiError::Quota`] where it is shown too often.
+    /// - [`ApiError::Unauthenticated`] if the request has no valid token.
+    /// - [`ApiError::Starting`] if the token is unknown and this node has not caught up.
+    /// - [`ApiError::Denied`] if the token lacks the permission.
+    /// - [`ApiError::Quota`] if the token exceeds a quota.
     fn authenticate(
         &self,
         request: &Request,
@@ -229,7 +231,8 @@ impl Api {
         let admin = access.admin.iter().find(|admin| admin.matches_hash(hash));
         let known = || tables.and_then(|tables| access.token_cache(tables).find(hash));
         let Some(credential) = admin.cloned().or_else(known) else {
-            // It may be a new one, of which this node has not read yet: another one knows.
+            // The token may be newer than this node's table. If the node lags, return a retryable
+            // error so that the client tries another node.
             let has_caught_up = self.service()?.consensus.has_caught_up();
             return Err(if has_caught_up {
                 ApiError::Unauthenticated
@@ -261,7 +264,7 @@ impl Api {
         }
     }
 
-    /// Sees that what was shown is not revoked, as far as this node has read the log by now.
+    /// Checks that the caller's token is not revoked in this node's table.
     fn check_not_revoked(&self, caller: &Caller) -> Result<(), ApiError> {
         let is_known = |id| self.tables().is_some_and(|tables| tables.accepts_token(id));
         if caller.token().is_none_or(is_known) {
@@ -271,7 +274,8 @@ impl Api {
         }
     }
 
-    /// The same with a proof that nothing newer was committed, for what is not a lease: those are judged by the log itself.
+    /// Rechecks an admin token after a linearizable read, so that a revoked token cannot authorize
+    /// a change. Leases skip this because the state machine checks their token.
     pub(super) async fn confirm_admin_token(
         &self,
         caller: &Caller,
@@ -286,7 +290,7 @@ impl Api {
     }
 }
 
-/// What stands behind `Bearer` in the one `Authorization` header (RFC 6750 §2.1).
+/// Returns the bearer token if the request has exactly one `Authorization` header (RFC 6750 §2.1).
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let mut given = headers.get_all(AUTHORIZATION).iter();
     let (first, None) = (given.next()?, given.next()) else {
@@ -296,7 +300,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// A handler behind what it needs. There is no other way to a route.
+/// A handler that runs only after its permission is checked. Every route is wrapped in one.
 #[derive(Debug, Clone)]
 pub(super) struct Guarded<H> {
     permission: Permission,
@@ -334,7 +338,7 @@ where
         let rechecked = response.map(move |response| {
             let mut response = match api.check_not_revoked(&caller) {
                 Err(error) if is_read => error.into_response(),
-                // A change was judged before it was made.
+                // A change rechecks its token before it is applied, so its response stands.
                 _ => response,
             };
             let name = CallerName::new(caller.name());

@@ -1,5 +1,7 @@
-//! Which requests the audit log hears of: those that change something other than leases do, backups, and those whose asker is not
-//! allowed to.
+//! Selects and redacts requests for the audit log.
+//!
+//! The log records backups, all changes except leases and dry runs, and every request rejected with
+//! 401 or 403.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -19,14 +21,15 @@ use super::sequences::DRY_RUN_HEADER;
 use crate::secrets::TOKEN_PREFIX;
 use crate::server::audit::{Audit, Event, RequestRecord};
 
-/// The most characters of a path, or of a text in a body, that are told.
+/// Maximum characters logged of a path or of a string in a body.
 const TEXT_CHARS_MAX: usize = 200;
-/// The most entries of a list that are told: all scopes of a token, and of many sequences the first.
+/// Maximum entries logged of a list. This covers all scopes of a token, and the start of a list of
+/// sequences.
 const ENTRIES_MAX: usize = 16;
-/// What of a body is nobody's business: the hash of a token.
+/// The body field that is never logged: a token's hash.
 const REDACTED_FIELD: &str = "hash";
 
-/// Gives each connection a front that knows who is at its other end.
+/// A service factory that gives each connection a `Middleware` with the client's address.
 #[derive(Debug, Clone)]
 pub(super) struct MakeMiddleware(pub(super) Middleware);
 
@@ -44,13 +47,13 @@ impl Service<SocketAddr> for MakeMiddleware {
     }
 }
 
-/// Where the body of a request is kept for the log, once it was read and understood.
+/// A slot for the request body, filled once the extractor has read and parsed it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct AuditedBody(Arc<OnceLock<Bytes>>);
 
 impl AuditedBody {
     pub(super) fn set(self, body: Bytes) {
-        // A request has one body.
+        // A request has only one body, so this sets the slot at most once.
         self.0.get_or_init(|| body);
     }
 
@@ -60,7 +63,7 @@ impl AuditedBody {
     }
 }
 
-/// Who asked for what, as long as it is not answered.
+/// The request data that the audit log needs, held until the response is ready.
 #[derive(Debug)]
 pub(super) struct AuditedRequest {
     from: Option<SocketAddr>,
@@ -85,7 +88,7 @@ impl AuditedRequest {
         audited
     }
 
-    /// Tells the log, if it is to hear of this.
+    /// Writes the request and its status to the audit log, if it is one that the log records.
     pub(super) fn record(self, response: &Response, audit: &Audit) {
         let status = response.status();
         let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
@@ -116,7 +119,8 @@ impl AuditedRequest {
     }
 }
 
-/// A body without secrets, within the bounds above: its type knows how many fields there are, and how deep they lie.
+/// Removes secrets from a body and truncates its strings and lists. The body's type already limits
+/// the number and depth of its fields.
 fn redacted(value: Value) -> Value {
     match value {
         Value::String(text) => redacted_text(&text).into(),
@@ -138,7 +142,8 @@ fn redacted(value: Value) -> Value {
     }
 }
 
-/// A text without what somebody may have written there by mistake.
+/// Truncates `text` at `TEXT_CHARS_MAX` characters, or at a token secret that a user pasted by
+/// mistake.
 fn redacted_text(text: &str) -> String {
     let (text, is_truncated) = match text.split_once(TOKEN_PREFIX) {
         Some((before, _)) => (before, true),

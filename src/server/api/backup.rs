@@ -1,7 +1,9 @@
-//! `GET /v1/backup`: the sequences of one moment, as a file that another cluster can be made of.
+//! `GET /v1/backup`: streams a consistent copy of the table, from which a new cluster can be
+//! restored.
 //!
-//! It is written while it is sent, by a thread that waits for its reader, so it takes a few pieces of memory however many
-//! sequences there are. What it is written from is a table that shares structure with the one that goes on.
+//! A blocking thread encodes the backup as the client reads it, so it buffers only a few chunks
+//! regardless of the number of sequences. The thread reads a clone of the table that shares
+//! structure with the live one.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -20,14 +22,14 @@ use super::error::ApiError;
 use super::extract::{Consistency, Options, Timeout};
 use crate::server::store::{Backup, RateTracker};
 
-/// Backups that a node sends at once: each has a thread, and reads the whole table.
+/// Maximum concurrent backups per node. Each occupies a thread and reads the whole table.
 const BACKUPS_MAX: usize = 2;
-/// What is handed to the connection at once.
+/// Size of a chunk passed to the connection.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// How many of these may wait for it.
+/// Maximum chunks queued for the connection.
 const CHUNKS_MAX: usize = 4;
 
-/// What backups need beside the table.
+/// The state that backups need besides the table: usage rates and the concurrency limit.
 #[derive(Debug)]
 pub(crate) struct Backups {
     rate_tracker: RateTracker,
@@ -35,7 +37,7 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    /// Backups with rates of this pace.
+    /// Creates the state. Backups include the usage rates from `rate_tracker`.
     pub(crate) fn new(rate_tracker: RateTracker) -> Self {
         Self {
             rate_tracker,
@@ -71,7 +73,8 @@ pub(super) async fn download(
     let taken = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let taken_ms = u64::try_from(taken.unwrap_or(Duration::ZERO).as_millis());
 
-    // Not the service itself: a slow reader must not keep a node that ends.
+    // Do not move the service into the thread: a slow reader must not keep it alive during
+    // shutdown.
     let (cluster, rate_tracker) = (service.cluster, service.backups.rate_tracker.clone());
     let (chunks, sent) = mpsc::channel(CHUNKS_MAX);
     tokio::task::spawn_blocking(move || {
@@ -83,7 +86,7 @@ pub(super) async fn download(
             table: table.restored(table.header().epoch),
         };
         let file = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(chunks));
-        // An error is a client that went away.
+        // A write fails only if the client has disconnected.
         if let Err(error) = backup.write(file) {
             tracing::debug!(%error, "backup not sent");
         }
@@ -97,7 +100,7 @@ pub(super) async fn download(
     Ok((kind, Body::from_stream(body)).into_response())
 }
 
-/// Hands what is written to the connection, and waits where that is slow.
+/// A writer that passes chunks to the connection and blocks while the client is slow.
 struct ChunkWriter(mpsc::Sender<Bytes>);
 
 impl Write for ChunkWriter {
@@ -130,7 +133,7 @@ mod tests {
         drop(acquire_permit(&permits).unwrap());
     }
 
-    // I9: what is sent slowly waits where it is made.
+    // Bounded resources (I9): a slow reader applies backpressure to the writer.
     #[tokio::test]
     async fn unread_backup_buffers_a_limited_number_of_chunks() {
         let (chunks, mut sent) = mpsc::channel(CHUNKS_MAX);
@@ -146,7 +149,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
 
-        // It has no room for more, and ends when the reader goes.
+        // The channel is full, so the writer blocks until the reader closes it.
         sent.close();
         assert_eq!(writer.await.unwrap(), CHUNKS_MAX);
         assert_eq!(sent.recv().await.unwrap().len(), 1024);

@@ -1,8 +1,9 @@
-//! How much of request bodies and of large answers a node holds at once (I9).
+//! Memory budgets for request and response bodies (bounded resources, I9).
 //!
-//! Eight thousand connections with a body of 64 KiB each would be half a gigabyte, and with a page of a list each eight
-//! times that. Small ones are bounded by the number of connections; larger ones share a budget, and are refused where
-//! it is used up: bodies before they are read, answers to reads before they are sent.
+//! Without a budget, 8,192 connections could hold 512 MiB of request bodies, or 4 GiB of list
+//! pages. The connection limit bounds small bodies. Large bodies share a budget. When it is
+//! exhausted, a request is rejected before its body is read, and the response to a read is replaced
+//! by an error.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,17 +17,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::error::ApiError;
 use super::extract::BODY_BYTES_MAX;
 
-/// Bodies up to this size are not counted: a lease or a create has some hundred bytes.
+/// Request bodies up to this size are not charged. A lease or a create takes a few hundred bytes.
 const SMALL_BODY_BYTES_MAX: usize = 4 * 1024;
-/// The most bytes of larger bodies at once.
+/// The budget for large request bodies.
 pub(super) const BODIES_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Answers up to this size are not counted: those to changes never are, because they have happened.
+/// Responses up to this size are not charged. Responses to changes are never charged, because the
+/// change has already been applied.
 pub(super) const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
-/// The most bytes of larger answers at once, of which a page of a list has half a megabyte.
+/// The budget for large responses. A list page takes up to 0.5 MB.
 pub(super) const RESPONSES_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The budgets.
+/// The request and response budgets of one node.
 #[derive(Debug)]
 pub(super) struct BodyBudget {
     requests: Arc<Semaphore>,
@@ -43,7 +45,8 @@ impl Default for BodyBudget {
 }
 
 impl BodyBudget {
-    /// Lets a request with a large body in while there is room for it. The room is held until the request is answered.
+    /// Reserves budget for a large request body, or returns `None` for a small one. The caller
+    /// holds the permit until the response is ready.
     pub(super) fn reserve_request(
         &self,
         body: &impl HttpBody,
@@ -55,7 +58,8 @@ impl BodyBudget {
         permit.map(Some).map_err(|_full| ApiError::BodiesFull)
     }
 
-    /// Lets a large answer to a read out while there is room for it, and holds the room until it is sent.
+    /// Reserves budget for a large response until it is sent. Returns an error response instead if
+    /// the budget is exhausted.
     pub(super) fn reserve_response(&self, response: Response) -> Response {
         let bytes = response.body().size_hint().lower();
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
@@ -75,7 +79,7 @@ impl BodyBudget {
     }
 }
 
-/// An answer's body with its room, which is given back when the body is sent or given up.
+/// A response body that releases its budget once it is sent or dropped.
 struct BudgetedBody {
     body: Body,
     _permit: OwnedSemaphorePermit,
@@ -101,10 +105,11 @@ impl HttpBody for BudgetedBody {
     }
 }
 
-/// How many bytes to count for a request's body: those announced, or the most there may be.
+/// Returns the bytes to charge for a request body: its declared length, or the maximum if it
+/// declares none. Returns `None` for a small body.
 fn charged_bytes(body: &impl HttpBody) -> Option<u32> {
     let size = body.size_hint();
-    // What is announced as larger is refused unread.
+    // Cap the charge, because a body declared larger than the maximum is rejected unread.
     let bytes = size.exact().unwrap_or(u64::MAX);
     let bytes = usize::try_from(bytes)
         .unwrap_or(usize::MAX)

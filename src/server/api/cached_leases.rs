@@ -1,7 +1,10 @@
-//! Keyed and multi-sequence leases of cached sequences: the leader takes values out of windows, and a command grants them.
+//! Keyed and multi-sequence leases of cached sequences. The leader first takes values from its
+//! windows, then one command through the batcher grants them.
 //!
-//! Taken values cannot be returned, and a command that grants above the mark ends the window. So a dry run rejects or replays
-//! the request before anything is taken (I5), and only a sequence whose windows are heavily contended is granted above its mark.
+//! Taken values cannot be returned, and a command that grants above the high-water mark closes the
+//! window. A dry run therefore rejects or replays the request before any value is taken, so a
+//! rejected request changes nothing (I5). A cached sequence is granted above its mark only if its
+//! windows are heavily contended.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -23,29 +26,29 @@ use crate::server::consensus::CachedReply;
 use crate::server::metrics::Loss;
 use crate::wire::ProblemOutcome;
 
-/// How often one request takes values of one sequence. After that it is granted values above the mark.
+/// How many times a request takes values from one sequence's windows before it falls back to a
+/// grant above the mark.
 const WINDOW_TRIES: usize = 2;
 
-/// Consecutive leases of one cached sequence. They are taken as one range, so that all of them fit or none is taken.
+/// Consecutive leases of one cached sequence. They are taken as one range, so that all of them fit
+/// or none is taken.
 #[derive(Debug)]
 struct Claim {
     /// The sequence and the sum of the counts.
     total: GrantPart,
     /// The position of each lease in the request, and its count.
     leases: Vec<(u32, RangeCount)>,
-    /// Whether the sequence is too close to `max_value` for another window, so that the leader may reject the claim.
+    /// Whether the sequence is too close to `max_value` for another window, so that the leader may
+    /// reject the claim.
     may_fail: bool,
     tries_left: usize,
-    /// Whether it is granted above the mark.
+    /// Whether the claim is granted above the mark instead of from a window.
     skips_window: bool,
     taken: Option<WindowRange>,
 }
 
 impl Service {
-    /// Grants leases of which at least one is of a cached sequence.
-    ///
-    /// # Errors
-    /// [`ApiError`], which says whether the request may have been applied.
+    /// Grants a set of leases of which at least one is for a cached sequence.
     pub(super) async fn lease_from_windows(
         &self,
         caller: Option<&Caller>,
@@ -101,7 +104,8 @@ impl Service {
         committed
     }
 
-    /// The claim of the usual request, a single lease that plainly fits. It needs no dry run, which copies part of the table.
+    /// Returns the claim for the common case: a single lease that clearly fits. This avoids a dry
+    /// run, which copies part of the table.
     fn single_claim(
         &self,
         table: &Table,
@@ -114,7 +118,8 @@ impl Service {
         is_plain.then(|| claims(table, parts))
     }
 
-    /// The claims of a request, or its rejection or replay if a dry run of its best case changes nothing.
+    /// Returns the request's claims. If a dry run of its best case changes nothing, returns that
+    /// rejection or replay instead.
     fn claims_or_outcome(
         &self,
         table: &Table,
@@ -126,7 +131,8 @@ impl Service {
             names => table.check_unreserved(names),
         };
         let outcome = room.map_or_else(Outcome::Refused, |()| table.dry_run(best_case));
-        // Only entries advance state time, so an idle table can look full after its keys have become evictable.
+        // Only entries advance state time, so an idle table can look full after its keys have
+        // become evictable.
         let is_outdated = matches!(outcome, Outcome::Refused(Refusal::TooManyKeys { .. }))
             && self.key_shares.has_room(table, parts.iter().len());
         if outcome.is_unchanged() && !is_outdated {
@@ -137,8 +143,11 @@ impl Service {
         Ok(claims(table, parts))
     }
 
-    /// The leader may have rejected a keyed lease because an earlier attempt took the last values, and that attempt may still
-    /// be in flight. So the log checks the key first, with a command that can neither grant nor end a window (I4).
+    /// Returns the stored reply for the key if there is one, and `error` otherwise.
+    ///
+    /// The leader may have rejected a keyed lease because an earlier attempt took the last values,
+    /// and that attempt may still be in flight. To preserve idempotency (I4), this checks the key
+    /// through the log, with a command that can neither grant values nor close a window.
     async fn replay_or(
         &self,
         error: ApiError,
@@ -146,7 +155,7 @@ impl Service {
         parts: &GrantParts,
         context: RequestContext,
     ) -> Result<Committed, ApiError> {
-        // Of the errors of taking, only the leader's rejections have a position.
+        // Of the errors from `take_claims`, only the leader's rejections carry a position.
         let (Some(_), ApiError::At { .. }) = (key, &error) else {
             return Err(error);
         };
@@ -169,7 +178,8 @@ impl Service {
         }
     }
 
-    /// Takes values for each claim that has none. Claims that may fail go first, so that their failure wastes no other values.
+    /// Takes values for each claim that has none. Claims that may fail go first, so that their
+    /// failure wastes no other values.
     async fn take_claims(&self, claims: &mut [Claim], deadline: Instant) -> Result<(), ApiError> {
         let is_open = |claim: &&mut Claim| claim.taken.is_none() && !claim.skips_window;
         let open = claims.iter_mut().filter(is_open);
@@ -199,8 +209,9 @@ impl Service {
         result
     }
 
-    /// Charges claims that have no tries left. A grant above the mark ends the window, so the quotas are
-    /// charged one window for it. If they cannot pay for the window, they pay for another try instead.
+    /// Charges quotas for claims that have no tries left. A grant above the mark closes the window,
+    /// so it costs one window of values. If the quotas cannot cover that, they are charged for
+    /// another try instead.
     fn charge_failed_claims(
         &self,
         caller: Option<&Caller>,
@@ -269,7 +280,7 @@ impl Claim {
         Some(())
     }
 
-    /// The taken values of each lease, by its position.
+    /// Splits the taken range among the claim's leases, and yields each with its position.
     fn split(&self) -> impl Iterator<Item = (u32, WindowRange)> {
         let mut first = self.taken.map(|taken| taken.range.first());
         self.leases.iter().map_while(move |(position, count)| {
@@ -323,7 +334,8 @@ fn with_taken(parts: &GrantParts, claims: &[Claim]) -> WindowParts {
     })
 }
 
-/// The sequence whose window ended between the taking of its values and the command.
+/// Returns the sequence whose window closed after its values were taken and before the command was
+/// applied.
 fn closed_sequence<'a>(
     committed: &Result<Committed, ApiError>,
     parts: &'a GrantParts,
@@ -338,7 +350,7 @@ fn closed_sequence<'a>(
     Some(&parts.iter().nth(position.try_into().ok()?)?.sequence)
 }
 
-/// Whether it is certain that the command granted nothing.
+/// Returns true if the command certainly granted nothing.
 fn grants_nothing(committed: &Result<Committed, ApiError>) -> bool {
     match committed {
         Ok(committed) => !matches!(committed.outcome, Outcome::GrantedAll { .. }),

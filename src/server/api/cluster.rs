@@ -1,4 +1,5 @@
-//! `/v1/cluster`, `/livez` and `/readyz`: how the node and its cluster are.
+//! Cluster status (`/v1/cluster`), leadership transfer, and the health probes `/livez` and
+//! `/readyz`.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use crate::wire::{
     TransferredBody,
 };
 
-/// How long the members are waited for: longer than a slow sync, shorter than a person's patience.
+/// How long to wait for the members' status: longer than a slow fsync, but short enough for
+/// interactive use.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Deserialize)]
@@ -48,7 +50,7 @@ pub(super) async fn show(
     Ok(Json(ClusterStatusBody { cluster, restore }))
 }
 
-/// The cluster as its members say it is just now.
+/// Queries every member and returns the current cluster status.
 pub(super) async fn collect_status(
     service: &Service,
     deadline: Instant,
@@ -58,7 +60,7 @@ pub(super) async fn collect_status(
     Ok(describe(service, view))
 }
 
-/// Has whoever leads hand over to the named voter, or to whichever is fit.
+/// Transfers leadership to the named voter, or to any healthy voter if none is named.
 pub(super) async fn transfer_leader(
     write: WriteRequest<StatusOptions, Object<TransferBody>>,
 ) -> Result<Json<TransferredBody>, ApiError> {
@@ -74,12 +76,14 @@ pub(super) async fn transfer_leader(
     }))
 }
 
-/// 200 as long as the process serves HTTP; a dead Raft ends the process.
+/// Returns 200 while the process serves HTTP. This also covers Raft, because the process exits if
+/// Raft stops.
 pub(super) async fn live() -> &'static str {
     "ok\n"
 }
 
-/// 200 where a request sent now would be served by a leader with a quorum, and this node's disk takes its part in it.
+/// Returns 200 if a request sent now would reach a leader with a quorum and this node's disk is
+/// healthy.
 pub(super) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) {
     let unready = |reason| (StatusCode::SERVICE_UNAVAILABLE, reason);
     let Ok(service) = api.service() else {
@@ -89,7 +93,7 @@ pub(super) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
         return unready("draining\n");
     }
     match service.consensus.disk().state() {
-        // First, because it keeps the node from hearing of its leader.
+        // Check this first, because a stuck disk also keeps the node from hearing from its leader.
         DiskState::Stuck => unready("disk does not answer\n"),
         _ if !service.consensus.has_leader_contact() => unready("no leader\n"),
         DiskState::Full => unready("disk full\n"),

@@ -1,11 +1,12 @@
-//! Who is connected, and who makes room where there are too many (I9).
+//! Connection limits and pipelining control for one listener (bounded resources, I9).
 //!
-//! A connection costs memory and an open file for as long as its client likes. So a new one is not turned away for the
-//! sake of one that does nothing: it takes the place of the one that has done nothing for longest, first of those that
-//! never sent a whole request. Only where every connection waits for an answer the new one is closed, unread.
+//! A connection holds memory and a file descriptor for as long as its client likes. At the limit, a
+//! new connection therefore evicts the one that has been idle longest, starting with those that
+//! never sent a complete request. Only if every connection has a request in flight is the new one
+//! closed unread.
 //!
-//! A client that sends requests by the hundred without waiting for answers (pipelining, RFC 9112 §9.3.2) never has to wait for its
-//! socket, and would have the node for itself. All such clients take turns, at a pace that leaves the others their time.
+//! A client that pipelines hundreds of requests (RFC 9112 §9.3.2) never blocks on its socket and
+//! could monopolize the node. All such clients share one throttled queue.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,12 +26,13 @@ use tower_service::Service;
 
 use super::quota::{Quota, QuotaError, TokenConnectionPermit};
 
-/// Requests of one connection that came together and are served at once.
+/// Pipelined requests per socket read that are served without throttling.
 pub(super) const PIPELINED_MAX: u64 = 8;
-/// Between two further ones, of whichever connections: some hundredths of one thread's time go to them.
+/// Interval between throttled requests, across all connections. It limits them to a few percent of
+/// one thread.
 const PIPELINED_INTERVAL: Duration = Duration::from_millis(1);
 
-/// All connections of one listener. Clones are of the same listener.
+/// The open connections of one listener. Clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Connections {
     shared: Arc<Shared>,
@@ -39,33 +41,34 @@ pub(super) struct Connections {
 #[derive(Debug)]
 struct Shared {
     max: usize,
-    /// Asked for when a connection comes and when it goes, never by a request.
+    /// Locked only when a connection opens or closes, never per request.
     open: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
-    /// Numbers connections, and moments at which one became quiet.
+    /// A logical clock that provides connection ids and idle timestamps.
     last: AtomicU64,
-    /// One permit, for which pipelined requests stand in line: at most one of each connection.
+    /// A single permit for which throttled requests queue, at most one per connection.
     throttle_queue: Semaphore,
 }
 
-/// What is known of the client at the other end.
+/// The part of a connection's state that eviction reads and changes.
 #[derive(Debug)]
 struct ConnectionState {
-    /// The moment since which it waits for no answer, which is later for any that was answered than for those that never
-    /// sent a whole request; or one of the two below.
+    /// The logical time at which the connection became idle, or `BUSY` or `EVICTED`. The time
+    /// includes `SERVED` once the connection has had a response.
     idle_since: AtomicU64,
-    /// Wakes whoever reads from it.
+    /// Wakes the task that reads from the connection.
     reader: AtomicWaker,
 }
 
-/// Added to the moment of a client that was answered.
+/// A flag in `idle_since` that sorts served connections after those that never sent a complete
+/// request.
 const SERVED: u64 = 1 << 63;
-/// It waits for an answer.
+/// The connection has a request in flight.
 const BUSY: u64 = u64::MAX;
-/// Another has its place.
+/// The connection was evicted for a new one.
 const EVICTED: u64 = u64::MAX - 1;
 
 impl Connections {
-    /// None yet, and at most so many.
+    /// Creates an empty set of at most `max` connections.
     pub(super) fn with_limit(max: usize) -> Self {
         Self {
             shared: Arc::new(Shared {
@@ -77,7 +80,8 @@ impl Connections {
         }
     }
 
-    /// A place for one more, for which a quiet one may have to go; none where all are busy.
+    /// Admits a new connection, evicting an idle one at the limit. Returns `None` if all
+    /// connections are busy.
     pub(super) fn open(&self) -> Option<ConnectionPermit> {
         let mut open = self.shared.open();
         if self.shared.max <= open.len() {
@@ -101,7 +105,7 @@ impl Connections {
     }
 }
 
-/// Ends the connection that has to go first.
+/// Evicts the idle connection with the lowest `idle_since` and returns its id.
 fn evict_longest_idle(open: &BTreeMap<u64, Arc<ConnectionState>>) -> Option<u64> {
     loop {
         let idle = open
@@ -109,7 +113,7 @@ fn evict_longest_idle(open: &BTreeMap<u64, Arc<ConnectionState>>) -> Option<u64>
             .map(|(id, state)| (state.idle_since(), id, state));
         let idle = idle.filter(|(since, _, _)| *since < EVICTED);
         let (since, id, state) = idle.min_by_key(|(since, _, _)| *since)?;
-        // It may have begun to work meanwhile: then it stays.
+        // The connection may have become busy since the scan. If so, keep it and scan again.
         if state.transition(since, EVICTED) {
             state.reader.wake();
             return Some(*id);
@@ -119,7 +123,7 @@ fn evict_longest_idle(open: &BTreeMap<u64, Arc<ConnectionState>>) -> Option<u64>
 
 impl Shared {
     fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ConnectionState>>> {
-        // Nothing panics while it is changed.
+        // Nothing panics while the lock is held.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -140,20 +144,20 @@ impl ConnectionState {
     }
 }
 
-/// A connection's place. Dropped, it is free.
+/// A connection's slot in the listener's limit. Dropping it frees the slot.
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     id: u64,
-    /// Among the connections of the token that was shown last, where those are limited.
+    /// The connection's slot in the limit of the last token presented that has a connection limit.
     token_permit: Mutex<Option<TokenConnectionPermit>>,
-    /// Requests since something was last read from the socket.
+    /// Requests since the last read from the socket.
     pipelined: AtomicU64,
     state: Arc<ConnectionState>,
     shared: Arc<Shared>,
 }
 
 impl ConnectionPermit {
-    /// Ready when the connection has to go.
+    /// Returns `Ready` once the connection has been evicted.
     pub(super) fn poll_evicted(&self, context: &Context<'_>) -> Poll<()> {
         self.state.reader.register(context.waker());
         if self.state.idle_since() == EVICTED {
@@ -163,31 +167,28 @@ impl ConnectionPermit {
         }
     }
 
-    /// Something was read from the socket.
+    /// Resets the count of pipelined requests after a read from the socket.
     pub(super) fn reset_pipelined(&self) {
         self.pipelined.store(0, Ordering::Relaxed);
     }
 
-    /// Counts a request; whether it came together with too many before it.
+    /// Counts a request and returns true if more than `PIPELINED_MAX` arrived in one read.
     fn exceeds_pipeline_limit(&self) -> bool {
         PIPELINED_MAX <= self.pipelined.fetch_add(1, Ordering::Relaxed)
     }
 
     async fn throttle(&self) {
-        // It is never closed.
+        // The semaphore is never closed.
         let _permit = self.shared.throttle_queue.acquire().await;
         sleep(PIPELINED_INTERVAL).await;
     }
 
-    /// Counts this connection among those of a token.
-    ///
-    /// # Errors
-    /// [`QuotaError::Connections`] where it is one too many.
+    /// Counts this connection against the token's connection limit, if it has one.
     pub(super) fn charge_token(&self, quota: &Arc<Quota>) -> Result<(), QuotaError> {
         if quota.limits().connections.is_none() {
             return Ok(());
         }
-        // Nothing panics while it is held, and only this connection asks for it.
+        // Nothing panics while the lock is held, and only this connection takes it.
         let mut token_permit = self
             .token_permit
             .lock()
@@ -201,9 +202,10 @@ impl ConnectionPermit {
         Ok(())
     }
 
-    /// The connection waits for an answer as long as the guard lives.
+    /// Marks the connection busy until the returned guard is dropped.
     fn mark_busy(self: Arc<Self>) -> BusyGuard {
-        // Only this connection's own task makes it work and rest: where the turn fails, it was ended.
+        // Only the connection's own task switches between idle and busy, so a failed transition
+        // means that it was evicted.
         let since = self.state.idle_since();
         if since != EVICTED {
             self.state.transition(since, BUSY);
@@ -229,7 +231,8 @@ impl Drop for BusyGuard {
     }
 }
 
-/// A connection's service, which says when it works.
+/// A connection's service. It marks the connection busy during each request and throttles pipelined
+/// requests.
 #[derive(Debug, Clone)]
 pub(super) struct TrackedService<S> {
     pub(super) service: S,

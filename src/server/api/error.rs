@@ -1,4 +1,7 @@
-//! Every way a request can fail, and what it says of itself: status, code, and whether it happened (I5).
+//! API errors and their encoding as problem documents.
+//!
+//! Each [`ApiError`] maps to a problem code and a hint. The code determines the HTTP status and the
+//! outcome: either the request was not applied and changed nothing (I5), or its outcome is unknown.
 
 mod access;
 mod cluster;
@@ -25,10 +28,10 @@ use crate::wire::{
     ColumnOverflow, IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode, ProblemOutcome,
 };
 
-/// The longest detail, in characters.
+/// Maximum length of a problem's `detail`, in characters.
 const DETAIL_CHARS_MAX: usize = 500;
 
-/// Why a request was not served.
+/// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ApiError {
     #[error("there is nothing at this path")]
@@ -88,7 +91,8 @@ pub(super) enum ApiError {
     StreamsFull { max: usize, what: &'static str },
     #[error(transparent)]
     Refused(Refusal),
-    /// In a list of leases, of which none happened, or of sequences.
+    /// An error in one element of a list of leases or sequences. If it is a list of leases, none
+    /// was granted.
     #[error("at position {position}: {error}")]
     At { position: u32, error: Box<Self> },
     #[error("this node is starting: it has not caught up with the cluster yet")]
@@ -105,7 +109,7 @@ pub(super) enum ApiError {
     Members(#[from] MemberError),
     #[error(transparent)]
     Level(#[from] LevelError),
-    /// Of a node that wants to join.
+    /// A joining node does not support the cluster's feature level.
     #[error(transparent)]
     OlderNode(#[from] UnsupportedLevel),
     #[error("{UNAUTHENTICATED}")]
@@ -124,16 +128,16 @@ pub(super) enum ApiError {
     InvalidTokenName(TokenNameError),
 }
 
-/// The problem that an answer tells of, for those who count them, and for the name that the client gave to its request.
+/// A response extension that carries the problem document. The middleware uses it to count the
+/// error and to insert the client's request id.
 #[derive(Debug, Clone)]
 pub(super) struct ProblemExtension {
-    /// Its code.
     pub(super) code: ProblemCode,
     problem: Problem,
 }
 
 impl ProblemExtension {
-    /// Logs what is the node's fault, under the name that the answer has: the client's own, where it gave one.
+    /// Logs a 5xx error at debug level, under the client's request id if it sent one.
     pub(super) fn log(&self, client_request_id: Option<&str>) {
         if self.code.status().is_server_error() {
             let request_id = client_request_id.unwrap_or(&self.problem.request_id);
@@ -145,7 +149,7 @@ impl ProblemExtension {
         }
     }
 
-    /// The body, of a request that has this name.
+    /// Serializes the problem with `request_id` in place of the generated id.
     pub(super) fn body_for(mut self, request_id: String) -> Body {
         self.problem.request_id = request_id;
         problem_body(&self.problem)
@@ -156,14 +160,14 @@ fn problem_body(problem: &Problem) -> Body {
     Body::from(serde_json::to_vec(problem).unwrap_or_default())
 }
 
-/// What is fixed for a kind of error.
+/// The problem code and hint for a class of errors.
 struct Kind {
     code: ProblemCode,
     hint: &'static str,
 }
 
 impl ApiError {
-    /// The same, where it is known of which of a list.
+    /// Attaches the position of the failing list element, if known.
     pub(super) fn at(self, position: Option<u32>) -> Self {
         match position {
             Some(position) => Self::At {
@@ -174,7 +178,7 @@ impl ApiError {
         }
     }
 
-    /// The same of a request that has only one part.
+    /// Removes the list position, for a request that has only one part.
     pub(super) fn without_position(self) -> Self {
         match self {
             Self::At { error, .. } => *error,
@@ -182,7 +186,7 @@ impl ApiError {
         }
     }
 
-    /// What became of the request.
+    /// Returns whether the request was not applied or has an unknown outcome.
     pub(super) fn outcome(&self) -> ProblemOutcome {
         self.kind().code.outcome()
     }
@@ -310,7 +314,7 @@ fn submit_kind(error: SubmitError) -> Kind {
     }
 }
 
-/// Digits as they are, anything else so that it can be seen where it begins and ends.
+/// Formats a count for an error message: digits as they are, and any other text in quotes.
 fn quoted_count(count: &str) -> String {
     match !count.is_empty() && count.bytes().all(|byte| byte.is_ascii_digit()) {
         true => count.to_owned(),
@@ -318,7 +322,8 @@ fn quoted_count(count: &str) -> String {
     }
 }
 
-/// What is wrong stands in front; what is quoted from the request may be as long as a body.
+/// Truncates `text` to `DETAIL_CHARS_MAX` characters. Messages state the error first, but may then
+/// quote input as long as a body.
 fn truncate_detail(text: String) -> String {
     match text.char_indices().nth(DETAIL_CHARS_MAX) {
         None => text,
@@ -327,7 +332,7 @@ fn truncate_detail(text: String) -> String {
 }
 
 impl ApiError {
-    /// After how many seconds the same is worth another try, where that is known.
+    /// Returns the seconds after which a retry may succeed, if known.
     fn retry_after(&self) -> Option<u64> {
         match self {
             Self::At { error, .. } => error.retry_after(),
@@ -336,7 +341,7 @@ impl ApiError {
         }
     }
 
-    /// What a client is told.
+    /// Returns the problem document for the response body.
     pub(super) fn problem(&self) -> Problem {
         let Kind { code, hint } = self.kind();
         let problem = code.problem(truncate_detail(self.to_string()), hint);
@@ -385,10 +390,10 @@ mod tests {
         Settings::new(9, 1, 8, RangeCount::ONE).unwrap_err()
     }
 
-    /// An error, its status, code and text.
+    /// An error with its expected status, code and message.
     pub(super) type Case = (ApiError, u16, &'static str, &'static str);
 
-    /// Refused for its path or its query.
+    /// Errors in the path, query or idempotency key.
     fn url_errors() -> Vec<Case> {
         let reason = || "reason".to_owned();
         let name = "a/b".parse::<SequenceName>().unwrap_err();
@@ -452,7 +457,7 @@ mod tests {
         ]
     }
 
-    /// Refused for its body.
+    /// Errors in the body.
     fn body_errors() -> Vec<Case> {
         let reason = || "reason".to_owned();
         vec![
@@ -506,7 +511,7 @@ mod tests {
         ]
     }
 
-    /// What the table refuses. Its texts are tested beside it.
+    /// State machine rejections. The state machine's tests cover their messages.
     fn sequence_refusals() -> Vec<(Refusal, u16, &'static str)> {
         let one = RangeCount::ONE;
         vec![
@@ -579,7 +584,7 @@ mod tests {
         ]
     }
 
-    /// What it refuses because of a request key.
+    /// State machine rejections that concern idempotency keys.
     fn key_refusals() -> Vec<(Refusal, u16, &'static str)> {
         let (limit, seconds) = (1, 1);
         vec![
@@ -595,7 +600,7 @@ mod tests {
             .chain(access_cases::token_refusals())
     }
 
-    /// Not served, by no fault of its own.
+    /// Errors for valid requests that the cluster could not serve.
     fn submit_errors() -> Vec<Case> {
         vec![
             (
@@ -655,7 +660,7 @@ mod tests {
         ]
     }
 
-    /// Reads, and what is too large together.
+    /// Failed reads, and exhausted body and stream budgets.
     fn read_errors() -> Vec<Case> {
         vec![
             (

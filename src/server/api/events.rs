@@ -1,4 +1,5 @@
-//! `GET /v1/events`: what happened lately and what happens, as [server-sent events](https://html.spec.whatwg.org/multipage/server-sent-events.html).
+//! `GET /v1/events`: streams recent and new events as [server-sent
+//! events](https://html.spec.whatwg.org/multipage/server-sent-events.html).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +15,17 @@ use super::Api;
 use super::error::ApiError;
 use crate::server::events::Events;
 
-/// Where a client goes on after it was cut off.
+/// The header with which a reconnecting client resumes its stream.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// Streams that a node sends at once: people watch them, and each has a connection.
+/// Maximum concurrent streams per node. Streams serve operators, and each holds a connection.
 const EVENT_STREAMS_MAX: usize = 64;
-/// How long a stream lasts before its client has to ask again, and to show a token that still counts.
+/// Maximum duration of a stream. The client must then reconnect, which checks its token again.
 const EVENT_STREAM_TIME_MAX: Duration = Duration::from_secs(60);
-/// How long nothing may come before a line says that there is nothing: a silent connection may be a dead one.
+/// Idle time after which a keep-alive line is sent, so that a quiet connection can be distinguished
+/// from a dead one.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What streams are made of.
+/// The event source and the limit on concurrent streams.
 #[derive(Debug)]
 pub(super) struct EventStreams {
     events: Events,
@@ -38,7 +40,7 @@ impl EventStreams {
         }
     }
 
-    /// All after the event with this id, and whatever comes.
+    /// Opens a stream of the events that follow the event id `after`, including future ones.
     fn open(
         &self,
         after: Option<&str>,

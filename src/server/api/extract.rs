@@ -1,4 +1,8 @@
-//! What handlers take from a request, parsed once: a name, a query, a deadline, a body.
+//! Extractors that parse a request into validated types: sequence name, query, deadline and body.
+//!
+//! Every handler that changes state, including the lease handlers, receives a `WriteRequest`. Its
+//! extractor sets the deadline, fails if the node is still recovering, rechecks an admin token, and
+//! parses the idempotency key and the body.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -26,18 +30,19 @@ use super::keys::KeyText;
 use super::{Api, Service, json};
 use crate::sequence::{SequenceName, TokenId};
 
-/// The largest body, in bytes.
+/// Maximum size of a request body.
 pub(super) const BODY_BYTES_MAX: usize = 64 * 1024;
 /// How long a client may take to send its body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The deadline unless the request names one.
+/// The timeout of a request that specifies none.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// The shortest deadline a request may ask for.
+/// The shortest timeout that a request may specify.
 const TIMEOUT_MIN: Duration = Duration::from_millis(10);
-/// The longest deadline a request may ask for.
+/// The longest timeout that a request may specify.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// The sequence in the path.
+/// The sequence name in the path. Extracting it also checks the caller's permission for that
+/// sequence.
 pub(super) struct Name(pub(super) SequenceName);
 
 impl<S: Send + Sync> FromRequestParts<S> for Name {
@@ -58,13 +63,14 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
     }
 }
 
-/// The sequence, where this is the path of its leases with nothing in it to decode or to refuse.
+/// Returns the sequence name if `path` is a lease path whose name is valid without
+/// percent-decoding.
 pub(super) fn lease_path_sequence(path: &str) -> Option<SequenceName> {
     let name = path.strip_prefix("/v1/sequences/")?;
     name.strip_suffix("/leases")?.parse().ok()
 }
 
-/// The query, with nothing in it that the route does not know.
+/// The query parameters. Routes reject parameters that they do not support.
 pub(super) struct Options<Q>(pub(super) Q);
 
 impl<S: Send + Sync, Q: DeserializeOwned> FromRequestParts<S> for Options<Q> {
@@ -80,25 +86,25 @@ impl<S: Send + Sync, Q: DeserializeOwned> FromRequestParts<S> for Options<Q> {
     }
 }
 
-/// A query of a request that changes something: each has a deadline.
+/// The query parameters of a request that changes state, which always include a timeout.
 pub(super) trait WriteOptions {
-    /// The one it names.
+    /// Returns the requested timeout.
     fn timeout(&self) -> Timeout;
 }
 
-/// A request that changes something, read whole. Every handler of one begins with it.
+/// A fully read request that changes state. Every such handler takes one.
 pub(super) struct WriteRequest<Q, B> {
     pub(super) service: Arc<Service>,
     pub(super) deadline: Instant,
     pub(super) options: Q,
     pub(super) headers: HeaderMap,
     pub(super) key: Option<KeyText>,
-    /// Who asks, where tokens are asked for.
+    /// The authenticated client, or `None` if the node requires no tokens.
     pub(super) caller: Option<Caller>,
     pub(super) body: B,
 }
 
-/// By when a request is answered, and by which token it is allowed.
+/// The deadline of a request and the token that authorizes it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RequestContext {
     pub(super) deadline: Instant,
@@ -147,7 +153,7 @@ where
 }
 
 impl<Q, B> WriteRequest<Q, B> {
-    /// What its commands are sent with.
+    /// Returns the context in which to submit the request's commands.
     pub(super) fn context(&self) -> RequestContext {
         RequestContext {
             deadline: self.deadline,
@@ -155,7 +161,8 @@ impl<Q, B> WriteRequest<Q, B> {
         }
     }
 
-    /// To ignore a key would promise an answer that is not kept (I4).
+    /// Fails if the request has an idempotency key. Ignoring the key would imply a stored reply
+    /// that does not exist (idempotency, I4).
     pub(super) fn reject_idempotency_key(&self) -> Result<(), ApiError> {
         match self.key {
             Some(_) => Err(ApiError::NoKey),
@@ -164,7 +171,7 @@ impl<Q, B> WriteRequest<Q, B> {
     }
 }
 
-/// The body of a request that has none.
+/// The body type of a route that takes no body.
 #[derive(Debug, Default)]
 pub(super) struct NoBody;
 
@@ -174,13 +181,13 @@ impl<'de> Deserialize<'de> for NoBody {
     }
 }
 
-/// How long a request may take, as its query names it.
+/// The `timeout` query parameter: how long a request may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) struct Timeout(Duration);
 
 impl Timeout {
-    /// The moment by which the request is answered.
+    /// Returns the deadline, counted from now.
     pub(super) fn deadline(self) -> Instant {
         Instant::now() + self.0
     }
@@ -210,14 +217,14 @@ impl TryFrom<String> for Timeout {
     }
 }
 
-/// How fresh a read has to be, as its query names it.
+/// The `consistency` query parameter: how fresh a read must be.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) enum Consistency {
-    /// It shows everything that was answered before it was sent (I6).
+    /// The read reflects every request that completed before it was sent (linearizable reads, I6).
     #[default]
     Linearizable,
-    /// It shows what this node has applied so far.
+    /// The read reflects the entries that this node has applied so far.
     Local,
 }
 
@@ -233,7 +240,7 @@ impl TryFrom<String> for Consistency {
     }
 }
 
-/// The JSON body, or the default where there is none.
+/// Parses a JSON body. An empty body yields the default value.
 fn parse_body<T: DeserializeOwned + Default>(
     headers: &HeaderMap,
     bytes: &[u8],
@@ -245,8 +252,8 @@ fn parse_body<T: DeserializeOwned + Default>(
     json::parse(bytes)
 }
 
-/// Refuses a body that says of itself that it is not JSON. What common clients say of a body they know nothing about
-/// is let through: the parser decides.
+/// Rejects a body that declares a non-JSON content type or a content encoding. The default content
+/// types of common clients pass, and the parser decides.
 fn check_media_type(headers: &HeaderMap) -> Result<(), ApiError> {
     let reject = |value: &HeaderValue, what| {
         let text = String::from_utf8_lossy(value.as_bytes());
@@ -271,7 +278,7 @@ fn may_be_json(content_type: &HeaderValue) -> bool {
     let essence = essence.to_ascii_lowercase();
     let known = [
         "application/json",
-        // What curl and urllib say by themselves, and what fetch and .NET do.
+        // The defaults of curl and urllib (form data), and of fetch and .NET (plain text).
         "application/x-www-form-urlencoded",
         "text/plain",
     ];
@@ -305,12 +312,12 @@ async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
     }
 }
 
-/// The body's bytes. A timer is set where they have not come with the head.
+/// Reads the whole body. Starts a timer only if the body did not arrive with the request head.
 async fn collect_body(body: Body) -> Result<Result<Bytes, axum::Error>, Elapsed> {
     let mut reading = pin!(axum::body::to_bytes(body, BODY_BYTES_MAX));
     let first = poll_fn(|context| {
         let first = reading.as_mut().poll(context);
-        // The connection looks for the body once it is asked for, and then this is asked again.
+        // The connection delivers the body only after the first poll. Yield once, then poll again.
         if first.is_pending() {
             context.waker().wake_by_ref();
         }
@@ -323,13 +330,14 @@ async fn collect_body(body: Body) -> Result<Result<Bytes, axum::Error>, Elapsed>
     timeout(BODY_TIMEOUT, reading).await
 }
 
-/// Whether the client asks for plain text.
+/// Returns true if the client requests plain text.
 pub(super) fn wants_text(headers: &HeaderMap) -> bool {
     let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
     accept.is_some_and(|accept| accept.trim_start().starts_with("text/plain"))
 }
 
-/// The innermost cause: what serde says, without the layers' words around it.
+/// Returns the message of the innermost error, which is serde's text without the wrappers'
+/// prefixes.
 fn root_cause(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(next) = cause.source() {

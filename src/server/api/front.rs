@@ -1,6 +1,14 @@
-//! What every request passes on its way to its route, and every answer on its way out.
+//! The middleware that every HTTP request and response passes through.
 //!
-//! It stands around the router and is no layer of it: a layer takes some microseconds of every request.
+//! A request arrives from the listener. The middleware checks its `Host` header, reserves body
+//! budget, rejects cross-site browser requests and starts a trace span if the client sampled one.
+//! It then passes a single lease directly to its guarded handler, and anything else to the router.
+//!
+//! On the way out, it writes the grant log and the audit log, reserves budget for a large response,
+//! counts errors and adds the node id and request id headers.
+//!
+//! It wraps the router instead of being a router layer, because a layer adds several microseconds
+//! to every request.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -28,24 +36,24 @@ use crate::browsers::{BrowserPolicy, CrossSite};
 use crate::server::audit::Audit;
 use crate::server::trace::Span;
 
-/// The header that tells which node answered.
+/// The response header that identifies the serving node.
 const NODE_HEADER: HeaderName = HeaderName::from_static("highwater-node");
-/// The header that tells of which trace a request is a part.
+/// The W3C Trace Context request header.
 const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
 
-/// The routes with what stands around them.
+/// The router, wrapped in the checks and logging common to all requests.
 #[derive(Debug, Clone)]
 pub(crate) struct Middleware {
     api: Api,
     routes: Router,
     audit: Audit,
     browsers: Arc<BrowserPolicy>,
-    /// Who is at the other end of its connection, once there is one.
+    /// The client's address. Set once this value serves a connection.
     client: Option<SocketAddr>,
 }
 
 impl Middleware {
-    /// These routes with what stands around the API's.
+    /// Wraps `routes`, with no audit log and the default browser policy.
     pub(super) fn new(api: Api, routes: Router) -> Self {
         Self {
             api,
@@ -56,18 +64,19 @@ impl Middleware {
         }
     }
 
-    /// The same, which tells this log who administers and who is refused.
+    /// Sets the audit log, which records admin actions and denied requests.
     pub(crate) fn with_audit(self, audit: Audit) -> Self {
         Self { audit, ..self }
     }
 
-    /// The same with this policy for browser requests.
+    /// Sets the policy for browser requests.
     pub(crate) fn with_browsers(self, browsers: BrowserPolicy) -> Self {
         let browsers = Arc::new(browsers);
         Self { browsers, ..self }
     }
 
-    /// The status page's files hold no data. Other sites may link to the page, and the pages of other members load its icon to
+    /// Applies the browser policy. Only the host name is checked for the status page, whose files
+    /// hold no data: other sites may link to it, and the pages of other members load its icon to
     /// find a node that is up.
     fn check_browser(&self, request: &Request) -> Result<(), CrossSite> {
         let is_page = |path: &str| path == "/" || path.starts_with("/page/");
@@ -78,7 +87,7 @@ impl Middleware {
         }
     }
 
-    /// The same for one connection.
+    /// Sets the client address for one connection.
     pub(super) fn for_client(self, client: SocketAddr) -> Self {
         let client = Some(client);
         Self { client, ..self }
@@ -95,7 +104,7 @@ where
     type Future = BoxFuture<'static, Result<Response, Infallible>>;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        // The router always is.
+        // The router is always ready.
         Poll::Ready(Ok(()))
     }
 
@@ -155,7 +164,8 @@ where
 }
 
 impl Api {
-    /// The answer with this node's id, once it has one, and with what the client calls the request. What it refuses is counted.
+    /// Adds the node id, once assigned, and the client's request id to the response. Counts and
+    /// logs an error response.
     fn finish_response(&self, mut response: Response, request_id: Option<RequestId>) -> Response {
         if let Some(record) = response.extensions_mut().remove::<ProblemExtension>() {
             self.shared.metrics.leases.refused(record.code.name());
@@ -163,7 +173,7 @@ impl Api {
             record.log(client_request_id.as_deref());
             if let Some(id) = client_request_id {
                 *response.body_mut() = record.body_for(id);
-                // It was that of the other.
+                // The length was that of the replaced body.
                 response.headers_mut().remove(CONTENT_LENGTH);
             }
         }
@@ -178,7 +188,7 @@ impl Api {
     }
 }
 
-/// The span that called, where it is recorded, and what it asks for.
+/// Returns the client's span and the request's method and path, if the client sampled the trace.
 fn sampled_span<B>(request: &Request<B>) -> Option<(Span, String)> {
     let span = request.headers().get(TRACE_HEADER)?;
     let span = span.to_str().ok()?.parse().ok()?;
@@ -188,7 +198,8 @@ fn sampled_span<B>(request: &Request<B>) -> Option<(Span, String)> {
     ))
 }
 
-/// Refuses a request that two readers could take for two hosts' (RFC 9112 §3.2).
+/// Rejects an HTTP/1.1 request without exactly one `Host` header, since two parsers could disagree
+/// on its host (RFC 9112 §3.2).
 fn check_single_host<B>(request: &Request<B>) -> Result<(), ApiError> {
     let count = request.headers().get_all(HOST).iter().count();
     if request.version() == Version::HTTP_11 && count != 1 {
@@ -253,7 +264,7 @@ mod tests {
         let text = String::from_utf8(text.unwrap().to_vec()).unwrap();
         let expected = "large answers of 33554432 bytes are on their way from this node already";
         assert!(text.contains(expected), "{text}");
-        // Those to changes are never refused, small ones are not counted.
+        // Responses to changes and small responses are not charged to the budget.
         assert_eq!(send(&mut middleware, Method::POST, "/").await.status(), 200);
         assert_eq!(
             send(&mut middleware, Method::GET, "/small").await.status(),

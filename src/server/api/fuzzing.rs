@@ -1,4 +1,4 @@
-//! What is read of a client.
+//! The fuzz target for request bodies.
 #![expect(
     clippy::panic,
     reason = "that is how a target says that something is wrong"
@@ -15,7 +15,7 @@ use crate::wire::{
     ReplaceBody, TransferBody, WithColumn,
 };
 
-/// Bodies of requests, of every kind.
+/// Parses `bytes` as several request body types and checks that accepted bodies round-trip.
 pub fn bodies(bytes: &[u8]) {
     assert_round_trip::<CreateBody>(bytes);
     assert_round_trip::<AlterBody>(bytes);
@@ -29,7 +29,7 @@ pub fn bodies(bytes: &[u8]) {
     assert_list_round_trip::<ImportBody>(bytes);
 }
 
-/// An object that is understood is written so that the same is understood.
+/// Checks that an object that parses is unchanged by serializing and parsing it again.
 fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     let Ok(Object(body)) = parse::<Object<T>>(bytes) else {
         return;
@@ -41,7 +41,7 @@ fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes:
     }
 }
 
-/// So is a list.
+/// Checks that each element of a list that parses round-trips.
 fn assert_list_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     let Ok(List(bodies)) = parse::<List<Object<T>>>(bytes) else {
         return;

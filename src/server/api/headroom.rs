@@ -1,7 +1,8 @@
-//! How much is left of sequences, and for how long: "exhaustion is ignored until the limit is near" ends here.
+//! Sequence headroom: how many values remain and when they will run out. It feeds sequence
+//! responses, metrics and the leader's exhaustion warnings.
 //!
-//! How fast a mark rises is known from `store::pace`. All sequences are looked at together only now and then, by whoever asks
-//! first: a million take a good part of a second.
+//! Usage rates come from the store's `RateTracker`. The scan of all sequences runs on demand and is
+//! cached, because scanning a million sequences takes a large fraction of a second.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -16,30 +17,32 @@ use crate::server::events::{Event, Events};
 use crate::server::host;
 use crate::server::store::{RateTracker, Rates};
 
-/// So many of the fullest sequences have a metric of their own, and as many of the busiest. The rest is told as one.
+/// How many of the fullest sequences, and how many of the busiest, get their own metrics. The rest
+/// are aggregated.
 const REPORTED_MAX: usize = 25;
-/// A look at all sequences is good for so many times as long as it took: one processor in fifty looks at them at most.
+/// A scan is cached for this multiple of its duration, so scans use at most 2% of one CPU.
 const SCAN_CACHE_FACTOR: u32 = 50;
-/// How often a leader looks whether it has to warn.
+/// How often the leader checks whether a warning is due.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
-/// At these parts of all values, in hundredths, a leader warns.
+/// Percentages of used values at which the leader warns, highest first.
 const WARN_AT: [u8; 3] = [95, 90, 80];
-/// A sequence is near its end from here on, or where it comes there within the time below.
+/// A sequence is near exhaustion at this used ratio, or if it will be exhausted within
+/// `NEAR_END_SECONDS`.
 const NEAR_END_RATIO: f64 = 0.8;
 const NEAR_END_SECONDS: u64 = 30 * 24 * 60 * 60;
 
-/// How far a sequence is on its way to its end.
+/// How close one sequence is to exhaustion.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Headroom {
-    /// Its mark.
+    /// The high-water mark.
     pub(super) high: Option<u64>,
-    /// How many values are left.
+    /// The number of values left.
     pub(super) remaining: u128,
-    /// The part of all values that is used up, 0 to 1.
+    /// The fraction of all values that is used, from 0 to 1.
     pub(super) used_ratio: f64,
-    /// Values that it gave a second, over the last minutes; `None` in the first second of a node.
+    /// The usage rate over the last few minutes. `None` during the node's first second.
     pub(super) ids_per_second: Option<f64>,
-    /// When it ends, if it goes on so; `None` where it stands still.
+    /// Time until exhaustion at the current rate. `None` if the rate is zero or unknown.
     pub(super) exhausted_in_seconds: Option<u64>,
 }
 
@@ -48,7 +51,7 @@ impl Headroom {
         Self::with_rate(sequence, rates.map(|rates| rates.rate(name, sequence)))
     }
 
-    /// Of one whose mark rises by so much a second.
+    /// Computes the headroom of a sequence whose high-water mark rises by `rate` per second.
     pub(super) fn with_rate(sequence: &Sequence, rate: Option<f64>) -> Self {
         let settings = &sequence.settings;
         let remaining = settings.remaining_above(sequence.high);
@@ -64,27 +67,27 @@ impl Headroom {
         }
     }
 
-    /// Whether somebody should look after it.
+    /// Returns true if the sequence needs an operator's attention.
     pub(super) fn is_near_exhaustion(&self) -> bool {
         let soon = self.exhausted_in_seconds;
         NEAR_END_RATIO <= self.used_ratio || soon.is_some_and(|soon| soon < NEAR_END_SECONDS)
     }
 
-    /// Which of the warnings is due, in hundredths.
+    /// Returns the highest percentage in `WARN_AT` that the sequence has reached.
     fn warning(&self) -> Option<u8> {
         let reached = |at: &u8| f64::from(*at) / 100.0 <= self.used_ratio;
         WARN_AT.into_iter().find(reached)
     }
 }
 
-/// All sequences at one moment.
+/// The result of one scan of all sequences that are not retired.
 #[derive(Debug, Default)]
 pub(super) struct Overview {
-    /// The fullest and the busiest, by name.
+    /// The fullest and the busiest sequences.
     pub(super) reported: BTreeMap<SequenceName, Headroom>,
-    /// How many others there are.
+    /// The number of other sequences.
     pub(super) others: usize,
-    /// Values that these gave a second.
+    /// The combined usage rate of the other sequences.
     pub(super) others_ids_per_second: f64,
 }
 
@@ -119,7 +122,7 @@ impl Overview {
     }
 }
 
-/// The names with the greatest figures.
+/// The `REPORTED_MAX` names with the highest scores.
 #[derive(Default)]
 struct Top(BinaryHeap<Reverse<(u64, SequenceName)>>);
 
@@ -139,7 +142,7 @@ impl Top {
     }
 }
 
-/// Looks at all sequences for whoever asks. Clones share what they saw.
+/// A monitor that scans sequences for approaching exhaustion. Clones share the cached scan.
 #[derive(Debug, Clone)]
 pub(crate) struct HeadroomMonitor {
     consensus: Consensus,
@@ -154,7 +157,7 @@ struct CachedOverview {
 }
 
 impl HeadroomMonitor {
-    /// Over the sequences of this node's table.
+    /// Creates a monitor for this node's table.
     pub(crate) fn new(consensus: Consensus, rate_tracker: RateTracker) -> Self {
         Self {
             consensus,
@@ -163,12 +166,12 @@ impl HeadroomMonitor {
         }
     }
 
-    /// How fast marks rise.
+    /// Returns the rates at which high-water marks rise.
     pub(super) fn rates(&self) -> Option<Rates> {
         self.rate_tracker.rates()
     }
 
-    /// All sequences as they are now, or as they were a moment ago where it takes long to look.
+    /// Returns the cached scan if it is still valid, and otherwise scans all sequences.
     pub(super) async fn overview(&self) -> Arc<Overview> {
         let last = self
             .last
@@ -181,7 +184,7 @@ impl HeadroomMonitor {
         let (table, rates) = (self.consensus.tables().table(), self.rates());
         let started = Instant::now();
         let overview = host::blocking(move || Overview::of(&table, rates.as_ref())).await;
-        // The only error is the process's end.
+        // The scan fails only during shutdown.
         let overview = Arc::new(overview.unwrap_or_default());
         let cached = CachedOverview {
             overview: Arc::clone(&overview),
@@ -191,8 +194,8 @@ impl HeadroomMonitor {
         overview
     }
 
-    /// Warns of sequences that come near their end, and of those that suddenly rise fast, for as long as the node runs. Of
-    /// the nodes only the leader does.
+    /// Warns of sequences that near exhaustion or have a usage spike. Runs until the node stops,
+    /// but warns only while it is the leader.
     pub(crate) async fn run_warnings(self, events: Events) {
         let mut warned = BTreeMap::new();
         let mut spikes = Vec::new();
@@ -225,7 +228,8 @@ impl HeadroomMonitor {
     }
 }
 
-/// Says what was not said yet, and returns what is said by now.
+/// Warns of each threshold newly reached since `warned`. Returns the threshold that each sequence
+/// has now reached.
 fn warn_of_exhaustion(
     overview: &Overview,
     warned: &BTreeMap<SequenceName, u8>,

@@ -1,4 +1,5 @@
-//! `POST /v1/sequences`: the marks that other counters have reached, many in one commit, each answered by itself.
+//! `POST /v1/sequences`: imports the high-water marks of external counters. All sequences go in one
+//! commit, and each gets its own result.
 
 use axum::http::StatusCode;
 use axum::response::Response;

@@ -1,4 +1,5 @@
-//! JSON bodies, read strictly: every refusal says what is wrong, and where in a list.
+//! Strict parsing of JSON bodies. Each error states what is wrong and, in a list, at which
+//! position.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -14,10 +15,11 @@ use serde_path_to_error::Segment;
 
 use super::error::ApiError;
 
-/// What an answer to a lease takes, where it is one.
+/// Buffer capacity for the response to a single lease.
 const GRANT_BYTES: usize = 320;
 
-/// The value as an answer's body. For leases, whose size is known: what axum makes grows as it is written.
+/// Serializes a lease response into a preallocated buffer. axum's `Json` would grow its buffer
+/// while writing.
 pub(super) fn json_response(value: &impl Serialize) -> impl IntoResponse {
     let mut bytes = Vec::with_capacity(GRANT_BYTES);
     match serde_json::to_writer(&mut bytes, value) {
@@ -29,13 +31,13 @@ pub(super) fn json_response(value: &impl Serialize) -> impl IntoResponse {
     }
 }
 
-/// The value that these bytes are.
+/// Parses a JSON body.
 pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
-    // Where nothing is wrong, nobody asks for the place.
+    // Track the path only after a failure, so valid bodies do not pay for it.
     serde_json::from_slice(bytes).or_else(|_wrong| parse_with_path(bytes))
 }
 
-/// The same, which knows the place of what is wrong.
+/// Parses a JSON body and reports the path of any error.
 fn parse_with_path<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let parsed = serde_path_to_error::deserialize(&mut json).map_err(|error| {
@@ -62,14 +64,16 @@ fn parse_with_path<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     Ok(parsed)
 }
 
-/// A sequence is something else here.
+/// Replaces serde's "sequence" and "map" with "list" and "object". In this API, "sequence" has
+/// another meaning.
 fn reword_error(error: &impl fmt::Display) -> String {
     let text = error.to_string();
     text.replace("invalid type: sequence,", "invalid type: list,")
         .replace("invalid type: map,", "invalid type: object,")
 }
 
-/// An object. Without this, serde would take a list for one too, its values in the order of the fields.
+/// A JSON object. Without this wrapper, serde would also accept a list of the field values in
+/// declaration order.
 #[derive(Debug, Default)]
 pub(super) struct Object<T>(pub(super) T);
 
@@ -79,7 +83,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
     }
 }
 
-/// Reads a struct from nothing but a map.
+/// A deserializer that accepts only a map for a struct.
 struct MapOnlyDeserializer<D>(D);
 
 impl<'de, D: Deserializer<'de>> Deserializer<'de> for MapOnlyDeserializer<D> {
@@ -104,7 +108,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for MapOnlyDeserializer<D> {
     }
 }
 
-/// A list.
+/// A JSON list.
 #[derive(Debug)]
 pub(super) struct List<T>(pub(super) Vec<T>);
 

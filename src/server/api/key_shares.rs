@@ -1,9 +1,11 @@
 //! Keeps one token from filling the table of idempotency keys.
 //!
-//! The table never evicts a key during its first 15 seconds, so the scarce resource is the number of ranges under such recent
-//! keys: the *load*. Every node reads the load from its own table. Below [`SHARED_MAX`] every token may add to it, so a lone
-//! token is not slowed. Above that, a token may hold no more than the room that remains below [`WORKERS_MAX`], which rejects
-//! heavy users and admits light ones (Choudhury and Hahne's dynamic threshold). The rest of the table is for admin tokens.
+//! The table never evicts a key during its first 15 seconds, so the scarce resource is the number
+//! of ranges under such recent keys: the *load*. Every node reads the load from its own table.
+//! Below [`SHARED_MAX`] every token may add to it, so a lone token is not slowed. Above that, a
+//! token may hold no more than the room that remains below [`WORKERS_MAX`], which rejects heavy
+//! users and admits light ones (Choudhury and Hahne's dynamic threshold). The rest of the table is
+//! for admin tokens.
 //!
 //! A node sees only its own requests. It assumes that every other member has admitted as many.
 
@@ -25,9 +27,9 @@ use crate::wire::ProblemOutcome;
 const SHARED_MAX: usize = 800_000;
 /// The load above which only admin tokens are admitted.
 const WORKERS_MAX: usize = 950_000;
-/// For how many seconds a key counts against its token.
+/// How long a key counts against its token.
 const RECENT_SECONDS: u64 = KEY_RETENTION_MIN_MS / 1_000;
-/// For how many seconds a request with an unknown outcome counts as still in flight.
+/// How long a request with an unknown outcome counts as still in flight.
 const UNKNOWN_SECONDS: u64 = 2;
 
 const _: () = assert!(SHARED_MAX < WORKERS_MAX && WORKERS_MAX < KEY_GRANTS_MAX);
@@ -53,7 +55,7 @@ struct State {
 #[derive(Debug, Default)]
 pub(super) struct KeyUsage(Mutex<PerSecond>);
 
-/// Counts by the second since the node started, oldest first.
+/// Counts per second since the node started, oldest first.
 #[derive(Debug, Default)]
 struct PerSecond(VecDeque<(u64, usize)>);
 
@@ -68,10 +70,8 @@ pub(super) struct Charge<'a> {
 }
 
 impl Service {
-    /// Charges a keyed lease of this many ranges to the caller's share. Returns `None` if the request needs no share.
-    ///
-    /// # Errors
-    /// [`ApiError::Quota`] if the share is used up and the key is new.
+    /// Charges a keyed lease of `ranges` ranges to the caller's share. Returns `None` if the
+    /// request needs no share. Fails if the share is exhausted and the key is new.
     pub(super) async fn charge_key<'a>(
         &'a self,
         caller: Option<&'a Caller>,
@@ -97,7 +97,7 @@ impl Service {
 }
 
 impl KeyShares {
-    /// No requests yet.
+    /// Creates the state with no requests recorded.
     pub(crate) fn new() -> Self {
         let started = Instant::now();
         let state = State {
@@ -109,7 +109,8 @@ impl KeyShares {
         Self { started, state }
     }
 
-    /// Whether the next entry is likely to find room for this many more ranges in the table.
+    /// Returns true if the next entry is likely to find space for `ranges` more ranges in the
+    /// table.
     pub(super) fn has_room(&self, table: &Table, ranges: usize) -> bool {
         lock(&self.state).stored(table) + ranges <= KEY_GRANTS_MAX
     }
@@ -148,8 +149,9 @@ impl KeyShares {
 }
 
 impl State {
-    /// The load that the next entry will find. State time stalls while nothing is proposed, for example because this node
-    /// rejects every request, so the time since it last changed is added.
+    /// Returns the load that the next entry will find. State time stalls while nothing is proposed,
+    /// for example because this node rejects every request, so the time since it last changed is
+    /// added.
     fn stored(&mut self, table: &Table) -> usize {
         let now_ms = table.header().state_time_ms;
         if self.state_time.0 < now_ms {
@@ -186,7 +188,7 @@ impl Drop for Charge<'_> {
 }
 
 impl PerSecond {
-    /// The sum over the second `now` and the `seconds` before it. Older counts are dropped.
+    /// Returns the sum over the second `now` and the `seconds` before it. Drops older counts.
     fn total(&mut self, now: u64, seconds: u64) -> usize {
         self.0.retain(|(second, _)| now <= second + seconds);
         self.0.iter().map(|(_, count)| count).sum()
@@ -207,7 +209,7 @@ impl PerSecond {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while it is held.
+    // Nothing panics while the lock is held.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -243,8 +245,8 @@ mod tests {
             Self { table, nodes }
         }
 
-        /// One token fills the queues of the first `nodes` nodes and has them applied, until all of them reject it. Returns
-        /// the load.
+        /// Has one token fill the queues of the first `nodes` nodes and applies its requests, until
+        /// all of them reject it. Returns the load.
         fn flood(&mut self, nodes: usize) -> usize {
             let usages: Vec<KeyUsage> = (0..nodes).map(|_| KeyUsage::default()).collect();
             loop {

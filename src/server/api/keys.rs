@@ -1,4 +1,7 @@
-//! Request keys, as the `Idempotency-Key` header gives them (draft-ietf-httpapi-idempotency-key-header).
+//! Idempotency keys from the `Idempotency-Key` header (draft-ietf-httpapi-idempotency-key-header).
+//!
+//! A key is hashed together with its token and request into a `RequestKey`. That hash is stored in
+//! the log and in snapshots, so its input format must not change.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
@@ -8,24 +11,22 @@ use super::error::ApiError;
 use crate::sequence::{GrantParts, RequestKey, SequenceName};
 use crate::wire::{IdempotencyKey, KEY_HEADER, REPLAYED_HEADER};
 
-/// What makes a retry the same request.
+/// The request header that identifies retries of one request.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(KEY_HEADER);
-/// The header of an answer that was given before.
+/// The response header that marks a replayed response.
 const REPLAYED: HeaderName = HeaderName::from_static(REPLAYED_HEADER);
 
-/// A key as its client chose it.
+/// An idempotency key as the client sent it, scoped to the client's token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeyText {
     key: IdempotencyKey,
-    /// The name of the token that was shown; nothing where none is asked for.
+    /// The name of the client's token. Empty if the node requires no tokens.
     token_name: SmolStr,
 }
 
 impl KeyText {
-    /// The request's key, if it has one.
-    ///
-    /// # Errors
-    /// [`ApiError::InvalidKey`] where it is none, or there are several.
+    /// Parses the request's key, if it has one. Fails if the key is invalid or the header is
+    /// repeated.
     pub(super) fn from_headers(
         headers: &HeaderMap,
         token_name: Option<&str>,
@@ -41,17 +42,17 @@ impl KeyText {
         Ok(Some(Self { key, token_name }))
     }
 
-    /// The key of a lease.
+    /// Returns the stored form of the key for a single lease.
     pub(super) fn of_lease(&self, parts: &GrantParts) -> RequestKey {
         self.of_grants(b'L', parts)
     }
 
-    /// The key of several leases.
+    /// Returns the stored form of the key for a multi-sequence lease.
     pub(super) fn of_leases(&self, parts: &GrantParts) -> RequestKey {
         self.of_grants(b'M', parts)
     }
 
-    /// The key of an advance.
+    /// Returns the stored form of the key for an advance.
     pub(super) fn of_advance(&self, sequence: &SequenceName, to: u64) -> RequestKey {
         self.hash_request(b'A', [sequence], &to.to_le_bytes())
     }
@@ -62,7 +63,9 @@ impl KeyText {
         self.hash_request(operation, names, &counts.collect::<Vec<_>>())
     }
 
-    /// The same key of another client, operation or name is another key; the same one with other numbers is refused.
+    /// Hashes the key and the request. The same text with another token, operation or sequence name
+    /// is a different key. Reusing a key with other `numbers` changes only the request hash, so the
+    /// state machine rejects it.
     fn hash_request<'a>(
         &self,
         operation: u8,
@@ -89,16 +92,16 @@ impl KeyText {
     }
 }
 
-/// When a request was carried out.
+/// Whether a response comes from executing the request or from a stored reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Execution {
-    /// By this very send.
+    /// This attempt executed the request.
     Fresh,
-    /// When it was sent before, under the same key.
+    /// An earlier attempt with the same key executed the request.
     Replayed,
 }
 
-/// The answer, marked where it was given before.
+/// Adds the `Idempotency-Replayed` header if the response is a replay.
 pub(super) fn mark_replayed(mut response: Response, execution: Execution) -> Response {
     if execution == Execution::Replayed {
         let value = HeaderValue::from_static("true");
@@ -107,7 +110,7 @@ pub(super) fn mark_replayed(mut response: Response, execution: Execution) -> Res
     response
 }
 
-/// BLAKE3, cut to 128 bits.
+/// Returns the BLAKE3 hash, truncated to 128 bits.
 fn hash_128(hasher: &blake3::Hasher) -> u128 {
     let mut bytes = [0; 16];
     hasher.finalize_xof().fill(&mut bytes);
@@ -152,7 +155,7 @@ mod tests {
             key("k").of_advance(&"p".parse().unwrap(), 1).id,
             key_of("w", "k").of_lease(&one).id,
             key_of("v", "k").of_lease(&one).id,
-            // Nothing runs together.
+            // Adjacent fields must not run together in the hash input.
             key_of("k", "k").of_lease(&one).id,
             key("kp").of_lease(&parts(&[("p", 1)])).id,
             key("k").of_lease(&parts(&[("pp", 1)])).id,

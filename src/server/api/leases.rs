@@ -1,4 +1,17 @@
-//! `POST /v1/sequences/{name}/leases`, the request that everything else is for, and `POST /v1/leases` for several.
+//! The lease handlers: `POST /v1/sequences/{name}/leases` for one sequence, and `POST /v1/leases`
+//! for several in one commit.
+//!
+//! A request arrives authenticated and parsed. The handler checks the scopes of names in the body,
+//! charges the token's and the node's quotas, and takes one of three paths:
+//! - Leases of uncached sequences become one command, which `Service::submit` passes to the batcher
+//!   and so to the Raft log.
+//! - A single lease of a cached sequence without a key goes to `CachedHandle`. The leader serves it
+//!   from a window, with no log entry of its own.
+//! - A keyed or multi-sequence lease that involves a cached sequence goes to
+//!   `Service::lease_from_windows`, which takes values from windows and then commits a command.
+//!
+//! The handler then encodes the grants as JSON or text, records metrics and attaches the grant log
+//! record to the response.
 
 use std::iter;
 
@@ -141,7 +154,8 @@ pub(super) async fn lease_all(
 }
 
 impl Service {
-    /// Holds leases against the quotas of whoever asks and of this node. They count also where nothing comes of them.
+    /// Charges leases to the caller's quota and to this node's quotas. The charge stands even if
+    /// the request then fails.
     fn charge_quotas<'a>(
         &self,
         caller: Option<&Caller>,
@@ -153,7 +167,8 @@ impl Service {
         Ok(self.quotas.charge(parts)?)
     }
 
-    /// One lease of a cached sequence, which needs no commit of its own.
+    /// Grants one lease from a cached sequence's window, without a commit of its own. Falls back to
+    /// the log if the leader reports that the sequence is not cached.
     async fn lease_cached(
         &self,
         part: &GrantPart,
@@ -166,7 +181,8 @@ impl Service {
         }
     }
 
-    /// One lease.
+    /// Grants one lease through the log. With `--auto-create`, retries for an unknown sequence with
+    /// a command that creates it.
     async fn lease(
         &self,
         part: &GrantPart,
@@ -179,13 +195,13 @@ impl Service {
         let committed = self.submit(grant, context).await?;
         let unknown = committed.outcome == Outcome::Refused(Refusal::UnknownSequence);
         if unknown && self.auto_create == AutoCreate::On {
-            // In one command: what is refused has created nothing (I5).
+            // Create and grant in one command, so that a rejected request creates nothing (I5).
             return Box::pin(self.lease_all(None, None, part.clone().into(), context)).await;
         }
         Ok(committed)
     }
 
-    /// Several leases, or one under a key, in one command.
+    /// Grants several leases, or one keyed lease, in one command.
     async fn lease_all(
         &self,
         caller: Option<&Caller>,
@@ -215,7 +231,8 @@ impl Service {
         committed
     }
 
-    /// The settings with which a lease creates a missing sequence; `None` without `--auto-create`.
+    /// Returns the settings with which a lease creates a missing sequence, or `None` without
+    /// `--auto-create`.
     pub(super) fn settings_to_create(&self) -> Option<Settings> {
         match self.auto_create {
             AutoCreate::Off => None,
@@ -224,7 +241,7 @@ impl Service {
     }
 }
 
-/// What was given, by which entry, and whether that was before.
+/// The grants of a successful request, the entry that made them, and whether they are a replay.
 struct LeaseResult {
     grants: Vec<Grant>,
     entry: EntryId,
@@ -316,7 +333,7 @@ fn part(
     })
 }
 
-/// The count of the query or of the body; one where neither names it.
+/// Parses the count from the query or the body. The default is 1.
 fn count(query: Option<String>, body: Option<Number>) -> Result<RangeCount, ApiError> {
     let within = |value: Option<u64>| RangeCount::try_from(value?).ok();
     let count = match (query, body) {
@@ -331,8 +348,9 @@ fn count(query: Option<String>, body: Option<Number>) -> Result<RangeCount, ApiE
     count.map_err(|count| ApiError::InvalidCount { count })
 }
 
-/// An outcome of another command's kind. The outcomes of an entry are in the order of its commands, so this
-/// cannot be; if it were, nobody would know what happened.
+/// Logs and returns the error for an outcome that does not match its command. An entry's outcomes
+/// are in command order, so this indicates a bug. The error reports the request's outcome as
+/// unknown.
 pub(super) fn unexpected_outcome() -> ApiError {
     tracing::error!("a command was answered with another command's outcome");
     ApiError::Submit(SubmitError::LeaderLost)

@@ -1,5 +1,9 @@
-//! The way of a command to the batcher. One that came with a later feature level than the one in use has that raised first: not at
-//! a start, so that the way back to an older program stays open until something new is really used.
+//! Submits commands from the handlers to the batcher.
+//!
+//! `Service::submit` attaches the caller's token to a lease, so that the state machine can reject
+//! it after a revocation. If a command needs a higher feature level than the cluster has enabled,
+//! it raises the level first. Levels are raised on first use and not at startup, so a downgrade
+//! stays possible until a new feature is used.
 
 use tokio::time::Instant;
 
@@ -11,21 +15,19 @@ use crate::sequence::{Command, FeatureLevel, Outcome};
 use crate::server::batcher::Committed;
 
 impl Service {
-    /// Has a command committed and applied, or says why not, by the deadline.
-    ///
-    /// # Errors
-    /// [`ApiError`], which says whether the command may have been applied.
+    /// Submits a command and waits until it is applied or the deadline passes. An error states
+    /// whether the command may have been applied.
     pub(super) async fn submit(
         &self,
         command: Command,
         RequestContext { deadline, token }: RequestContext,
     ) -> Result<Committed, ApiError> {
         let needed = command.required_level();
-        // What every program knows, leases among it, goes on without a look.
+        // Every version supports level 1 commands, including leases, so they skip the check.
         if FeatureLevel::FIRST < needed {
             Box::pin(self.raise_level(needed, deadline)).await?;
         }
-        // A token came after the level that it needs.
+        // Attaching the token needs no level check: creating the token already raised the level.
         let command = command.with_token(token);
         if let Command::GrantAllWithToken {
             create: Some(_), ..
@@ -36,8 +38,10 @@ impl Service {
         Ok(self.batcher.submit(command, deadline).await?)
     }
 
-    /// Has the log say first that it holds this level. Once that is applied, only nodes that know it go on; so a command of the
-    /// level comes in a later entry, which no other node reads.
+    /// Raises the cluster's feature level to `to` if it is lower and all members support it.
+    ///
+    /// A node that does not support the level stops at the raising entry. Commands that need the
+    /// level come in later entries, so such a node never reads them.
     pub(super) async fn raise_level(
         &self,
         to: FeatureLevel,

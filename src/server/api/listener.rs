@@ -1,4 +1,8 @@
-//! Accepts workers' connections, a bounded number of them, and drops those that stall.
+//! The HTTP listener, where a client's request enters the node.
+//!
+//! It accepts a limited number of TCP connections, performs the TLS handshake if configured, and
+//! closes connections that stall (bounded resources, I9). Each HTTP/1.1 request goes next to the
+//! `Middleware`.
 
 use std::future::{Future, poll_fn, ready};
 use std::io;
@@ -21,23 +25,20 @@ use super::front::Middleware;
 use super::tls::{Stream, TlsAcceptor};
 use crate::server::protection::ApiTls;
 
-/// Connections at once, where the system lets this process open as many files. A further one takes the place of the one
-/// that is quiet for longest.
+/// Maximum open connections, if the file descriptor limit allows as many. A further connection
+/// evicts the one that has been idle longest.
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
-/// How long a client may take to its first whole request head.
+/// How long a client may take to send its first complete request head.
 const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client may take from one answer to the end of the next request's head.
+/// How long a client may take from one response to the end of the next request head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
-/// How long a client may take nothing of its answer.
+/// How long a write may stall because the client is not reading.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The largest request head, in bytes.
+/// Maximum size of a request head.
 pub(super) const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Serves the API on the listener until the handle is told to stop, at most so many connections at once, and over TLS where
-/// there is a certificate.
-///
-/// # Errors
-/// Where the listener cannot be used.
+/// Serves the API on `listener` until `handle` shuts it down. Accepts at most `connections_max`
+/// connections, and requires TLS if `tls` is set.
 pub(crate) async fn serve(
     listener: TcpListener,
     middleware: Middleware,
@@ -49,7 +50,7 @@ pub(crate) async fn serve(
         connections: Connections::with_limit(connections_max),
         tls: tls.map(TlsAcceptor::new),
     };
-    // Only HTTP/1.1: otherwise the protocol is guessed from the first bytes.
+    // Allow only HTTP/1.1. Otherwise the server would guess the protocol from the first bytes.
     let mut server = axum_server::from_tcp(listener)?
         .http1_only()
         .acceptor(acceptor)
@@ -63,7 +64,7 @@ pub(crate) async fn serve(
     server.serve(MakeMiddleware(middleware)).await
 }
 
-/// Gives each connection a seat, which it keeps as long as its stream lives.
+/// An acceptor that gives each connection a permit, which is held for the life of its stream.
 #[derive(Debug, Clone)]
 struct ConnectionAcceptor {
     connections: Connections,
@@ -102,17 +103,18 @@ impl<S: Send + 'static> Accept<TcpStream, S> for ConnectionAcceptor {
     }
 }
 
-/// A connection that is counted. It ends where another needs its place, and where its client takes nothing of an answer.
+/// A TCP stream that counts against the connection limit. It closes if it is evicted or if the
+/// client stops reading.
 #[derive(Debug)]
 pub(super) struct TrackedStream {
     stream: TcpStream,
-    /// Runs while the client takes nothing.
+    /// The write timeout. It runs only while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
     permit: Arc<ConnectionPermit>,
 }
 
 impl TrackedStream {
-    /// What comes first, which stays to be read.
+    /// Returns the first byte without consuming it.
     pub(super) async fn first_byte(&self) -> io::Result<u8> {
         let mut first = [0];
         let mut first = ReadBuf::new(&mut first);
@@ -127,7 +129,8 @@ impl TrackedStream {
         first.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    /// The result of a write, or an error where it waits for too long.
+    /// Passes on the result of a write, or fails once the write has been blocked for
+    /// `WRITE_TIMEOUT`.
     fn apply_write_timeout<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -154,7 +157,7 @@ impl AsyncRead for TrackedStream {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.permit.poll_evicted(context).is_ready() {
-            // As if the client had closed it.
+            // Report end of file, as if the client had closed the connection.
             return Poll::Ready(Ok(()));
         }
         let read = Pin::new(&mut self.stream).poll_read(context, into);
@@ -223,15 +226,15 @@ mod tests {
     use crate::server::protection::testing::TestCa;
     use crate::trust;
 
-    /// Long enough for any machine.
+    /// A timeout that is long enough for a slow machine.
     const WAIT_LIMIT: Duration = Duration::from_secs(20);
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: h\r\n\r\n";
 
     struct Api {
         address: SocketAddr,
-        /// Has a permit for each request that reached `/slow`.
+        /// Gains one permit for each request that reaches `/slow`.
         arrived: Arc<Semaphore>,
-        /// Lets one of them be answered.
+        /// Lets one `/slow` request complete.
         release: Arc<Notify>,
         _server: JoinSet<()>,
     }
@@ -284,7 +287,7 @@ mod tests {
             TcpStream::connect(self.address).await.unwrap()
         }
 
-        /// A connection whose request waits for its answer.
+        /// Opens a connection with a request in flight.
         async fn busy_connection(&self) -> TcpStream {
             let mut stream = self.connect().await;
             let slow = b"GET /slow HTTP/1.1\r\nhost: h\r\n\r\n";
@@ -294,7 +297,7 @@ mod tests {
             stream
         }
 
-        /// A connection that was answered once.
+        /// Opens a connection and completes one request on it.
         async fn served_connection(&self) -> TcpStream {
             let mut stream = self.connect().await;
             assert_eq!(send(&mut stream, REQUEST).await, "ok");
@@ -302,9 +305,10 @@ mod tests {
         }
     }
 
-    /// Sends a request; the last line of what comes back, empty where the connection is closed.
+    /// Sends a request and returns the last line of the response, or an empty string if the
+    /// connection is closed.
     async fn send(stream: &mut TcpStream, request: &[u8]) -> String {
-        // It may be closed already.
+        // The connection may already be closed.
         stream.write_all(request).await.ok();
         let mut response = vec![0; 4096];
         let read = timeout(WAIT_LIMIT, stream.read(&mut response))
@@ -315,17 +319,17 @@ mod tests {
         response.lines().last().unwrap_or_default().to_owned()
     }
 
-    /// Waits in no time at all.
+    /// Pauses the clock and advances it by `time`.
     async fn wait_on_a_paused_clock(time: Duration) {
         tokio::time::pause();
         sleep(time).await;
     }
 
-    /// Waits until the connection is closed; what came before that.
+    /// Waits until the server closes the connection, and returns the number of bytes received.
     async fn wait_for_close(stream: &mut TcpStream) -> usize {
         let mut rest = Vec::new();
         let ended = timeout(10 * HEAD_TIMEOUT, stream.read_to_end(&mut rest)).await;
-        // An error where it was closed with something unread.
+        // The read fails if the server closed the connection with unread input.
         drop(ended.expect("it should be closed by now"));
         rest.len()
     }
@@ -359,7 +363,8 @@ mod tests {
     #[tokio::test]
     async fn idle_keep_alive_connection_times_out() {
         let api = api(4);
-        // The node's time runs from its answer, which comes before we have read it.
+        // Start the clock first: the server's timer starts when it responds, before the client
+        // reads the response.
         let started = Instant::now();
         let mut stream = api.served_connection().await;
 
@@ -495,7 +500,7 @@ mod tests {
         );
     }
 
-    /// The same over TLS, and what believes its certificate.
+    /// Starts a TLS server and returns it with a connector that trusts its certificate.
     fn secure_api() -> (Api, TlsConnector) {
         let directory = tempfile::tempdir().unwrap();
         let authority = TestCa::new("ours");
@@ -514,7 +519,7 @@ mod tests {
         (api_over(1_000, tls), connector)
     }
 
-    /// Whether a request over TLS is answered.
+    /// Returns true if a request over TLS succeeds.
     async fn is_served(api: &Api, connector: &TlsConnector) -> bool {
         let name = "localhost".try_into().unwrap();
         let stream = connector.connect(name, api.connect().await);

@@ -1,4 +1,4 @@
-//! `/v1/cluster/members`: who the members are, and what changes that.
+//! `/v1/cluster/members`: lists members and requests membership changes.
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, State};
@@ -18,7 +18,7 @@ use crate::wire::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, MemberChangedBody, MembersBody, ReplaceBody,
 };
 
-/// The member in the path.
+/// The node id in the path.
 pub(super) struct MemberId(NodeId);
 
 impl<S: Send + Sync> FromRequestParts<S> for MemberId {
@@ -45,14 +45,15 @@ pub(super) async fn list(
     Ok(Json(MembersBody { members }))
 }
 
-/// Gives a node its id. It becomes a learner as soon as the leader sees it.
+/// Assigns an id to a joining node. The leader adds the node as a learner once it sees the entry.
 pub(super) async fn admit(
     write: WriteRequest<StatusOptions, Object<AdmitBody>>,
 ) -> Result<Json<AdmittedBody>, ApiError> {
     write.reject_idempotency_key()?;
     let node = node_info(&write.body.0)?;
     let service = &write.service;
-    // Its copy would have to be given to it, and it could not read that.
+    // Reject a node that does not support the cluster's feature level: it could not read the
+    // replicated state.
     let table = service.read(Consistency::Linearizable, write.deadline);
     level_max(&write.body.0)?.check(table.await?.header().level)?;
     let command = Command::Admit { node };
@@ -63,7 +64,8 @@ pub(super) async fn admit(
         _ => return Err(unexpected_outcome()),
     };
     let table = service.read(Consistency::Linearizable, write.deadline);
-    // It has its id already, whatever hinders the read (I5).
+    // The id is already assigned, so report an unknown outcome. A rejection would imply that
+    // nothing changed (I5).
     let table = table.await.map_err(|_unread| SubmitError::TimedOut)?;
     let members = table.nodes().iter().filter(|(_, node)| node.member);
     Ok(Json(AdmittedBody {
@@ -105,7 +107,7 @@ pub(super) async fn replace(
     MemberId(old): MemberId,
     write: WriteRequest<StatusOptions, Option<Object<ReplaceBody>>>,
 ) -> Result<Json<MemberChangedBody>, ApiError> {
-    // Who comes has no default.
+    // The replacement node has no default, so the body is required.
     let Some(Object(body)) = &write.body else {
         return Err(ApiError::InvalidBody {
             reason: "missing field `with`".to_owned(),

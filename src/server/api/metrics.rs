@@ -1,5 +1,5 @@
-//! `/metrics`: how this node is and what it counted, for Prometheus and whatever else reads OpenMetrics. It answers in every state of the
-//! node, and always with the same names.
+//! `GET /metrics`: the node's counters and current gauges in OpenMetrics format. The endpoint
+//! responds in every node state, including startup, and always exports the same metric names.
 
 use std::sync::Arc;
 
@@ -160,7 +160,7 @@ fn add_table_gauges(gauges: &mut GaugeSet, service: Option<&Service>) {
     );
 }
 
-/// The fullest and the busiest each by itself, and what all others give together.
+/// Adds gauges for each of the fullest and busiest sequences, and aggregates for the rest.
 fn add_sequence_gauges(gauges: &mut GaugeSet, overview: &Overview) {
     let each = |read: fn(&Headroom) -> Option<f64>| {
         let reported = overview.reported.iter();

@@ -1,7 +1,19 @@
-//! Step 1 and 6 of the walk: HTTP in, parsed at the edge into types that cannot be wrong; outcomes out.
+//! The HTTP API: parses requests into validated types, turns them into commands or reads, and
+//! encodes the outcomes.
 //!
-//! Nothing here knows Raft or disk. A handler reads the request whole, submits a command or proves a read, and
-//! writes the answer; whatever goes wrong is an [`error::ApiError`], which says what became of the request.
+//! A lease passes through these stages:
+//! - The listener accepts the connection and enforces connection limits.
+//! - `Middleware` applies the checks common to all requests and selects the handler.
+//! - `Guarded` authenticates the client, and the extractors parse the name, query and body.
+//! - The lease handler charges quotas and builds a command.
+//! - `Service::submit` passes the command to the batcher, which delivers it to the leader. The
+//!   outcome returns once the entry is committed and applied.
+//!
+//! A single unkeyed lease of a cached sequence goes to `CachedHandle` instead of the log. Reads are
+//! served from the local table, by default after a leadership check (linearizable reads, I6).
+//!
+//! Handlers reach Raft and the store only through [`Service`]. Every failure is an
+//! [`error::ApiError`], which states whether the request may have been applied.
 
 mod access;
 mod audited;
@@ -71,46 +83,46 @@ use super::metrics::Metrics;
 use super::types::{ClusterId, NodeId};
 use crate::sequence::Table;
 
-/// What a node needs to serve requests, once its store is open and Raft runs.
+/// The components that serve requests. They exist once the store is open and Raft is running.
 #[derive(Debug)]
 pub(crate) struct Service {
-    /// Commands go in here.
+    /// Submits commands to the log.
     pub(crate) batcher: batcher::Handle,
-    /// Leases of cached sequences go in here.
+    /// Serves leases of cached sequences.
     pub(crate) cached: batcher::CachedHandle,
-    /// Reads and the cluster's state come from here.
+    /// Provides reads and the cluster's state.
     pub(crate) consensus: Consensus,
-    /// The cluster's id.
     pub(crate) cluster: ClusterId,
-    /// The same as each answer to a lease says it.
+    /// The cluster id, preformatted for lease responses.
     pub(crate) cluster_text: String,
-    /// How much is left of sequences.
+    /// Reports how close sequences are to exhaustion.
     pub(crate) headroom_monitor: HeadroomMonitor,
-    /// What backups need beside these.
+    /// Usage rates and the concurrency limit for backups.
     pub(crate) backups: Backups,
-    /// What may be leased at this node by everybody together.
+    /// This node's per-prefix quotas, shared by all clients.
     pub(crate) quotas: Quotas,
     /// Limits each token's share of the idempotency keys.
     pub(crate) key_shares: KeyShares,
-    /// Where it is told who got what.
+    /// Records which client received which range.
     pub(crate) grant_log: GrantLog,
-    /// What a lease of a sequence that is not there does.
+    /// Whether a lease creates a missing sequence.
     pub(crate) auto_create: AutoCreate,
     /// Limits auto-create by non-admin tokens.
     pub(crate) names: NameGate,
-    /// Cancelled once the node is asked to end.
+    /// Cancelled when shutdown begins.
     pub(crate) stopping: CancellationToken,
-    /// Whether the table holds all that this node may have answered from in an earlier life (I6).
+    /// Whether the table again holds everything that this node may have served before its restart
+    /// (linearizable reads, I6).
     pub(crate) recovered: watch::Receiver<bool>,
 }
 
 impl Service {
-    /// Generation of the cluster's history.
+    /// Returns the cluster's epoch, the generation of its history.
     fn epoch(&self) -> u64 {
         self.consensus.tables().epoch()
     }
 
-    /// The table, as fresh as asked for.
+    /// Returns the table at the requested consistency.
     async fn read(&self, consistency: Consistency, deadline: Instant) -> Result<Table, ApiError> {
         match consistency {
             Consistency::Linearizable => self.consensus.linearize(deadline).await?,
@@ -119,7 +131,8 @@ impl Service {
         Ok(self.consensus.tables().table())
     }
 
-    /// A linearizable read that precedes a write: the table, and the node that proposed its last entry.
+    /// Performs a linearizable read ahead of a write. Returns the table and the node that proposed
+    /// its last entry.
     async fn table_for_write(
         &self,
         deadline: Instant,
@@ -134,7 +147,7 @@ impl Service {
     }
 }
 
-/// What handlers share. Clones are the same.
+/// The state shared by all handlers. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Api {
     shared: Arc<Shared>,
@@ -142,11 +155,11 @@ pub(crate) struct Api {
 
 #[derive(Debug)]
 struct Shared {
-    /// A node that joins has none at first.
+    /// This node's id. Unset while a joining node waits for one.
     node: Arc<OnceLock<NodeId>>,
-    /// The same as each answer says it.
+    /// The node id, preformatted for the response header.
     node_text: OnceLock<HeaderValue>,
-    /// Absent until the node has formed and opened its store.
+    /// `None` until the node has bootstrapped and opened its store.
     service: watch::Receiver<Option<Arc<Service>>>,
     metrics: Metrics,
     body_budget: BodyBudget,
@@ -155,7 +168,8 @@ struct Shared {
 }
 
 impl Api {
-    /// The API of this node, which answers `starting` as long as there is no service.
+    /// Creates the API. Requests that need the service fail with `starting` until `service` holds
+    /// one.
     pub(crate) fn new(
         node: Arc<OnceLock<NodeId>>,
         service: watch::Receiver<Option<Arc<Service>>>,
@@ -177,19 +191,19 @@ impl Api {
         }
     }
 
-    /// All of it, as connections are served with it.
+    /// Builds the routes for `audience` and wraps them in the middleware.
     pub(crate) fn middleware(self, audience: Audience) -> Middleware {
         let routes = self.clone().routes(audience);
         Middleware::new(self, routes)
     }
 
-    /// The service, for what asks how the node is.
+    /// Returns the service even during recovery, for status requests.
     fn running(&self) -> Result<Arc<Service>, ApiError> {
         let service = self.shared.service.borrow();
         service.clone().ok_or(ApiError::Starting)
     }
 
-    /// The service, for what needs a recovered table.
+    /// Returns the service once the table is recovered.
     fn service(&self) -> Result<Arc<Service>, ApiError> {
         self.running().and_then(|service| {
             let recovered = *service.recovered.borrow();

@@ -1,7 +1,8 @@
 //! Limits on the names that non-admin tokens create, and `/v1/tokens/{name}/sequence-limit`.
 //!
-//! The state machine enforces the limits from feature level 3 on. Below that level it must behave like older versions, so this node
-//! checks the admin reserve before it proposes, and raises the level once the table is large.
+//! The state machine enforces the limits from feature level 3 on. Below that level it must behave
+//! like older versions, so this node checks the admin reserve before it proposes, and raises the
+//! level once the table is large.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -22,13 +23,17 @@ use crate::sequence::{Command, FeatureLevel, NameShare, Outcome, Refusal, Table,
 use crate::server::batcher::{Committed, SubmitError};
 use crate::wire::{SequenceLimitBody, SetSequenceLimitBody};
 
-/// The table size at which auto-create raises the feature level. A smaller cluster can still be downgraded.
+/// The table size at which auto-create raises the feature level. A smaller cluster can still be
+/// downgraded.
 const COUNT_FROM_NAMES: usize = 100_000;
-/// The growth that this process must also have seen, so that a table that was already large can be downgraded after an upgrade.
+/// The growth that this process must also have seen, so that a table that was already large can be
+/// downgraded after an upgrade.
 const COUNT_AFTER_GROWTH: usize = 10_000;
-/// The pause between attempts to raise the level: an attempt delays a lease if a member is unreachable.
+/// The pause between attempts to raise the level: an attempt delays a lease if a member is
+/// unreachable.
 const RAISE_INTERVAL: Duration = Duration::from_secs(5);
-/// The most new names in flight from one node. The reserve check cannot see them, so 16 nodes together must fit into the reserve.
+/// Maximum new names in flight from one node. The reserve check cannot see them, so the total of 16
+/// nodes must fit into the reserve.
 const NAMES_IN_FLIGHT_MAX: usize = 4_096;
 
 /// This node's state for auto-create by non-admin tokens.
@@ -51,7 +56,7 @@ impl Default for NameGate {
 }
 
 impl NameGate {
-    /// Waits until this many more names may be in flight.
+    /// Waits until `names` more names may be in flight.
     async fn admit(&self, names: usize, until: Instant) -> Result<SemaphorePermit<'_>, ApiError> {
         let permits = u32::try_from(names).unwrap_or(u32::MAX);
         match timeout_at(until, self.in_flight.acquire_many(permits)).await {
@@ -110,7 +115,8 @@ impl Service {
         Ok(committed)
     }
 
-    /// Tries to raise the feature level. The lease continues either way, and keeps at least half of its time.
+    /// Tries to raise the feature level. The lease continues either way, and keeps at least half of
+    /// its time.
     async fn start_counting(&self, deadline: Instant) {
         let now = Instant::now();
         let until = now + deadline.saturating_duration_since(now) / 2;
@@ -120,7 +126,8 @@ impl Service {
     }
 }
 
-/// Counts the names that a non-admin token would create with this command, unless the state machine limits them itself.
+/// Counts the names that a non-admin token would create with this command, unless the state machine
+/// limits them itself.
 pub(super) fn uncounted_names(table: &Table, command: &Command) -> usize {
     match command {
         Command::GrantAllWithToken {

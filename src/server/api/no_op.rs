@@ -1,7 +1,7 @@
-//! Answers a change that changes nothing from a linearizable read, if it names a cached sequence.
+//! Serves no-op changes to cached sequences from a linearizable read instead of the log.
 //!
-//! In the log, such a command would end the table's record of the window. Keyed and multi-sequence leases need that record, so
-//! the next one would have to discard the window.
+//! In the log, such a command would clear the table's record of the window. Keyed and
+//! multi-sequence leases need that record, so the next one would have to discard the window.
 
 use super::Service;
 use super::error::ApiError;
@@ -9,10 +9,8 @@ use super::extract::RequestContext;
 use crate::sequence::{Command, ImportOutcome, Outcome, SequenceName};
 
 impl Service {
-    /// Applies a change, unless a read shows that it would change nothing.
-    ///
-    /// # Errors
-    /// [`ApiError`], which says whether the command may have been applied.
+    /// Submits a change, unless it names a cached sequence and a read shows that it is a no-op. An
+    /// error states whether the command may have been applied.
     pub(super) async fn change(
         &self,
         command: Command,
@@ -32,8 +30,9 @@ impl Service {
         context: RequestContext,
     ) -> Result<Option<Outcome>, ApiError> {
         let (table, leader) = self.table_for_write(context.deadline).await?;
-        // An advance below the mark still has to end a window that holds a lower value. Only the leader of the last entry can
-        // have such a window: earlier leaders can no longer confirm their leadership, and later ones reserve above the mark.
+        // An advance below the mark must still close a window that holds a lower value. Only the
+        // leader of the last entry can have such a window: earlier leaders can no longer confirm
+        // their leadership, and later ones reserve above the mark.
         let windows_are_above = |name: &SequenceName, to| {
             leader == Some(self.consensus.node()) && self.consensus.windows_are_above(name, to)
         };

@@ -1,7 +1,8 @@
-//! `GET /openapi.json`: the API described, for programs that make clients and for those that look for faults.
+//! `GET /openapi.json`: the OpenAPI document, for client generators and API testing tools.
 //!
-//! What is served is docs/openapi.json. The tests below make it of the [routes](super::routes), of the bodies in
-//! [`wire`](crate::wire) and of what `operations` says beside these, and fail where the file is different.
+//! The node serves the checked-in file. A test generates the document from the
+//! [routes](super::routes), the body types in [`wire`](crate::wire) and the descriptions in
+//! `operations`, and fails if the file differs.
 
 #[cfg(test)]
 mod document;
@@ -11,7 +12,7 @@ mod operations;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 
-/// The description, as it is checked in.
+/// The checked-in OpenAPI document.
 pub(crate) const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 
 pub(super) async fn show() -> impl IntoResponse {

@@ -1,5 +1,5 @@
-//! `GET /`: the status page. It holds nothing of the cluster: a browser gets it without a token, and then asks for what it shows as
-//! every other client.
+//! `GET /`: the status page. Its files are static and hold no cluster data, so they need no token.
+//! The page's scripts fetch the data through the API like any other client.
 
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -9,15 +9,17 @@ use axum::response::IntoResponse;
 
 use super::error::ApiError;
 
-/// Only what comes from this node runs, and only this node is asked. Pictures may come from the other members: that is how the page
-/// finds out which of them it can go on with.
+/// The content security policy. Scripts, styles and API requests are limited to this node. Images
+/// may come from anywhere, because the page loads other members' icons to find a node to fail over
+/// to.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src http: https:; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 const HEADERS: [(HeaderName, &str); 4] = [
     (CONTENT_SECURITY_POLICY, POLICY),
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (REFERRER_POLICY, "no-referrer"),
-    // A page of yesterday's program would ask today's for what it no longer has.
+    // A page cached from an older version could request something that this version no longer
+    // serves.
     (CACHE_CONTROL, "no-cache"),
 ];
 
@@ -25,7 +27,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// What the page is made of, beside itself.
+/// The page's assets: name, content type and content.
 #[rustfmt::skip]
 const FILES: [(&str, &str, &str); 10] = [
     ("status.css", CSS, include_str!("page/status.css")),
@@ -44,7 +46,7 @@ pub(super) async fn show() -> impl IntoResponse {
     static_response(HTML, include_str!("page/status.html"))
 }
 
-/// A file of the page.
+/// Serves one of the page's assets.
 pub(super) async fn file(uri: Uri) -> Result<impl IntoResponse, ApiError> {
     let name = uri.path().strip_prefix("/page/");
     let found = FILES.iter().find(|(file, _, _)| Some(*file) == name);

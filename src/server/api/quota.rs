@@ -1,7 +1,8 @@
-//! How much may be asked of this node, by whoever shows one token or for sequences of one prefix (I9): so a client that is broken, or a
-//! token that was stolen, uses up neither a sequence nor the node.
+//! Quotas per token and per sequence name prefix (bounded resources, I9). They keep a faulty client
+//! or a stolen token from exhausting a sequence or overloading the node.
 //!
-//! Each node counts for itself, so a cluster of three serves three times as much at the most.
+//! Each node enforces its quotas independently, so a cluster of three nodes may serve up to three
+//! times the limit.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
@@ -14,12 +15,14 @@ use super::key_shares::KeyUsage;
 use crate::sequence::{GrantPart, RangeCount, Scope, SequenceName, TokenLimits};
 use crate::server::config::QuotaRule;
 
-/// So much of a rate can be used at once after a pause. Of requests a second's worth, so that a crowd need not keep step.
+/// Burst allowance for requests: one second's worth, so concurrent clients need not space their
+/// requests evenly.
 const REQUESTS_BURST: Duration = Duration::from_secs(1);
-/// Of values a minute's worth: workers lease what they need for ten seconds, and the next range ahead.
+/// Burst allowance for values: one minute's worth. Clients lease about 10 s of ids at a time and
+/// prefetch the next range.
 const IDS_BURST: Duration = Duration::from_secs(60);
 
-/// What was asked under some limits, and what still may be.
+/// A set of limits and the usage charged against them.
 #[derive(Debug)]
 pub(super) struct Quota {
     limits: TokenLimits,
@@ -30,46 +33,46 @@ pub(super) struct Quota {
     keys: KeyUsage,
 }
 
-/// Why something is not served: it was asked for too often, or too much.
+/// The quota that a request exceeded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum QuotaError {
-    /// More requests than may be.
+    /// The request rate is exceeded.
     #[error("more than {limit} requests a second")]
     Requests {
-        /// How many may be.
+        /// Requests per second.
         limit: NonZeroU32,
-        /// When one more is served.
+        /// Time until another request is allowed.
         wait: Duration,
     },
-    /// More values than may be.
+    /// The rate of leased values is exceeded.
     #[error("more than {limit} values a second")]
     Ids {
-        /// How many may be.
+        /// Values per second.
         limit: NonZeroU64,
-        /// When so many are given.
+        /// Time until this many values are allowed.
         wait: Duration,
     },
-    /// A lease that is never served.
+    /// The lease is too large ever to be served.
     #[error("a lease of {requested} values is too large here: lease at most {limit} at once")]
     Lease {
-        /// How many were asked for.
+        /// The number of values requested.
         requested: u64,
-        /// How many may be.
+        /// The maximum number of values.
         limit: u64,
     },
-    /// The token has used up its share of the idempotency keys.
+    /// The token has exhausted its share of the idempotency keys.
     #[error("the token has used up its share of the recent idempotency keys")]
     Keys,
-    /// More connections than may be.
+    /// The connection limit is reached.
     #[error("more than {limit} connections at once")]
     Connections {
-        /// How many may be.
+        /// Maximum concurrent connections.
         limit: NonZeroU32,
     },
 }
 
 impl QuotaError {
-    /// After how long the same is served; `None`: it never is.
+    /// Returns the time after which a retry may succeed, or `None` if it never will.
     pub(super) fn wait(&self) -> Option<Duration> {
         match self {
             Self::Requests { wait, .. } | Self::Ids { wait, .. } => Some(*wait),
@@ -81,7 +84,7 @@ impl QuotaError {
 }
 
 impl Quota {
-    /// Nothing was asked yet.
+    /// Creates a quota with no usage.
     pub(super) fn new(limits: TokenLimits) -> Self {
         Self {
             limits,
@@ -93,20 +96,16 @@ impl Quota {
         }
     }
 
-    /// What it goes by.
     pub(super) fn limits(&self) -> &TokenLimits {
         &self.limits
     }
 
-    /// The token's recent idempotency keys.
+    /// Returns the token's recent idempotency key usage.
     pub(super) fn key_usage(&self) -> &KeyUsage {
         &self.keys
     }
 
-    /// Counts one request.
-    ///
-    /// # Errors
-    /// [`QuotaError`] where it is one too many, which counts for nothing.
+    /// Charges one request. Fails without charging if it exceeds the rate.
     pub(super) fn charge_request(&self) -> Result<(), QuotaError> {
         let Some(limit) = self.limits.requests_per_second else {
             return Ok(());
@@ -117,10 +116,8 @@ impl Quota {
         result.map_err(|wait| QuotaError::Requests { limit, wait })
     }
 
-    /// Counts the values of a request's leases, whatever becomes of them.
-    ///
-    /// # Errors
-    /// [`QuotaError`] where they are too many, which count for nothing.
+    /// Charges the values of a request's leases, whether or not they are later granted. Fails
+    /// without charging if they exceed a limit.
     pub(super) fn charge_ids(
         &self,
         counts: impl Iterator<Item = RangeCount>,
@@ -154,7 +151,8 @@ impl Quota {
         result.map_err(|wait| QuotaError::Ids { limit: rate, wait })
     }
 
-    /// Charges values that a request discards, if the rate has room for them.
+    /// Charges values that a request discards. Returns false without charging if they exceed the
+    /// rate.
     pub(super) fn charge_discarded(&self, values: u64) -> bool {
         let take = |rate| {
             self.ids
@@ -165,10 +163,7 @@ impl Quota {
             .is_none_or(|rate| take(rate).is_ok())
     }
 
-    /// A place for one more connection.
-    ///
-    /// # Errors
-    /// [`QuotaError::Connections`] where there is none.
+    /// Takes a connection permit. Fails if the connection limit is reached.
     pub(super) fn connect(self: &Arc<Self>) -> Result<TokenConnectionPermit, QuotaError> {
         let max = self.limits.connections;
         let increment = |open: u32| {
@@ -185,14 +180,14 @@ impl Quota {
     }
 }
 
-/// One of the connections that there may be. Dropped, it is free.
+/// One of a token's allowed connections. Dropping it frees the slot.
 #[derive(Debug)]
 pub(super) struct TokenConnectionPermit {
     quota: Arc<Quota>,
 }
 
 impl TokenConnectionPermit {
-    /// Whether it counts there.
+    /// Returns true if this permit counts against `quota`.
     pub(super) fn belongs_to(&self, quota: &Arc<Quota>) -> bool {
         Arc::ptr_eq(&self.quota, quota)
     }
@@ -204,27 +199,26 @@ impl Drop for TokenConnectionPermit {
     }
 }
 
-/// The quotas that this node was started with, whoever asks.
+/// The per-prefix quotas from this node's configuration. They apply to all clients together.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas(Vec<(Scope, Quota)>);
 
 impl Quotas {
-    /// Nothing was asked yet.
+    /// Creates one quota per rule, with no usage.
     pub(crate) fn new(rules: &[QuotaRule]) -> Self {
         let quota = |rule: &QuotaRule| (rule.names.clone(), Quota::new(rule.limits));
         Self(rules.iter().map(quota).collect())
     }
 
-    /// Charges values of a sequence that a request discards, if all its quotas have room for them.
+    /// Charges discarded values to each quota that matches `sequence`. Returns false at the first
+    /// quota whose rate they exceed.
     pub(super) fn charge_discarded(&self, sequence: &SequenceName, values: u64) -> bool {
         let mut quotas = self.0.iter().filter(|(names, _)| names.leases(sequence));
         quotas.all(|(_, quota)| quota.charge_discarded(values))
     }
 
-    /// Counts a request's leases where their sequences have quotas.
-    ///
-    /// # Errors
-    /// [`QuotaError`] of the first that is exceeded.
+    /// Charges a request's leases to each quota that matches their sequences. Fails at the first
+    /// quota that is exceeded.
     pub(super) fn charge<'a>(
         &self,
         parts: impl Iterator<Item = &'a GrantPart> + Clone,
@@ -244,15 +238,17 @@ impl Quotas {
     }
 }
 
-/// A bucket that leaks at a steady rate, kept as one moment (the virtual scheduling algorithm of ITU-T I.371, GCRA).
+/// A leaky bucket stored as a single timestamp (GCRA, the virtual scheduling algorithm of ITU-T
+/// I.371).
 #[derive(Debug, Default)]
 struct RateLimiter {
-    /// When all that was taken so far will have been made up for.
+    /// The time at which the bucket will be empty.
     until_ns: AtomicU64,
 }
 
 impl RateLimiter {
-    /// Takes so much at `now`, where no more than `ahead` lies in the future afterwards; else says how long to wait.
+    /// Adds `amount` at time `now` if the bucket would then drain within `burst`. Otherwise returns
+    /// how long to wait.
     fn try_acquire(
         &self,
         amount: u64,
@@ -307,7 +303,7 @@ mod tests {
             tokio::time::advance(Duration::from_millis(100)).await;
         }
 
-        // Ten seconds' worth, and the second's that was saved up.
+        // 10 s at the steady rate, plus the initial burst.
         assert_eq!(served, 10 * 4 + 3);
         let refused = quota
             .charge_request()

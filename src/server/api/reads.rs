@@ -1,4 +1,4 @@
-//! `GET /v1/sequences` and `GET /v1/sequences/{name}`: what the table holds, as fresh as asked for.
+//! `GET /v1/sequences` and `GET /v1/sequences/{name}`: read sequences at the requested consistency.
 
 use axum::Json;
 use axum::extract::State;
@@ -13,7 +13,7 @@ use crate::server::host;
 use crate::server::store::Rates;
 use crate::wire::{Number, SequenceBody, SequencesBody};
 
-/// The most sequences of one page: half a megabyte.
+/// Maximum sequences per page: about 0.5 MB.
 const PAGE_MAX: usize = 1_000;
 
 #[derive(Debug, Deserialize)]
@@ -48,7 +48,7 @@ pub(super) struct ListOptions {
     after: OptionalName,
     #[serde(default)]
     limit: Limit,
-    /// Only those that should be looked after.
+    /// List only sequences that are near exhaustion.
     #[serde(default)]
     near_end: bool,
     #[serde(default)]
@@ -57,7 +57,7 @@ pub(super) struct ListOptions {
     consistency: Consistency,
 }
 
-/// What names begin with, or come after: no name has to be this one, but each could be.
+/// A name prefix or page cursor. It must be empty or a valid name, but the sequence need not exist.
 #[derive(Debug, Default, Deserialize)]
 #[serde(try_from = "String")]
 struct OptionalName(Option<SequenceName>);
@@ -71,7 +71,7 @@ impl TryFrom<String> for OptionalName {
     }
 }
 
-/// How many sequences a page may have.
+/// The page size.
 #[derive(Debug, Deserialize)]
 #[serde(try_from = "String")]
 struct Limit(usize);
@@ -106,7 +106,7 @@ pub(super) async fn list(
     if !options.near_end {
         return Ok(Json(page(&table, &options, rates.as_ref())));
     }
-    // Of a million sequences none may be near its end.
+    // The filter may scan a million sequences without a match, so run it on a blocking thread.
     let page = host::blocking(move || page(&table, &options, rates.as_ref())).await;
     page.map(Json).map_err(|_shutdown| ApiError::Starting)
 }
@@ -130,7 +130,7 @@ fn page(table: &Table, options: &ListOptions, rates: Option<&Rates>) -> Sequence
     SequencesBody { sequences, next }
 }
 
-/// A sequence as the API shows it.
+/// Builds the response body for a sequence.
 pub(super) fn describe(
     name: &SequenceName,
     sequence: &Sequence,

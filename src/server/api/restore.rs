@@ -9,10 +9,11 @@ use super::leases::unexpected_outcome;
 use crate::sequence::{Command, Outcome, RestoreSteps, Skip};
 use crate::wire::{FinishedRestoreBody, RestoreBody};
 
-/// The most names listed in a response.
+/// Maximum number of names listed in a response.
 const LISTED_FLOORS_MAX: usize = 100;
 
-/// Describes the steps without naming any sequence, because every token may read the cluster status.
+/// Describes the steps without naming any sequence, because every token may read the cluster
+/// status.
 pub(super) fn describe(steps: &RestoreSteps) -> Option<RestoreBody> {
     let (mut distance, mut advance_percent) = (0_u64, 0_u64);
     for step in steps.pending() {

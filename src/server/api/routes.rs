@@ -1,5 +1,7 @@
-//! Every route, with what it needs of whoever asks. A request for anything else needs a token too, so that who has none learns
-//! nothing.
+//! The route table: every route with its required permission and handler.
+//!
+//! Unknown paths and methods also require a token, so an unauthenticated client learns nothing from
+//! them. A single lease bypasses the router through `Api::lease`, with the same guard and handler.
 
 use axum::Router;
 use axum::extract::Request;
@@ -22,16 +24,17 @@ pub(super) const POST: MethodFilter = MethodFilter::POST;
 pub(super) const PATCH: MethodFilter = MethodFilter::PATCH;
 pub(super) const DELETE: MethodFilter = MethodFilter::DELETE;
 
-/// Whom a listener is for.
+/// The clients that a listener serves, which determines its routes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
-    /// Everybody.
+    /// All routes.
     All,
-    /// Workers: what needs `read` or `admin` is served at another address, and is not there.
+    /// Only the routes that workers need. The status page and the routes that require `read` or
+    /// `admin` are served at another address.
     Workers,
 }
 
-/// A method of a path. It can only be made with what it needs.
+/// One method of one path. A route cannot be built without a permission.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) permission: Permission,
@@ -62,13 +65,13 @@ where
 
 #[cfg(test)]
 impl Route {
-    /// Whether it is this method of this path.
+    /// Returns true if the route has this method and path.
     pub(super) fn is(&self, method: MethodFilter, path: &str) -> bool {
         (self.method, self.path) == (method, path)
     }
 }
 
-// One line each: a test reads them here, and holds each against what it expects.
+// Keep one route per line: an integration test parses these lines and checks each permission.
 #[rustfmt::skip]
 pub(super) fn all() -> [Route; 32] {
     [
@@ -107,13 +110,14 @@ pub(super) fn all() -> [Route; 32] {
     ]
 }
 
-/// Whether the router would take this to `leases::lease`, and that can be told at a glance.
+/// Returns true if the request is a single lease that can be recognized without the router.
 pub(super) fn is_lease(request: &Request) -> bool {
     request.method() == Method::POST && lease_path_sequence(request.uri().path()).is_some()
 }
 
 impl Api {
-    /// Serves such a request, guarded as its route is, without what the router clones and boxes.
+    /// Serves a request that `is_lease` accepts, with the same guard as its route. This avoids the
+    /// router's cloning and boxing.
     pub(super) fn lease(self, request: Request) -> impl Future<Output = Response> {
         Guarded::new(Permission::Lease, leases::lease).call(request, self)
     }

@@ -1,4 +1,5 @@
-//! `/v1/sequences/{name}`, what changes it: create, alter, retire, advance.
+//! Handlers that change a sequence under `/v1/sequences/{name}`: create, alter, retire and advance.
+//! Each supports a dry run.
 
 use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
@@ -16,7 +17,7 @@ use crate::wire::{
     AdvanceBody, AdvancedBody, AlterBody, ColumnType, CreateBody, Number, WithColumn,
 };
 
-/// The header of an answer to what was only tried.
+/// The response header that marks a dry run.
 pub(super) const DRY_RUN_HEADER: HeaderName = HeaderName::from_static("highwater-dry-run");
 
 #[derive(Debug, Deserialize)]
@@ -34,7 +35,7 @@ impl WriteOptions for ChangeOptions {
     }
 }
 
-/// Whether a change is only tried.
+/// The `dry_run` query parameter: whether to evaluate a change without applying it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 enum DryRun {
@@ -56,7 +57,8 @@ impl TryFrom<String> for DryRun {
 }
 
 impl<B> WriteRequest<ChangeOptions, B> {
-    /// What the table answers to the command, or would. It is the same function either way.
+    /// Submits the command, or evaluates it against a linearizable read for a dry run. Both use the
+    /// same state machine code.
     pub(super) async fn outcome(&self, command: Command) -> Result<Outcome, ApiError> {
         let outcome = match self.options.dry_run {
             DryRun::No => self.service.change(command, self.context()).await?,
@@ -145,7 +147,7 @@ pub(super) async fn advance(
     Name(sequence): Name,
     write: WriteRequest<ChangeOptions, Option<Object<AdvanceBody>>>,
 ) -> Result<Response, ApiError> {
-    // An advance has no default.
+    // The target has no default, so the body is required.
     let missing = || ApiError::InvalidBody {
         reason: "missing field `to`".to_owned(),
     };
@@ -188,7 +190,8 @@ pub(super) async fn advance(
     ))
 }
 
-/// A dry run is nothing that could be repeated by mistake, so a key means nothing there.
+/// Builds the advance command. A dry run ignores the idempotency key, because repeating it is
+/// harmless.
 fn advance_command<B>(
     write: &WriteRequest<ChangeOptions, B>,
     sequence: &SequenceName,

@@ -1,4 +1,4 @@
-//! TLS under the API: a connection's handshake, bounded in time and in number, and the stream that comes of it.
+//! TLS for the API listener: handshakes, limited in duration and number, and the resulting stream.
 
 use std::io;
 use std::pin::Pin;
@@ -16,22 +16,23 @@ use super::error::ApiError;
 use super::listener::{HEAD_BYTES_MAX, TrackedStream};
 use crate::server::protection::{ApiTls, HandshakeLimiter};
 
-/// How long a client may take to its handshake's end.
+/// How long a client may take to complete its handshake.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most handshakes at once that are not finished: each may hold some ten KiB. A further one ends the oldest.
+/// Maximum handshakes in progress, each of which may hold tens of KiB. A further one aborts the
+/// oldest.
 pub(super) const HANDSHAKES_MAX: usize = 256;
 
-/// What TLS's first byte is, and no letter.
+/// The first byte of a TLS handshake. It is not a letter, so no HTTP request starts with it.
 const TLS_HANDSHAKE: u8 = 22;
 
-/// A worker's connection.
+/// A client connection, with or without TLS.
 #[derive(Debug)]
 pub(super) enum Stream {
     Plain(TrackedStream),
     Tls(Box<TlsStream<TrackedStream>>),
 }
 
-/// What each connection passes first, where there is TLS.
+/// An acceptor that performs the TLS handshake of each new connection.
 #[derive(Debug, Clone)]
 pub(super) struct TlsAcceptor {
     tls: ApiTls,
@@ -46,12 +47,10 @@ impl TlsAcceptor {
         }
     }
 
-    /// Shakes hands with whoever has connected.
-    ///
-    /// # Errors
-    /// The connection's, and where the client has not finished in time, or makes room for another.
+    /// Performs the handshake. Fails on an I/O error, on timeout, if the client does not speak TLS,
+    /// or if newer handshakes evict this one.
     pub(super) async fn accept(&self, stream: TrackedStream) -> io::Result<Stream> {
-        // Nothing panics while it is held.
+        // Nothing panics while the lock is held.
         let cancellation = self
             .handshakes
             .lock()
@@ -76,7 +75,7 @@ impl TlsAcceptor {
     }
 }
 
-/// Says to who writes `http://` what to write instead, in the only language that it understands.
+/// Sends a plaintext HTTP error that directs the client to `https://`.
 async fn reject_plaintext(stream: &mut TrackedStream) -> io::Result<()> {
     let (head, body) = ApiError::TlsRequired.into_response().into_parts();
     let body = to_bytes(body, HEAD_BYTES_MAX)
@@ -94,7 +93,8 @@ async fn reject_plaintext(stream: &mut TrackedStream) -> io::Result<()> {
     response.extend_from_slice(&body);
     stream.write_all(&response).await?;
     stream.shutdown().await?;
-    // What is closed with something unread loses what was written.
+    // Drain the request. Closing a socket with unread input resets it, and the client could lose
+    // the response.
     let drain_limit = u64::try_from(HEAD_BYTES_MAX).unwrap_or(u64::MAX);
     copy(&mut stream.take(drain_limit), &mut sink()).await?;
     Ok(())

@@ -1,7 +1,9 @@
-//! `/v1/tokens`: who may ask for what. Whoever makes a token makes its text as well, and only the hash of that comes here.
+//! `/v1/tokens`: creates, rotates, revokes and lists tokens. The client generates the secret and
+//! sends only its hash.
 //!
-//! A change is answered once every node that answers has applied it: a new token is good at once wherever it is shown, and a revoked one
-//! nowhere. Who has not said so is named.
+//! A change responds once every reachable node has applied it, so a new token works and a revoked
+//! token fails at all of them immediately. The response lists the nodes that did not confirm in
+//! time.
 
 use std::time::Duration;
 
@@ -24,7 +26,7 @@ use crate::server::consensus::APPLY_BARRIER_TIMEOUT;
 use crate::server::types::NodeId;
 use crate::wire::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 
-/// The token in the path.
+/// The token name in the path.
 pub(super) struct Name(pub(super) TokenName);
 
 impl<S: Send + Sync> FromRequestParts<S> for Name {
@@ -67,7 +69,8 @@ pub(super) async fn show(
     Ok(Json(describe(&name, token, &api.token_uses(&service))))
 }
 
-/// Makes a token, or gives it another secret where the body says for how long the old one is good as well.
+/// Creates a token. If the body has `overlap_seconds`, rotates the secret instead and keeps the old
+/// one valid for that long.
 pub(super) async fn put(
     State(api): State<Api>,
     Name(name): Name,
@@ -107,7 +110,8 @@ pub(super) async fn revoke(
 }
 
 impl Service {
-    /// Has the tokens changed, and names the nodes that have not said in time that they know.
+    /// Commits a token change and returns the ids of the nodes that did not confirm in time that
+    /// they applied it.
     async fn change_tokens(
         &self,
         change: TokenChange,
@@ -128,7 +132,7 @@ impl Service {
 }
 
 impl Api {
-    /// When each secret was used last at this node.
+    /// Returns the time of each credential's last use at this node.
     fn token_uses(&self, service: &Service) -> Vec<(TokenId, u64)> {
         let cache = self
             .shared
@@ -138,13 +142,15 @@ impl Api {
     }
 }
 
-/// How often a node looks which tokens were used.
+/// How often a node checks for token uses to replicate.
 const USES_INTERVAL: Duration = Duration::from_secs(5);
-/// How much later a use has to be than the last that the cluster knows of. So most uses write nothing.
+/// A use is replicated only if it is this much later than the last replicated one, so most uses
+/// write nothing.
 const USE_RESOLUTION_MS: u64 = 5 * 60 * 1_000;
 
 impl Api {
-    /// Tells the cluster of uses that it knows nothing like of, as long as the node runs.
+    /// Periodically replicates the last-use times of tokens through the log. Runs until the node
+    /// stops.
     pub(crate) async fn replicate_token_uses(self) {
         loop {
             sleep(USES_INTERVAL).await;
@@ -172,7 +178,7 @@ impl Api {
     }
 }
 
-/// When any of its secrets was used last, and which.
+/// Returns the token's most recently used credential at this node, and the time of that use.
 fn last_local_use(token: &Token, uses: &[(TokenId, u64)]) -> Option<(TokenId, u64)> {
     let own = token.credentials().map(|credential| credential.id);
     let used = own.filter_map(|id| uses.iter().find(|(used, _)| *used == id));
@@ -225,7 +231,7 @@ fn change(
     }
 }
 
-/// 64 hexadecimal digits.
+/// Parses a token hash from 64 hexadecimal digits.
 fn hash(text: &str) -> Result<TokenHash, ApiError> {
     let wrong = || ApiError::InvalidBody {
         reason: "hash is not the BLAKE3 of a token, in 64 hexadecimal digits".to_owned(),

@@ -1,5 +1,8 @@
-//! What is told of a lease beside its answer: figures for `/metrics`, and a line for the grant log, which also has what the client
-//! calls the request (`X-Request-Id`).
+//! Accounting for granted leases: metrics, and the grant log record with the client's
+//! `X-Request-Id`.
+//!
+//! The handler attaches the record to its response. The middleware adds the client's address and
+//! request id, and writes the record to the log.
 
 use std::net::SocketAddr;
 
@@ -15,10 +18,10 @@ use crate::sequence::EntryId;
 use crate::server::audit::{GrantLog, GrantRecord, GrantedRange, Requester};
 
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-request-id");
-/// The longest name of a request. A longer one is no name.
+/// Maximum length of a request id. A longer one is ignored.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
-/// What a client calls its request, in visible ASCII.
+/// The client's `X-Request-Id`, in visible ASCII.
 #[derive(Debug, Clone)]
 pub(super) struct RequestId(HeaderValue);
 
@@ -29,7 +32,7 @@ impl RequestId {
         (is_short && id.to_str().is_ok()).then(|| Self(id.clone()))
     }
 
-    /// The answer says it again.
+    /// Copies the request id into the response headers.
     pub(super) fn echo(self, response: &mut Response) {
         response.headers_mut().insert(REQUEST_ID_HEADER, self.0);
     }
@@ -39,17 +42,18 @@ impl RequestId {
     }
 }
 
-/// A request for leases.
+/// The data needed to account for one lease request.
 pub(super) struct LeaseAccounting<'a> {
     pub(super) service: &'a Service,
-    /// Who asks, where tokens are asked for.
+    /// The authenticated client, or `None` if the node requires no tokens.
     pub(super) caller: Option<&'a Caller>,
-    /// When it was read.
+    /// When the request had been fully read.
     pub(super) started: Instant,
 }
 
 impl LeaseAccounting<'_> {
-    /// Counts what it was granted, and has the answer carry it to the log, where there is one.
+    /// Records the grants in the metrics. If the grant log is enabled, attaches their record to the
+    /// response.
     pub(super) fn record_grants(
         &self,
         mut response: Response,
@@ -93,7 +97,8 @@ fn granted_range(GrantedLease { part, grant, .. }: &GrantedLease, entry: EntryId
     }
 }
 
-/// What a lease got, on its way to the log with its answer: who asked is known where that leaves the node.
+/// A response extension that carries a grant log record to the middleware, which knows the client's
+/// address and request id.
 #[derive(Debug, Clone)]
 pub(super) struct PendingGrantRecord {
     log: GrantLog,

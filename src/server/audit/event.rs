@@ -1,4 +1,4 @@
-//! What the audit log tells, and how a line of it looks.
+//! Audit log events and their JSON encoding. Variant and field names are part of the log format.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,96 +11,97 @@ use serde_json::Value;
 use crate::sequence::SequenceName;
 use crate::server::events::Timestamped;
 
-/// Something that an operator may be asked about later.
+/// An event that an operator may have to account for later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(crate) enum Event {
-    /// This node serves.
+    /// This node started serving.
     Started {
-        /// Its id.
+        /// The node id.
         node: u64,
-        /// Its cluster's.
+        /// The cluster id.
         cluster: String,
-        /// The program's.
+        /// The binary's version.
         version: &'static str,
     },
-    /// This node ends.
+    /// This node stopped.
     Stopped {
-        /// Why, where nobody asked it to.
+        /// The error, if the node stopped without a shutdown request.
         #[serde(skip_serializing_if = "Option::is_none")]
         why: Option<String>,
     },
-    /// Another leadership than before, as this node knows it.
+    /// This node observed a new leader or term.
     Leader {
-        /// Who leads.
+        /// The leader's node id.
         leader: u64,
-        /// Since which term.
+        /// The term in which it was elected.
         term: u64,
     },
-    /// Somebody at the peer port was not let in.
+    /// A connection to the peer port was rejected.
     PeerRefused {
-        /// Its id where it says one, else its address.
+        /// The node id that the peer claimed, or else its address.
         peer: String,
-        /// In words.
+        /// The reason for the rejection.
         why: String,
     },
-    /// Somebody changed a sequence, the members or who leads, or took a backup.
+    /// A client requested a backup or a change, such as to a sequence, a token, the membership or
+    /// the leader.
     Administered(RequestRecord),
-    /// Somebody asked for what he is not allowed to.
+    /// A request was rejected with 401 or 403.
     Refused(RequestRecord),
-    /// A backup became the first node of a new cluster.
+    /// A backup was restored as the first node of a new cluster.
     Restored {
-        /// Who did it, as the system knows him.
+        /// The Unix user id of the operator.
         uid: u32,
-        /// The file.
+        /// The backup file.
         backup: String,
         /// The new cluster's id.
         cluster: String,
-        /// Its epoch.
+        /// The new cluster's epoch.
         epoch: u64,
-        /// By how much all sequences were raised.
+        /// The amount by which all sequences were advanced.
         advance_by: Option<u64>,
         /// Whether each sequence was raised by its suggested advance instead.
         advance_suggested: bool,
-        /// To how much single ones were raised at least: the first of them.
+        /// The minimum high-water marks set for individual sequences. Only the first are listed.
         floors: BTreeMap<SequenceName, u64>,
-        /// How many there are in all.
+        /// The total number of floors.
         floors_count: usize,
     },
-    /// What is not in the log.
+    /// Events were omitted from the log.
     Missing {
-        /// Lines that the queue or the disk did not take.
+        /// Lines dropped because the queue was full or a write failed.
         lines: u64,
-        /// Refusals beyond those that a minute has room for.
+        /// Refusals dropped by the per-minute limit.
         refusals: u64,
     },
 }
 
-/// A request and what became of it.
+/// An audited request and its response status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct RequestRecord {
-    /// From where.
+    /// The client's address.
     pub(crate) from: Option<SocketAddr>,
-    /// The name of the token that was shown, where it was one.
+    /// The name of the client's token, if it presented a valid one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<String>,
-    /// Its method and path.
+    /// The method and path.
     pub(crate) request: String,
-    /// What it asked for, where it was understood.
+    /// The redacted body, if it was parsed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) body: Option<Value>,
-    /// The status of its answer.
+    /// The HTTP status of the response.
     pub(crate) status: u16,
 }
 
 impl Event {
-    /// Whether a stranger decides how many there are of it.
+    /// Returns true for events that untrusted clients can cause in any number.
     pub(super) const fn is_refusal(&self) -> bool {
         matches!(self, Self::PeerRefused { .. } | Self::Refused(_))
     }
 }
 
-/// What is told as one line of JSON, behind its time and with its end.
+/// Encodes `event` as one newline-terminated line of JSON that starts with its timestamp.
 pub(super) fn json_line(at: SystemTime, event: &impl Serialize) -> io::Result<String> {
     let mut text = serde_json::to_string(&Timestamped { at, event })?;
     text.push('\n');

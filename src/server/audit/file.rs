@@ -1,35 +1,35 @@
-//! A file that only grows, up to a size: then it gets a number, and a new one takes its place.
+//! An append-only log file with size-based rotation.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// The most bytes of one file.
+/// Default maximum size of one file.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The files that are kept beside it: `FILE.1` is the newest.
+/// Number of rotated files to keep. `FILE.1` is the newest.
 const OLD_FILES_MAX: u32 = 8;
-/// Its owner reads and writes it, and nobody else.
+/// Read and write access for the owner only.
 const FILE_MODE: u32 = 0o600;
 
-/// The file that is written now.
+/// The current file of a rotating log.
 #[derive(Debug)]
 pub(super) struct RotatingFile {
     path: PathBuf,
     file: File,
     bytes: u64,
     bytes_max: u64,
-    /// Whether a part of a line may be its end.
+    /// Whether the file may end in a partial line.
     may_have_partial_line: bool,
 }
 
 impl RotatingFile {
-    /// The file with what it holds, or a new one.
+    /// Opens the file for appending, creating it if necessary.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         Self::open_with_limit(path, FILE_BYTES_MAX)
     }
 
-    /// The same with files of at most so many bytes.
+    /// Opens the file for appending, and rotates it at `bytes_max`.
     pub(super) fn open_with_limit(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         options.read(true).append(true).create(true).mode(FILE_MODE);
@@ -42,7 +42,7 @@ impl RotatingFile {
         })
     }
 
-    /// Appends whole lines, on disk when this returns.
+    /// Appends complete lines and fsyncs them, rotating the file first if they do not fit.
     pub(super) fn append(&mut self, text: &str) -> io::Result<()> {
         if self.may_have_partial_line {
             self.bytes = terminate_last_line(&mut self.file)?;
@@ -67,7 +67,7 @@ impl RotatingFile {
             }
         }
         fs::rename(&self.path, self.rotated_path(1))?;
-        // A new one is empty.
+        // The new file is empty, so it has no partial line.
         let new = Self::open_with_limit(&self.path, self.bytes_max)?;
         *self = Self {
             may_have_partial_line: false,
@@ -83,7 +83,8 @@ impl RotatingFile {
     }
 }
 
-/// A process that was killed, or a disk that was full, may have left a part of a line. The bytes that the file has then.
+/// Terminates a partial last line, which a killed process or a full disk may have left. Returns the
+/// resulting file size.
 fn terminate_last_line(file: &mut File) -> io::Result<u64> {
     if file.metadata()?.len() == 0 {
         return Ok(0);

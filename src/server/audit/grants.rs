@@ -1,5 +1,6 @@
-//! The grant log (`--grant-log FILE`): which values this node answered to whom, one JSON object a line. It is there for one question: who
-//! got 123456?
+//! The grant log (`--grant-log FILE`): each range that this node returned and the client that
+//! received it, as one JSON object per line. It lets an operator find out which client received a
+//! given id.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,59 +15,55 @@ use super::file::RotatingFile;
 use super::queue::{LogRecord, Queue};
 use crate::sequence::SequenceName;
 
-/// The most answers that wait for the disk: some seconds of a busy node.
+/// Maximum records queued for the writer: a few seconds of traffic on a busy node.
 const RECORDS_MAX: usize = 65_536;
-/// The most bytes of one file: some two million grants, and eight files are kept beside it.
+/// Maximum size of one file: about 2 million grants. Eight rotated files are kept as well.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Where grants go in. Clones are of the same log; the default is none, and keeps nothing.
+/// A handle to the grant log. Clones share the log. The default handle discards records.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GrantLog(Option<Arc<Queue<GrantRecord>>>);
 
-/// A request that was granted something.
+/// The grants of one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GrantRecord {
-    /// The ranges, in their order.
+    /// The ranges, in request order.
     pub(crate) grants: Vec<GrantedRange>,
-    /// Whose it was.
+    /// The client that received them.
     pub(crate) requester: Requester,
 }
 
-/// A range that was given, as a line tells it.
+/// The fields of a log line that describe the range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct GrantedRange {
-    /// Of which sequence.
     pub(crate) sequence: SequenceName,
     /// The lowest value.
     pub(crate) first: u64,
-    /// The highest.
+    /// The highest value.
     pub(crate) last: u64,
-    /// The distance between neighbours.
+    /// The step between consecutive values.
     pub(crate) increment: u64,
-    /// The log entry that gave it.
+    /// The index of the Raft entry that granted the range or reserved its window.
     pub(crate) index: u64,
 }
 
-/// Who asked, as a line tells it.
+/// The fields of a log line that describe the client and its request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Requester {
-    /// From where.
+    /// The client's address.
     pub(crate) from: Option<SocketAddr>,
-    /// The name of the token that was shown, where tokens are asked for.
+    /// The name of the client's token, if the node requires tokens.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<String>,
-    /// What the client calls the request, where it does.
+    /// The client's `X-Request-Id`, if it sent one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) request_id: Option<String>,
-    /// Whether the same was answered before, under the same key.
+    /// Whether the response replayed an earlier one with the same idempotency key.
     pub(crate) replayed: bool,
 }
 
 impl GrantLog {
-    /// The log in this file, which is made where it is not there.
-    ///
-    /// # Errors
-    /// Where it cannot be written.
+    /// Opens the log at `path`, creating the file if necessary, and starts its writer thread.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = RotatingFile::open_with_limit(path, FILE_BYTES_MAX)?;
         let (queue, writer) = Queue::new(RECORDS_MAX, file);
@@ -74,19 +71,19 @@ impl GrantLog {
         Ok(Self(Some(Arc::new(queue))))
     }
 
-    /// Whether there is a log.
+    /// Returns true if a grant log is configured.
     pub(crate) const fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Tells the log of an answer, without waiting for anything.
+    /// Queues a record without blocking.
     pub(crate) fn record(&self, record: GrantRecord) {
         if let Some(queue) = &self.0 {
             queue.push(record);
         }
     }
 
-    /// Waits until everything told so far is written, but not for a disk that hangs.
+    /// Waits until all queued records are written, but gives up if the disk hangs.
     pub(crate) async fn flush(&self) {
         if let Some(queue) = &self.0 {
             queue.flush().await;
@@ -94,17 +91,17 @@ impl GrantLog {
     }
 }
 
-/// What is not in the log, in its place.
+/// The line that stands in for dropped records.
 #[derive(Serialize)]
 struct Missing {
-    /// Answers.
+    /// The number of dropped records, one per request.
     missing: u64,
 }
 
 impl LogRecord for GrantRecord {
     const NAME: &'static str = "grant-log";
 
-    /// One for each range.
+    /// Encodes one line per range.
     fn lines(&self, at: SystemTime) -> io::Result<String> {
         #[derive(Serialize)]
         struct Line<'a> {

@@ -1,6 +1,8 @@
-//! The way of lines into a log's file. Whoever has something to tell puts it into a bounded queue and goes on; a thread of its own
-//! writes all that waits at once, so that no request and no election waits for this file's disk. What finds no place, or what the
-//! disk does not take, is lost, and the next that is written stands below a line that says how much was.
+//! The bounded queue and writer thread behind the audit log and the grant log.
+//!
+//! Producers never block, so no request or election waits for the log's disk. A dedicated thread
+//! writes the queued records in batches. A record is dropped if the queue is full or the write
+//! fails. The next successful write starts with a line that reports how many were dropped.
 
 use std::io;
 use std::sync::Arc;
@@ -13,24 +15,24 @@ use tokio::sync::oneshot;
 
 use super::file::RotatingFile;
 
-/// How long the end of a node waits for its last lines.
+/// How long shutdown waits for the last records to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// About how many bytes are written and synced at once.
+/// Approximate maximum bytes per write and fsync.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// What a log is told.
+/// A record that is written to a log file.
 pub(super) trait LogRecord: Send + 'static {
-    /// The log's, in the node's own.
+    /// The log's name, used for its thread and in the node's own log messages.
     const NAME: &'static str;
 
-    /// What happened at that time, as whole lines.
+    /// Encodes the record as complete lines with the timestamp `at`.
     fn lines(&self, at: SystemTime) -> io::Result<String>;
 
-    /// The line in the place of so many that are missing, beside so many refusals.
+    /// Encodes the line that reports dropped records and omitted refusals.
     fn gap_line(at: SystemTime, lines: u64, refusals: u64) -> io::Result<String>;
 }
 
-/// Where it goes in.
+/// The producer side of a log.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     entries: SyncSender<Entry<T>>,
@@ -39,13 +41,13 @@ pub(super) struct Queue<T> {
 
 #[derive(Debug)]
 enum Entry<T> {
-    /// Something happened at that time.
+    /// A record and its timestamp.
     Record(SystemTime, T),
-    /// Somebody waits until all before it is written.
+    /// A request to be notified once all earlier entries are written.
     Flush(oneshot::Sender<()>),
 }
 
-/// What is not in the file, and not told there yet.
+/// Counts of dropped records that the file does not report yet.
 #[derive(Debug, Default)]
 struct Missing {
     lines: AtomicU64,
@@ -53,7 +55,7 @@ struct Missing {
 }
 
 impl<T: LogRecord> Queue<T> {
-    /// A queue with so many places, and what writes it into the file.
+    /// Creates a queue of `capacity` entries and the writer that drains it into `file`.
     pub(super) fn new(capacity: usize, file: RotatingFile) -> (Self, Writer<T>) {
         let (sender, entries) = sync_channel(capacity);
         let missing = Arc::new(Missing::default());
@@ -67,7 +69,7 @@ impl<T: LogRecord> Queue<T> {
         (Self { entries, missing }, writer)
     }
 
-    /// Tells the log, without waiting for anything.
+    /// Queues a record without blocking. Drops and counts it if the queue is full.
     pub(super) fn push(&self, record: T) {
         let entry = Entry::Record(SystemTime::now(), record);
         if self.entries.try_send(entry).is_err() {
@@ -75,38 +77,39 @@ impl<T: LogRecord> Queue<T> {
         }
     }
 
-    /// Only counts a refusal.
+    /// Counts a refusal that is not logged.
     pub(super) fn omit_refusal(&self) {
         self.missing.refusals.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits until everything told so far is written, but not for a disk that hangs.
+    /// Waits up to `FLUSH_TIMEOUT` until all queued records are written. Returns immediately if the
+    /// queue is full.
     pub(super) async fn flush(&self) {
         let (waiter, written) = oneshot::channel();
         if self.entries.try_send(Entry::Flush(waiter)).is_ok() {
-            // Elapsed: the lines are lost, as those of a node that is killed.
+            // On timeout the records are lost, as they would be if the node were killed.
             drop(tokio::time::timeout(FLUSH_TIMEOUT, written).await);
         }
     }
 }
 
-/// Writes what is in a queue.
+/// The consumer side of a log, which writes queued records to the file.
 pub(super) struct Writer<T> {
     entries: Receiver<Entry<T>>,
     file: RotatingFile,
     missing: Arc<Missing>,
-    /// Whether the node's own log says that this one cannot be written.
+    /// Whether the current run of write failures has been reported in the node's own log.
     has_logged_error: bool,
 }
 
 impl<T: LogRecord> Writer<T> {
-    /// Writes on a thread of its own.
+    /// Runs the writer on its own thread.
     pub(super) fn start(self) -> io::Result<()> {
         let thread = thread::Builder::new().name(T::NAME.to_owned());
         thread.spawn(move || self.run()).map(drop)
     }
 
-    /// Ends when nobody can tell it anything any more.
+    /// Writes records until the queue is dropped.
     pub(super) fn run(mut self) {
         while let Ok(first) = self.entries.recv() {
             let (mut text, mut count, mut waiters) = (Ok(String::new()), 0, Vec::new());
@@ -126,7 +129,7 @@ impl<T: LogRecord> Writer<T> {
                 self.write(text, count);
             }
             for waiter in waiters {
-                // Who waited may be gone.
+                // The waiter may have timed out.
                 waiter.send(()).ok();
             }
         }

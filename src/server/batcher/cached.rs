@@ -1,6 +1,11 @@
-//! Cached sequences, at the node that is asked: it serves their leases itself where it leads, and has the leader serve them where it
-//! does not. They go in no batch, because they leave nothing in the log that could be there twice: what has no answer is
-//! asked for again, and the values that it may have been given are lost.
+//! Routes leases of cached sequences from the API to the leader's windows.
+//!
+//! If this node is the leader, [`CachedHandle`] calls `Consensus::lease_cached` directly. Otherwise
+//! the [`Relay`] task combines concurrent leases into one peer call to the leader.
+//!
+//! These leases bypass the batcher and its sessions, because they write no log entry that could be
+//! applied twice. A lease without a response is retried, and any values taken for the lost attempt
+//! become a gap.
 
 use std::pin::pin;
 
@@ -17,21 +22,21 @@ use crate::server::consensus::{
 };
 use crate::server::tasks::yield_for_batch;
 
-/// Leases that wait at a node that does not lead.
+/// Maximum requests queued at a follower.
 const QUEUE_MAX: usize = 4_096;
-/// Leases that one call carries.
+/// Number of leases at which a peer call is full.
 const CALL_LEASES_MAX: usize = 512;
-/// Calls in flight at once. What arrives meanwhile makes the next one.
+/// Maximum peer calls in flight. Leases that arrive meanwhile form the next call.
 const CALLS_IN_FLIGHT_MAX: usize = 2;
 
-/// The way to the values of cached sequences. Cheap to clone.
+/// A handle for leasing from cached sequences. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct CachedHandle {
     consensus: Consensus,
     relay: mpsc::Sender<RelayRequest>,
 }
 
-/// Leases of one request, on their way to the leader.
+/// The leases of one request, queued for the leader.
 #[derive(Debug)]
 struct RelayRequest {
     leases: Vec<CachedLease>,
@@ -40,10 +45,10 @@ struct RelayRequest {
 }
 
 impl CachedHandle {
-    /// Leases from a cached sequence, by the deadline; `None` where it is not cached.
+    /// Leases from a cached sequence, retrying until the deadline. Returns `None` if the sequence
+    /// is not cached.
     ///
-    /// # Errors
-    /// [`SubmitError`], which says whether values may have been taken: nobody gets those.
+    /// An error states whether values may have been taken. Such values are never granted.
     pub(crate) async fn lease(
         &self,
         part: GrantPart,
@@ -79,7 +84,8 @@ impl CachedHandle {
         Err(failure)
     }
 
-    /// Has the leader take values for a command, and retries until the deadline. Returns one reply for each part.
+    /// Takes values from the leader's windows for a later command, retrying until the deadline.
+    /// Returns one reply per part.
     pub(crate) async fn take(&self, parts: Vec<GrantPart>, deadline: Instant) -> Vec<CachedReply> {
         let is_open =
             |reply: &CachedReply| matches!(reply, CachedReply::NotTaken | CachedReply::Unconfirmed);
@@ -93,7 +99,7 @@ impl CachedHandle {
             let leases = open.map(|(part, _)| CachedLease {
                 part: part.clone(),
                 value_use: ValueUse::Command,
-                // The log checks the command's token.
+                // The state machine checks the command's token.
                 token: None,
             });
             let leases: Vec<CachedLease> = leases.collect();
@@ -113,7 +119,8 @@ impl CachedHandle {
         replies
     }
 
-    /// One reply for each lease, by the deadline.
+    /// Makes one attempt, locally or through the relay. Returns one reply per lease by the
+    /// deadline.
     async fn try_lease(&self, leases: &[CachedLease], deadline: Instant) -> Vec<CachedReply> {
         if self.consensus.leadership().is_some() {
             return self.consensus.lease_cached(leases, deadline).await;
@@ -141,7 +148,7 @@ fn granted(grant: Grant, entry: EntryId) -> Committed {
     }
 }
 
-/// The task that takes leases to another node that leads.
+/// The task that forwards a follower's cached leases to the leader.
 #[derive(Debug)]
 pub(crate) struct Relay {
     consensus: Consensus,
@@ -149,7 +156,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// A relay, and the way to cached sequences, for which it works.
+    /// Creates a relay and the handle that feeds it.
     pub(crate) fn new(consensus: Consensus) -> (Self, CachedHandle) {
         let (relay, queue) = mpsc::channel(QUEUE_MAX);
         let handle = CachedHandle {
@@ -159,7 +166,7 @@ impl Relay {
         (Self { consensus, queue }, handle)
     }
 
-    /// Relays until every handle is gone.
+    /// Relays leases until all handles are dropped.
     pub(crate) async fn run(self) {
         let consensus = self.consensus.clone();
         self.serve(|batch| relay(&consensus, batch)).await;
@@ -182,7 +189,8 @@ impl Relay {
         }
     }
 
-    /// What has arrived by now, up to a call's size.
+    /// Collects queued requests, starting with `first`, until the call is full or the queue is
+    /// empty.
     fn fill(&mut self, first: RelayRequest) -> Vec<RelayRequest> {
         let mut leases = first.leases.len();
         let mut batch = vec![first];
@@ -196,7 +204,7 @@ impl Relay {
     }
 }
 
-/// One call to whoever leads, and the replies to all who asked.
+/// Sends a batch of requests to the leader in one call and distributes the replies.
 async fn relay(consensus: &Consensus, batch: Vec<RelayRequest>) {
     let Some(deadline) = batch.iter().map(|request| request.deadline).max() else {
         return;
@@ -210,7 +218,7 @@ async fn relay(consensus: &Consensus, batch: Vec<RelayRequest>) {
     let mut replies = call(consensus, all, deadline).await.into_iter();
     for (count, reply) in waiting {
         let own = replies.by_ref().take(count).collect();
-        // Who is gone was told at its deadline that the outcome is unknown.
+        // A waiter that is gone has already treated the outcome as unknown.
         drop(reply.send(own));
     }
 }
@@ -225,7 +233,8 @@ async fn call(
     let Leader::Remote(id, member) = &leader else {
         return vec![CachedReply::NotTaken; count];
     };
-    // Who is out of touch may be asking a dead leader, and could not tell that nothing was taken.
+    // Without recent contact the leader may be dead. A call would then end with an unknown outcome,
+    // whereas not sending it is known to take nothing.
     if !consensus.has_leader_contact() {
         return vec![CachedReply::NotTaken; count];
     }
@@ -234,7 +243,7 @@ async fn call(
         left_ms: left_ms(deadline),
     };
     let reply = pin!(consensus.call(*id, member, call, deadline));
-    // A leader that was replaced may never answer.
+    // A deposed leader may never respond, so stop waiting once another leader is known.
     match select(reply, pin!(consensus.wait_for_other_leader(&leader))).await {
         Either::Left((Ok(Reply::LeaseCached(replies)), _)) if replies.per_lease.len() == count => {
             consensus.confirm_cached_replies(replies).await
@@ -327,7 +336,8 @@ mod tests {
         assert_eq!(surplus, [CachedReply::NotTaken]);
     }
 
-    /// Waits until values are taken for the lease, which nobody proves.
+    /// Retries until a lease takes values but fails the leadership check, whose task is not
+    /// running.
     async fn wait_until_taken(consensus: &Consensus) {
         let end = Instant::now() + Duration::from_secs(20);
         loop {
@@ -415,7 +425,7 @@ mod tests {
         let (relay, handle) = Relay::new(consensus);
         let tasks = Tasks::default();
         tasks.spawn(relay.run());
-        // Nobody is answered late.
+        // Pause the clock so that the deadline passes without a real wait.
         tokio::time::pause();
         let deadline = Instant::now() + Duration::from_secs(5);
 

@@ -1,4 +1,12 @@
-//! Takes a batch to whoever leads, until it has outcomes or nobody can know them.
+//! Delivers batches to the leader, retrying across leader changes.
+//!
+//! [`Forwarder`] receives a numbered batch from the batcher and encodes it. If this node is the
+//! leader, it queues the batch for the proposer. Otherwise it sends the batch to the leader's
+//! proposer in a peer call. It returns each outcome to its waiting request.
+//!
+//! Once a send may have been appended, the batch is frozen: every retry carries the same bytes and
+//! number, so the session applies it at most once. Until then, abandoned requests are removed
+//! before each send, and the others can still fail as not applied (I5).
 
 use std::pin::pin;
 use std::time::Duration;
@@ -22,10 +30,10 @@ use crate::server::store::DiskState;
 use crate::server::trace::{Span, TRACED_MAX};
 use crate::server::types::{Member, NodeId};
 
-/// How long the opening of a session is waited for before it is asked for again.
+/// How long to wait for a session to open before retrying.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A batch's session and number, and up to which number everything is settled.
+/// A batch's session and number, and the number up to which all batches are complete.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BatchHeader {
     pub(super) session: SessionId,
@@ -33,38 +41,38 @@ pub(super) struct BatchHeader {
     pub(super) ack: u64,
 }
 
-/// Takes batches to whoever leads.
+/// The component that sends batches to the leader and retries them.
 #[derive(Debug, Clone)]
 pub(super) struct Forwarder {
     pub(super) consensus: Consensus,
     pub(super) proposals: mpsc::Sender<ForwardedBatch>,
 }
 
-/// What became of a batch.
+/// The result of delivering a batch.
 #[derive(Debug)]
 pub(super) enum Delivery {
-    /// Everybody has an answer, or waits no more.
+    /// Every request has a result or has been abandoned.
     Done,
-    /// Its session is over.
+    /// The batch's session has ended.
     SessionOver {
-        /// Those who have no answer: what they ask was not applied.
+        /// Requests that were certainly not applied and can be retried in a new session.
         not_applied: Vec<PendingRequest>,
     },
 }
 
-/// What became of the wish for a session.
+/// The result of one attempt to open a session.
 #[derive(Debug)]
 pub(super) enum OpenSessionResult {
-    /// Here it is.
+    /// The session is open.
     Opened(SessionId),
-    /// Not now, nor soon: a disk stands in the way.
+    /// A full or stuck disk prevents it, probably for some time.
     Disk(SubmitError),
-    /// Not now.
+    /// The attempt failed and should be retried.
     NotYet,
 }
 
 impl Forwarder {
-    /// Sends the batch until it has outcomes, nobody waits any more, or its session is over.
+    /// Sends the batch until it has outcomes, all its requests are abandoned, or its session ends.
     pub(super) async fn deliver(
         &self,
         waiting: Vec<PendingRequest>,
@@ -110,7 +118,7 @@ impl Forwarder {
                     in_flight.release_requests();
                 }
             }
-            // To the next leader at once; to the same one after a moment.
+            // Retry immediately with a new leader, but pause before retrying the same one.
             if self.consensus.leader() == leader {
                 self.consensus.wait_for_change(&mut changes).await;
             }
@@ -118,7 +126,7 @@ impl Forwarder {
         Delivery::Done
     }
 
-    /// Asks for the origin's session. It gets the same one however often it asks.
+    /// Requests a session for `origin`. Repeated requests return the same session.
     pub(super) async fn open_session(&self, origin: Origin) -> OpenSessionResult {
         let leader = match self.find_leader() {
             Ok(leader) => leader,
@@ -154,27 +162,30 @@ impl Forwarder {
         }
     }
 
-    /// Who leads, where it makes sense to send something there: a leader that no quorum answers would refuse, and so may
-    /// one that was not heard of lately.
+    /// Returns the leader if this node has recent contact with it. A leader without a quorum would
+    /// reject the batch, and so might one that has been silent.
     fn find_leader(&self) -> Result<Leader, NoLeaderReason> {
         let leader = self.consensus.leader();
         if leader != Leader::Unknown && self.consensus.has_leader_contact() {
             return Ok(leader);
         }
-        // A disk keeps this node from hearing of its leader, and will for a while: another node can serve.
+        // A stuck disk keeps this node from hearing from its leader, probably for some time. The
+        // client should try another node.
         if self.consensus.disk().state() == DiskState::Stuck {
             return Err(NoLeaderReason::DiskStuck);
         }
         Err(NoLeaderReason::Unknown)
     }
 
-    /// One send. Unknown: it may have been appended, and may still commit.
+    /// Sends the batch once. `ForwardReply::Unknown` means that it may have been appended and may
+    /// still commit.
     async fn send(&self, leader: &Leader, encoded: EncodedBatch) -> ForwardReply {
         match leader {
             Leader::Local(_) => self.propose(encoded).await,
             Leader::Remote(id, member) => {
                 let forwarded = pin!(self.forward(*id, member, encoded));
-                // A leader that was replaced may never answer, and nobody can tell whether it had the batch committed.
+                // A deposed leader may never respond, so stop waiting once another leader is known.
+                // The batch may or may not have committed.
                 match select(
                     forwarded,
                     pin!(self.consensus.wait_for_other_leader(leader)),
@@ -223,29 +234,30 @@ impl Forwarder {
     }
 }
 
-/// Why nobody is asked.
+/// The reason why there is no leader to send to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NoLeaderReason {
-    /// Nobody is known to lead with a quorum.
+    /// No leader with a quorum is known.
     Unknown,
-    /// The same, and this node's own disk may be why.
+    /// No leader with a quorum is known, possibly because this node's disk is stuck.
     DiskStuck,
 }
 
-/// What is sent of a batch.
+/// The bytes, trace spans and deadlines for one send of a batch.
 struct EncodedBatch {
     batch: Bytes,
     traced: Vec<Span>,
     propose_by: Instant,
-    /// When the last waiter gives up.
+    /// The latest deadline of the batch's requests.
     reply_by: Instant,
 }
 
-/// A batch on its way, with those who wait for it.
+/// A batch being delivered, with its waiting requests.
 struct InFlightBatch {
     waiting: Vec<PendingRequest>,
     header: BatchHeader,
-    /// Its bytes, once a send of it may have been appended: from then on its number is theirs.
+    /// The batch's bytes, once a send may have been appended. From then on, its number must carry
+    /// exactly these bytes.
     frozen: Option<Bytes>,
 }
 
@@ -264,13 +276,13 @@ impl InFlightBatch {
             .any(|pending| !pending.send_state.is_abandoned())
     }
 
-    /// Whether certainly nothing of it was appended.
+    /// Returns true if no send of this batch can have been appended.
     fn was_never_appended(&self) -> bool {
         self.frozen.is_none()
     }
 
-    /// The bytes to send, which no node on the way writes anew. Where nothing was appended so far, those who have given up
-    /// are left out; `None` where all have.
+    /// Encodes the batch for the next send. No node re-encodes these bytes. Unless the batch is
+    /// frozen, this omits abandoned requests and returns `None` if none remain.
     fn prepare_send(&mut self, timing: Timing) -> Option<EncodedBatch> {
         if self.was_never_appended() {
             self.waiting.retain(|pending| pending.send_state.claim());
@@ -278,7 +290,8 @@ impl InFlightBatch {
         let deadlines = || self.waiting.iter().map(|pending| pending.deadline);
         let (first, last) = (deadlines().min()?, deadlines().max()?);
         let (batch, propose_by) = match &self.frozen {
-            // What was appended nobody needs to refuse any more: somebody may want to know to the last.
+            // The batch may already be in the log, so an early rejection gains nothing. Keep trying
+            // until the last deadline.
             Some(frozen) => (frozen.clone(), last),
             None => {
                 let commands = self.waiting.iter();
@@ -298,12 +311,13 @@ impl InFlightBatch {
         })
     }
 
-    /// A send of these bytes may have been appended.
+    /// Records that a send of these bytes may have been appended.
     fn freeze(&mut self, batch: Bytes) {
         self.frozen = Some(batch);
     }
 
-    /// The last send was refused. If every one was, its requests may still be given up.
+    /// Handles a rejected send. If no send can have been appended, returns the requests to the
+    /// queued state, so that abandoning them counts as not applied.
     fn release_requests(&mut self) {
         if self.was_never_appended() {
             self.waiting.retain(|pending| pending.send_state.release());
@@ -332,7 +346,8 @@ impl InFlightBatch {
         Delivery::Done
     }
 
-    /// The session is over. What was never appended can go with another.
+    /// Handles the end of the session. Returns the requests for a retry if the batch was never
+    /// appended, and otherwise fails them with an unknown outcome.
     fn end_session(mut self) -> Delivery {
         self.release_requests();
         let never_appended = self.was_never_appended();
@@ -343,7 +358,7 @@ impl InFlightBatch {
     }
 }
 
-/// The bytes of a batch.
+/// Encodes a batch with its header and the hash of its commands.
 pub(super) fn encode(commands: Vec<Command>, header: BatchHeader) -> Bytes {
     let BatchHeader {
         session,
@@ -360,14 +375,15 @@ pub(super) fn encode(commands: Vec<Command>, header: BatchHeader) -> Bytes {
     codec::encode(&batch).into()
 }
 
-/// When a batch may last be proposed: a little before its first waiter gives up, because a refusal at the last moment must
-/// be known while that one can still be told so. What is refused goes again without those who have given up.
+/// Returns the latest time at which the leader may propose a batch: shortly before its earliest
+/// deadline, so that a last-moment rejection still reaches that request. A rejected batch is sent
+/// again without its abandoned requests.
 fn propose_by(first: Instant, timing: Timing) -> Instant {
     let left = first.saturating_duration_since(Instant::now());
     first - timing.heartbeat().min(left / 4)
 }
 
-/// BLAKE3 of the encoded commands, cut to 128 bits.
+/// Returns the BLAKE3 hash of the encoded commands, truncated to 128 bits.
 fn hash(commands: &[Command]) -> BatchHash {
     let full = blake3::hash(&codec::encode(&commands));
     let mut short = [0; 16];

@@ -1,10 +1,20 @@
-//! Step 2 of the walk: what waits at this node becomes one batch and goes to whoever leads.
+//! The batcher: combines this node's commands into batches and delivers them to the leader.
 //!
-//! A few batches are in flight from a node at once. What arrives meanwhile makes the next one, so no timer is needed
-//! and no request waits for a fuller batch. A batch of which nobody knows whether it was appended is sent again, to
-//! whoever leads next: it has a number in this node's session, under which it is applied once. Every request is told
-//! exactly what became of it: one that was never sent, or whose every send was refused before an entry was appended,
-//! did not happen; of one that was sent and has no answer by its deadline nobody knows (I5).
+//! The API calls [`Handle::submit`], which queues a command. The [`Batcher`] task takes the queued
+//! commands, numbers the batch and passes it to the `Forwarder`. That sends it to the leader's
+//! proposer, which appends it to the Raft log. The outcomes return the same way once the entry is
+//! committed and applied.
+//!
+//! Up to `BATCHES_IN_FLIGHT_MAX` batches are in flight. Commands that arrive meanwhile form the
+//! next batch, so there is no timer and no request waits for a batch to fill.
+//!
+//! Invariants:
+//! - A batch is applied at most once. It has a number in this node's session, so a batch with an
+//!   unknown outcome can safely be sent again, also to a new leader.
+//! - A request fails as not applied only if it was never sent, or if every send was rejected before
+//!   an append (I5). A request that was sent and has no response by its deadline fails with an
+//!   unknown outcome.
+//! - The queue is limited in length and in bytes (bounded resources, I9).
 
 mod cached;
 mod courier;
@@ -31,24 +41,25 @@ use crate::sequence::{Command, EntryId, Origin, Outcome, SessionId};
 use crate::server::tasks::yield_for_batch;
 use crate::server::trace::Span;
 
-/// Requests that wait at a node for a batch. At 1,024 a batch this is some tens of milliseconds of work. Below the
-/// number of connections, so that it is reached before a client is turned away without a word.
+/// Maximum requests queued for a batch. At 1,024 per batch, this is tens of milliseconds of work.
+/// It is below the connection limit, so an overloaded node returns errors before it starts closing
+/// connections.
 const QUEUE_MAX: usize = 4_096;
-/// The most bytes of commands that wait or are in flight.
+/// Maximum bytes of queued and in-flight commands.
 const QUEUE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Batches in flight at once. With only one, the first request after an answer would travel alone and all others wait
-/// for its return; the leader merges what arrives meanwhile into one entry anyway.
+/// Maximum batches in flight. With only one, the first request after a response would be sent alone
+/// while all others waited for it. The leader merges concurrent batches into one entry anyway.
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
-/// An outcome with the entry that holds it.
+/// A command's outcome and the log entry that produced it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Committed {
-    /// What the table answered.
+    /// The state machine's result.
     pub(crate) outcome: Outcome,
     /// The entry that applied the request.
     pub(crate) entry: EntryId,
 }
 
-/// Why a request has no outcome.
+/// The reason why a request has no outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SubmitError {
     /// Not applied: the node's queue is full.
@@ -57,27 +68,27 @@ pub(crate) enum SubmitError {
     /// Not applied: no leader took the request before its deadline.
     #[error("no leader took the request before its deadline")]
     NoLeader,
-    /// Not applied: it waited behind others until its deadline.
+    /// Not applied: the request was still queued at its deadline.
     #[error("the request waited behind others until its deadline")]
     Crowded,
     /// Not applied: the leader's disk is full.
     #[error("the leader's disk is full, and no node with room can lead")]
     DiskFull,
-    /// Not applied: this node's disk does not answer, and so it does not hear of its leader.
+    /// Not applied: this node's disk is stuck, so the node does not hear from its leader.
     #[error("this node's disk does not answer")]
     DiskStuck,
-    /// Not applied: the node is going down.
+    /// Not applied: the node is shutting down.
     #[error("this node is going down")]
     Stopping,
-    /// Unknown: it was sent, and the deadline passed without an answer.
+    /// Unknown outcome: the request was sent, and the deadline passed without a response.
     #[error("the request was sent, and its deadline passed without an answer")]
     TimedOut,
-    /// Unknown: it was sent, and the leader was lost before it answered.
+    /// Unknown outcome: the request was sent, and the leader was lost before it responded.
     #[error("the request was sent, and the leader was lost before it answered")]
     LeaderLost,
 }
 
-/// The way into the batcher. Cheap to clone.
+/// A handle for submitting commands to the batcher. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Handle {
     consensus: Consensus,
@@ -87,21 +98,19 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    /// Whether batches can be sent: before that requests wait.
+    /// Returns true if the batcher has a session. Requests stay queued until it has one.
     pub(crate) fn has_session(&self) -> bool {
         *self.has_session.borrow()
     }
 
-    /// How many requests wait for a batch.
+    /// Returns the number of queued requests.
     pub(crate) fn waiting(&self) -> u64 {
         let waiting = self.queue.max_capacity() - self.queue.capacity();
         u64::try_from(waiting).unwrap_or(u64::MAX)
     }
 
-    /// Has the command committed and applied, or says why not, by the deadline.
-    ///
-    /// # Errors
-    /// [`SubmitError`], which says whether the command may have been applied.
+    /// Queues a command and waits until it is applied or the deadline passes. An error states
+    /// whether the command may have been applied.
     pub(crate) async fn submit(
         &self,
         command: Command,
@@ -123,7 +132,7 @@ impl Handle {
             mpsc::error::TrySendError::Full(_) => SubmitError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => SubmitError::Stopping,
         })?;
-        // Whoever asked may stop waiting at any moment: its connection ends, and this with it.
+        // This future is dropped if the client disconnects. Abandon the request in that case too.
         let _abandon_guard = AbandonOnDrop(&send_state);
         match timeout_at(deadline, response).await {
             Ok(Ok(result)) => result,
@@ -136,7 +145,7 @@ impl Handle {
     }
 }
 
-/// The task that forms batches and has them delivered.
+/// The task that forms batches and drives their delivery.
 #[derive(Debug)]
 pub(crate) struct Batcher {
     queue: Queue,
@@ -146,7 +155,8 @@ pub(crate) struct Batcher {
 }
 
 impl Batcher {
-    /// A batcher and the way into it. Batches for this node as leader go into `proposals`.
+    /// Creates a batcher and its handle. While this node is the leader, batches go directly to
+    /// `proposals`.
     pub(crate) fn new(
         consensus: Consensus,
         proposals: mpsc::Sender<ForwardedBatch>,
@@ -182,7 +192,8 @@ impl Batcher {
         (batcher, handle)
     }
 
-    /// Delivers batches until every handle is gone, in one session after another: usually the first is the last.
+    /// Delivers batches until all handles are dropped. Opens a new session if the current one ends,
+    /// which is rare.
     pub(crate) async fn run(mut self) {
         loop {
             let session = self.open_session().await;
@@ -191,13 +202,15 @@ impl Batcher {
                 return;
             }
             self.has_session.send_replace(false);
-            // The same origin would be given the same session again, and everything in it is stale.
+            // Use a new nonce. The same origin would get the same session again, in which every
+            // batch is stale.
             self.origin.nonce = rand::random();
             tracing::warn!("the session of this node's batches is over: it opens another");
         }
     }
 
-    /// Has a session opened, however long that takes. Who waits meanwhile is told where a disk stands in the way.
+    /// Opens a session, retrying indefinitely. Fails the queued requests whenever a full or stuck
+    /// disk prevents it.
     async fn open_session(&mut self) -> SessionId {
         let mut changes = self.forwarder.consensus.changes();
         loop {
@@ -229,8 +242,8 @@ impl Batcher {
                 }
                 first = self.queue.next(), if !is_session_over && in_flight.len() < BATCHES_IN_FLIGHT_MAX => {
                     let Some(first) = first else { return ServeExit::QueueClosed };
-                    // Whoever came with it submits first: otherwise it would travel alone, and they wait for its return.
-                    // More turns than one brought nothing: a batch waits at the leader for others anyway.
+                    // Yield so that concurrent requests can join this batch instead of waiting
+                    // behind it. Once is enough, because the leader also merges batches.
                     yield_for_batch(1).await;
                     let (waiting, header) = (self.queue.fill(first), numbers.next());
                     let forwarder = &self.forwarder;
@@ -244,22 +257,22 @@ impl Batcher {
     }
 }
 
-/// Why batches are not delivered any more.
+/// The reason why `Batcher::serve` returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ServeExit {
-    /// No more will come.
+    /// All handles were dropped.
     QueueClosed,
-    /// They need another session.
+    /// The session ended, and a new one is needed.
     SessionOver,
 }
 
-/// The numbers of a session's batches.
+/// The allocator of batch numbers within one session.
 #[derive(Debug)]
 struct BatchNumbers {
     session: SessionId,
-    /// The last batch formed.
+    /// The number of the last batch formed.
     last: u64,
-    /// The batches that somebody may still wait for.
+    /// The numbers of the batches still in flight.
     in_flight: BTreeSet<u64>,
 }
 
@@ -272,7 +285,8 @@ impl BatchNumbers {
         }
     }
 
-    /// The next batch's place.
+    /// Allocates the next batch number. The header acknowledges all batches before the oldest one
+    /// in flight.
     fn next(&mut self) -> BatchHeader {
         self.last += 1;
         self.in_flight.insert(self.last);
@@ -308,7 +322,7 @@ mod tests {
     use crate::server::tasks::Tasks;
     use crate::server::types::{ClusterId, Member, NodeId};
 
-    /// A Raft of one node that does not run yet.
+    /// Builds a single-node Raft that is not running yet.
     pub(super) async fn consensus() -> (Consensus, tempfile::TempDir) {
         let directory = tempfile::tempdir().unwrap();
         let mut dir = DataDir::open(directory.path()).unwrap();
@@ -345,7 +359,7 @@ mod tests {
         (built.await.unwrap(), directory)
     }
 
-    /// A batcher that forms no batch, over a Raft that does not run.
+    /// Builds a batcher whose task is not running, over a Raft that is not running.
     async fn idle_batcher() -> (Batcher, Handle, tempfile::TempDir) {
         let (consensus, directory) = consensus().await;
         let (proposals, _) = Proposer::queue();
@@ -385,7 +399,7 @@ mod tests {
             let mut request = Box::pin(handle.submit(grant_command(), deadline));
             assert!(futures::poll!(&mut request).is_pending());
             waiting.push(request);
-            // It becomes a batch of its own, which no leader takes, once all that is ready has run.
+            // Let the batcher turn the request into a batch of its own, which no leader accepts.
             while handle.queue.capacity() < QUEUE_MAX {
                 yield_now().await;
             }
@@ -408,7 +422,7 @@ mod tests {
         }
     }
 
-    /// Waits until what was submitted last is in a batch.
+    /// Waits until the batcher has emptied the queue.
     async fn wait_until_taken(handle: &Handle) {
         let deadline = Instant::now() + Duration::from_secs(20);
         while handle.queue.capacity() < QUEUE_MAX {
@@ -425,7 +439,7 @@ mod tests {
             batcher.serve(SessionId::NONE).await;
         });
         let deadline = Instant::now() + Duration::from_secs(60);
-        // More than there are places for, one after the other.
+        // Submit and drop more requests than there are batch slots, one at a time.
         for _ in 0..3 * BATCHES_IN_FLIGHT_MAX {
             let mut request = Box::pin(handle.submit(grant_command(), deadline));
             assert!(futures::poll!(&mut request).is_pending());
@@ -453,7 +467,7 @@ mod tests {
             error.to_string(),
             "4096 requests, or 8388608 bytes of them, wait at this node already"
         );
-        // None of those was sent, and that is what they are told.
+        // None of the queued requests was sent, so all fail as not applied.
         for response in waiting.await {
             assert_eq!(response, Err(SubmitError::NoLeader));
         }
@@ -462,7 +476,7 @@ mod tests {
     #[tokio::test]
     async fn byte_budget_rejects_excess_and_is_released() {
         let (batcher, handle, _directory) = idle_batcher().await;
-        // Room for one more, and not for two.
+        // Leave enough budget for one more command, but not for two.
         let left = size(&grant_command()) * 3 / 2;
         let others = u32::try_from(QUEUE_BYTES_MAX - left).unwrap();
         let others = handle.byte_budget.try_acquire_many(others).unwrap();
@@ -476,7 +490,7 @@ mod tests {
         drop(others);
         let mut second = Box::pin(handle.submit(grant_command(), deadline));
         assert!(futures::poll!(&mut second).is_pending());
-        // The batcher ends with what it holds.
+        // Dropping the batcher drops its queued requests.
         drop(batcher);
         assert_eq!(first.await, Err(SubmitError::Stopping));
         assert_eq!(second.await, Err(SubmitError::Stopping));

@@ -1,4 +1,5 @@
-//! What waits at this node, and how much of it one batch takes.
+//! The batcher's request queue. It cuts batches that stay within the limits on commands and bytes,
+//! using an upper bound on each command's encoded size.
 
 use std::collections::VecDeque;
 
@@ -8,33 +9,37 @@ use super::request::PendingRequest;
 use crate::sequence::{Command, TokenChange};
 use crate::server::types::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
 
-/// What a batch costs besides its commands: session, number, ack, hash and length.
+/// Encoded size of a batch without its commands: session, number, ack, hash and length.
 const ENVELOPE_BYTES: usize = 8 + 8 + 8 + 16 + 8;
-/// What a grant costs besides its sequence's name: its kind, the name's length and the count. It is what batches are
-/// full of.
+/// Encoded size of a grant without its sequence name: tag, name length and count. Grants make up
+/// most batches, so this size is exact.
 const GRANT_BYTES: usize = 4 + 8 + 4;
-/// What any other command costs at most besides the names in it.
+/// Maximum encoded size of any other command, without its names.
 const COMMAND_BYTES: usize = 64;
-/// The same with a request key.
+/// Maximum encoded size of a command with an idempotency key, without its names.
 const KEYED_BYTES: usize = COMMAND_BYTES + 32;
-/// What it costs besides that to name the token that was shown.
+/// Encoded size of a token id.
 const TOKEN_ID_BYTES: usize = 8;
-/// What a change of the tokens costs at most besides names and scopes: its kinds, hash, limits and times.
+/// Maximum encoded size of a token change without its names and scopes: tags, hash, limits and
+/// times.
 const TOKEN_CHANGE_BYTES: usize = 160;
-/// What a scope costs besides its text, and a note of a token's use.
+/// Maximum encoded size of a scope without its text, or of one recorded token use.
 const TOKEN_PART_BYTES: usize = 16;
-/// What each lease of several costs besides its sequence's name: the name's length and the count.
+/// Encoded size of one part of a multi-sequence lease without its name: name length and count.
 const PART_BYTES: usize = 8 + 4;
-/// The same where it was taken out of a window: whether it was, the reservation, first, last, increment.
+/// Encoded size of a part with values taken from a window. It adds the option tag, the reservation
+/// index, and the range's first, last and increment.
 const TAKEN_PART_BYTES: usize = PART_BYTES + 1 + 8 + 24;
-/// What each sequence of an import costs besides its name: the name's length, settings, which are named, the mark.
+/// Encoded size of one imported sequence without its name: name length, settings, flags for the
+/// specified settings, and mark.
 const IMPORT_PART_BYTES: usize = 8 + 36 + 5 + 8;
 
-/// Requests in the order of their coming.
+/// Requests in arrival order.
 #[derive(Debug)]
 pub(super) struct Queue {
     receiver: mpsc::Receiver<PendingRequest>,
-    /// Requests that come before those: one that did not fit into the last batch, or those of a batch that came back.
+    /// Requests to serve before the channel: one that did not fit into the last batch, or those
+    /// returned by a batch whose session ended.
     held: VecDeque<PendingRequest>,
 }
 
@@ -46,7 +51,8 @@ impl Queue {
         }
     }
 
-    /// Who has waited longest; `None` where nobody will come any more. Nobody is lost when it is dropped unfinished.
+    /// Waits for the oldest request. Returns `None` once all senders are dropped. This method is
+    /// cancel safe.
     pub(super) async fn next(&mut self) -> Option<PendingRequest> {
         match self.held.pop_front() {
             Some(held) => Some(held),
@@ -54,7 +60,7 @@ impl Queue {
         }
     }
 
-    /// A batch that begins with `first`: what has arrived by now and fits.
+    /// Forms a batch from `first` and as many queued requests as fit.
     pub(super) fn fill(&mut self, first: PendingRequest) -> Vec<PendingRequest> {
         let mut room = BATCH_BYTES_MAX - ENVELOPE_BYTES;
         let mut waiting = Vec::new();
@@ -75,19 +81,19 @@ impl Queue {
         waiting
     }
 
-    /// Who has waited longest, of those that wait now.
+    /// Returns the oldest queued request without waiting.
     pub(super) fn try_next(&mut self) -> Option<PendingRequest> {
         let held = self.held.pop_front();
         held.or_else(|| self.receiver.try_recv().ok())
     }
 
-    /// Takes back the requests of a batch that was never applied.
+    /// Requeues the requests of a batch that was never applied.
     pub(super) fn put_back(&mut self, waiting: Vec<PendingRequest>) {
         self.held.extend(waiting);
     }
 }
 
-/// An upper bound of a command's encoded size.
+/// Returns an upper bound on the command's encoded size.
 pub(super) fn size(command: &Command) -> usize {
     match command {
         Command::Grant { sequence, .. } => GRANT_BYTES + sequence.as_str().len(),
@@ -159,7 +165,7 @@ mod tests {
     use crate::server::codec;
     use crate::server::types::ADDRESS_BYTES_MAX;
 
-    /// As many leases as one command holds, of the longest names.
+    /// Returns a command with the most leases and the longest names.
     fn largest_lease() -> Command {
         let part = GrantPart {
             sequence: "x".repeat(NAME_LENGTH_MAX).parse().unwrap(),
@@ -172,7 +178,7 @@ mod tests {
         }
     }
 
-    /// The same with what it takes out of windows.
+    /// Returns a command with the most leases and the longest names, all taken from windows.
     fn largest_taken() -> Command {
         let part = WindowPart {
             part: GrantPart {
@@ -191,7 +197,7 @@ mod tests {
         }
     }
 
-    /// As many sequences as one import holds, of the longest names.
+    /// Returns an import with the most sequences and the longest names.
     fn largest_import() -> Command {
         let part = ImportPart {
             sequence: "x".repeat(NAME_LENGTH_MAX).parse().unwrap(),
@@ -208,7 +214,7 @@ mod tests {
         codec::decode::<TokenId, 8>(&[u8::MAX; 8]).unwrap()
     }
 
-    /// With the longest names and the most scopes.
+    /// Returns each kind of token change, with the longest names and the most scopes.
     fn token_changes() -> [Command; 4] {
         let name: TokenName = "w".repeat(64).parse().unwrap();
         let scope: Scope = format!("lease:{}*", "x".repeat(NAME_LENGTH_MAX))
@@ -347,7 +353,7 @@ mod tests {
         }
     }
 
-    /// The batches that these requests become, when all of them are there before the first batch is made.
+    /// Returns the batches that form if all `commands` are queued beforehand.
     async fn batches(commands: &[Command]) -> Vec<Vec<PendingRequest>> {
         let (sender, receiver) = mpsc::channel(commands.len());
         for command in commands {
@@ -390,7 +396,8 @@ mod tests {
         assert!(sent == commands, "nobody is lost, and nobody overtakes");
     }
 
-    // The batcher waits for its queue and for other things at once, and drops the wait where another is ready first.
+    // The batcher calls `next` in `select!`, which drops the future if another branch is ready
+    // first.
     #[tokio::test]
     async fn next_is_cancel_safe_for_a_held_request() {
         let (sender, receiver) = mpsc::channel(2);

@@ -1,4 +1,4 @@
-//! A request on its way: what it asks, by when, and whether it was sent.
+//! A request inside the batcher: its command, its deadline and whether it has been sent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -12,22 +12,22 @@ use crate::planted::Bug;
 use crate::sequence::Command;
 use crate::server::trace::Span;
 
-/// A request that waits.
+/// A request that is queued or in flight.
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     pub(super) command: Command,
-    /// Its bytes in the budget of all that wait.
+    /// The command's share of the batcher's byte budget.
     pub(super) _permit: OwnedSemaphorePermit,
     pub(super) deadline: Instant,
     pub(super) send_state: Arc<SendState>,
-    /// Where its caller records it.
+    /// The request's span, if the client sampled its trace.
     pub(super) traced: Option<Span>,
     pub(super) reply: oneshot::Sender<Result<Committed, SubmitError>>,
 }
 
 impl PendingRequest {
     pub(super) fn respond(self, result: Result<Committed, SubmitError>) {
-        // Who has stopped waiting was told at the deadline that the outcome is unknown.
+        // A waiter that is gone has already reported its own result.
         drop(self.reply.send(result));
     }
 
@@ -36,8 +36,8 @@ impl PendingRequest {
     }
 }
 
-/// Where a request stands between the one who waits for it and the batcher: exactly one of the two decides
-/// whether it is sent or given up.
+/// Whether a request is queued, sent or abandoned. The waiter and the batcher race to change it, so
+/// a request that is abandoned while queued is never sent.
 #[derive(Debug, Default)]
 pub(super) struct SendState(AtomicU8);
 
@@ -46,18 +46,19 @@ impl SendState {
     const SENT: u8 = 1;
     const ABANDONED: u8 = 2;
 
-    /// The batcher is about to send it. False where it was given up before.
+    /// Marks the request as sent. Returns false if it was already abandoned.
     pub(super) fn claim(&self) -> bool {
         self.transition(Self::QUEUED, Self::SENT)
     }
 
-    /// Every send so far was refused before it was appended. False where its waiter has gone, told that the outcome
-    /// is unknown.
+    /// Marks the request as queued again, after every send was rejected before an append. Returns
+    /// false if the waiter has already left with an unknown outcome.
     pub(super) fn release(&self) -> bool {
         self.transition(Self::SENT, Self::QUEUED)
     }
 
-    /// Its waiter gives up. True where it was not sent, and now never will be; otherwise nobody knows.
+    /// Marks the request as abandoned. Returns true if it was queued and so will never be applied.
+    /// Otherwise its outcome is unknown.
     pub(super) fn abandon(&self) -> bool {
         let before = self.0.swap(Self::ABANDONED, Ordering::AcqRel);
         #[cfg(test)]
@@ -78,7 +79,8 @@ impl SendState {
     }
 }
 
-/// Gives up for whoever waits no more, however that came. Once there is an answer it means nothing.
+/// A guard that abandons the request when its waiter returns or is cancelled. It has no effect once
+/// the request has a result.
 #[derive(Debug)]
 pub(super) struct AbandonOnDrop<'a>(pub(super) &'a SendState);
 

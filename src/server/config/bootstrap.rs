@@ -1,4 +1,4 @@
-//! Settings that keep a node with a lost data directory from starting a new cluster.
+//! Options that keep a node with a lost data directory from starting a new cluster.
 
 use crate::server::types::ClusterId;
 

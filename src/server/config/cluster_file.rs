@@ -1,4 +1,4 @@
-//! The file that all nodes of a new cluster share, read once and checked whole.
+//! Parses and validates the cluster file, which lists the initial members of a new cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,23 +8,21 @@ use serde::Deserialize;
 use super::{ConfigError, MemberConfig};
 use crate::server::types::{Address, NodeId};
 
-/// The most nodes in a cluster file: each more costs every grant a sync on another disk, and none makes it faster.
+/// The maximum number of nodes in a cluster file. Each additional node costs every grant an fsync
+/// on another disk, and makes nothing faster.
 pub(super) const NODES_MAX: usize = 9;
 
-/// The file that all nodes of a new cluster share.
+/// A validated cluster file. All nodes of a new cluster use the same one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClusterFile {
-    /// What people call the cluster.
+    /// The cluster's human-readable name.
     pub(crate) name: String,
-    /// Its members.
+    /// The initial members.
     pub(crate) members: BTreeMap<NodeId, MemberConfig>,
 }
 
 impl ClusterFile {
-    /// Reads and checks the file.
-    ///
-    /// # Errors
-    /// [`ConfigError`] where it cannot be read, is not understood, or contradicts itself.
+    /// Reads and validates a cluster file.
     pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Unreadable {
             path: path.to_owned(),
@@ -95,7 +93,7 @@ impl ClusterFile {
     }
 }
 
-/// What the parser of a TOML file says, on one line, and where.
+/// Formats a TOML error on one line, with its line number if known.
 pub(crate) fn toml_reason(text: &str, error: &toml::de::Error) -> String {
     let message = error.message().replace('\n', " ");
     let before = error.span().and_then(|span| text.get(..span.start));

@@ -1,29 +1,27 @@
-//! Settings that are numbers within bounds.
+//! Numeric configuration options and their allowed ranges.
 
 use std::num::NonZeroUsize;
 
 use super::ConfigError;
 
-/// The floor unless told otherwise: what a node writes at full speed in some seconds, until its leadership is handed over.
+/// The default free-space threshold. It covers a few seconds of writes at full speed, which is
+/// enough to transfer leadership.
 const DISK_FREE_MIB_DEFAULT: u64 = 64;
-/// The highest floor that can be asked for.
+/// The highest allowed free-space threshold.
 pub(super) const DISK_FREE_MIB_MAX: u64 = 1024 * 1024;
-/// The intervals of snapshots that can be asked for, in entries.
+/// The allowed snapshot intervals, in entries.
 pub(super) const SNAPSHOT_ENTRIES: std::ops::RangeInclusive<u64> = 100..=100_000;
-/// The numbers of threads that can be asked for.
+/// The allowed numbers of threads.
 pub(super) const THREADS: std::ops::RangeInclusive<usize> = 1..=64;
 
-/// Free space on the data directory's disk below which nothing is proposed.
+/// The free space on the data directory's disk below which the node stops proposing writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FreeSpaceThreshold {
     bytes: u64,
 }
 
 impl FreeSpaceThreshold {
-    /// The floor of this many MiB; 0 is none.
-    ///
-    /// # Errors
-    /// [`ConfigError`] where no disk is that large.
+    /// Creates a threshold of `mib` MiB. 0 disables it. Fails above [`DISK_FREE_MIB_MAX`].
     pub(crate) fn from_mib(mib: u64) -> Result<Self, ConfigError> {
         if DISK_FREE_MIB_MAX < mib {
             return Err(ConfigError::FreeSpaceThreshold { mib });
@@ -31,7 +29,7 @@ impl FreeSpaceThreshold {
         Ok(Self { bytes: mib << 20 })
     }
 
-    /// The floor in bytes.
+    /// Returns the threshold in bytes.
     #[must_use]
     pub(crate) const fn bytes(self) -> u64 {
         self.bytes
@@ -46,20 +44,19 @@ impl Default for FreeSpaceThreshold {
     }
 }
 
-/// After how many entries a snapshot takes the place of the log, if its bytes ask for none before that.
+/// The number of entries after which a snapshot replaces the log, unless the log's size triggers
+/// one earlier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SnapshotInterval {
     entries: u64,
 }
 
 impl SnapshotInterval {
-    /// As many entries are replayed at most after a restart.
+    /// The default, which limits the number of entries replayed after a restart.
     const DEFAULT: Self = Self { entries: 10_000 };
 
-    /// A snapshot after so many entries.
-    ///
-    /// # Errors
-    /// [`ConfigError`] below 100, where a node writes little else, and above 100,000, where a restart takes long.
+    /// Creates an interval. Fails below 100 entries, at which a node would write little but
+    /// snapshots, and above 100,000, at which a restart is slow.
     pub(crate) fn from_entries(entries: u64) -> Result<Self, ConfigError> {
         if !SNAPSHOT_ENTRIES.contains(&entries) {
             return Err(ConfigError::SnapshotInterval { entries });
@@ -67,7 +64,7 @@ impl SnapshotInterval {
         Ok(Self { entries })
     }
 
-    /// The entries between two snapshots.
+    /// Returns the number of entries between snapshots.
     #[must_use]
     pub(crate) const fn entries(self) -> u64 {
         self.entries
@@ -80,17 +77,14 @@ impl Default for SnapshotInterval {
     }
 }
 
-/// How many threads serve requests and peers.
+/// The number of threads that serve clients and peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Threads {
     count: usize,
 }
 
 impl Threads {
-    /// So many.
-    ///
-    /// # Errors
-    /// [`ConfigError`] where it is none, or more than any machine makes use of.
+    /// Creates a thread count. Fails for 0, and for more threads than any machine benefits from.
     pub(crate) fn from_count(count: usize) -> Result<Self, ConfigError> {
         if !THREADS.contains(&count) {
             return Err(ConfigError::Threads { threads: count });
@@ -98,7 +92,6 @@ impl Threads {
         Ok(Self { count })
     }
 
-    /// How many.
     #[must_use]
     pub(crate) const fn count(self) -> usize {
         self.count
@@ -106,8 +99,8 @@ impl Threads {
 }
 
 impl Default for Threads {
-    /// Half of the cores, the rest is the disk's and the kernel's: what one thread does it need not wake another for. Beyond
-    /// four nothing was gained.
+    /// Returns half of the CPU cores, but 1 to 4. The other cores are left for disk I/O and the
+    /// kernel. Fewer threads need fewer cross-thread wakeups, and more than 4 add no throughput.
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         Self {

@@ -1,4 +1,8 @@
-//! What protects a node's two listeners, and where nothing has to.
+//! The security configuration of a node's listeners.
+//!
+//! A listener on a non-loopback address must be secured unless the operator passes `--insecure`.
+//! The API and admin listeners need TLS and tokens. The peer listener needs a cluster secret or
+//! mutual TLS.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,19 +11,19 @@ use std::path::PathBuf;
 use super::{Config, ConfigError};
 use crate::server::types::Address;
 
-/// What a listener is for.
+/// The purpose of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListenerKind {
-    /// Workers.
+    /// Serves clients.
     Api,
-    /// Those who look after the cluster, where they have an address of their own.
+    /// Serves operators, if they have a separate address.
     Admin,
-    /// The other nodes.
+    /// Serves the other nodes.
     Peers,
 }
 
 impl ListenerKind {
-    /// The flag that gives its address.
+    /// Returns the flag that sets this listener's address.
     pub(crate) const fn flag(self) -> &'static str {
         match self {
             Self::Api => "--listen",
@@ -39,50 +43,50 @@ impl fmt::Display for ListenerKind {
     }
 }
 
-/// Whether a node may listen where strangers reach it and nothing protects it; or does.
+/// Whether a node may listen, or does listen, on a non-loopback address without being secured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exposure {
-    /// It is refused.
+    /// Every non-loopback listener is secured.
     Secure,
-    /// At the operator's word.
+    /// The operator has accepted the risk with `--insecure`.
     Insecure,
 }
 
-/// The files that protect a node.
+/// The certificate and secret files of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SecurityConfig {
-    /// What this node shows to workers, over TLS.
+    /// The TLS certificate that the node presents to clients.
     pub(crate) api: Option<CertificateFiles>,
-    /// How nodes know one another.
+    /// How peers authenticate each other.
     pub(crate) peers: PeerAuthConfig,
 }
 
-/// A certificate, with those between it and its authority, and its key.
+/// The files of a certificate chain and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CertificateFiles {
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
 }
 
-/// How nodes know one another.
+/// How peers authenticate each other.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum PeerAuthConfig {
-    /// By what they say.
+    /// No authentication: a peer's claimed identity is trusted.
     #[default]
     None,
-    /// By a secret that all of them have.
+    /// A shared secret, read from this file.
     Secret(PathBuf),
-    /// By certificates of one authority.
+    /// Mutual TLS with certificates from a trusted CA.
     Certificates {
-        /// What this node shows.
+        /// The certificate that this node presents.
         own: CertificateFiles,
-        /// The authorities whose certificates the others have.
+        /// The CA certificates for verifying peers.
         ca_file: PathBuf,
     },
 }
 
 impl Config {
-    /// Where a listener is to be.
+    /// Returns the configured address of a listener.
     pub(crate) fn listen_address(&self, kind: ListenerKind) -> &Address {
         match kind {
             ListenerKind::Api => &self.api_listen,
@@ -91,10 +95,7 @@ impl Config {
         }
     }
 
-    /// Sees that no two listeners are to be at one address.
-    ///
-    /// # Errors
-    /// [`ConfigError::DuplicateAddress`].
+    /// Checks that no two listeners have the same address.
     pub(crate) fn check_distinct_addresses(&self) -> Result<(), ConfigError> {
         let (api, peers, admin) = (&self.api_listen, &self.peer_listen, &self.admin_listen);
         let is_taken = |address: &&Address| {
@@ -109,7 +110,8 @@ impl Config {
         }
     }
 
-    /// Whether strangers reach a listener at this address, and nothing there asks who they are.
+    /// Returns whether a listener at this address is reachable from other machines without being
+    /// secured.
     pub(crate) fn is_exposed(&self, kind: ListenerKind, at: SocketAddr) -> bool {
         let is_secured = match kind {
             ListenerKind::Api | ListenerKind::Admin => {
@@ -120,7 +122,7 @@ impl Config {
         !is_secured && !at.ip().is_loopback()
     }
 
-    /// Refuses an address that is open without leave.
+    /// Rejects an exposed address unless the operator allows it.
     pub(super) fn check_exposure(
         &self,
         kind: ListenerKind,

@@ -1,4 +1,4 @@
-//! How much may be leased at this node from the sequences of one name or prefix.
+//! Quota rules, which limit the leases at this node by sequence name or prefix.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::str::FromStr;
@@ -7,20 +7,21 @@ use serde::Deserialize;
 
 use crate::sequence::{Scope, TokenLimits};
 
-/// The most rules of one node: each lease is held against all of them.
+/// The maximum number of rules per node. Every lease is checked against all of them.
 pub(super) const QUOTA_RULES_MAX: usize = 64;
 
-/// One rule, written `photos* requests_per_second=50 ids_per_second=10000 lease_max=1000`, with one of these limits or more.
+/// A quota rule with one or more limits, written as `photos* requests_per_second=50
+/// ids_per_second=10000 lease_max=1000`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct QuotaRule {
-    /// The sequences that it counts.
+    /// The sequences to which the rule applies.
     pub(crate) names: Scope,
-    /// What may be asked of all of them together.
+    /// The limits, shared by all matching sequences.
     pub(crate) limits: TokenLimits,
 }
 
-/// A text that is no rule.
+/// The error for a string that is not a valid quota rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} is no quota: write a name or a prefix with its limits, such as 'photos* requests_per_second=50 ids_per_second=10000 \
@@ -54,7 +55,7 @@ fn parse(text: &str) -> Option<QuotaRule> {
     let mut limits = TokenLimits::default();
     for word in words {
         let (name, value) = word.split_once('=')?;
-        // Each stands once.
+        // Each limit may appear only once.
         let is_new = match name {
             "requests_per_second" => limits
                 .requests_per_second

@@ -1,4 +1,4 @@
-//! Which members went silent when, as this node saw it.
+//! Emits an event when a member becomes unreachable from this node, and when it is reachable again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use super::Consensus;
 use crate::server::events::{Event, Events};
 use crate::server::types::NodeId;
 
-/// How often connections are looked at: one that is opened again at once is no event.
+/// Interval between polls of the connection states. A connection that reopens between two polls
+/// produces no event.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Consensus {
-    /// Tells of each member that this node cannot reach, and when it can again.
+    /// Emits an event for every change in a member's reachability. Runs until the node stops.
     pub(crate) async fn emit_peer_events(self, events: Events) {
         let mut missing = BTreeSet::new();
         loop {
@@ -25,7 +26,7 @@ impl Consensus {
     }
 }
 
-/// What became of who was missing.
+/// Updates the set of unreachable members from `presence`, and returns one event per change.
 fn reachability_events(
     missing: &mut BTreeSet<NodeId>,
     presence: Vec<(NodeId, bool)>,
@@ -60,7 +61,7 @@ mod tests {
         let lost = Event::MemberUnreachable { node: 2 };
         assert_eq!(poll(&[(one, true), (two, false)]), [lost]);
         assert_eq!(poll(&[(one, true), (two, false)]), []);
-        // The next attempt runs.
+        // A peer is omitted while it is reconnecting, which produces no event.
         assert_eq!(poll(&[(one, true)]), []);
         let back = Event::MemberReachable { node: 2 };
         assert_eq!(poll(&[(one, true), (two, true)]), [back]);

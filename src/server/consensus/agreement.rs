@@ -1,7 +1,11 @@
-//! Same log, same state (I8): each node compares its own with the others'. One that differs from a majority ends, loudly.
+//! Detects replica divergence: the same log must produce the same state (determinism, I8).
 //!
-//! Nodes are never at one entry for long, so each remembers the hash of its state after some entries that all of them come
-//! to. Only nodes of one version are compared: another one may hash in another way.
+//! Each node compares its state hashes with those of the other members. A node exits with an error
+//! if a majority of the voters agree on a different hash.
+//!
+//! Nodes are rarely at the same log index at the same time, so each keeps its hash at checkpoint
+//! indexes that all nodes pass. Only nodes of the same version are compared, because another
+//! version may hash differently.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +18,11 @@ use super::{Consensus, NodeStatus};
 use crate::sequence::StateHash;
 use crate::server::types::{LogId, NodeId};
 
-/// How often. A node that answers more slowly is compared the next time.
+/// Interval between comparisons, and the timeout of each. A node that replies later is skipped
+/// until the next comparison.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A state that is not the majority's.
+/// A mismatch between this node's state and the state of a majority.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "node {node} differs from the others (I8): after entry {index} the hash of its state is {own}, and {peer_hash} on a majority of \
@@ -26,16 +31,16 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct DivergenceError {
     /// This node.
     pub(crate) node: NodeId,
-    /// The entry that both states hold, and nothing later.
+    /// The log index at which the states were compared.
     pub(crate) index: u64,
-    /// The hash of this node's.
+    /// This node's state hash.
     pub(crate) own: StateHash,
-    /// The majority's.
+    /// The state hash that a majority of the voters report.
     pub(crate) peer_hash: StateHash,
 }
 
 impl Consensus {
-    /// Compares for as long as the node runs. Resolves where it differs.
+    /// Compares state hashes periodically. Resolves only if this node has diverged.
     pub(crate) async fn wait_for_divergence(&self) -> DivergenceError {
         loop {
             sleep(INTERVAL).await;
@@ -45,7 +50,7 @@ impl Consensus {
         }
     }
 
-    /// Compares once.
+    /// Compares state hashes with all members once.
     pub(super) async fn check_divergence(&self) -> Option<DivergenceError> {
         let mut view = self.local_view();
         let deadline = Instant::now() + INTERVAL;
@@ -60,8 +65,10 @@ impl Consensus {
     }
 }
 
-/// How many others of this version have another state than this node had after one entry. One of them, or this one, is about
-/// to end, and cannot tell then.
+/// Counts the members of this node's version whose hash differs from this node's at some index.
+///
+/// The diverged node is about to exit and cannot report the mismatch afterwards, so every node
+/// exports this count.
 fn differing(node: NodeId, view: &ClusterView) -> u64 {
     let status = |id| view.members.get(id)?.status.as_ref();
     let Some(own) = status(&node) else { return 0 };
@@ -107,7 +114,7 @@ fn find_divergence(node: NodeId, view: &ClusterView) -> Option<DivergenceError> 
     })
 }
 
-/// The hashes that a node remembers, by the last entry in each state.
+/// Returns a node's checkpoint hashes and its current hash, keyed by log index.
 fn state_hashes(status: &NodeStatus) -> BTreeMap<u64, StateHash> {
     let now = status.applied.map(LogId::from);
     let now = now.map(|last| (last.index(), status.state_hash));
@@ -129,7 +136,8 @@ mod tests {
         fixed(number)
     }
 
-    /// A node that has applied the entry, with such a state, and remembers two others.
+    /// Returns the status of a node that has applied `index` and has two checkpoints. All its
+    /// hashes derive from `state`.
     fn status(index: u64, state: u128) -> NodeStatus {
         NodeStatus {
             version: "1".to_owned(),
@@ -145,7 +153,7 @@ mod tests {
         }
     }
 
-    /// What node 1 finds among so many nodes.
+    /// Returns the index at which node 1 finds that it has diverged from `others`.
     fn diverged_index(
         own: &NodeStatus,
         others: impl IntoIterator<Item = NodeStatus>,
@@ -175,7 +183,7 @@ mod tests {
             diverged_index(&status(200, 1), [status(200, 0), status(200, 0)]),
             Some(64)
         );
-        // Nobody is at one entry: what they remember is compared.
+        // The nodes are at different indexes, so only their checkpoints are compared.
         assert_eq!(
             diverged_index(&status(200, 1), [status(130, 0), status(150, 0)]),
             Some(64)
@@ -188,7 +196,7 @@ mod tests {
             diverged_index(&status(200, 0), [status(200, 0), status(200, 1)]),
             None
         );
-        // Each is alone with its state, or one against one: nobody can tell who is right.
+        // No majority agrees on a hash, so the diverged node cannot be identified.
         assert_eq!(
             diverged_index(&status(200, 0), [status(200, 1), status(200, 2)]),
             None

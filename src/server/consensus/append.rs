@@ -1,9 +1,14 @@
-//! The append stream, both ends: the leader sends without waiting for answers, the follower hands its requests to
-//! Raft in the order in which they came.
+//! Pipelined log replication (AppendEntries): the wire format and the follower's side.
 //!
-//! openraft opens many streams over one connection, one at a time, and may drop any of them midway: each heartbeat is
-//! one. So every request has its stream's number, and every answer its request's id. The follower joins the streams to
-//! one as long as Raft takes them; a stream of which Raft refused a request has ended there.
+//! The leader sends appends without waiting for replies. The follower decodes and validates each
+//! one and passes it to Raft in arrival order. Raft writes the entries to the log store, and the
+//! follower replies once they are durable.
+//!
+//! openraft opens many streams over one connection, one at a time, and may drop any of them midway.
+//! Each heartbeat is a stream of its own. Every request therefore carries its stream number, and
+//! every reply carries its request id. The follower merges consecutive streams into one Raft stream
+//! for as long as Raft accepts the requests. Once Raft rejects a request, no further request of
+//! that stream is passed to Raft.
 
 mod sending;
 
@@ -32,15 +37,16 @@ use crate::server::codec;
 use crate::server::formats::{EntryFormat, LogIdFormat, MembershipFormatError, VoteFormat};
 use crate::server::types::{Entry, LogId, TypeConfig, Vote};
 
-/// The most unanswered requests of one stream, which is also what Raft queues of them.
+/// Maximum number of in-flight requests per stream. Raft queues the same number.
 const STREAM_IN_FLIGHT_MAX: usize = 64;
-/// The most requests of one connection that wait for Raft. Above what a peer may have unanswered, so that its signs
-/// of life are read.
+/// Maximum number of requests per connection that wait for Raft. It exceeds the sender's in-flight
+/// limit, so that the follower still reads pings.
 pub(super) const SERVED_MAX: usize = IN_FLIGHT_MAX + STREAM_IN_FLIGHT_MAX;
-/// The most bytes of them. Above what a stream and those dropped before it have in flight.
+/// Maximum bytes per connection that wait for Raft. It exceeds what one stream and the streams
+/// dropped before it have in flight.
 pub(super) const SERVED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Raft's AppendEntries.
+/// The wire format of Raft's AppendEntries request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Append {
     stream: u64,
@@ -50,21 +56,21 @@ pub(super) struct Append {
     entries: Vec<EntryFormat>,
 }
 
-/// The answer to an [`Append`].
+/// The follower's reply to an [`Append`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum AppendReply {
-    /// The follower's log equals the leader's up to here, and is on disk.
+    /// The follower's log matches the leader's up to this entry, and is durable.
     Matching(Option<LogIdFormat>),
-    /// The follower has not this entry, on which the request builds. The stream ends here.
+    /// The follower does not have this entry, the request's `prev_log_id`. The stream ends.
     Conflict(LogIdFormat),
-    /// The follower has seen a newer leader or candidate. The stream ends here.
+    /// The follower has seen a newer leader or candidate. The stream ends.
     HigherVote(VoteFormat),
-    /// Not handed to Raft: an earlier request of the stream was refused.
+    /// The request was not passed to Raft because an earlier request of the stream was rejected.
     Stopped,
 }
 
 impl Append {
-    /// The layout of a request. The batches in it are shared, not copied.
+    /// Converts a request to the wire format. Its batches are shared, not copied.
     pub(super) fn new(stream: u64, request: &AppendEntriesRequest<TypeConfig>) -> Self {
         Self {
             stream,
@@ -75,7 +81,8 @@ impl Append {
         }
     }
 
-    /// The request, if it is one that a leader can have sent: openraft takes that for granted.
+    /// Converts to openraft's request. Rejects a request that no leader can have sent, because
+    /// openraft assumes valid input.
     pub(super) fn into_request(
         self,
     ) -> Result<AppendEntriesRequest<TypeConfig>, AppendFormatError> {
@@ -109,24 +116,24 @@ impl Append {
 /// Drops a commit index of a later leadership than `vote`.
 ///
 /// A stale stream of openraft 0.10.0-alpha.37 can pair its old vote with such an index. The
-/// follower would then apply entries that were overwritten (I8). Both ends check, because either
-/// peer may run release 0.1.0.
+/// follower would then apply entries that were overwritten, which would break determinism (I8).
+/// Both ends check, because either peer may run release 0.1.0.
 fn commit_within(vote: Vote, commit: Option<LogId>) -> Option<LogId> {
     commit.filter(|id| id.committed_leader_id() <= vote.leader_id())
 }
 
-/// An append that no leader sends.
+/// An error for an append that no correct leader sends.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum AppendFormatError {
-    /// Its entries do not follow each other.
+    /// The entry indexes are not consecutive.
     #[error("entry {found} stands where entry {expected} belongs")]
     Gap {
-        /// The index that should come.
+        /// The expected index.
         expected: u64,
-        /// The index that came.
+        /// The received index.
         found: u64,
     },
-    /// It carries an impossible membership.
+    /// An entry contains an invalid membership.
     #[error(transparent)]
     Membership(#[from] MembershipFormatError),
 }
@@ -141,10 +148,8 @@ impl From<StreamAppendResult<TypeConfig>> for AppendReply {
     }
 }
 
-/// Hands a peer's appends to Raft, and answers them, until the connection ends.
-///
-/// # Errors
-/// Why it ended.
+/// Passes a peer's appends to Raft and replies to them. Returns the error that ended the
+/// connection.
 pub(super) async fn serve<S: PeerService>(
     connection: Connection,
     service: S,
@@ -169,28 +174,28 @@ pub(super) async fn serve<S: PeerService>(
     }
 }
 
-/// The follower's end of a connection for appends.
+/// The follower's end of an append connection.
 struct Receiver<S> {
     reader: FrameReader,
     replies: mpsc::Sender<Bytes>,
     service: S,
     from: PeerIdentity,
     limits: Limits,
-    /// The stream into Raft; none until there is a request for it.
+    /// The stream into Raft. It is opened by the first request, and reopened after a rejection.
     raft_stream: Option<RaftStream>,
-    /// The leader's stream that was read last. Their numbers rise.
+    /// The number of the leader's stream that was read last. Stream numbers increase.
     current: u64,
-    /// Requests of streams up to this one are not handed to Raft any more.
+    /// Requests with a stream number up to and including this one are no longer passed to Raft.
     stopped: u64,
 }
 
-/// A stream into Raft.
+/// An open append stream into the local Raft.
 struct RaftStream {
     requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
     results: BoxStream<'static, Option<StreamAppendResult<TypeConfig>>>,
-    /// The requests that Raft has not answered, in their order.
+    /// The requests that wait for a result from Raft, oldest first.
     in_flight: VecDeque<InFlightAppend>,
-    /// The bytes of these.
+    /// The total size of the requests in `in_flight`.
     in_flight_bytes: usize,
 }
 
@@ -241,7 +246,7 @@ impl<S: PeerService> Receiver<S> {
         }
     }
 
-    /// Hands a request to Raft.
+    /// Replies to a ping, or decodes an append and passes it to Raft.
     async fn handle_frame(&mut self, frame: Bytes) -> io::Result<()> {
         let (id, body) = untag(frame)?;
         if id == PING {
@@ -266,12 +271,13 @@ impl<S: PeerService> Receiver<S> {
             stream,
             bytes: body.len(),
         });
-        // There is room: the queue holds as many as may be unanswered.
+        // The queue cannot be full: its capacity equals the in-flight limit.
         let enqueued = raft_stream.requests.try_send(request);
         enqueued.map_err(|_closed| io::Error::other("raft has stopped"))
     }
 
-    /// Answers the oldest request. Refused, it is the last of its stream, and of those read since.
+    /// Replies to the oldest in-flight request. A rejection stops that request's stream and every
+    /// stream read since.
     async fn handle_result(&mut self, result: StreamAppendResult<TypeConfig>) -> io::Result<()> {
         let Some(raft_stream) = &mut self.raft_stream else {
             return Ok(());
@@ -293,7 +299,8 @@ impl<S: PeerService> Receiver<S> {
         Ok(())
     }
 
-    /// The membership may have learned since the handshake who the peer's id belongs to (I12).
+    /// Repeats the peer identity check (I12). Since the handshake, the membership may have assigned
+    /// the peer's id to another incarnation.
     fn check_incarnation(&self) -> io::Result<()> {
         match self.service.incarnation_of(self.from.node) {
             Some(known) if known != self.from.incarnation => Err(io::Error::other(
@@ -321,7 +328,7 @@ impl RaftStream {
         let queued = unfold(queued, |mut queued| async move {
             queued.recv().await.map(|request| (request, queued))
         });
-        // An error here is Raft's end, which the node's own watch reports.
+        // An error here means that Raft has stopped, which the node detects and reports separately.
         let results = service.append(queued).map(Result::ok).boxed();
         Self {
             requests,

@@ -1,4 +1,7 @@
-//! What only the leader can do, asked for at any node: once more at the next leader where the asked one does not lead.
+//! Runs leader-only operations on behalf of any node.
+//!
+//! The call goes to the known leader, and is retried at the next leader if that node no longer
+//! leads. An unknown outcome is returned to the caller and is not retried here.
 
 use std::time::Duration;
 
@@ -8,46 +11,41 @@ use tokio::time::Instant;
 use super::{Call, CallError, Consensus, Leader, Reply, left_ms};
 use crate::server::types::NodeId;
 
-/// What a node that is asked to do something as the leader answers.
+/// A node's reply to a leader-only call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LeaderReply<D, R> {
-    /// It is as was asked for.
+    /// The operation succeeded.
     Done(D),
-    /// The asked one does not lead, and changed nothing.
+    /// The node is not the leader and changed nothing.
     NotLeader,
-    /// Nothing changed.
+    /// The leader rejected the operation and changed nothing.
     Refused(R),
-    /// It may still come to be.
-    Unknown {
-        /// In words.
-        reason: String,
-    },
-    /// The asked one began and does not lead any more: the next leader goes on.
+    /// The operation may still take effect.
+    Unknown { reason: String },
+    /// The node started the operation and is no longer the leader. The next leader must continue
+    /// it.
     Started,
 }
 
-/// Why something was not done by the leader.
+/// The failure of a leader-only operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LeaderError<R: std::error::Error> {
-    /// Nobody led before the deadline.
+    /// No leader was found before the deadline.
     #[error("no leader was found before the deadline")]
     NoLeader,
-    /// Nothing changed.
+    /// The leader rejected the operation and changed nothing.
     #[error(transparent)]
     Refused(R),
-    /// It may still come to be.
+    /// The operation may still take effect.
     #[error("{reason}")]
-    Unknown {
-        /// In words.
-        reason: String,
-    },
+    Unknown { reason: String },
 }
 
 impl Consensus {
-    /// Has whoever leads serve a call, which is made with the milliseconds that are left. `reply_of` reads the reply.
+    /// Runs a call at the leader, following leader changes until the deadline.
     ///
-    /// # Errors
-    /// [`LeaderError`], which says whether it may have happened.
+    /// `call` builds the call from the remaining milliseconds, and `reply_of` extracts its reply.
+    /// The error states whether the operation may have taken effect.
     pub(super) async fn call_leader<D, R: std::error::Error>(
         &self,
         deadline: Instant,
@@ -77,7 +75,8 @@ impl Consensus {
             };
             match reply {
                 LeaderReply::Done(done) => return Ok(done),
-                // Refused means unchanged (I5), also by an earlier leader.
+                // A rejection guarantees that nothing changed (I5). An earlier leader has already
+                // started the operation, so report an unknown outcome instead.
                 LeaderReply::Refused(refusal) if started => {
                     return Err(unfinished(refusal));
                 }
@@ -97,7 +96,7 @@ impl Consensus {
         })
     }
 
-    /// Serves a call that is for the leader at this node, from that one.
+    /// Serves a leader-only call that node `from` sent to this node.
     pub(super) async fn serve_as_leader(&self, from: NodeId, call: Call) -> Reply {
         match call {
             Call::RequestLeaderTransfer { to } => {

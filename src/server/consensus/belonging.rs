@@ -1,8 +1,10 @@
-//! Whether a directory and the cluster file that its node is started with belong together.
+//! Checks that the data directory and the cluster file belong to the same cluster.
 //!
-//! After formation the replicated membership rules, so a file that names other addresses is no mistake. But where so many of
-//! the nodes it names are in another cluster that this directory's cannot have a majority there, the operator has given the
-//! node a wrong directory or a wrong file. One stranger among three refuses nobody: it may be the one that is wrong.
+//! After bootstrap the replicated membership is authoritative, so a file that lists other addresses
+//! is not an error. The check fails only if no listed node reports this directory's cluster, and so
+//! many report another cluster that the rest cannot form a majority. The operator has then given
+//! the node the wrong directory or the wrong file. One foreign node out of three does not fail the
+//! check, because that node may be the misconfigured one.
 
 use std::time::Duration;
 
@@ -12,26 +14,26 @@ use super::plan::InitialMembers;
 use crate::server::store::FormationRecord;
 use crate::server::types::Incarnation;
 
-/// How long a start waits for the others' answers. Those that run answer at once; for those that come later, and for a
-/// network that swallows the question, the question is asked again while the node runs.
+/// How long startup waits for probe replies. Running nodes reply immediately. Nodes that start
+/// later, or whose probes the network drops, are probed again while this node runs.
 const START_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long one node is waited for while this one runs.
+/// Timeout of each probe once this node is running.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between two rounds of questions.
+/// Pause between rounds of probes.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
-/// What the others' answers say.
+/// The result of one round of probes.
 #[derive(Debug)]
 pub(super) enum ClusterIdCheck {
-    /// Somebody is in the same cluster.
+    /// Another node is in the same cluster, or the file lists no other node.
     Match,
-    /// Nobody is, and too few have answered.
+    /// No node reported the same cluster, and too few reported another one.
     Unknown,
-    /// This node must not run.
+    /// The file lists another cluster's nodes, so this node must not run.
     Mismatch(FormationError),
 }
 
-/// Asks once, before this node takes part.
+/// Runs one round of probes, before this node takes part in Raft.
 pub(super) async fn check_at_startup(
     initial: &InitialMembers,
     own: Incarnation,
@@ -47,7 +49,8 @@ pub(super) async fn check_at_startup(
     )
 }
 
-/// Asks until somebody answers from the same cluster, and then waits for ever. Resolves where this node must not run.
+/// Probes the listed nodes until the result is conclusive. Resolves only if this node must not run,
+/// and stays pending forever once a node reports the same cluster.
 pub(crate) async fn cluster_mismatch(
     initial: &InitialMembers,
     record: Option<&FormationRecord>,
@@ -69,7 +72,7 @@ pub(crate) async fn cluster_mismatch(
 }
 
 impl Consensus {
-    /// The number of voters and learners, once Raft has a membership.
+    /// Waits until Raft has a membership, and returns the number of voters and learners.
     pub(crate) async fn member_count(&self) -> usize {
         let mut changes = self.changes();
         loop {
@@ -81,8 +84,11 @@ impl Consensus {
         }
     }
 
-    /// Says so where the cluster file names nodes that are no members, once this node knows who is: naming them makes none of
-    /// them one, and a node that was restored serves alone whatever its file says.
+    /// Logs a warning if the cluster file lists nodes that are not members. Call it once the
+    /// membership is known.
+    ///
+    /// Listing a node does not make it a member, and a restored node serves alone regardless of its
+    /// cluster file.
     pub(crate) fn warn_about_non_members(&self, initial: &InitialMembers) {
         let membership = self.membership();
         let others = initial.members.keys().filter(|id| **id != initial.node);
@@ -118,7 +124,7 @@ fn evaluate(
     }
     let nodes = initial.members.len();
     match other {
-        // What is left of the nodes is no majority.
+        // The remaining nodes cannot form a majority.
         Some(other) if nodes.div_ceil(2) <= outsiders => {
             ClusterIdCheck::Mismatch(FormationError::OtherCluster {
                 node: initial.node,
@@ -130,14 +136,14 @@ fn evaluate(
     }
 }
 
-/// What the tests of formation share.
+/// Fixtures shared by the bootstrap tests.
 #[cfg(test)]
 pub(super) mod testing {
     use crate::server::consensus::plan::{InitialMembers, MemberAddresses};
     use crate::server::protection::PeerAuth;
     use crate::server::types::NodeId;
 
-    /// Three nodes, seen from one of them.
+    /// Returns a three-node cluster file as configured on `node`.
     pub(in crate::server::consensus) fn initial(node: u64) -> InitialMembers {
         let member = |id: u64| {
             let address = |port: u64| format!("127.0.0.1:{port}").parse().unwrap();
@@ -174,7 +180,7 @@ mod tests {
         }
     }
 
-    /// What node 1 is to make of the records that nodes 2 and 3 show.
+    /// Returns node 1's result when nodes 2 and 3 report these cluster ids.
     fn evaluate_reports(own: ClusterId, reported: [Option<ClusterId>; 2]) -> ClusterIdCheck {
         let replies = (2..).zip(reported).map(|(id, cluster): (u64, _)| {
             let reply = ProbeReply {
@@ -205,7 +211,7 @@ mod tests {
         );
     }
 
-    // They take the connection, as a stopped process does, and say nothing.
+    // The peers accept the connection but never reply, like a paused process.
     #[tokio::test(start_paused = true)]
     async fn startup_check_times_out_on_unresponsive_nodes() {
         let bind = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,4 +1,9 @@
-//! Answers a peer's calls, many at once, in the order in which they are done.
+//! The RPC server of the peer port: serves one peer's calls concurrently and replies in completion
+//! order.
+//!
+//! The listener hands over a connection after its handshake. Each frame is decoded as a `Call`,
+//! checked against the caller's identity (I12) and dispatched to the `PeerService`. A forwarded
+//! batch goes into the proposer's queue, and its outcome is sent back as the reply.
 
 use std::io;
 use std::time::Duration;
@@ -22,16 +27,13 @@ use crate::server::codec;
 use crate::server::trace::Span;
 use crate::server::types::NodeId;
 
-/// The most calls of one connection that are being answered. Above what a peer may have unanswered, so that its
-/// signs of life are always read.
+/// Maximum number of calls served concurrently per connection. It exceeds the caller's in-flight
+/// limit, so that pings are always read.
 pub(super) const SERVED_MAX: usize = IN_FLIGHT_MAX + 64;
-/// Replies that wait for the socket.
+/// Maximum number of replies queued for the socket.
 const QUEUE_MAX: usize = 64;
 
-/// Answers a peer's calls until the connection ends.
-///
-/// # Errors
-/// Why it ended.
+/// Serves a peer's calls. Returns the error that ended the connection.
 pub(super) async fn serve<S: PeerService>(
     connection: Connection,
     service: S,
@@ -54,12 +56,12 @@ pub(super) async fn serve<S: PeerService>(
     }
 }
 
-/// The frames of a connection, up to its end or a silence of this length.
+/// Yields the frames of a connection. Yields an error if it closes or stays idle for `silence`.
 fn frames(reader: FrameReader, silence: Duration) -> impl Stream<Item = io::Result<Bytes>> {
     unfold(reader, move |mut reader| async move {
         let frame = match timeout(silence, reader.next()).await {
             Ok(Some(frame)) => frame.map(Into::into),
-            // An error, so that the calls that are being answered end with it.
+            // Report the close as an error, so that the calls in progress are cancelled.
             Ok(None) => Err(io::ErrorKind::UnexpectedEof.into()),
             Err(_elapsed) => Err(io::ErrorKind::TimedOut.into()),
         };
@@ -78,13 +80,14 @@ async fn handle_frame<S: PeerService>(
     }
     let call = codec::decode::<Call, FRAME_BYTES_MAX>(&body)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-    // The membership may have learned since the handshake who the peer's id belongs to (I12).
+    // Repeat the peer identity check (I12). Since the handshake, the membership may have assigned
+    // the peer's id to another incarnation.
     let reply = match service.incarnation_of(from.node) {
         Some(known) if known != from.incarnation => failed(format_args!(
             "node {} is another data directory now",
             from.node
         )),
-        // It is told why when it connects again.
+        // The peer learns the reason from the handshake when it reconnects.
         None if service.has_removed(from.node) => {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
@@ -166,10 +169,10 @@ async fn forward<S: PeerService>(
     };
     match service.forwards().try_send(forwarded) {
         Ok(()) => {}
-        // Closed, it takes no more batches because the node is stopping: another will lead.
+        // A closed queue means that this node is shutting down and another node will lead.
         Err(TrySendError::Full(_) | TrySendError::Closed(_)) => return ForwardReply::Overloaded,
     }
-    // The proposer answers everything that it was given, soon after its deadline at the latest.
+    // The proposer replies to every batch, at the latest shortly after its deadline.
     outcome.await.unwrap_or(ForwardReply::Unknown)
 }
 

@@ -1,8 +1,12 @@
-//! One open connection to a peer, as those see it who send on it: frames go out in order, answers come back by id.
+//! The sending side of one open peer connection: frames go out in order, and replies are matched to
+//! requests by id.
 //!
-//! Whoever waits for an answer may stop at any moment: frames are written whole by the connection's own task, and
-//! a late answer finds nobody. The connection is given up where nothing is heard from the peer for a while,
-//! not where one answer is late: a peer may wait long for its disk or a quorum and be well.
+//! Calls and appends are encoded and queued here. The connection's own task writes them to the
+//! socket and delivers the replies.
+//!
+//! A caller may stop waiting at any time: the task always writes complete frames, and discards a
+//! late reply. The connection is closed if the peer sends nothing for too long, but not because one
+//! reply is late. A healthy peer may wait a long time for its disk or for a quorum.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +27,7 @@ use super::frame::{
 };
 use crate::server::codec::{self, DecodeError};
 
-/// Frames that wait for the socket. What does not fit makes its sender wait.
+/// Maximum number of frames queued for the socket. Senders wait while the queue is full.
 pub(super) const QUEUE_MAX: usize = 16;
 
 /// The sending side of an open connection.
@@ -34,47 +38,48 @@ pub(super) struct Channel {
     last_id: AtomicU64,
 }
 
-/// Why a message was certainly not sent.
+/// An error for a message that was definitely not sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SendError {
-    /// The connection is gone.
+    /// The connection is closed.
     #[error("the connection was lost")]
     Closed,
-    /// As many are unanswered as may be.
+    /// The in-flight limit is reached.
     #[error("{IN_FLIGHT_MAX} messages wait for this peer's answers already")]
     Busy,
-    /// The peer would refuse it.
+    /// The frame exceeds the size that the peer accepts.
     #[error(transparent)]
     TooLong(#[from] FrameTooLong),
 }
 
-/// Why a message that was sent has no answer.
+/// An error for a message that was sent but has no reply.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReplyError {
-    /// The connection is gone.
+    /// The connection closed before the reply arrived.
     #[error("the connection was lost before the answer")]
     Closed,
-    /// The answer does not decode.
+    /// The reply does not decode.
     #[error("the answer is damaged")]
     Layout(#[from] DecodeError),
 }
 
-/// Why a connection ended.
+/// The reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CloseReason {
-    /// The peer closed it.
+    /// The peer closed the connection.
     #[error("the peer closed the connection")]
     Closed,
-    /// Nothing was heard from the peer.
+    /// The peer sent nothing, or accepted no data, within the silence timeout.
     #[error("the peer is silent")]
     Silent,
-    /// The socket, or what came over it.
+    /// The socket failed, or a frame was malformed.
     #[error(transparent)]
     Broken(#[from] io::Error),
 }
 
 impl Channel {
-    /// Makes a channel of an open connection. It lives as long as the future runs, which is the connection's task.
+    /// Creates a channel over an open connection. The channel stays open while the caller runs the
+    /// returned future, which is the connection's task.
     pub(super) fn open(
         connection: Connection,
         limits: Limits,
@@ -102,10 +107,8 @@ impl Channel {
         (channel, run)
     }
 
-    /// Sends a message after all that were sent before it.
-    ///
-    /// # Errors
-    /// [`SendError`]: it was not and will not be sent.
+    /// Queues a message behind all earlier ones. On error the message was not sent and never will
+    /// be.
     pub(super) async fn send<T: Serialize>(&self, message: &T) -> Result<PendingReply, SendError> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let frame = tagged(id, message)?;
@@ -124,14 +127,15 @@ impl Channel {
     }
 }
 
-/// Reads answers, and asks for a sign of life where none come.
+/// Delivers replies to their waiters, and pings the peer while the connection is idle.
 async fn read(
     mut reader: FrameReader,
     waiters: &Waiters,
     queue: &mpsc::Sender<Bytes>,
     limits: Limits,
 ) -> CloseReason {
-    // Counted in waits, not by the clock: after a pause of this process the peer has its full time again.
+    // Count timeouts instead of reading the clock, so that a pause of this process is not charged
+    // to the peer.
     let mut silence = Duration::ZERO;
     loop {
         let frame = match timeout(limits.ping, reader.next()).await {
@@ -143,7 +147,7 @@ async fn read(
                 if limits.silence <= silence {
                     return CloseReason::Silent;
                 }
-                // A full queue has frames in it that the peer will answer as well.
+                // If the queue is full, it already holds frames that the peer will reply to.
                 queue.try_send(ping()).ok();
                 continue;
             }
@@ -157,7 +161,8 @@ async fn read(
     }
 }
 
-/// Writes frames whole, as many by one flush as there are. A peer that does not take one in time is gone.
+/// Writes complete frames, with one flush for all that are queued. Gives up if the peer does not
+/// accept a frame within the silence timeout.
 pub(super) async fn write(
     mut writer: FrameWriter,
     mut frames: mpsc::Receiver<Bytes>,
@@ -193,7 +198,7 @@ async fn write_queued(
     Ok(())
 }
 
-/// An answer that will come, or not. Dropped, it is forgotten.
+/// A reply that may still arrive. Dropping it unregisters the waiter.
 #[derive(Debug)]
 pub(super) struct PendingReply {
     id: u64,
@@ -202,10 +207,7 @@ pub(super) struct PendingReply {
 }
 
 impl PendingReply {
-    /// Waits for it.
-    ///
-    /// # Errors
-    /// [`AnswerError`]: the message may have arrived or not.
+    /// Waits for the reply. On error the peer may or may not have received the message.
     pub(super) async fn receive<T: DeserializeOwned>(mut self) -> Result<T, ReplyError> {
         let reply = (&mut self.reply)
             .await
@@ -222,7 +224,8 @@ impl Drop for PendingReply {
     }
 }
 
-/// Who waits for which answer; nothing once the connection has ended.
+/// The callers that wait for a reply, by request id. The map is `None` once the connection has
+/// ended.
 #[derive(Debug)]
 struct Waiters {
     senders: Mutex<Option<BTreeMap<u64, oneshot::Sender<Bytes>>>>,
@@ -230,7 +233,7 @@ struct Waiters {
 
 impl Waiters {
     fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<u64, oneshot::Sender<Bytes>>>> {
-        // Nothing that is done under it can leave the map half changed.
+        // No operation under this lock can leave the map inconsistent.
         self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -248,13 +251,13 @@ impl Waiters {
     fn reply(&self, id: u64, reply: Bytes) {
         let waiters = self.lock().as_mut().and_then(|senders| senders.remove(&id));
         if let Some(waiters) = waiters {
-            // Whoever stopped waiting in this moment does not miss it.
+            // The caller may have just stopped waiting.
             waiters.send(reply).ok();
         }
     }
 }
 
-/// Ends all waiting with the connection's task, however that ends.
+/// A guard that fails all waiters when the connection's task ends, however it ends.
 struct CloseOnDrop(Arc<Waiters>);
 
 impl Drop for CloseOnDrop {

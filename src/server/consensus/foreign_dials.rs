@@ -1,6 +1,7 @@
-//! Evidence that another cluster has a member at this node's peer address.
+//! Detects that another cluster has a member at this node's peer address.
 //!
-//! Every member keeps a connection to every other member, so the peers of a node that lost its data keep dialing it.
+//! Every member keeps a connection to every other member, so the peers of a node that lost its data
+//! keep dialing it.
 
 use std::future::pending;
 use std::net::IpAddr;
@@ -18,9 +19,11 @@ use crate::server::store::{ForeignDial, Identity};
 pub(crate) struct ForeignDials(watch::Sender<Option<ForeignDial>>);
 
 impl ForeignDials {
-    /// Records a handshake if it comes from another cluster and is meant for another data directory.
+    /// Records a handshake if it comes from another cluster and is meant for another data
+    /// directory.
     ///
-    /// A member of a new cluster may be dialed before it has adopted the cluster id, but only under its own incarnation.
+    /// A member of a new cluster may be dialed before it has adopted the cluster id, but only under
+    /// its own incarnation.
     pub(super) fn observe(&self, hello: &PeerHello, own: &Identity) {
         let cluster = own.formation.as_ref().map(|record| record.cluster);
         if cluster != Some(hello.cluster) && hello.to.incarnation != own.incarnation {
@@ -49,16 +52,19 @@ impl ForeignDials {
     }
 }
 
-/// The time within which a running, reachable peer dials a node that has started to listen on `address`.
+/// Returns the time within which a running, reachable peer dials a node that has started to listen
+/// on `address`.
 ///
 /// Peers are assumed to use this node's heartbeat or the default one.
 pub(crate) fn redial_time(timing: Timing, address: IpAddr) -> Duration {
     let time_for = |limits: Limits| {
         if address.is_loopback() {
-            // A connection to a closed loopback port fails immediately, so only the pause between attempts matters.
+            // A connection to a closed loopback port fails immediately, so only the pause between
+            // attempts matters.
             limits.retry_max * 3 / 2
         } else {
-            // The peer may first have to time out a dead connection or an unanswered attempt, and then connect.
+            // The peer may first have to time out a dead connection or an unanswered attempt, and
+            // then connect.
             limits.silence.max(limits.connect + limits.retry_max) + limits.connect
         }
     };

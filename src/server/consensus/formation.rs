@@ -1,14 +1,18 @@
-//! How nodes that hold the same cluster file become one cluster, started in any order and killed at any step.
+//! Cluster bootstrap: nodes with the same cluster file form one cluster. They may start in any
+//! order and crash at any step.
 //!
-//! Each node has made its incarnation durable before it says a word. All ask all others, again and again, who they
-//! are and which formation record they hold. The lowest id makes the one record (cluster id, members,
-//! incarnations) once everyone has answered without one; every other node adopts the record that it is shown, if
-//! that names its own incarnation, and makes it durable before it shows it to anyone. Raft is initialized by the
-//! lowest id, and only when all hold the record.
+//! - Each node makes its incarnation durable before it sends any message.
+//! - Each node repeatedly probes all others for their identity and formation record.
+//! - The node with the lowest id creates the only record (cluster id, members and incarnations),
+//!   once every other node has replied without one.
+//! - Every other node adopts a reported record if it contains the node's own incarnation. It makes
+//!   the record durable before reporting it to others.
+//! - The node with the lowest id initializes Raft, but only after all nodes have the record.
 //!
-//! A node that lost its disk has a new incarnation. Whoever holds the record names the old one, so the
-//! wiped node is refused wherever it asks, and can neither vote nor form anew (I7, I12). An empty
-//! log is never taken as a sign of anything.
+//! A node that lost its disk has a new incarnation, while every copy of the record contains the old
+//! one. Any node with the record therefore rejects it, so it can neither vote nor bootstrap again
+//! (no regression of vote or log, I7; peer identity, I12). No decision is ever based on an empty
+//! log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,66 +28,67 @@ use super::probe::{Probe, ProbeReply, probe};
 use crate::server::store::{DataDir, FormationRecord, Identity, StoreError};
 use crate::server::types::{ClusterId, Incarnation, Member, NodeId};
 
-/// How long one node is waited for before it is asked again.
+/// Timeout of each probe. A member that does not reply in time is probed again.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between two rounds of questions.
+/// Pause between rounds of probes.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
-// What is said of a member that is waited for.
+// Reasons that are logged while bootstrap waits for a member.
 const UNREACHABLE: &str = "does not answer";
 const OTHER_FILE: &str = "has another cluster file: give all nodes the same";
-/// A member that lost its directory after all had met cannot come back, and without it the cluster never starts.
+/// A member that loses its directory after the record was created cannot return, and the cluster
+/// never starts without it.
 const UNREACHABLE_BEFORE_INIT: &str = "does not answer: start it; if it lost its directory and the cluster never served, \
     empty the directories of all members and start them again";
 const NOT_ADOPTED: &str = "has not adopted the formation record";
 const OTHER_CLUSTER: &str = "belongs to another cluster: give it its own data directory";
 
-/// Why this node cannot be part of the cluster.
+/// An error that prevents this node from being part of the cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormationError {
-    /// The directory was formed as another node than it is started as.
+    /// The directory belongs to a different node id than the configured one.
     #[error(
         "this directory belongs to node {found}, not to node {requested}: start it as before, with --node {found} or --join, or give node {requested} its own directory"
     )]
     OtherNode {
-        /// The id it is started with.
+        /// The configured node id.
         requested: NodeId,
-        /// The id it was formed with.
+        /// The node id in the directory's formation record.
         found: NodeId,
     },
-    /// The cluster knows this id with other disks.
+    /// The cluster has a different incarnation on record for this node id.
     #[error(
         "node {node} has lost its data: cluster {cluster}, as node {reported_by} shows it, knows it as incarnation {known}, this directory is incarnation {own}; bring back its directory, or replace the node by a new one"
     )]
     Wiped {
         /// This node.
         node: NodeId,
-        /// The node that was asked.
+        /// The node that reported the formation record.
         reported_by: NodeId,
-        /// The cluster that was asked.
+        /// The cluster of that record.
         cluster: ClusterId,
-        /// The incarnation in its formation record.
+        /// This node's incarnation according to that record.
         known: Incarnation,
         /// The incarnation of this directory.
         own: Incarnation,
     },
-    /// The cluster was formed without this id.
+    /// The cluster was formed without this node id.
     #[error("cluster {cluster} was formed without node {node}: join it as a new node")]
     NotInRecord {
         /// This node.
         node: NodeId,
-        /// The cluster that was asked.
+        /// The cluster of the reported record.
         cluster: ClusterId,
     },
-    /// Two members show different records.
+    /// Two members report different records.
     #[error("cluster files name members of two clusters, {one} and {other}: separate them")]
     TwoClusters {
-        /// The cluster shown first.
+        /// The cluster reported first.
         one: ClusterId,
-        /// The cluster shown later.
+        /// The conflicting cluster.
         other: ClusterId,
     },
-    /// Too many members that the cluster file names are in another cluster than the directory.
+    /// Too many of the nodes in the cluster file belong to a different cluster than the directory.
     #[error(
         "this directory belongs to cluster {own}, but the nodes in the cluster file to cluster {other}: give node {node} its own data directory, or its own cluster's file"
     )]
@@ -92,26 +97,24 @@ pub(crate) enum FormationError {
         node: NodeId,
         /// The cluster of the directory.
         own: ClusterId,
-        /// The cluster of those that answered.
+        /// The cluster that the other nodes report.
         other: ClusterId,
     },
-    /// The record could not be kept.
+    /// The record could not be stored.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Raft refused the first membership.
+    /// Raft rejected the initial membership.
     #[error("raft refuses the first membership: {reason}")]
     Initialize {
-        /// What openraft says.
+        /// openraft's error message.
         reason: String,
     },
 }
 
-/// Makes sure that the directory holds a formation record, waiting for the other members as long as it takes.
+/// Ensures that the directory has a formation record, waiting indefinitely for the other members.
+/// On error this node must not start.
 ///
-/// `identity` is what probes are answered from; it is updated once the record is durable.
-///
-/// # Errors
-/// [`FormationError`] where this node must not start.
+/// The listener replies to probes from `identity`, which is updated once the record is durable.
 pub(crate) async fn form(
     dir: &mut DataDir,
     initial: &InitialMembers,
@@ -147,11 +150,8 @@ pub(crate) async fn form(
     }
 }
 
-/// Gives Raft its first membership, once every member holds the record. Only the lowest id does; repeating it
-/// is harmless.
-///
-/// # Errors
-/// [`FormationError`] where another cluster's member answers, or Raft refuses.
+/// Gives Raft its initial membership once every member has the record. Only the node with the
+/// lowest id does so. Repeating the call is harmless.
 pub(crate) async fn initialize(
     consensus: &Consensus,
     initial: &InitialMembers,
@@ -173,7 +173,8 @@ pub(crate) async fn initialize(
         tokio::time::sleep(ROUND_PAUSE).await;
     }
     match consensus.raft().initialize(record.members.clone()).await {
-        // Not allowed: another life of this node, or a leader's first append, was quicker.
+        // `NotAllowed` means that an earlier run of this node, or a leader's first append, has
+        // already initialized Raft.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(error) => Err(FormationError::Initialize {
             reason: error.to_string(),
@@ -193,7 +194,7 @@ fn own(record: &FormationRecord, requested: NodeId) -> Result<FormationRecord, F
 
 pub(super) type Replies = BTreeMap<NodeId, ProbeReply>;
 
-/// Every other member's answer; who did not answer within the time is missing.
+/// Probes all other members concurrently. Omits those that fail or do not reply in time.
 pub(super) async fn probe_all(
     initial: &InitialMembers,
     incarnation: Incarnation,
@@ -221,7 +222,8 @@ pub(super) async fn probe_all(
     join_all(requested).await.into_iter().flatten().collect()
 }
 
-/// The record that a member shows, as this node adopts it.
+/// Returns the record that the other members report, adapted for this node to adopt. Fails if the
+/// records conflict or do not contain this node's incarnation.
 fn reported_record(
     initial: &InitialMembers,
     own: Incarnation,
@@ -268,7 +270,8 @@ fn reported_record(
     }))
 }
 
-/// Whether this node makes the record: it has the lowest id, and everyone answered from the same file.
+/// Returns whether this node may create the record: it has the lowest id, and all other members
+/// replied with the same cluster file hash.
 fn may_form(initial: &InitialMembers, replies: &Replies) -> bool {
     initial.members.keys().next() == Some(&initial.node) && missing(initial, replies).is_empty()
 }
@@ -293,7 +296,7 @@ fn first_record(initial: &InitialMembers, own: Incarnation, replies: &Replies) -
     }
 }
 
-/// The members that this node still waits for, and why.
+/// Returns the members that bootstrap still waits for, each with the reason.
 fn missing(initial: &InitialMembers, replies: &Replies) -> BTreeMap<NodeId, &'static str> {
     let file_hash = initial.file_hash();
     let others = initial.members.keys().filter(|id| **id != initial.node);
@@ -326,7 +329,8 @@ async fn all_have_adopted(
     lacking.is_empty()
 }
 
-/// An even number of nodes needs a larger majority than the odd one below, and survives no more losses.
+/// Warns about an even cluster size, which needs a larger majority than the next smaller odd size
+/// and tolerates no more failures.
 fn warn_if_even(nodes: usize) {
     if !nodes.is_multiple_of(2) {
         return;
@@ -342,7 +346,8 @@ fn warn_if_even(nodes: usize) {
     tracing::warn!(count = nodes, error = what, "even number of nodes");
 }
 
-/// What was last said of whom is waited for, so that it is said once and not every round.
+/// The wait reasons that were logged last, so that they are logged on change and not in every
+/// round.
 #[derive(Debug, Default)]
 struct WaitLog {
     last: BTreeMap<NodeId, &'static str>,
@@ -438,7 +443,8 @@ mod tests {
         );
     }
 
-    // lni/dragonboat#256, databendlabs/openraft#2002: judged by incarnation, also where the lowest id is the one that lost its disk.
+    // databendlabs/openraft#2002: the incarnation identifies a wiped node, even if that node has
+    // the lowest id.
     #[test]
     fn wiped_member_fails_on_a_record_with_its_old_incarnation() {
         let incarnations = three();

@@ -1,6 +1,7 @@
-//! Frames of the peer port: four bytes of length, most significant first, then that many bytes.
+//! Framing on the peer port: a 4-byte big-endian length, followed by that many bytes.
 //!
-//! What a frame means is not known here. Every bound of a peer connection is.
+//! This module does not interpret messages. It defines the size limits and timeouts of a peer
+//! connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,12 +16,13 @@ use crate::server::codec;
 use crate::server::config::Timing;
 use crate::server::host::{ReadStream, Socket, WriteStream};
 
-/// The most bytes of one frame: twice what the log hands out for one append.
+/// Maximum frame size: twice the bytes that the log returns for one append.
 pub(crate) const FRAME_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// The most unanswered frames of one connection: far above the 64 of an append stream and the calls of a batcher.
+/// Maximum number of frames awaiting a reply per connection. It is far above the 64 of an append
+/// stream and the calls of a batcher.
 pub(super) const IN_FLIGHT_MAX: usize = 256;
 
-/// The id of a frame that only shows that its sender is there.
+/// The id of a ping frame, which only shows that its sender is alive.
 pub(super) const PING: u64 = 0;
 
 /// The reading half of a connection.
@@ -28,23 +30,24 @@ pub(super) type FrameReader = FramedRead<Box<dyn ReadStream>, LengthDelimitedCod
 /// The writing half of a connection.
 pub(super) type FrameWriter = FramedWrite<Box<dyn WriteStream>, LengthDelimitedCodec>;
 
-/// How long a peer connection waits for what.
+/// The timeouts and retry delays of a peer connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    /// To connect and shake hands.
+    /// Timeout for connecting and completing the handshake.
     pub(super) connect: Duration,
-    /// A connection on which nothing was heard for so long is asked for a sign of life.
+    /// Idle time after which the peer is pinged.
     pub(super) ping: Duration,
-    /// A connection on which nothing was heard for so long is given up.
+    /// Idle time after which the connection is closed.
     pub(super) silence: Duration,
-    /// The pause after the first attempt to connect that did not succeed; it doubles.
+    /// Delay after the first failed connection attempt. It doubles after each further failure.
     pub(super) retry_min: Duration,
-    /// The longest pause between two attempts to connect.
+    /// Maximum delay between connection attempts.
     pub(super) retry_max: Duration,
 }
 
 impl Limits {
-    /// Below these, a busy machine alone would cut healthy connections.
+    /// Lower limits. With shorter timeouts, load on the machine alone would close healthy
+    /// connections.
     const CONNECT_MIN: Duration = Duration::from_millis(500);
     const SILENCE_MIN: Duration = Duration::from_secs(1);
 }
@@ -67,12 +70,13 @@ impl From<Timing> for Limits {
 pub(super) struct Connection {
     pub(super) reader: FrameReader,
     pub(super) writer: FrameWriter,
-    /// Where the other end is.
+    /// The remote address.
     pub(super) peer: SocketAddr,
 }
 
 impl Connection {
-    /// A connection that takes frames of at most `frame_max` bytes until told otherwise.
+    /// Wraps a socket. Incoming frames are limited to `frame_max` bytes until [`Connection::admit`]
+    /// is called.
     pub(super) fn new(socket: Socket, frame_max: usize) -> Self {
         let Socket {
             reads,
@@ -86,7 +90,8 @@ impl Connection {
         }
     }
 
-    /// Takes whole frames from now on: the peer has shown who it is.
+    /// Raises the limit on incoming frames to `FRAME_BYTES_MAX`. Call it once the handshake has
+    /// identified the peer.
     pub(super) fn admit(mut self) -> Self {
         self.reader
             .decoder_mut()
@@ -94,10 +99,8 @@ impl Connection {
         self
     }
 
-    /// The next frame.
-    ///
-    /// # Errors
-    /// Those of the socket, a frame above the limit, or `UnexpectedEof` where the peer has closed.
+    /// Reads the next frame. Fails on a socket error or an oversized frame, and with
+    /// `UnexpectedEof` if the peer has closed the connection.
     pub(super) async fn receive(&mut self) -> io::Result<Bytes> {
         match self.reader.next().await {
             Some(frame) => frame.map(Into::into),
@@ -108,10 +111,7 @@ impl Connection {
         }
     }
 
-    /// Sends a frame, and waits until the socket has it.
-    ///
-    /// # Errors
-    /// Those of the socket, or a frame above the limit.
+    /// Writes a frame and flushes it to the socket. Fails on a socket error or an oversized frame.
     pub(super) async fn send(&mut self, frame: Bytes) -> io::Result<()> {
         self.writer.send(frame).await
     }
@@ -125,14 +125,14 @@ fn frame_codec(bytes_max: usize) -> LengthDelimitedCodec {
         .new_codec()
 }
 
-/// A frame that its receiver would refuse.
+/// An error for a frame that exceeds the receiver's size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a frame of {length} bytes is more than the {FRAME_BYTES_MAX} allowed")]
 pub(super) struct FrameTooLong {
     pub(super) length: usize,
 }
 
-/// The frame of a message, with the id that its answer will have.
+/// Encodes a message as a frame, prefixed with the id that its reply will carry.
 pub(super) fn tagged<T: Serialize>(id: u64, message: &T) -> Result<Bytes, FrameTooLong> {
     let frame = codec::encode(&(id, message));
     if FRAME_BYTES_MAX < frame.len() {
@@ -143,12 +143,12 @@ pub(super) fn tagged<T: Serialize>(id: u64, message: &T) -> Result<Bytes, FrameT
     Ok(frame.into())
 }
 
-/// The frame that shows that its sender is there; its answer is the same.
+/// Returns a ping frame. The reply to a ping is an identical frame.
 pub(super) fn ping() -> Bytes {
     Bytes::copy_from_slice(&PING.to_le_bytes())
 }
 
-/// The id of a frame, and its message.
+/// Splits a frame into its id and its message.
 pub(super) fn untag(mut frame: Bytes) -> io::Result<(u64, Bytes)> {
     let id = frame.try_get_u64_le().map_err(|short| {
         io::Error::new(
@@ -197,7 +197,7 @@ mod tests {
         );
     }
 
-    /// Two ends of one connection.
+    /// Returns both ends of one connection.
     async fn pair() -> (Connection, Connection) {
         let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! What is read of a peer.
+//! Fuzz targets for the decoders of the peer protocol.
 #![expect(
     clippy::panic,
     reason = "that is how a target says that something is wrong"
@@ -18,7 +18,7 @@ use crate::sequence::Batch;
 use crate::server::codec;
 use crate::server::types::BATCH_BYTES_MAX;
 
-/// Frames of a peer that was let in, and the batches in them.
+/// Fuzzes the decoding of frames that follow the handshake, and of the batches in them.
 pub fn frames(bytes: &[u8]) {
     let Ok((_, message)) = untag(Bytes::copy_from_slice(bytes)) else {
         return;
@@ -30,13 +30,13 @@ pub fn frames(bytes: &[u8]) {
     check_round_trip::<Batch, BATCH_BYTES_MAX>(&message);
 }
 
-/// The first frames between two nodes, behind mark and version.
+/// Fuzzes the decoding of handshake messages, which follow the magic bytes and the version.
 pub fn handshakes(bytes: &[u8]) {
     check_round_trip::<Hello, HELLO_BYTES_MAX>(bytes);
     check_round_trip::<HelloReply, HELLO_REPLY_BYTES_MAX>(bytes);
 }
 
-/// What is understood is written so that the same is understood.
+/// Checks that a decoded message survives an encode and decode round trip.
 fn check_round_trip<T, const LIMIT: usize>(bytes: &[u8])
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
@@ -45,7 +45,7 @@ where
         return;
     };
     let written = codec::encode(&message);
-    // Nothing is understood that takes more than it is.
+    // A decoded message must not be larger than its input.
     assert!(written.len() <= bytes.len(), "{message:?}");
     match codec::decode::<T, LIMIT>(&written) {
         Ok(again) => assert_eq!(again, message),

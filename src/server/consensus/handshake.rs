@@ -1,7 +1,8 @@
-//! The first frame each way on a peer connection: who calls whom, for what, or why not (I12).
+//! The peer handshake: the first frame in each direction identifies both nodes and the purpose of
+//! the connection, or gives the reason for rejecting it (peer identity, I12).
 //!
-//! The frame begins with a mark and the protocol version, which are read before anything is decoded. Only the
-//! frame's layout up to there is the same in every version.
+//! Each handshake frame starts with magic bytes and the protocol version, which are checked before
+//! anything is decoded. Only this prefix has the same layout in every version.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,21 +21,22 @@ use crate::server::protection::{PeerAuth, PeerAuthError};
 use crate::server::store::Identity;
 use crate::server::types::{Address, ClusterId, Incarnation, NodeId};
 
-/// The most bytes of the first frame to a listener: nobody is known yet, so nobody gets more memory.
+/// Maximum size of the first frame to a listener. It limits the memory that an unidentified client
+/// can use.
 pub(super) const HELLO_BYTES_MAX: usize = 4 * 1024;
-/// The most bytes of its answer, which may hold a formation record.
+/// Maximum size of the listener's reply, which may contain a formation record.
 pub(super) const HELLO_REPLY_BYTES_MAX: usize = 64 * 1024;
 
 const MAGIC: [u8; 8] = *b"highwatr";
 
-/// A node and its disks.
+/// A node id and the incarnation of its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerIdentity {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
 }
 
-/// What a connection is for.
+/// The kind of traffic that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Purpose {
     /// Calls and their replies, in any order.
@@ -45,128 +47,130 @@ pub(super) enum Purpose {
     Snapshot,
 }
 
-/// What a node of the cluster says first.
+/// The handshake request of a cluster member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PeerHello {
     pub(super) purpose: Purpose,
     pub(super) cluster: ClusterId,
     pub(super) from: PeerIdentity,
     pub(super) to: PeerIdentity,
-    /// With what the caller's process began.
+    /// The caller's process id and its durable position at startup.
     pub(super) boot_info: BootInfo,
 }
 
-/// The first frame to a listener.
+/// The first frame that a listener receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Hello {
-    /// From a node of the same cluster.
+    /// A connection request from a member of the same cluster.
     Peer(PeerHello),
-    /// From a node that has none yet.
+    /// A bootstrap probe, which does not require the sender to be in a cluster.
     Probe(Probe),
 }
 
-/// The listener's answer.
+/// The listener's reply to a [`Hello`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum HelloReply {
-    /// Go on. With what the listener's process began.
+    /// The connection is accepted. Carries the listener's own [`BootInfo`].
     Accepted(BootInfo),
-    /// The connection ends here.
+    /// The connection is rejected and will close.
     Refused(PeerRefusal),
-    /// To a probe; the connection ends here.
+    /// The reply to a probe. The connection will close.
     Probed(ProbeReply),
 }
 
-/// Why a node does not talk to another.
+/// The reason why a node rejects a peer connection. Messages are worded for the rejected node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum PeerRefusal {
-    /// The programs are of different versions.
+    /// The nodes use different protocol versions.
     #[error(
         "it speaks peer protocol {remote}, this node {local}: run the same version of highwater on both"
     )]
     OtherVersion {
-        /// The refusing node's.
+        /// The rejecting node's version.
         remote: u16,
-        /// The refused node's.
+        /// The rejected node's version.
         local: u16,
     },
-    /// It has not adopted a formation record yet.
+    /// The listener has not adopted a formation record yet.
     #[error("it is not part of a cluster yet")]
     NotFormed,
-    /// It has, but Raft does not run yet.
+    /// The listener has a formation record, but Raft is not running yet.
     #[error("it is starting")]
     Starting,
-    /// The two belong to different clusters.
+    /// The nodes belong to different clusters.
     #[error("it belongs to cluster {remote}, this node to {local}: check the peer addresses")]
     OtherCluster {
-        /// The refusing node's.
+        /// The rejecting node's cluster.
         remote: ClusterId,
-        /// The refused node's.
+        /// The rejected node's cluster.
         local: ClusterId,
     },
-    /// Another node listens there.
+    /// A different node listens at this address.
     #[error("node {remote} answers where node {requested} was asked for: check the peer addresses")]
     OtherNode {
-        /// The refusing node.
+        /// The rejecting node.
         remote: NodeId,
-        /// The node asked for.
+        /// The node that the caller tried to reach.
         requested: NodeId,
     },
-    /// The caller has the listener's own id.
+    /// The caller has the same node id as the listener.
     #[error(
         "it is node {node} too: two nodes run with one id, or a peer address leads to the node itself"
     )]
     SameNode {
-        /// The id of both.
+        /// The id of both nodes.
         node: NodeId,
     },
-    /// A node's data directory is not the one its cluster knows: its votes are lost.
+    /// A node's data directory is not the one that its cluster has on record, so its votes are
+    /// lost.
     #[error(
         "node {node} is known with the data directory {known}, not {given}: a node that lost its data cannot \
          come back under its id"
     )]
     OtherIncarnation {
-        /// Whose.
+        /// The node whose incarnation differs.
         node: NodeId,
-        /// The incarnation that the refusing node knows.
+        /// The incarnation that the rejecting node has on record.
         known: Incarnation,
-        /// The incarnation that the refused node sent.
+        /// The incarnation that the rejected node sent.
         given: Incarnation,
     },
-    /// It serves as many connections as it can.
+    /// The listener has reached its connection limit.
     #[error("it has {CONNECTIONS_MAX} peer connections already: look for what keeps them open")]
     TooManyConnections,
-    /// A node's data directory has promised more than it holds: it is an older copy, or there are two.
+    /// A node's data directory lacks a vote or entries that the node acknowledged. It is an older
+    /// copy, or two copies exist.
     #[error(
         "node {node} was given an older copy of its data directory: it has promised {promised}"
     )]
     RolledBack {
-        /// Whose.
+        /// The node that was rolled back.
         node: NodeId,
-        /// What the refusing node was told.
+        /// The position that the node had acknowledged to the rejecting node.
         promised: DurablePosition,
     },
-    /// It was a member once.
+    /// The node has been removed from the cluster.
     #[error("node {node} was removed from the cluster, and its id is never used again")]
     Removed {
-        /// Which.
+        /// The removed node.
         node: NodeId,
     },
-    /// Another process of this node is connected.
+    /// Another process with the same node id is already connected.
     #[error(
         "node {node} runs already, at {running}: the process at {given} has the same data directory or a copy of it"
     )]
     DuplicateProcess {
-        /// Whose.
+        /// The duplicated node id.
         node: NodeId,
-        /// Where the process is that the refusing node is connected to.
+        /// The address of the process that is already connected.
         running: SocketAddr,
-        /// Where the refused one is.
+        /// The address of the rejected process.
         given: SocketAddr,
     },
 }
 
 impl PeerRefusal {
-    /// The same as the node says it that is on the other side.
+    /// Returns the refusal as seen from the other end of the connection.
     pub(super) fn reversed(self) -> Self {
         match self {
             Self::OtherVersion { remote, local } => Self::OtherVersion {
@@ -182,33 +186,33 @@ impl PeerRefusal {
     }
 }
 
-/// Why a handshake came to nothing.
+/// The failure of a handshake.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
-    /// Nothing came.
+    /// The peer did not reply in time.
     #[error("no answer in time")]
     TimedOut,
-    /// One of the two does not belong to the other's cluster, for all that it shows.
+    /// Peer authentication failed.
     #[error(transparent)]
     Auth(#[from] PeerAuthError),
-    /// The connection broke.
+    /// The connection failed.
     #[error(transparent)]
     Connection(#[from] io::Error),
-    /// What came is not from a node.
+    /// The received data is not the peer protocol.
     #[error("the other end is not a highwater node, or is protected in another way than this one")]
     Foreign,
-    /// What came is from a node, and damaged.
+    /// The frame has the correct prefix but does not decode.
     #[error("the handshake is damaged")]
     Layout(#[from] DecodeError),
-    /// The node does not want to.
+    /// One of the nodes rejected the other.
     #[error(transparent)]
     Refused(#[from] PeerRefusal),
-    /// The node answered something else.
+    /// The reply does not match the request.
     #[error("the answer is to another question")]
     Unexpected,
 }
 
-/// Connects to a node as its peer.
+/// Connects to a peer and completes the handshake.
 pub(super) async fn dial(
     peer_auth: &PeerAuth,
     address: &Address,
@@ -217,7 +221,7 @@ pub(super) async fn dial(
     Ok(dial_with_boot_info(peer_auth, address, hello).await?.0)
 }
 
-/// Connects to a node as its peer, which tells with what its process began.
+/// Connects to a peer, completes the handshake and also returns the peer's [`BootInfo`].
 pub(super) async fn dial_with_boot_info(
     peer_auth: &PeerAuth,
     address: &Address,
@@ -231,7 +235,7 @@ pub(super) async fn dial_with_boot_info(
     }
 }
 
-/// Connects, passes the gate, says the first frame, and reads its answer.
+/// Connects, authenticates, sends `hello` and reads the reply.
 pub(super) async fn exchange_hello(
     peer_auth: &PeerAuth,
     address: &Address,
@@ -243,7 +247,7 @@ pub(super) async fn exchange_hello(
     let mut connection = Connection::new(socket, HELLO_REPLY_BYTES_MAX);
     connection.send(with_preamble(hello)).await?;
     let reply = connection.receive().await.map_err(|error| {
-        // What a frame's length should be is none of ours.
+        // An invalid frame length means that the other end speaks a different protocol.
         if error.kind() == io::ErrorKind::InvalidData {
             HandshakeError::Foreign
         } else {
@@ -255,19 +259,22 @@ pub(super) async fn exchange_hello(
     Ok((connection, reply))
 }
 
-/// Reads the first frame of whoever connected. Of another version there is nothing but the version.
+/// Reads the first frame of an incoming connection. If the protocol version differs, nothing after
+/// the version is decoded.
 pub(super) async fn receive(connection: &mut Connection) -> Result<Hello, HandshakeError> {
     let body = without_preamble(connection.receive().await?)?;
     Ok(codec::decode::<Hello, HELLO_BYTES_MAX>(&body)?)
 }
 
-/// Answers the first frame.
+/// Sends the reply to the first frame.
 pub(super) async fn reply(connection: &mut Connection, reply: &HelloReply) -> io::Result<()> {
     connection.send(with_preamble(reply)).await
 }
 
-/// Whether a node with this identity lets the caller in. `known` tells the incarnation that the membership has
-/// for an id; an id that it does not name may be newer than this node's log.
+/// Checks whether a node with the identity `mine` accepts the caller.
+///
+/// `known` returns the incarnation that the membership records for a node id. An unknown id is
+/// accepted, because the caller may have joined after the end of this node's log.
 pub(super) fn check(
     hello: &PeerHello,
     mine: &Identity,

@@ -1,4 +1,7 @@
-//! What this node answers to its peers, once Raft runs: the peer port's calls, given to Raft and the proposer.
+//! The `PeerService` of a running node.
+//!
+//! Requests arrive here from the peer port, already decoded and checked. Votes, appends and
+//! snapshots go to Raft, and forwarded batches go to the proposer's queue.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,12 +25,13 @@ use super::{ClusterView, Consensus};
 use crate::server::store::{FormationRecord, SnapshotInbox};
 use crate::server::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};
 
-/// When this node last accepted an append from a leader. openraft's known leader never expires; this does.
+/// The time at which this node last accepted an append from a leader. Unlike openraft's known
+/// leader, which never expires, it shows whether contact is recent.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LastAppend(Arc<Mutex<Option<Instant>>>);
 
 impl LastAppend {
-    /// Whether that was less than this long ago.
+    /// Returns whether an append was accepted less than `limit` ago.
     pub(super) fn within(&self, limit: Duration) -> bool {
         self.at().is_some_and(|last| last.elapsed() < limit)
     }
@@ -41,7 +45,7 @@ impl LastAppend {
     }
 }
 
-/// The answering side of a running node.
+/// The handler for requests from peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Inbound {
     consensus: Consensus,
@@ -51,7 +55,8 @@ pub(crate) struct Inbound {
 }
 
 impl Inbound {
-    /// Answers for this Raft: batches go to the proposer's queue, snapshots to the inbox.
+    /// Creates the handler. Forwarded batches go to `forwards`, the proposer's queue, and snapshots
+    /// go to `snapshots`.
     pub(crate) fn new(
         consensus: Consensus,
         snapshots: SnapshotInbox,
@@ -73,7 +78,7 @@ impl PeerService for Inbound {
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let formed = members.nodes().next().is_some();
-        // Before the first membership is in the log, the record that it will be made of rules.
+        // Until the log contains a membership, the formation record is authoritative.
         let member = if formed {
             members.get_node(&node)
         } else {
@@ -147,10 +152,10 @@ impl PeerService for Inbound {
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
         let raft = self.consensus.raft();
-        // openraft 0.10.0-alpha.37 can apply log entries ahead of a queued snapshot that ends inside
-        // the local log. An empty append rules that case out. If the log has the snapshot's last
-        // entry, the append commits it and Raft skips the snapshot. Otherwise the append truncates
-        // the log below that entry.
+        // openraft 0.10.0-alpha.37 can apply log entries ahead of a queued snapshot that ends
+        // inside the local log. An empty append rules that case out. If the log has the snapshot's
+        // last entry, the append commits it and Raft skips the snapshot. Otherwise the append
+        // truncates the log below that entry.
         let last = snapshot.meta.last_log_id;
         let commit_up_to_snapshot = async || {
             let request = AppendEntriesRequest {

@@ -3,9 +3,10 @@
 //!
 //! A round asks the other voters for the latest leadership that each has seen. Every reply is
 //! matched to its own request, so only replies to this round count. If a quorum has seen no later
-//! leadership, no other node can have committed anything before the round began (I2, I6, I11).
+//! leadership, no other node can have committed anything before the round began (ordering, I2;
+//! linearizable reads, I6; no grant without a quorum, I11).
 //!
-//! openraft's own check is not used. In 0.10.0-alpha.37 it credits a delayed acknowledgement with
+//! openraft's own check is not used. In 0.10.0-alpha.37 it credits a delayed acknowledgment with
 //! the send time of a later request, so a deposed leader can pass it.
 
 mod quorum;
@@ -69,8 +70,9 @@ impl LeaderCheck {
         loop {
             self.0.requested.notified().await;
             yield_for_batch(last_batch_size).await;
-            // A round confirms leadership only as of its start, so collect its waiters first. For
-            // a request that arrives later, a new leader may already have granted higher ids (I2).
+            // A round confirms leadership only as of its start, so collect its waiters first. For a
+            // request that arrives later, a new leader may already have granted higher ids, which
+            // would break ordering (I2).
             let waiters = mem::take(&mut *self.waiters());
             if waiters.is_empty() {
                 continue;

@@ -1,4 +1,5 @@
-//! Who led when, and who was a member, as this node saw it: what an operator asks first when something went wrong.
+//! Records leader changes and membership changes as this node observes them. They are the first
+//! thing that an operator checks after an incident.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +10,12 @@ use crate::server::audit::{self, Audit};
 use crate::server::events::{Event, Events};
 use crate::server::types::{LogId, Membership, NodeId};
 
-/// The members, and whether each votes.
+/// The members, each with whether it is a voter.
 type Members = BTreeMap<NodeId, bool>;
 
 impl Consensus {
-    /// Tells of each leadership that this node is a part of, after the one that made the last entry it began with, and of each
-    /// change of the members.
+    /// Emits an event for each new leadership and each membership change that this node observes.
+    /// The leadership of `started_with`, the last log entry at startup, is not reported.
     pub(crate) async fn emit_leader_events(
         self,
         (audit, events): (Audit, Events),
@@ -22,7 +23,7 @@ impl Consensus {
     ) {
         let mut changes = self.changes();
         let mut known = started_with.map(|last| *last.committed_leader_id());
-        // Since when nobody leads.
+        // The time since which there has been no leader.
         let mut leaderless = None;
         let mut members = Members::new();
         loop {
@@ -42,7 +43,7 @@ impl Consensus {
                 audit.record(|| audit::Event::Leader { leader, term });
                 events.publish(Event::Leader { leader, term });
             }
-            // The first are those it starts with.
+            // The first membership observed is the one at startup, not a change.
             if !members.is_empty() {
                 for event in membership_events(&members, &members_now) {
                     events.publish(event);
@@ -50,7 +51,7 @@ impl Consensus {
             }
             members = members_now;
             if changes.changed().await.is_err() {
-                // Raft has ended, which ends the process.
+                // Raft has stopped, so the process is about to exit.
                 return;
             }
         }
@@ -63,7 +64,7 @@ fn members_of(membership: &Membership) -> Members {
     nodes.map(|(id, _)| (*id, voters.contains(id))).collect()
 }
 
-/// What became of the members.
+/// Returns an event for each member that left, joined or changed its role.
 fn membership_events(before: &Members, now: &Members) -> Vec<Event> {
     let left = before.keys().filter(|id| !now.contains_key(id));
     let left = left.map(|id| Event::MemberLeft { node: id.get() });

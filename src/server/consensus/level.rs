@@ -1,8 +1,9 @@
-//! The gate before the log changes: whether every node knows a feature level, as each says itself just now.
+//! Checks that every node currently supports a feature level, before the log starts to use it.
 //!
-//! The leader asks, because it alone has a proved membership. Nothing is changed here: whoever is told that all know the level has it
-//! raised through the log, by a command like any other. A node that comes later, or goes back to an older program between the two, is
-//! stopped by that command when it applies it.
+//! The leader queries the nodes, because only it can confirm the membership. The check changes
+//! nothing: if it succeeds, the caller raises the level with an ordinary command. A node that joins
+//! later, or is downgraded between the check and the command, stops when it applies that command if
+//! it lacks the level.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,16 +17,17 @@ use super::{Call, Consensus, ReadIndexReply, Reply};
 use crate::sequence::FeatureLevel;
 use crate::server::types::{Member, NodeId};
 
-/// How long the nodes are asked what they know.
+/// Maximum time for querying the nodes' feature levels.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why the level stays where it is.
+/// The reason why the feature level cannot be raised.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("feature level {level} is needed, and {}", describe_lacking(lacking))]
 pub(crate) struct LevelRefusal {
-    /// The level that is needed.
+    /// The required level.
     pub(crate) level: FeatureLevel,
-    /// Who does not know it, and up to which level they know; `None`: they do not answer.
+    /// The nodes that lack the level, each with its highest supported level, or `None` if it did
+    /// not reply.
     pub(crate) lacking: BTreeMap<NodeId, Option<FeatureLevel>>,
 }
 
@@ -37,21 +39,19 @@ fn describe_lacking(lacking: &BTreeMap<NodeId, Option<FeatureLevel>>) -> String 
     lacking.collect::<Vec<_>>().join(", ")
 }
 
-/// What a leader answers to whether all know a level.
+/// The leader's reply to a feature level check.
 pub(crate) type LevelReply = LeaderReply<(), LevelRefusal>;
-/// Why a level cannot be raised.
+/// The failure of a feature level check.
 pub(crate) type LevelError = LeaderError<LevelRefusal>;
 
 impl Consensus {
-    /// The feature level in use, as far as this node has applied the log.
+    /// Returns the feature level in use, according to this node's applied state.
     pub(crate) fn level(&self) -> FeatureLevel {
         self.tables().level()
     }
 
-    /// Sees that all nodes know this feature level, those that were admitted and are no members yet among them.
-    ///
-    /// # Errors
-    /// [`LevelError`]. Nothing is changed, whichever it is.
+    /// Checks that all nodes support `level`, including admitted nodes that are not members yet.
+    /// Changes nothing, whatever the result.
     pub(crate) async fn check_level_supported(
         &self,
         level: FeatureLevel,
@@ -65,30 +65,31 @@ impl Consensus {
         let mut changes = self.changes();
         loop {
             match self.call_leader(deadline, call, reply_of).await {
-                // A leader that was lost with the question changed nothing, so the next one is asked.
+                // The check has no side effects, so it is safe to retry at the next leader.
                 Err(LevelError::Unknown { .. }) => self.wait_for_change(&mut changes).await,
                 result => return result,
             }
         }
     }
 
-    /// The same, if this node leads.
+    /// Runs the feature level check if this node is the leader.
     pub(super) async fn check_level_as_leader(
         &self,
         level: FeatureLevel,
         left_ms: u32,
     ) -> LevelReply {
         let left = Duration::from_millis(left_ms.into());
-        // Who is silent takes all of it, and what is to be done with the answer needs time as well.
+        // Use at most half of the remaining time. An unresponsive node consumes all of that, and
+        // the caller still has to act on the result.
         let until = Instant::now() + (left / 2).min(STATUS_TIMEOUT);
         let ReadIndexReply::Confirmed { .. } = self.read_index(until).await else {
             return LeaderReply::NotLeader;
         };
-        // One that is being changed is waited for.
+        // A membership change is in progress. `NotLeader` makes the caller wait and retry.
         let Some(membership) = self.applied_membership() else {
             return LeaderReply::NotLeader;
         };
-        // Where a node is in both, the membership says where it is reached.
+        // If a node is both admitted and a member, its addresses in the membership take precedence.
         let mut nodes = self.admitted_nodes();
         nodes.extend(membership.nodes().map(|(id, member)| (*id, member.clone())));
         let queries = nodes.iter().map(async |(id, member)| {
@@ -112,7 +113,7 @@ impl Consensus {
         if id == self.node() {
             return Some(self.level_max);
         }
-        // One that was restarted a moment ago is connected again in a moment.
+        // Retry, because a node that has just restarted reconnects shortly.
         while Instant::now() < deadline {
             if let Ok(Reply::Status(status)) = self.call(id, member, Call::Status, deadline).await {
                 return Some(status.level_max);

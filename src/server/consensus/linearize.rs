@@ -1,4 +1,7 @@
-//! Reads that show everything answered before they were sent: ReadIndex (Raft dissertation §6.4).
+//! Linearizable reads (I6) through ReadIndex (Raft dissertation §6.4).
+//!
+//! A read reflects every response that was sent before the read began. Any node can serve one: it
+//! gets a read index from the leader and waits until it has applied that entry.
 
 use std::pin::pin;
 
@@ -10,26 +13,23 @@ use super::{Call, Consensus, Leader, ReadIndexReply, Reply, left_ms};
 use crate::planted::Bug;
 use crate::server::types::{LogId, Member, NodeId};
 
-/// Why a read could not be proved to be fresh. A read changes nothing, so all of these are safe to repeat.
+/// The failure to linearize a read. A read changes nothing, so it is always safe to retry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadError {
-    /// No leader proved itself before the deadline.
+    /// No leader was confirmed, or its read index was not applied, before the deadline.
     #[error("no leader proved itself in time")]
     NoLeader,
-    /// It waited behind others until its deadline.
+    /// The read was queued behind others until its deadline.
     #[error("the read waited behind others until its deadline")]
     Overloaded,
-    /// Raft ended; the process is about to.
+    /// Raft has stopped, and the process is about to exit.
     #[error("raft has stopped")]
     Stopped,
 }
 
 impl Consensus {
-    /// Waits until this node's table holds everything that was committed when the call began (ReadIndex, Raft
-    /// dissertation §6.4), by asking whoever leads.
-    ///
-    /// # Errors
-    /// [`ReadError`] where no leader proved itself before the deadline.
+    /// Waits until this node's table contains every entry that was committed when the call began.
+    /// The read index comes from the leader, which confirms its leadership first.
     pub(crate) async fn linearize(&self, deadline: Instant) -> Result<(), ReadError> {
         #[cfg(test)]
         if Bug::ReadUnproved.is_injected() {
@@ -41,7 +41,8 @@ impl Consensus {
             let leader = self.leader();
             let read_index = pin!(self.read_index_from(&leader, deadline));
             let superseded = pin!(self.wait_for_other_leader(&leader));
-            // Elapsed: the deadline is what is looked at next. Superseded: the other one is asked.
+            // On a timeout the loop condition ends the retries. After a leader change the next
+            // iteration asks the new leader.
             if let Ok(Either::Left((ReadIndexReply::Confirmed { read }, _))) =
                 timeout_at(deadline, select(read_index, superseded)).await
             {
@@ -101,7 +102,7 @@ impl Consensus {
         }
     }
 
-    /// Waits until this node has applied this entry.
+    /// Waits until this node has applied the entry at `index`.
     pub(super) async fn await_applied(
         &self,
         index: u64,
@@ -116,9 +117,11 @@ impl Consensus {
         }
     }
 
-    /// Waits until a quorum has committed, and this node applied, all that its log held when it started, or what a
-    /// later leadership has put in its place (openraft#1511): before that its table may be older than what it once
-    /// answered (I6).
+    /// Waits until the log that this node had at startup is committed by a quorum and applied
+    /// locally, or until the entries that a later leadership put in its place are.
+    ///
+    /// Until then the table may be older than responses that this node sent before the restart,
+    /// which would break linearizable reads (I6). See databendlabs/openraft#1511.
     pub(crate) async fn wait_for_recovery(
         &self,
         started_with: Option<LogId>,
@@ -126,7 +129,8 @@ impl Consensus {
         let raft = self.raft.wait(None);
         let waited = raft.metrics(
             |metrics| {
-                // Whole log ids: of a tail that was truncated, a shorter log of a later leadership covers everything.
+                // Compare whole log ids, not indexes. If the tail was truncated, a shorter log of a
+                // later leadership still covers it.
                 let committed = metrics.cluster_committed;
                 committed.is_some()
                     && started_with <= committed

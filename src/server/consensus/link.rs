@@ -1,4 +1,5 @@
-//! Keeps one connection to a peer open: connects in the background, again and again, so that nobody else waits for it.
+//! Keeps one connection to a peer open. A background task connects and reconnects with backoff, so
+//! callers do not wait for a peer that is down.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::server::protection::PeerAuth;
 use crate::server::tasks::Tasks;
 use crate::server::types::Address;
 
-/// A connection to one peer for one purpose, whenever the peer can be reached. Dropped, it is closed.
+/// A self-reconnecting connection to one peer for one purpose. Dropping it closes the connection.
 #[derive(Debug)]
 pub(super) struct Link {
     state: watch::Receiver<State>,
@@ -29,15 +30,16 @@ pub(super) struct Link {
 
 #[derive(Debug, Clone)]
 enum State {
-    /// Not known yet: the first attempt runs, or the first after a connection was lost.
+    /// Reachability is unknown: the first attempt since startup or since a lost connection is in
+    /// progress.
     Connecting,
-    /// Open.
+    /// The connection is open.
     Up(Arc<Channel>),
-    /// The last attempt did not succeed; others follow.
+    /// The last attempt failed for this reason. Further attempts follow.
     Down(Arc<str>),
 }
 
-/// Why there is no connection.
+/// An error for a link that has no open connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("no connection: {reason}")]
 pub(super) struct NotConnected {
@@ -45,7 +47,7 @@ pub(super) struct NotConnected {
 }
 
 impl Link {
-    /// Starts to connect.
+    /// Starts connecting in the background.
     pub(super) fn start(
         (peer_auth, address): (PeerAuth, Address),
         hello: PeerHello,
@@ -75,7 +77,8 @@ impl Link {
         }
     }
 
-    /// Whether it is open; unknown while the first attempt runs, or the first after a connection was lost.
+    /// Returns whether the connection is open, or `None` during the first attempt since startup or
+    /// since a lost connection.
     pub(super) fn is_up(&self) -> Option<bool> {
         match *self.state.borrow() {
             State::Connecting => None,
@@ -84,25 +87,20 @@ impl Link {
         }
     }
 
-    /// The open connection. It is waited for only while nothing is known of the peer, at most one attempt's time: a
-    /// peer that is known to be away is an error at once.
-    ///
-    /// # Errors
-    /// [`NotConnected`] says why.
+    /// Returns the open channel. Waits only while reachability is unknown, which lasts at most one
+    /// attempt. Fails immediately if the peer is known to be down.
     pub(super) async fn channel(&self) -> Result<Arc<Channel>, NotConnected> {
         let mut state = self.state.clone();
         let known = state
             .wait_for(|state| !matches!(state, State::Connecting))
             .await;
-        // An error: the task that connects is gone, whatever it knew last.
+        // An error means that the reconnect task has stopped, so its last state no longer applies.
         let known = known.as_deref().unwrap_or(&State::Connecting);
         known.channel("this node is stopping")
     }
 
-    /// The open connection, where there is one within this time.
-    ///
-    /// # Errors
-    /// [`NotConnected`] says why, and not before that time: who tries again at once does not spin.
+    /// Returns the open channel, waiting up to `within` for it. Never fails earlier than that, so a
+    /// caller that retries immediately does not spin.
     pub(super) async fn channel_within(
         &self,
         within: Duration,
@@ -111,11 +109,11 @@ impl Link {
         let is_up = |state: &State| matches!(state, State::Up(_));
         let is_up = async {
             if state.wait_for(is_up).await.is_err() {
-                // The task that connects is gone, and no channel comes any more.
+                // The reconnect task has stopped, so no channel will open. Wait for the timeout.
                 pending::<()>().await;
             }
         };
-        // Whatever it is by then is told below.
+        // Whether or not the wait times out, the current state decides the result.
         drop(timeout(within, is_up).await);
         state.borrow().channel("no answer so far")
     }
@@ -141,7 +139,7 @@ struct Reconnector {
     peer_auth: PeerAuth,
     state: watch::Sender<State>,
     retry: Retry,
-    /// The last reason that was logged: a reason is logged when it changes, not at each attempt.
+    /// The last logged failure. A failure is logged when it changes, not on every attempt.
     reported: Option<String>,
 }
 
@@ -184,8 +182,9 @@ impl Reconnector {
         Ok((connection, is_kept.then_some(process_guard)))
     }
 
-    /// Holds a connection until it is lost. After one that held for a while the next is tried at once; else this says
-    /// why there is a pause.
+    /// Runs a connection until it is lost. Returns `None` if it lasted for at least the silence
+    /// timeout, in which case the caller reconnects immediately. Otherwise returns the reason, and
+    /// the caller backs off.
     async fn run_connection(&mut self, connection: Connection) -> Option<String> {
         let peer = self.hello.to.node;
         if self.should_log() {
@@ -206,7 +205,8 @@ impl Reconnector {
         None
     }
 
-    /// Logs why there is no connection, where the reason is another than before.
+    /// Passes a refusal to the rollback guard, and logs the failure if it differs from the previous
+    /// one. Returns its message.
     fn report(&mut self, error: &HandshakeError) -> String {
         let reason = error.to_string();
         if let HandshakeError::Refused(refusal) = error {
@@ -218,7 +218,7 @@ impl Reconnector {
         }
         let peer = self.hello.to.node;
         match error {
-            // Each start of a cluster passes through these.
+            // These refusals are normal while a cluster starts.
             HandshakeError::Refused(PeerRefusal::NotFormed | PeerRefusal::Starting) => {
                 debug!(%peer, error = reason, "peer not ready");
             }
@@ -228,13 +228,15 @@ impl Reconnector {
         reason
     }
 
-    /// All connections to a peer come and go together: only the one that is always kept is logged.
+    /// Returns whether this link logs its state. All connections to a peer fail and recover
+    /// together, so only the permanent one, for calls, is logged.
     fn should_log(&self) -> bool {
         self.hello.purpose == Purpose::Calls
     }
 }
 
-/// Pauses that double up to a limit, each shortened by chance so that nodes do not keep step.
+/// Exponential backoff delays up to a limit. Each is shortened by random jitter, so that nodes do
+/// not retry in lockstep.
 #[derive(Debug)]
 pub(super) struct Retry {
     next: Duration,

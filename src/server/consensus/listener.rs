@@ -1,8 +1,13 @@
-//! Accepts peers: one task a connection, nothing decoded of it but its first frame until it is let in (I12).
+//! Accepts peer connections and runs one task for each.
 //!
-//! Whoever connects may be a stranger, of whom there may be thousands. So the unfinished handshakes are counted by
-//! themselves, and a new one takes the place of the oldest: a peer needs a round trip for its own, one that says
-//! nothing is soon the oldest. Those who were let in have places that no stranger can take.
+//! A connection is authenticated and must pass the handshake; until then only its first frame is
+//! decoded (peer identity, I12). Depending on its purpose, it then goes to the RPC server, the
+//! append receiver or the snapshot receiver.
+//!
+//! Untrusted clients may open thousands of connections, so unfinished handshakes have their own
+//! limit, and a new one evicts the oldest. A real peer finishes within a round trip, while an idle
+//! client soon becomes the oldest. Accepted peers have separate permits that unauthenticated
+//! clients cannot take.
 
 use std::fmt::Display;
 use std::io;
@@ -34,39 +39,40 @@ use crate::server::store::Identity;
 use crate::server::tasks::Tasks;
 use crate::server::types::NodeId;
 
-/// The most connections of peers at once: each has at most four, besides those it has lost and that are not found out
-/// yet. A further one is refused.
+/// Maximum number of accepted peer connections. Further ones are rejected. Each peer needs at most
+/// 4, plus any dead connections that have not been detected yet.
 pub(super) const CONNECTIONS_MAX: usize = 128;
-/// The most handshakes at once that are not finished. A further one ends the oldest.
+/// Maximum number of unfinished handshakes. A new one evicts the oldest.
 pub(super) const HANDSHAKES_MAX: usize = 64;
-/// The pause after an accept that did not succeed: such as too many open files pass by themselves, not at once.
+/// Pause after a failed accept. Errors such as too many open files clear on their own, but not
+/// immediately.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// The peer port of a node.
 #[derive(Debug, Clone)]
 pub(crate) struct Listener<S> {
-    /// The node's id, from its configuration.
+    /// The configured node id.
     pub(crate) node: NodeId,
-    /// Hash of the member list in its cluster file, for those who ask before there is a cluster.
+    /// The hash of the member list in the cluster file, reported to bootstrap probes.
     pub(crate) file_hash: [u8; 32],
-    /// Who it is, and the formation record it has adopted by now.
+    /// This node's incarnation, and its formation record once it has adopted one.
     pub(crate) identity: watch::Receiver<Identity>,
-    /// The running node; none before Raft runs.
+    /// The request handler, or `None` until Raft is running.
     pub(crate) service: watch::Receiver<Option<S>>,
-    /// What whoever connects passes first.
+    /// The authentication that every connection must pass first.
     pub(crate) peer_auth: PeerAuth,
-    /// Scales the time limits.
+    /// The timing from which the connection timeouts are derived.
     pub(crate) timing: Timing,
-    /// Where the connections run.
+    /// The task set that runs the connections.
     pub(crate) tasks: Tasks,
-    /// Whom it refuses is told there.
+    /// The audit log, which records rejected peers.
     pub(crate) audit: Audit,
-    /// Records dials from other clusters.
+    /// The record of dials from other clusters.
     pub(crate) foreign_dials: ForeignDials,
 }
 
 impl<S: PeerService> Listener<S> {
-    /// Accepts connections until it is dropped.
+    /// Accepts connections until the future is dropped.
     pub(crate) async fn serve(self, mut port: impl SocketListener) {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let log_throttle = Arc::default();
@@ -91,17 +97,17 @@ impl<S: PeerService> Listener<S> {
     }
 }
 
-/// One connection's way in.
+/// The state needed to authenticate and serve one incoming connection.
 struct PeerAcceptor<S> {
     listener: Listener<S>,
     limits: Limits,
-    /// For those who are let in.
+    /// Permits for accepted connections.
     permits: Arc<Semaphore>,
-    /// Whom all of them have refused.
+    /// The throttle for logged rejections, shared by all connections.
     log_throttle: Arc<Mutex<LogThrottle>>,
 }
 
-/// Who was let in.
+/// A connection that has passed the handshake.
 struct AcceptedPeer<S> {
     connection: Connection,
     hello: PeerHello,
@@ -136,7 +142,8 @@ impl<S: PeerService> PeerAcceptor<S> {
         }
     }
 
-    /// Reads who it is and answers. What comes back is let in.
+    /// Authenticates the connection and replies to its first frame. Returns `None` for a probe or a
+    /// rejected peer.
     async fn run_handshake(
         &self,
         socket: Socket,
@@ -144,7 +151,7 @@ impl<S: PeerService> PeerAcceptor<S> {
         let from = socket.peer.ip();
         let socket = self.listener.peer_auth.accept(socket).await;
         let socket = socket.inspect_err(|error| match error {
-            // Somebody looked whether the port is open, or the network failed.
+            // A port check or a network failure, which is not worth a warning.
             PeerAuthError::Rejected | PeerAuthError::Closed | PeerAuthError::Connection(_) => {}
             PeerAuthError::Tls { .. } | PeerAuthError::WrongSecret => {
                 self.log_refusal(&from, error)
@@ -154,7 +161,8 @@ impl<S: PeerService> PeerAcceptor<S> {
         let hello = match handshake::receive(&mut connection).await {
             Ok(hello) => hello,
             Err(HandshakeError::Refused(reason)) => {
-                // It reads no more than this frame's version.
+                // The peer uses another protocol version, so it reads only the version from this
+                // reply.
                 let refusal = reason.reversed();
                 self.log_refusal(&from, &reason);
                 handshake::reply(&mut connection, &HelloReply::Refused(refusal)).await?;
@@ -185,7 +193,8 @@ impl<S: PeerService> PeerAcceptor<S> {
                     dials.observe(&hello, &self.listener.identity.borrow());
                     let peer = hello.from.node;
                     match refusal {
-                        // Each start of a cluster passes through the first two. Who found the last has said more.
+                        // `NotFormed` and `Starting` are normal while a cluster starts. The
+                        // rollback guard has already logged `RolledBack` in more detail.
                         PeerRefusal::NotFormed | PeerRefusal::Starting => {
                             debug!(%peer, error = %refusal, "peer refused");
                         }
@@ -200,9 +209,10 @@ impl<S: PeerService> PeerAcceptor<S> {
     }
 
     fn log_refusal<E: Display>(&self, peer: &impl Display, reason: &E) {
-        // Where it calls from is another port each time, which a refusal may name.
+        // Throttle by variant, not by message. A message may contain the source port, which changes
+        // with every attempt.
         let key = format!("{peer} {:?}", discriminant(reason));
-        // Nothing panics while it is held.
+        // No code panics while holding this lock.
         let mut log_throttle = self
             .log_throttle
             .lock()
@@ -271,7 +281,8 @@ impl<S: PeerService> PeerAcceptor<S> {
             _permit,
         } = admitted;
         let (from, limits) = (hello.from, self.limits);
-        // The others may not be read for as long as the disk hangs, and so outlive a peer that is gone.
+        // Only the connection for calls keeps the guard. The others may go unread while the disk
+        // hangs, and so outlive a dead peer.
         let _process_guard = (hello.purpose == Purpose::Calls).then_some(process_guard);
         match hello.purpose {
             Purpose::Calls => calls::serve(connection, service, from, limits).await,

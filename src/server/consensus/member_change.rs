@@ -1,102 +1,82 @@
-//! Changes of the members as they are asked for, and why one is not made.
+//! Membership change requests, their outcomes and the reasons for rejecting them.
 
 use serde::{Deserialize, Serialize};
 
 use crate::server::types::{Member, NodeId};
 
-/// What is to be different. Each is a state to reach, so asking twice is asking once.
+/// A membership change. Each variant describes a target state, so requests are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MemberChange {
-    /// This learner votes.
-    Promote {
-        /// Which.
-        node: NodeId,
-    },
-    /// This voter is a learner.
-    Demote {
-        /// Which.
-        node: NodeId,
-    },
-    /// This node is no member.
-    Remove {
-        /// Which.
-        node: NodeId,
-    },
-    /// A learner votes instead of a voter, which is no member any more.
+    /// Makes a learner a voter.
+    Promote { node: NodeId },
+    /// Makes a voter a learner.
+    Demote { node: NodeId },
+    /// Removes a member.
+    Remove { node: NodeId },
+    /// Promotes a learner and removes the member that it replaces.
     Replace {
-        /// Who goes.
+        /// The member to remove.
         old: NodeId,
-        /// Who comes.
+        /// The learner to promote.
         new: NodeId,
     },
-    /// The same node with the same disks is reached elsewhere.
+    /// Changes the addresses of a member, which keeps its id and data directory.
     Move {
-        /// Which.
         node: NodeId,
-        /// Where, and by which incarnation it shows who it is.
+        /// The new addresses, and the incarnation that identifies the node.
         member: Member,
     },
 }
 
-/// Whether anything had to be done.
+/// The outcome of a successful membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MemberChangeOutcome {
-    /// It was so already.
+    /// The membership was already in the target state.
     Unchanged,
-    /// It is so now.
+    /// The membership was changed.
     Changed,
 }
 
-/// Why the members stay who they are.
+/// The reason why a membership change was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum MemberRefusal {
-    /// Nobody has the id.
+    /// No member has this id.
     #[error("node {node} is no member of this cluster")]
-    NotMember {
-        /// Which.
-        node: NodeId,
-    },
-    /// It voted once, and its id is gone with it.
+    NotMember { node: NodeId },
+    /// The node has been removed, and its id is never reused.
     #[error("node {node} has left this cluster, and its id is never used again")]
-    HasLeft {
-        /// Which.
-        node: NodeId,
-    },
-    /// It has other disks than the membership says.
+    HasLeft { node: NodeId },
+    /// The node's incarnation differs from the one in the membership.
     #[error("node {node} has another data directory than the one the cluster knows")]
-    OtherIncarnation {
-        /// Which.
-        node: NodeId,
-    },
-    /// It lacks too many entries.
+    OtherIncarnation { node: NodeId },
+    /// The learner is too far behind to become a voter.
     #[error("node {node} is to vote, and {} yet", describe_lag(*lag))]
     NotCaughtUp {
-        /// Which.
         node: NodeId,
-        /// How many; unknown where it does not answer.
+        /// The number of entries that it lacks, or `None` if it is unreachable.
         lag: Option<u64>,
     },
-    /// Too few would be left.
+    /// The change would leave too few reachable voters for a quorum.
     #[error("that would leave {}", describe_voters(voters, (*answering, *needed), silent))]
     LosesQuorum {
-        /// Who would vote.
+        /// The voters after the change.
         voters: Vec<NodeId>,
-        /// How many of them answer now.
+        /// The number of those voters that are reachable.
         answering: u64,
-        /// The majority.
+        /// The quorum size.
         needed: u64,
-        /// Those who do not answer.
+        /// The unreachable voters.
         silent: Vec<NodeId>,
     },
-    /// The leader is to go, and nobody takes over.
+    /// The change removes or demotes the leader, and the leadership transfer failed.
     #[error("node {node} leads, and does not hand over: {reason}")]
     LeaderTransferFailed {
         /// The leader.
         node: NodeId,
-        /// In words.
+        /// The reason why the transfer failed.
         reason: String,
     },
-    /// Another change is under way.
+    /// Another membership change is in progress.
     #[error("another change of the members is under way")]
     Busy,
 }

@@ -1,9 +1,12 @@
-//! Who the members are, and how that changes while the cluster serves (Raft dissertation §4).
+//! Online membership changes (Raft dissertation §4).
 //!
-//! A change is asked for by id, at any node, and served by the leader, one at a time. Each looks first whether things are
-//! as they are to be, so that it can be asked for again after a lost answer; whatever would leave too few that answer is
-//! refused with the arithmetic. openraft goes through a joint membership; one that its leader did not live to finish is
-//! finished by the next.
+//! Any node accepts a change, which identifies members by id, and forwards it to the leader. The
+//! leader runs one change at a time. Each change first checks whether the target state already
+//! holds, so a client can retry after a lost response. A change that would leave too few reachable
+//! voters for a quorum is rejected, and the error gives the numbers.
+//!
+//! openraft changes voters through a joint membership. If a leader fails between the two steps, the
+//! next leader's reconciler finishes the change.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,21 +24,20 @@ use super::transfer::TransferError;
 use super::{Call, Consensus, ReadIndexReply, Reply};
 use crate::server::types::{Member, NodeId, StoredMembership};
 
-/// A learner that lacks more entries than this does not vote yet: a majority that counts on it would wait for it.
+/// Maximum lag, in entries, at which a learner may be promoted. A quorum that depends on a lagging
+/// voter would have to wait for it.
 pub(super) const LAG_MAX: u64 = 16;
-/// How long the members are asked whether they are there.
+/// Maximum time for checking which members are reachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a leader answers to a [`MemberChange`].
+/// The leader's reply to a [`MemberChange`].
 pub(crate) type MemberReply = LeaderReply<MemberChangeOutcome, MemberRefusal>;
-/// Why the members are not as they were to be.
+/// The failure of a membership change.
 pub(crate) type MemberError = LeaderError<MemberRefusal>;
 
 impl Consensus {
-    /// Has whoever leads change the members. What it needs is waited for until the deadline.
-    ///
-    /// # Errors
-    /// [`MemberError`], which says whether it may have happened. To ask again is safe.
+    /// Runs a membership change at the leader, waiting until the deadline for its preconditions.
+    /// The error states whether the change may have taken effect. Retrying is safe.
     pub(crate) async fn change_member(
         &self,
         change: MemberChange,
@@ -52,23 +54,24 @@ impl Consensus {
         self.call_leader(deadline, call, reply_of).await
     }
 
-    /// Changes the members, if this node leads.
+    /// Runs a membership change if this node is the leader.
     pub(super) async fn change_member_as_leader(
         &self,
         change: MemberChange,
         left_ms: u32,
     ) -> MemberReply {
-        // Its answer has to come before the one who waits for it gives up.
+        // Leave time for the reply to arrive before the caller gives up.
         let deadline = Instant::now() + Duration::from_millis(left_ms.into()).mul_f32(0.9);
         let Ok(Ok(_permit)) = timeout_at(deadline, self.membership_lock.acquire()).await else {
             return LeaderReply::Refused(MemberRefusal::Busy);
         };
         loop {
-            // It may be this that is waited for, and while the turn is held nobody else does it.
+            // The change may depend on the reconciler, which cannot run while this task holds the
+            // lock.
             self.reconcile_once().await;
             let reply = match self.step(&change, deadline).await {
                 Ok(done) => return LeaderReply::Done(done),
-                // Who else is needed comes with time.
+                // These conditions can clear with time, so retry.
                 Err(LeaderReply::Refused(
                     refusal @ (MemberRefusal::NotCaughtUp { .. } | MemberRefusal::Busy),
                 )) => LeaderReply::Refused(refusal),
@@ -81,14 +84,15 @@ impl Consensus {
         }
     }
 
-    /// Looks at the members, and does what is next.
+    /// Reads the membership and the members' status, and performs the next step of the change.
     async fn step(
         &self,
         change: &MemberChange,
         deadline: Instant,
     ) -> Result<MemberChangeOutcome, MemberReply> {
         let membership = self.confirmed_membership(deadline).await?;
-        // Who is silent takes all of it, and what is done then needs time as well.
+        // Use at most half of the remaining time. An unresponsive member consumes all of that, and
+        // the change itself needs time too.
         let now = Instant::now();
         let half = deadline.saturating_duration_since(now) / 2;
         let view = self.collect_status(now + half.min(STATUS_TIMEOUT)).await;
@@ -186,7 +190,7 @@ impl Consensus {
         let mut voters = state.voters();
         voters.insert(new);
         if old == self.node() {
-            // Who takes over may be nobody but the new one.
+            // Promote the new node first, because it may be the only voter that can take over.
             state.check_quorum(&voters)?;
             let changes = ChangeMembers::AddVoterIds([new].into());
             return Ok(Action::ChangeThenTransferLeader { changes });
@@ -241,7 +245,7 @@ impl Consensus {
     fn check_caught_up(&self, node: NodeId, state: &ClusterState) -> Result<(), MemberReply> {
         self.check_member(node, state)?;
         let view = state.view.members.get(&node);
-        // One that is gone may have been the quickest.
+        // Require reachability too: a learner that is down may still show no lag.
         let answering = view.filter(|view| view.reachable == Some(true));
         let lag = answering.and_then(MemberView::lag);
         if lag.is_some_and(|lag| lag <= LAG_MAX) {
@@ -253,7 +257,8 @@ impl Consensus {
         }))
     }
 
-    /// The node that is to go leads: another has to, and goes on.
+    /// Transfers leadership because the change removes or demotes this node. On success returns
+    /// `on_transfer`, which makes the caller continue at the next leader.
     async fn transfer_leader_first(&self, on_transfer: MemberReply) -> MemberReply {
         match self.transfer_leader(None).await {
             Ok(_) | Err(TransferError::NotLeader) => on_transfer,
@@ -280,7 +285,8 @@ impl Consensus {
         match timeout_at(deadline, written).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                // Of the second step, too: the joint membership is finished by whoever leads.
+                // The second step can fail this way too. The next leader then finishes the joint
+                // membership.
                 let started = self.membership().log_id() != state.log_id();
                 Err(if started {
                     LeaderReply::Started
@@ -288,7 +294,7 @@ impl Consensus {
                     LeaderReply::NotLeader
                 })
             }
-            // The one before is not committed yet, or somebody was quicker.
+            // The previous change is not committed yet, or a concurrent change won the race.
             Ok(Err(RaftError::APIError(
                 ClientWriteError::ChangeMembershipError(_)
                 | ClientWriteError::PreconditionFailed(_),
@@ -302,7 +308,8 @@ impl Consensus {
         }
     }
 
-    /// The membership, where this node leads and has applied it: what is told of it now stays so.
+    /// Confirms leadership and returns the membership if it is applied. A reply based on it cannot
+    /// be undone by a later leader.
     async fn confirmed_membership(
         &self,
         deadline: Instant,
@@ -314,14 +321,14 @@ impl Consensus {
         applied.ok_or(LeaderReply::Refused(MemberRefusal::Busy))
     }
 
-    /// The membership, where it is committed and the table knows it too.
+    /// Returns the membership if it is committed and applied to the table.
     pub(super) fn applied_membership(&self) -> Option<StoredMembership> {
         let membership = self.membership();
         let (_, applied) = self.tables().table_at();
         (*membership.log_id() <= applied).then_some(membership)
     }
 
-    /// The membership that counts for this node, committed or not.
+    /// Returns this node's effective membership, which may be uncommitted.
     pub(super) fn membership(&self) -> StoredMembership {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow_watched();
@@ -329,7 +336,7 @@ impl Consensus {
     }
 }
 
-/// The members as they were when a step began.
+/// The membership and the members' status at the start of a step.
 struct ClusterState {
     membership: StoredMembership,
     view: ClusterView,
@@ -344,7 +351,7 @@ impl ClusterState {
         self.membership.voter_ids().any(|voter| voter == node)
     }
 
-    /// Refuses what leaves fewer answering voters than a majority.
+    /// Rejects a voter set unless a majority of it is reachable.
     fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MemberReply> {
         let is_reachable = |id: &&NodeId| {
             let member = self.view.members.get(id);
@@ -366,14 +373,14 @@ impl ClusterState {
     }
 }
 
-/// Whether those who vote no more stay as learners.
+/// The fate of nodes that a change removes from the voter set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FormerVoters {
     KeepAsLearners,
     Remove,
 }
 
-/// What is next on the way to what is wanted.
+/// The next step toward the target membership.
 enum Action {
     Nothing,
     TransferLeader,

@@ -1,8 +1,22 @@
-//! Step 3 of the walk: the leader proposes one Raft entry, a quorum makes it durable, all apply it.
+//! Raft integration and the peer protocol.
 //!
-//! [`Consensus`] is the handle that the layers above hold: who leads, what is committed, proofs of leadership.
-//! Below it are the frames between the nodes and the forming of a new cluster. Nothing here knows HTTP, and
-//! nothing here looks into a batch, but for the sequences that it changes: their [windows](cached) are paused.
+//! The batcher delivers encoded batches to the leader, over the peer protocol if they originate on
+//! a follower. The leader's `proposer` merges them into one Raft entry. Raft appends the entry to
+//! the local `store` and replicates it to the followers. Once a quorum has made it durable, every
+//! node applies it, and the proposer returns the outcomes to the batcher.
+//!
+//! [`Consensus`] is the handle that the layers above use to find the leader, read applied state and
+//! confirm leadership. The other parts are:
+//!
+//! - `peer`: connections, framing, the handshake, RPCs, log replication and snapshot transfer.
+//! - `read`: leadership confirmation and linearizable reads.
+//! - `cached`: windows of cached sequences, which the leader grants from memory.
+//! - `bootstrap`: the first start of a cluster.
+//! - `membership` and `leadership`: membership changes and leadership transfer.
+//! - `monitor`: cluster status, events and divergence detection.
+//!
+//! This module knows nothing of HTTP. It looks inside a batch only to validate it and to find the
+//! sequences that it changes, whose windows must be paused.
 
 mod absences;
 mod agreement;
@@ -112,19 +126,19 @@ use super::store::{Disk, LogSize, LogStore, StateMachine, TableReader};
 use super::types::{Leadership, Member, NodeId, TypeConfig};
 use crate::sequence::FeatureLevel;
 
-/// The most entries of one append.
+/// Maximum number of entries per append.
 const APPEND_ENTRIES_MAX: u64 = 64;
 /// Sized for the snapshot of a million sequences on a slow link.
 const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Who leads, as far as this node knows.
+/// The current leader, according to this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Leader {
-    /// This node, by this leadership.
+    /// This node, with its leadership.
     Local(Leadership),
     /// Another node.
     Remote(NodeId, Member),
-    /// Nobody known.
+    /// No leader is known.
     Unknown,
 }
 
@@ -146,9 +160,9 @@ pub(crate) struct Consensus {
     leader_check: LeaderCheck,
     metrics: Metrics,
     recent: LoadSampler,
-    /// Held while the members change.
+    /// Held for the duration of a membership change.
     membership_lock: Arc<Semaphore>,
-    /// The latest feature level that this node knows.
+    /// The highest feature level that this node supports.
     level_max: FeatureLevel,
 }
 
@@ -160,14 +174,12 @@ impl std::fmt::Debug for Consensus {
     }
 }
 
-/// What Raft stands on.
+/// The parts of the store that Raft runs on.
 type StoreParts = (LogStore, StateMachine, TableReader, LogSize, Disk);
 
 impl Consensus {
-    /// Builds Raft over the store. It neither votes nor answers before [`Consensus::run`].
-    ///
-    /// # Errors
-    /// [`ConsensusError`] where the settings are refused or the store cannot be read.
+    /// Builds Raft over the store. Raft neither votes nor replies until [`Consensus::run`] is
+    /// called.
     pub(crate) async fn build(
         (log, mut machine, tables, log_size, disk): StoreParts,
         peers: Peers,
@@ -202,47 +214,47 @@ impl Consensus {
         })
     }
 
-    /// Lets Raft vote, lead and follow.
+    /// Starts Raft, so that it can vote, lead and follow.
     pub(crate) fn run(&self) {
         self.raft.run();
     }
 
-    /// Raft itself, for what serves peers.
+    /// Returns the Raft instance, for serving peers.
     pub(crate) fn raft(&self) -> &Raft<TypeConfig, StateMachine> {
         &self.raft
     }
 
-    /// This node.
+    /// Returns this node's id.
     pub(crate) fn node(&self) -> NodeId {
         *self.raft.node_id()
     }
 
-    /// Raft's time limits.
+    /// Returns the heartbeat interval and the timeouts derived from it.
     pub(crate) fn timing(&self) -> Timing {
         self.timing
     }
 
-    /// The disk that this node's part of all promises is on.
+    /// Returns the disk that stores this node's vote and log.
     pub(crate) fn disk(&self) -> &Disk {
         &self.disk
     }
 
-    /// The table as far as this node has applied it.
+    /// Returns the reader for this node's applied state.
     pub(crate) fn tables(&self) -> &TableReader {
         &self.tables
     }
 
-    /// What this node counts.
+    /// Returns this node's metrics.
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
-    /// What it did in the last seconds.
+    /// Returns this node's load over the last few seconds.
     pub(crate) fn recent(&self) -> &LoadSampler {
         &self.recent
     }
 
-    /// Who leads, as far as this node knows.
+    /// Returns the current leader, according to this node.
     pub(crate) fn leader(&self) -> Leader {
         if let Ok(leader) = self.raft.as_leader() {
             return Leader::Local(leader.to_committed_leader_id());
@@ -256,7 +268,8 @@ impl Consensus {
         }
     }
 
-    /// By which leadership this node leads, if it does: [`Consensus::leader`] for whoever does not ask about others.
+    /// Returns this node's leadership, or `None` if it is not the leader. Use it instead of
+    /// [`Consensus::leader`] if other leaders are of no interest.
     pub(crate) fn leadership(&self) -> Option<Leadership> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -265,28 +278,29 @@ impl Consensus {
         is_leader.then(|| *metrics.vote.leader_id())
     }
 
-    /// What wakes a waiter when leadership or membership changes.
+    /// Returns a receiver that is notified when the leadership or membership changes.
     pub(crate) fn changes(&self) -> WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>> {
         self.raft.server_metrics()
     }
 
-    /// Waits for a change of leadership or membership, one heartbeat at most: what refused a moment ago may
-    /// serve now without any change that this node can see.
+    /// Waits for a leadership or membership change, but at most one heartbeat. A node that just
+    /// rejected a request may accept it now, without any change visible here.
     pub(crate) async fn wait_for_change(
         &self,
         changes: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     ) {
         let changed = async {
             if changes.changed().await.is_err() {
-                // Raft has ended, and with it whatever would change. Whoever looks again at once would do nothing else.
+                // Raft has stopped, so nothing will change. Wait for the timeout, or a caller that
+                // retries immediately would spin.
                 pending::<()>().await;
             }
         };
-        // Elapsed and changed mean the same to the caller: look again.
+        // The caller checks again after either a timeout or a change.
         drop(tokio::time::timeout(self.timing.heartbeat(), changed).await);
     }
 
-    /// Resolves when somebody else is known to lead than this one.
+    /// Resolves when a leader other than `leader` is known.
     pub(crate) async fn wait_for_other_leader(&self, leader: &Leader) {
         let mut changes = self.changes();
         loop {
@@ -298,7 +312,8 @@ impl Consensus {
         }
     }
 
-    /// Keeps a connection open to every other member, so that the first call after an election need not open one.
+    /// Keeps a connection open to every other member, so that the first call after an election does
+    /// not have to connect.
     pub(crate) async fn maintain_peer_connections(self) {
         let mut changes = self.changes();
         loop {
@@ -314,10 +329,7 @@ impl Consensus {
         }
     }
 
-    /// Sends one call to a node.
-    ///
-    /// # Errors
-    /// [`CallError`], which says whether the call may have been served.
+    /// Sends one call to a node. The error states whether the node may have executed it.
     pub(crate) async fn call(
         &self,
         to: NodeId,
@@ -328,12 +340,13 @@ impl Consensus {
         self.peers.call(to, member, call, deadline).await
     }
 
-    /// Whether a request sent now would find a leader: this node leads and a quorum answered it just now, or it
-    /// accepted an append within one election time-out.
+    /// Returns whether a request sent now is likely to reach a leader. That holds if, within the
+    /// maximum election timeout, this node was acknowledged by a quorum as the leader or accepted
+    /// an append as a follower.
     pub(crate) fn has_leader_contact(&self) -> bool {
         let limit = self.timing.election_max();
         match self.raft.as_leader() {
-            // Nobody has to answer the only voter.
+            // A sole voter needs no acknowledgment.
             Ok(_) if self.raft.voter_ids().eq([self.node()]) => true,
             Ok(leader) => leader
                 .last_quorum_acked()
@@ -342,9 +355,11 @@ impl Consensus {
         }
     }
 
-    /// Resolves when Raft has ended, with the reason: the process must end too (I10, openraft#2116).
+    /// Resolves with the reason when Raft has stopped. The process must then exit (liveness or
+    /// exit, I10; databendlabs/openraft#2116).
     pub(crate) async fn wait_for_stop(&self) -> String {
-        // Its core drops these when it ends, and changes them much more seldom than all of its metrics.
+        // The core drops the server metrics when it stops, and updates them far less often than the
+        // full metrics.
         let mut changes = self.changes();
         while changes.changed().await.is_ok() {}
         match &self.raft.metrics().borrow_watched().running_state {
@@ -353,14 +368,15 @@ impl Consensus {
         }
     }
 
-    /// Ends Raft: nothing is proposed, voted or applied afterwards.
+    /// Stops Raft. Nothing is proposed, voted on or applied afterwards.
     pub(crate) async fn shutdown(&self) {
-        // The only error is a panic of the core task, which has ended the process by its hook.
+        // The only possible error is a panic in the core task, and the panic hook has then already
+        // terminated the process.
         drop(self.raft.shutdown().await);
     }
 }
 
-/// The milliseconds left until the deadline, as calls carry them.
+/// Returns the milliseconds until the deadline, in the form that calls carry.
 pub(crate) fn left_ms(deadline: Instant) -> u32 {
     let left = deadline
         .saturating_duration_since(Instant::now())
@@ -368,10 +384,10 @@ pub(crate) fn left_ms(deadline: Instant) -> u32 {
     u32::try_from(left).unwrap_or(u32::MAX)
 }
 
-/// Why Raft could not be built.
+/// The failure to build Raft.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConsensusError {
-    /// A time limit is out of openraft's bounds.
+    /// A timeout is outside the range that openraft accepts.
     #[error("raft refuses its settings: choose another heartbeat")]
     Config(#[from] openraft::ConfigError),
     /// The store cannot be read.

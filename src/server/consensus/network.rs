@@ -1,9 +1,12 @@
-//! openraft's view of the peers: one client a target, which never connects where openraft waits for it.
+//! openraft's network traits, implemented over the peer protocol with one client per target.
 //!
-//! openraft asks for a new client for every vote and every replication, inside its core. A client costs nothing until
-//! it is used: votes go over the pool's warm connections, and the first append of a client starts a connection that
-//! belongs to it alone. So heartbeats never queue behind entries, nor either behind a snapshot, and the defaults of
-//! `new_heartbeat_client` and `new_snapshot_client` are right.
+//! Raft's outgoing votes, appends and snapshots pass through here to the peer's connections.
+//!
+//! openraft creates a new client for every vote and every replication task, inside its core, so
+//! creating a client never waits for a connection. A client costs nothing until it is used. Votes
+//! use the pool's open connections, and a client's first append opens a connection of its own.
+//! Heartbeats therefore never queue behind entries, neither queues behind a snapshot, and the
+//! defaults of `new_heartbeat_client` and `new_snapshot_client` are correct.
 
 use std::future::Future;
 
@@ -30,7 +33,7 @@ use super::snapshot;
 use crate::server::store::SnapshotFile;
 use crate::server::types::{Address, Member, NodeId, TypeConfig, Vote};
 
-/// Makes openraft's clients over the peers.
+/// The factory for openraft's network clients.
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
     peers: Peers,
@@ -47,7 +50,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerClient {
-        // Begins to connect in the background where there is no connection yet.
+        // Start connecting in the background if there is no connection yet.
         self.peers.link(target, node);
         PeerClient {
             peers: self.peers.clone(),
@@ -60,16 +63,16 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// openraft's client of one peer.
+/// openraft's client for one peer.
 #[derive(Debug)]
 pub(crate) struct PeerClient {
     peers: Peers,
     lag: Option<LagLimit>,
     to: NodeId,
     member: Member,
-    /// The connection for appends, from the first on, and where it leads.
+    /// The append connection and its target address. The first append opens it.
     appends: Option<(Address, Link)>,
-    /// Numbers the append streams, so that the follower can tell them apart.
+    /// The number of the latest append stream. The follower uses it to distinguish streams.
     last_stream: u64,
 }
 
@@ -79,7 +82,7 @@ impl PeerClient {
         match self.peers.call(self.to, &self.member, call, deadline).await {
             Ok(Reply::Failed { reason }) => Err(NetworkError::from_string(reason).into()),
             Ok(reply) => Ok(reply),
-            // openraft waits before it tries again.
+            // `Unreachable` makes openraft back off before it retries.
             Err(error @ CallError::NotSent { .. }) => Err(Unreachable::new(&error).into()),
             Err(error @ CallError::Lost { .. }) => Err(NetworkError::new(&error).into()),
         }
@@ -117,7 +120,8 @@ impl PeerClient {
     {
         self.last_stream += 1;
         let stream = self.last_stream;
-        // openraft pauses between the requests of a stream, and not before it opens another one.
+        // Wait here for a connection. openraft backs off between the requests of a stream, but not
+        // before it opens a new stream.
         let pause = self.peers.limits().retry_max;
         let channel = match self.appends().channel_within(pause).await {
             Ok(channel) => channel,
@@ -165,7 +169,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // The connection has its own limit of silence; a follower may take longer than that for its disk.
+        // Ignore openraft's timeout, because a follower's disk may take longer. The connection has
+        // its own silence timeout.
         Box::pin(self.append_stream(input))
     }
 

@@ -1,4 +1,7 @@
-//! The warm connections to all peers, and calls on them.
+//! The pool of open connections to all peers, and RPCs over them.
+//!
+//! A call, such as a batch forwarded to the leader, is sent on the peer's `Link` and served by that
+//! peer's RPC server. A failed call is always classified as either not sent or of unknown outcome.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,43 +20,41 @@ use crate::server::protection::PeerAuth;
 use crate::server::tasks::Tasks;
 use crate::server::types::{ClusterId, Incarnation, Member, NodeId};
 
-/// Who this node is to its peers.
+/// This node's identity as presented to its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LocalNode {
-    /// Its cluster.
+    /// The cluster id.
     pub(crate) cluster: ClusterId,
-    /// Its id.
+    /// The node id.
     pub(crate) node: NodeId,
-    /// Its data directory.
+    /// The incarnation of the data directory.
     pub(crate) incarnation: Incarnation,
-    /// With what this process began.
+    /// The process id and the durable position at startup.
     pub(crate) boot_info: BootInfo,
-    /// Whether strangers reach it and nothing protects it.
+    /// Whether an unsecured port of this node is exposed to untrusted clients.
     pub(crate) exposure: Exposure,
 }
 
-/// Why a call has no reply.
+/// The failure of a call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
-    /// The call certainly never reached the peer: it may be sent again, anywhere.
+    /// The call definitely did not reach the peer, so it is safe to retry at any node.
     #[error("node {to} was not called: {reason}")]
     NotSent {
-        /// Who should have been called.
+        /// The target node.
         to: NodeId,
-        /// In words.
         reason: String,
     },
-    /// The call was sent. Whether the peer carried it out is unknown.
+    /// The call was sent, and the peer may or may not have executed it.
     #[error("node {to} was called and did not reply: {reason}")]
     Lost {
-        /// Who was called.
+        /// The target node.
         to: NodeId,
-        /// In words.
         reason: String,
     },
 }
 
-/// The pool of connections for calls: one to each peer, kept open in the background. Clones share it.
+/// The pool of connections for calls: one per peer, kept open in the background. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Peers {
     shared: Arc<Shared>,
@@ -71,7 +72,7 @@ struct Shared {
 }
 
 impl Peers {
-    /// An empty pool; a peer's connection is opened when it is first named.
+    /// Creates an empty pool. The connection to a peer is opened on first use.
     pub(crate) fn new(local: LocalNode, timing: Timing, tasks: Tasks, peer_auth: PeerAuth) -> Self {
         Self {
             shared: Arc::new(Shared {
@@ -86,7 +87,7 @@ impl Peers {
         }
     }
 
-    /// Keeps connections to these members open from now on, and to no others.
+    /// Keeps connections open to exactly these members from now on.
     pub(crate) fn set_members(&self, members: &BTreeMap<NodeId, Member>) {
         self.address_book().set_members(members);
         let mut links = self.links();
@@ -102,16 +103,17 @@ impl Peers {
         }
     }
 
-    /// A member says that it is reached elsewhere: whoever cannot reach it may be the one whose entries all others lack, and
-    /// until they have them the membership does not change.
+    /// Uses the new addresses that a member has announced, before the membership records them.
+    ///
+    /// Waiting for the membership could deadlock. This node may hold entries that all other nodes
+    /// lack, including the member that moved. No leader can then be elected, and the membership
+    /// cannot change, until the two connect.
     pub(crate) fn record_address(&self, id: NodeId, member: &Member) {
         self.address_book().record_announcement(id, member);
     }
 
-    /// Calls a peer, and waits for its reply until the deadline.
-    ///
-    /// # Errors
-    /// [`CallError`] says whether the peer can have carried it out.
+    /// Calls a peer and waits for its reply until the deadline. The error states whether the peer
+    /// may have executed the call.
     pub(crate) async fn call(
         &self,
         to: NodeId,
@@ -141,12 +143,14 @@ impl Peers {
             .map_err(|error| lost(error.to_string()))
     }
 
-    /// Raft's network over these peers, which gives up on an append stream beyond the limit.
+    /// Returns openraft's network over this pool. It aborts an append stream whose follower exceeds
+    /// `lag`.
     pub(super) fn network(&self, lag: Option<LagLimit>) -> Network {
         Network::new(self.clone(), lag)
     }
 
-    /// The connection for calls to this peer, which is opened where there is none.
+    /// Returns the link for calls to this peer. Opens a new one if there is none or the peer's
+    /// addresses have changed.
     pub(super) fn link(&self, to: NodeId, member: &Member) -> Arc<Link> {
         let member = &self.current_member(to, member);
         let mut links = self.links();
@@ -160,14 +164,15 @@ impl Peers {
         }
     }
 
-    /// Whether each peer is reached; of one to which the first attempt runs nothing is known.
+    /// Returns whether each peer is reachable. Omits peers whose first connection attempt is in
+    /// progress.
     pub(super) fn reachability(&self) -> Vec<(NodeId, bool)> {
         let links = self.links();
         let known = |(id, (_, link)): (&NodeId, &(Member, Arc<Link>))| Some((*id, link.is_up()?));
         links.iter().filter_map(known).collect()
     }
 
-    /// A connection of one's own to this peer.
+    /// Opens a dedicated link to this peer, outside the pool.
     pub(super) fn connect(&self, to: NodeId, member: &Member, purpose: Purpose) -> Link {
         let hello = self.hello(to, member, purpose);
         Link::start(
@@ -179,7 +184,7 @@ impl Peers {
         )
     }
 
-    /// The same node where it is reached now.
+    /// Returns `member` with its latest known addresses, provided that the incarnation is the same.
     pub(super) fn current_member(&self, to: NodeId, member: &Member) -> Member {
         let address_book = self.address_book();
         let current_member = address_book.get(to);
@@ -188,7 +193,7 @@ impl Peers {
         same.unwrap_or(member).clone()
     }
 
-    /// What this node says first to that peer.
+    /// Builds the handshake request for this peer.
     pub(super) fn hello(&self, to: NodeId, member: &Member, purpose: Purpose) -> PeerHello {
         let local = self.shared.local;
         PeerHello {
@@ -206,38 +211,38 @@ impl Peers {
         }
     }
 
-    /// What connections to peers pass first.
+    /// Returns the authentication that every peer connection must pass first.
     pub(super) fn peer_auth(&self) -> &PeerAuth {
         &self.shared.peer_auth
     }
 
-    /// What the peers have promised.
+    /// Returns the record of what each peer has acknowledged.
     pub(super) fn rollback_guard(&self) -> &RollbackGuard {
         &self.shared.rollback_guard
     }
 
-    /// This node.
+    /// Returns this node's id.
     pub(super) fn node(&self) -> NodeId {
         self.shared.local.node
     }
 
-    /// With what this node's process began.
+    /// Returns this process's id and its durable position at startup.
     pub(super) fn boot_info(&self) -> BootInfo {
         self.shared.local.boot_info
     }
 
-    /// Whether strangers reach this node.
+    /// Returns whether an unsecured port of this node is exposed to untrusted clients.
     pub(super) fn exposure(&self) -> Exposure {
         self.shared.local.exposure
     }
 
-    /// The time limits of all connections.
+    /// Returns the timeouts that all connections use.
     pub(super) fn limits(&self) -> Limits {
         self.shared.limits
     }
 
     fn address_book(&self) -> MutexGuard<'_, AddressBook> {
-        // Nothing panics while it is held.
+        // No code panics while holding this lock.
         self.shared
             .address_book
             .lock()
@@ -245,7 +250,7 @@ impl Peers {
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Member, Arc<Link>)>> {
-        // Nothing that is done under it can leave the map half changed.
+        // No operation under this lock can leave the map inconsistent.
         self.shared
             .links
             .lock()
@@ -253,11 +258,13 @@ impl Peers {
     }
 }
 
-/// Where the members are reached now. openraft's clients know where they were when they were made.
+/// The current addresses of the members. openraft's clients keep the addresses with which they were
+/// created.
 #[derive(Debug, Default)]
 struct AddressBook {
     members: BTreeMap<NodeId, Member>,
-    /// Those who say that they are elsewhere, until the membership says of them what is new.
+    /// Addresses that members have announced. Each overrides the membership until that member's
+    /// entry in the membership changes.
     announced: BTreeMap<NodeId, Member>,
 }
 

@@ -1,4 +1,4 @@
-//! What a node is told of its cluster before there is one.
+//! The initial members of a cluster, as configured before bootstrap.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,19 @@ use crate::server::config::MemberConfig;
 use crate::server::protection::PeerAuth;
 use crate::server::types::{Address, Incarnation, Member, NodeId};
 
-/// What the cluster file says: who the members are to be, and which of them this node is.
+/// The members listed in the cluster file, and which of them this node is.
 #[derive(Debug, Clone)]
 pub(crate) struct InitialMembers {
     /// This node.
     pub(crate) node: NodeId,
-    /// Every member's addresses, this node's among them.
+    /// The addresses of all members, including this node.
     pub(crate) members: BTreeMap<NodeId, MemberAddresses>,
-    /// By what they know one another.
+    /// The means by which the members authenticate each other.
     pub(crate) peer_auth: PeerAuth,
 }
 
 impl InitialMembers {
-    /// This node, with its disks, as the membership is to know it.
+    /// Returns this node's membership entry with the given incarnation.
     pub(crate) fn own_member(&self, incarnation: Incarnation) -> Option<Member> {
         let MemberAddresses { api, peer } = self.members.get(&self.node)?.clone();
         Some(Member {
@@ -28,7 +28,8 @@ impl InitialMembers {
         })
     }
 
-    /// A hash of who the members are to be: nodes with different cluster files form nothing together.
+    /// Returns a hash of the member list. Nodes with different hashes do not form a cluster
+    /// together.
     pub(crate) fn file_hash(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
         for (id, member) in &self.members {
@@ -38,12 +39,12 @@ impl InitialMembers {
     }
 }
 
-/// A member as it is to be.
+/// The configured addresses of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberAddresses {
-    /// Where workers reach it.
+    /// The address for clients.
     pub(crate) api: Address,
-    /// Where its peers reach it.
+    /// The address for peers.
     pub(crate) peer: Address,
 }
 

@@ -1,6 +1,6 @@
-//! The question that a node without a cluster asks the nodes in its cluster file: who are you, what do you know?
+//! Bootstrap probes: a node asks a node in its cluster file for its identity and formation record.
 //!
-//! It changes nothing at either side. What is made of the answers is formation's part.
+//! A probe changes nothing on either side. The `bootstrap` module interprets the replies.
 
 use std::time::Duration;
 
@@ -12,57 +12,53 @@ use crate::server::protection::PeerAuth;
 use crate::server::store::FormationRecord;
 use crate::server::types::{Address, Incarnation, NodeId};
 
-/// Who asks whom.
+/// A request for a node's identity and formation record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Probe {
-    /// The asking node.
+    /// The sender.
     pub(crate) from: NodeId,
-    /// The node that shall answer.
+    /// The node that is expected to reply.
     pub(crate) to: NodeId,
-    /// The asking node's.
+    /// The sender's incarnation.
     pub(crate) incarnation: Incarnation,
-    /// Hash of the member list in the asking node's cluster file.
+    /// The hash of the member list in the sender's cluster file.
     pub(crate) file_hash: [u8; 32],
 }
 
-/// What the asked node is and knows.
+/// The identity and formation record of the probed node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ProbeReply {
-    /// The answering node.
+    /// The replying node.
     pub(crate) node: NodeId,
-    /// Its incarnation.
+    /// The replying node's incarnation.
     pub(crate) incarnation: Incarnation,
-    /// Hash of the member list in its cluster file.
+    /// The hash of the member list in the replying node's cluster file.
     pub(crate) file_hash: [u8; 32],
-    /// The formation record it has adopted.
+    /// The formation record that the replying node has adopted, if any.
     pub(crate) record: Option<FormationRecord>,
 }
 
-/// Why a probe has no reply.
+/// The failure of a probe.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProbeError {
-    /// Nothing came in time.
+    /// No reply arrived in time.
     #[error("no answer from {peer} within {within:?}")]
     TimedOut {
-        /// Who was asked.
+        /// The probed address.
         peer: Address,
-        /// How long it was waited for.
+        /// The timeout.
         within: Duration,
     },
-    /// Something else than a reply came.
+    /// The connection or handshake failed, or the node rejected the probe.
     #[error("{peer}: {reason}")]
     Refused {
-        /// Who was asked.
+        /// The probed address.
         peer: Address,
-        /// In words.
         reason: String,
     },
 }
 
-/// Asks the node at this address.
-///
-/// # Errors
-/// [`ProbeError`] where it does not answer within the time, or refuses.
+/// Probes the node at this address. Fails if it rejects the probe or does not reply in time.
 pub(crate) async fn probe(
     peer_auth: &PeerAuth,
     peer: &Address,

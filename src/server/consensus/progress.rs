@@ -1,4 +1,4 @@
-//! How far Raft is at this node, as it knows without asking anybody.
+//! This node's Raft progress, read from local state without contacting any peer.
 
 use std::collections::BTreeMap;
 
@@ -8,38 +8,38 @@ use openraft::async_runtime::WatchReceiver;
 use super::Consensus;
 use crate::server::types::NodeId;
 
-/// What a node knows of itself, and as the leader of the others.
+/// A node's Raft progress and, on the leader, that of the other members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// Whether it leads.
+    /// Whether this node is the leader.
     pub(crate) is_leader: bool,
-    /// The term that it is in.
+    /// The current term.
     pub(crate) term: u64,
-    /// The last entry of its log.
+    /// The index of the last log entry.
     pub(crate) last: u64,
-    /// The last that a quorum has, as far as it knows.
+    /// The highest index known to be committed.
     pub(crate) committed: u64,
-    /// The last that its table holds.
+    /// The highest index applied to the table.
     pub(crate) applied: u64,
-    /// How many vote.
+    /// The number of voters.
     pub(crate) voters: u32,
-    /// The other members; none where it does not lead.
+    /// The other members. Empty unless this node is the leader.
     pub(crate) peers: BTreeMap<NodeId, PeerProgress>,
 }
 
-/// What a leader knows of another member.
+/// The leader's view of another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PeerProgress {
-    /// How many entries it lacks.
+    /// The number of entries that the member lacks.
     pub(crate) lag: u64,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub(crate) is_voter: bool,
-    /// Whether it answered within the longest election time-out.
+    /// Whether the member responded within the maximum election timeout.
     pub(crate) is_responsive: bool,
 }
 
 impl Consensus {
-    /// The snapshot's bytes, and when it was made, in seconds since 1970.
+    /// Returns the snapshot's size in bytes and its creation time in Unix seconds.
     pub(crate) fn snapshot(&self) -> (u64, Option<u64>) {
         (
             self.log_size.snapshot_bytes(),
@@ -47,7 +47,7 @@ impl Consensus {
         )
     }
 
-    /// How far this node is.
+    /// Returns this node's Raft progress.
     pub(crate) fn progress(&self) -> Progress {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();

@@ -1,9 +1,16 @@
-//! What the other nodes have promised this one, and a node that does not keep it (I7, I12).
+//! Detects a peer whose data directory was rolled back or cloned (no regression of vote or log, I7;
+//! peer identity, I12).
 //!
-//! A node that granted a vote or acknowledged an entry has it on its disk. So no later process with the same directory can
-//! begin with less. One that does was given an older copy of it, or there are two copies: it would vote twice, or be counted
-//! for entries that it lacks. Whoever was told more refuses it. So does whoever is connected to another process of that node:
-//! of two copies that hold the same, both would vote. What nobody remembers who runs cannot be seen.
+//! A node grants a vote or acknowledges an entry only after making it durable, so no later process
+//! with the same directory can start with less. A process that does was given an older copy of the
+//! directory, or there are two copies. It could vote twice, or count toward a quorum for entries
+//! that it lacks. Any node that received the higher acknowledgment therefore rejects it.
+//!
+//! A node also rejects a process while it is connected to another process with the same node id,
+//! because two identical copies would both vote.
+//!
+//! The records are kept in memory only, so a rollback goes undetected if no running node remembers
+//! the acknowledgment.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,17 +32,17 @@ use crate::server::formats::{LeadershipFormat, LogIdFormat};
 use crate::server::store::RECOVERY_ADVICE;
 use crate::server::types::{Incarnation, LogId, NodeId, TypeConfig, Vote};
 
-/// What a directory holds of its promises.
+/// A vote and a last log id that a data directory has made durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DurablePosition {
-    /// For whom it voted last.
+    /// The leadership that the node last voted for.
     vote: Option<LeadershipFormat>,
-    /// The last entry.
+    /// The last log entry.
     last: Option<LogIdFormat>,
 }
 
 impl DurablePosition {
-    /// By a vote and a log's last entry.
+    /// Creates a position from a vote and the log's last entry.
     pub(crate) fn new(vote: Option<Vote>, last: Option<LogId>) -> Self {
         Self {
             vote: vote.map(|vote| (*vote.leader_id()).into()),
@@ -43,8 +50,10 @@ impl DurablePosition {
         }
     }
 
-    /// Whether a directory that has promised the other can hold this. Under a newer vote entries may have been truncated by a
-    /// leader; under the same one nobody takes back what was acknowledged.
+    /// Returns whether a directory that acknowledged `other` may legitimately be at this position.
+    ///
+    /// Under a newer vote, a leader may have truncated entries. Under the same vote, acknowledged
+    /// entries are never removed.
     fn covers(self, other: Self) -> bool {
         other.vote < self.vote || (other.vote == self.vote && other.last <= self.last)
     }
@@ -63,32 +72,33 @@ impl fmt::Display for DurablePosition {
     }
 }
 
-/// For so many times of silence a process that is new has to be refused for another one of its node before it ends: by then
-/// nobody is connected any more to one that is gone.
+/// The number of silence timeouts for which a peer must keep rejecting this process as a duplicate
+/// before it exits. By then every connection to a dead predecessor has timed out.
 const DUPLICATE_SILENCE_TIMEOUTS: u32 = 4;
 
-/// With what a process began.
+/// A process's id and its durable position at startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootInfo {
-    /// Another number for each process.
+    /// A number that differs for each process.
     pub(crate) process: u64,
-    /// What its directory held.
+    /// The position of the data directory at startup.
     pub(crate) position: DurablePosition,
 }
 
-/// What all others have promised, and what they say of this node's promises. Clones are the same.
+/// The record of what each peer has acknowledged, and of the peers' rejections of this process.
+/// Clones share it.
 #[derive(Debug, Clone)]
 pub(super) struct RollbackGuard {
     peers: Arc<Mutex<BTreeMap<NodeId, PeerState>>>,
-    /// Since when a peer has refused this process for another one.
+    /// For each peer, the time since which it has rejected this process as a duplicate.
     duplicate_since: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
     rejection: watch::Sender<Option<RejectedByPeer>>,
 }
 
-/// A peer's word that this process must not be this node.
+/// The reason why this process must stop acting as this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RejectedByPeer {
-    /// Its directory is an older copy.
+    /// The data directory is an older copy.
     #[error(
         "node {node} was given an older copy of its data directory, or there are two: it has promised node {reported_by} {promised}, \
          and this copy holds {holds}; {RECOVERY_ADVICE}"
@@ -96,14 +106,14 @@ pub(crate) enum RejectedByPeer {
     RolledBack {
         /// This node.
         node: NodeId,
-        /// Whose word.
+        /// The peer that rejected this node.
         reported_by: NodeId,
-        /// What the directory has promised that peer.
+        /// The position that this node had acknowledged to that peer.
         promised: DurablePosition,
-        /// What it held when this process began.
+        /// The position of the directory when this process started.
         holds: DurablePosition,
     },
-    /// It is no member any more.
+    /// The node has been removed from the cluster.
     #[error(
         "node {node} was removed from its cluster, as node {reported_by} says: to have this machine serve again, start it with an empty \
          data directory and --join, and it becomes another node"
@@ -111,10 +121,10 @@ pub(crate) enum RejectedByPeer {
     Removed {
         /// This node.
         node: NodeId,
-        /// Whose word: its own where its log says so.
+        /// The peer that reported the removal, or this node if its own log records it.
         reported_by: NodeId,
     },
-    /// Another process is this node.
+    /// Another process is running as this node.
     #[error(
         "node {node} runs twice: node {reported_by} is connected to it at {running}, and this process, at {given}, has the same data \
          directory or a copy of it; leave this one stopped, or stop the other one and move its directory here"
@@ -122,11 +132,11 @@ pub(crate) enum RejectedByPeer {
     DuplicateProcess {
         /// This node.
         node: NodeId,
-        /// Whose word.
+        /// The peer that rejected this process.
         reported_by: NodeId,
-        /// Where the other process is.
+        /// The address of the other process.
         running: SocketAddr,
-        /// Where this process is, as that peer sees it.
+        /// The address of this process, as seen by that peer.
         given: SocketAddr,
     },
 }
@@ -134,13 +144,14 @@ pub(crate) enum RejectedByPeer {
 #[derive(Debug, Clone, Copy)]
 struct PeerState {
     incarnation: Incarnation,
-    /// Which was met last.
+    /// The process that connected most recently.
     process: Option<Process>,
     position: DurablePosition,
     logged_loss: Option<LostEntries>,
 }
 
-/// A process of a node. What it holds by now is not compared with what it began with.
+/// One process of a peer. Its startup position is checked only on first contact, because its
+/// acknowledgments move past that position afterwards.
 #[derive(Debug, Clone, Copy)]
 struct Process {
     number: u64,
@@ -148,7 +159,8 @@ struct Process {
     connections: usize,
 }
 
-/// A connection for calls with a process that was met. As long as there is one, no other process of that node is.
+/// Marks one process of a peer as connected. While this guard lives, the handshake rejects any
+/// other process with the same node id, so a cloned data directory cannot vote here twice.
 #[derive(Debug)]
 pub(crate) struct PeerProcessGuard {
     rollback_guard: RollbackGuard,
@@ -169,7 +181,7 @@ impl Drop for PeerProcessGuard {
     }
 }
 
-/// A running process that lacks what it acknowledged.
+/// An error for a running peer that lacks entries that it has acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "node {node} has lost entries: it acknowledged all up to {acknowledged}, and lacks {lacks}. It is sent nothing more. Stop it, \
@@ -192,11 +204,11 @@ impl Default for RollbackGuard {
 }
 
 impl RollbackGuard {
-    /// Meets a node at this address, which says with what its process began.
+    /// Checks a peer's process during the handshake and marks it as connected.
     ///
-    /// # Errors
-    /// [`Refusal::RolledBack`] where its directory has promised more, and [`Refusal::Twice`] where there is a connection to
-    /// another process of it.
+    /// Fails with [`PeerRefusal::RolledBack`] if a new process started with less than the node has
+    /// acknowledged, and with [`PeerRefusal::DuplicateProcess`] if another process of the node is
+    /// still connected.
     pub(super) fn register_process(
         &self,
         peer: PeerIdentity,
@@ -225,13 +237,15 @@ impl RollbackGuard {
         })
     }
 
-    /// It granted a vote.
+    /// Records that the peer granted a vote.
     pub(super) fn record_vote(&self, peer: PeerIdentity, vote: Vote) {
         peer_state(&mut self.lock(), peer).raise_vote(Some((*vote.leader_id()).into()));
     }
 
-    /// Looks at its answer to an append under this vote. One that shows a loss becomes an error: openraft takes for granted
-    /// that there is none, and ends the leader over it.
+    /// Records the peer's reply to an append sent under `vote`.
+    ///
+    /// A reply that reveals lost entries is turned into an error. openraft assumes that
+    /// acknowledged entries are never lost, and would stop the leader.
     pub(super) fn check_append_result(
         &self,
         peer: PeerIdentity,
@@ -254,7 +268,7 @@ impl RollbackGuard {
         result
     }
 
-    /// A peer refused this node's call.
+    /// Handles a peer's rejection of this node's handshake, and signals if this process must exit.
     pub(super) fn record_refusal(&self, hello: &PeerHello, refusal: PeerRefusal, limits: Limits) {
         let (own, reported_by) = (hello.from.node, hello.to.node);
         let disowned = match refusal {
@@ -275,7 +289,7 @@ impl RollbackGuard {
                     .duplicate_since()
                     .entry(reported_by)
                     .or_insert_with(Instant::now);
-                // A peer takes a moment to see that the process before this one is gone.
+                // The peer may not have noticed yet that this process's predecessor is gone.
                 if since.elapsed() < limits.silence * DUPLICATE_SILENCE_TIMEOUTS {
                     return;
                 }
@@ -294,42 +308,42 @@ impl RollbackGuard {
         self.rejection.send_replace(Some(disowned));
     }
 
-    /// A peer took this node's call.
+    /// Records that a peer accepted this node's handshake.
     pub(super) fn record_acceptance(&self, by: NodeId) {
         self.duplicate_since().remove(&by);
     }
 
-    /// Resolves where a peer knows that this process must not be this node.
+    /// Resolves when a peer reports that this process must stop acting as this node.
     pub(super) async fn wait_for_rejection(&self) -> RejectedByPeer {
         let mut own = self.rejection.subscribe();
         loop {
             if let Some(disowned) = *own.borrow_and_update() {
                 return disowned;
             }
-            // The sender is this very one.
+            // `self` holds the sender, so the channel never closes.
             drop(own.changed().await);
         }
     }
 
-    /// Forgets all but these.
+    /// Forgets the peers for which `keep` returns false.
     pub(super) fn retain(&self, keep: impl Fn(&NodeId) -> bool) {
         self.lock().retain(|id, _| keep(id));
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerState>> {
-        // Nothing panics while it is held.
+        // No code panics while holding this lock.
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn duplicate_since(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        // Nothing panics while it is held.
+        // No code panics while holding this lock.
         self.duplicate_since
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What this one has promised. Another incarnation has promised nothing.
+/// Returns the peer's state. A new incarnation starts with no acknowledgments.
 fn peer_state(all: &mut BTreeMap<NodeId, PeerState>, peer: PeerIdentity) -> &mut PeerState {
     let unknown = PeerState {
         incarnation: peer.incarnation,
@@ -345,7 +359,7 @@ fn peer_state(all: &mut BTreeMap<NodeId, PeerState>, peer: PeerIdentity) -> &mut
 }
 
 impl PeerState {
-    /// Whether another process than the one before it may be this node.
+    /// Checks whether a new process, which started at position `holds`, may act as this node.
     fn admit(
         &mut self,
         node: NodeId,
@@ -368,7 +382,8 @@ impl PeerState {
                 given: at,
             });
         }
-        // Its last entry may be one that no leader acknowledges.
+        // Record only the vote. The last entry may never have been acknowledged to a leader, and
+        // may still be truncated.
         self.raise_vote(holds.vote);
         Ok(())
     }
@@ -442,7 +457,7 @@ mod tests {
         ([127, 0, 0, 1], port).into()
     }
 
-    /// From node 1.
+    /// Returns a handshake from node 1 to node 2.
     fn hello() -> PeerHello {
         PeerHello {
             purpose: Purpose::Calls,
@@ -469,10 +484,10 @@ mod tests {
         let check =
             |result: AppendResult| rollback_guard.check_append_result(node_2(), vote(1, 1), result);
 
-        // It has never acknowledged anything.
+        // The peer has not acknowledged anything yet.
         assert_eq!(check(conflict(5)), conflict(5));
         assert_eq!(check(matching(7)), matching(7));
-        // An older answer that comes late takes nothing back.
+        // A delayed, older reply does not lower the acknowledged position.
         assert_eq!(check(matching(6)), matching(6));
         assert_eq!(check(conflict(8)), conflict(8));
         let lost = check(conflict(7)).unwrap_err();
@@ -514,7 +529,8 @@ mod tests {
                 .is_ok()
         );
 
-        // The same process connects again: it says with what it began, and has more by now.
+        // The same process reconnects. It still reports its startup position, although it has
+        // advanced since.
         register_process(booted_at(1, vote(1, 1), log_id(1, 1, 3))).unwrap();
         let refused = register_process(booted_at(2, vote(1, 1), log_id(1, 1, 6))).unwrap_err();
         assert_eq!(
@@ -547,7 +563,8 @@ mod tests {
                 .is_ok()
         );
 
-        // Its new leader had truncated what was not committed, and it ended before it was sent anything else.
+        // The new leader truncated uncommitted entries, and the process exited before it received
+        // any others.
         let boot_info = booted_at(1, vote(2, 3), log_id(1, 1, 5));
 
         rollback_guard
@@ -585,7 +602,7 @@ mod tests {
         );
         drop(second);
         let other = register_process(2, 2000).unwrap();
-        // So it goes for the first, too.
+        // Now the first process is the duplicate.
         register_process(1, 1002).unwrap_err();
         drop(other);
         register_process(1, 1002).unwrap();

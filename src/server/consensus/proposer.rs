@@ -1,7 +1,13 @@
-//! Merges what waits for the leader into entries: one entry carries many batches, its own node's among them.
+//! Group commit at the leader: merges queued batches into Raft entries.
 //!
-//! No timer collects a group. Whatever arrived while the last entry was in flight becomes the next one, so a
-//! lone request waits for nobody and a crowd shares one round of syncs.
+//! Encoded batches arrive in one queue from this node's batcher, from followers through the RPC
+//! server, and from window reservations. The proposer validates them, pauses the windows that they
+//! could close, and writes them to Raft as one entry. Raft stores and replicates the entry. Once it
+//! is committed and applied, the proposer sends each batch's outcomes back to its sender.
+//!
+//! One entry is in flight at a time, and there is no batching timer. The batches that arrive while
+//! an entry is in flight form the next one. A lone request therefore does not wait for others, and
+//! concurrent requests share one round of fsyncs.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -23,39 +29,42 @@ use crate::server::types::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, Leadership, PROPOSAL_BYTES_MAX, Proposal, TypeConfig,
 };
 
-/// Batches that wait for a proposal: a few in flight from each node, and room for more nodes.
+/// Maximum number of batches waiting to be proposed. Each node has a few in flight, and the rest is
+/// spare capacity for more nodes.
 const QUEUE_MAX: usize = 256;
-/// What each batch costs in a proposal besides its bytes: its length.
+/// The overhead of each batch in a proposal: its length prefix.
 const BATCH_FRAME_BYTES: usize = 8;
 
-/// The one task of a node that proposes.
+/// The only task on a node that proposes batches.
 #[derive(Debug)]
 pub(crate) struct Proposer {
     consensus: Consensus,
     queue: mpsc::Receiver<ForwardedBatch>,
-    /// A batch that did not fit into the last entry.
+    /// A batch that did not fit into the previous entry.
     deferred: Option<ForwardedBatch>,
-    /// How many requests the last entry answered.
+    /// The number of requests in the previous entry.
     last_batch_size: usize,
     clock: StateClock,
 }
 
-/// A batch that may be proposed.
+/// A batch that has been validated for proposal.
 struct DecodedBatch {
     forwarded: ForwardedBatch,
     decoded: Batch,
 }
 
-/// Measures the state time that each entry carries.
+/// The clock that measures the state time carried by each entry.
 #[derive(Debug, Default)]
 struct StateClock {
-    /// This node's latest leadership, and the instant up to which its entries have carried the time.
+    /// This node's latest leadership, and the instant up to which its entries have accounted for
+    /// time.
     counted: Option<(Leadership, Instant)>,
 }
 
 impl StateClock {
-    /// Whole milliseconds that no earlier entry of this leadership has carried; 0 for its first entry. The remainder goes
-    /// into the next entry, or state time would stall when entries are less than 1 ms apart.
+    /// Returns the whole milliseconds that no earlier entry of this leadership has carried, or 0
+    /// for its first entry. The remainder carries over to the next entry. Otherwise state time
+    /// would stall when entries are less than 1 ms apart.
     fn elapsed_ms(&mut self, leadership: Leadership, now: Instant) -> u32 {
         let since = match self.counted {
             Some((previous, until)) if previous == leadership => until,
@@ -69,12 +78,12 @@ impl StateClock {
 }
 
 impl Proposer {
-    /// A queue for batches, and its receiving end for [`Proposer::new`].
+    /// Creates the batch queue. Pass its receiver to [`Proposer::new`].
     pub(crate) fn queue() -> (mpsc::Sender<ForwardedBatch>, mpsc::Receiver<ForwardedBatch>) {
         mpsc::channel(QUEUE_MAX)
     }
 
-    /// A proposer for what arrives in the queue.
+    /// Creates a proposer that serves `queue`.
     pub(crate) fn new(consensus: Consensus, queue: mpsc::Receiver<ForwardedBatch>) -> Self {
         Self {
             consensus,
@@ -85,14 +94,16 @@ impl Proposer {
         }
     }
 
-    /// Proposes until every sender of the queue is gone. One entry is in flight at a time: on the machines measured,
-    /// more of them were no faster, because what waits for the first one shares the second.
+    /// Proposes entries until every sender of the queue is dropped.
+    ///
+    /// One entry is in flight at a time. More would not be faster, because the batches that wait
+    /// for one entry share the next.
     pub(crate) async fn run(mut self) {
         let consensus = self.consensus.clone();
         while let Some(first) = self.next().await {
             yield_for_batch(self.last_batch_size).await;
             let group = self.collect(first);
-            // While leadership is being handed over nothing new is proposed: whoever asks waits for the next leader.
+            // Propose nothing during a leadership transfer. The senders wait for the next leader.
             let Some(_permit) = consensus.proposal_lock.try_acquire() else {
                 answer_all(group, &ForwardReply::NotLeader { leader: None });
                 continue;
@@ -110,7 +121,8 @@ impl Proposer {
         }
     }
 
-    /// What fits into one entry, of what has arrived by now. Refuses what is too late or not a batch.
+    /// Collects as many queued batches as fit into one entry. Rejects those that are expired or
+    /// malformed.
     fn collect(&mut self, first: ForwardedBatch) -> Vec<DecodedBatch> {
         let mut group = Vec::new();
         let mut bytes_left = PROPOSAL_BYTES_MAX;
@@ -130,8 +142,9 @@ impl Proposer {
         group
     }
 
-    /// The group as a proposal under the present leadership. Where this node does not lead, or its disk is full, it is
-    /// told so.
+    /// Prepares the group as an entry under the current leadership. Rejects all batches if this
+    /// node is not the leader or its disk is full, and any batch that requires a different
+    /// leadership.
     fn stage(&mut self, mut group: Vec<DecodedBatch>) -> Option<StagedEntry> {
         let Leader::Local(leadership) = self.consensus.leader() else {
             answer_all(group, &not_leader(&self.consensus));
@@ -157,17 +170,19 @@ impl Proposer {
     }
 }
 
-/// What is about to become an entry.
+/// A group of batches that is ready to be proposed as one entry.
 struct StagedEntry {
     leadership: Leadership,
     elapsed_ms: u32,
-    /// The entry is not proposed after this.
+    /// The latest deadline of the batches. The proposer stops waiting for the entry shortly after
+    /// it.
     deadline: Instant,
     group: Vec<DecodedBatch>,
 }
 
 impl StagedEntry {
-    /// Has the entry committed and gives everyone their outcomes, or the reason why there are none. How many outcomes there were.
+    /// Commits the entry and sends each batch its outcomes, or the reason why there are none.
+    /// Returns the number of outcomes.
     async fn serve(self, consensus: &Consensus) -> usize {
         #[cfg(test)]
         if Bug::ReplyBeforeCommit.is_injected() {
@@ -192,7 +207,7 @@ impl StagedEntry {
         0
     }
 
-    /// Answers what the entry would come to, and then proposes it.
+    /// Replies with the expected outcomes before proposing the entry. Used only by an injected bug.
     #[cfg(test)]
     async fn answer_early(mut self, consensus: &Consensus) {
         use crate::sequence::{EntryId, Position};
@@ -213,7 +228,8 @@ impl StagedEntry {
         drop(self.commit(consensus).await);
     }
 
-    /// Commits the entry. The windows that it could end grant nothing until its outcome shows whether they may continue.
+    /// Commits the entry. The windows that it could close are paused until its outcome shows
+    /// whether they may continue.
     async fn commit(&self, consensus: &Consensus) -> Result<EntryOutcome, ForwardReply> {
         let is_paused = consensus.cached.pause(self.batches());
         let committed = self.propose(consensus).await;
@@ -237,8 +253,9 @@ impl StagedEntry {
     async fn propose(&self, consensus: &Consensus) -> Result<EntryOutcome, ForwardReply> {
         match self.write(consensus).await? {
             Ok(response) => Ok(response.data),
-            // Nothing was appended: another node leads, or the quorum was slow for an election time-out. In that case
-            // the same leadership may serve a moment later, so the batches' origins send them again.
+            // Nothing was appended: another node leads, or no quorum responded for an election
+            // timeout. In the second case the same leadership may soon accept writes again, so the
+            // senders retry their batches.
             Err(ClientWriteError::ForwardToLeader(_)) => Err(not_leader(consensus)),
             Err(
                 ClientWriteError::LogEntryDiscarded(_)
@@ -248,7 +265,8 @@ impl StagedEntry {
         }
     }
 
-    /// One write. The outer error is an outcome that nobody knows: the entry may still commit.
+    /// Submits the entry to Raft and waits for the result. The outer error means that the outcome
+    /// is unknown: the entry may still commit.
     async fn write(&self, consensus: &Consensus) -> Result<WriteResult, ForwardReply> {
         let batches = self
             .group
@@ -267,9 +285,10 @@ impl StagedEntry {
         if sent.is_err() {
             return Err(ForwardReply::Unknown);
         }
-        // An isolated leader's write hangs until it heals, so the wait has its own end: a heartbeat after the deadline,
-        // when nobody waits for an outcome any more and a refusal has come, or the end of the leadership, after which
-        // somebody else decides about the entry.
+        // A partitioned leader's write hangs until the partition heals, so limit the wait. It ends
+        // one heartbeat after the deadline, when no caller is waiting and any rejection has
+        // arrived. It also ends with the leadership, because the next leader decides the entry's
+        // fate.
         let end = self.deadline + consensus.timing().heartbeat();
         let deposed = pin!(deposed(consensus, self.leadership));
         match timeout_at(end, select(answer, deposed)).await {
@@ -281,8 +300,8 @@ impl StagedEntry {
 
 type WriteResult = Result<ClientWriteResponse<TypeConfig>, ClientWriteError<TypeConfig>>;
 
-/// Resolves a heartbeat after this node no longer leads by this leadership: long enough for a refusal that is on its
-/// way.
+/// Resolves one heartbeat after this node loses `leadership`. The delay lets a rejection that is
+/// already on its way arrive first.
 async fn deposed(consensus: &Consensus, leadership: Leadership) {
     let mut changes = consensus.changes();
     while consensus.leader() == Leader::Local(leadership) {
@@ -306,13 +325,14 @@ fn not_leader(consensus: &Consensus) -> ForwardReply {
     ForwardReply::NotLeader { leader }
 }
 
-/// Decodes a batch that may be proposed. Otherwise its sender receives the reason.
+/// Decodes and validates a batch. If it is expired or malformed, replies to its sender and returns
+/// `None`.
 fn admit(forwarded: ForwardedBatch) -> Option<DecodedBatch> {
     if forwarded.deadline <= Instant::now() {
         answer(forwarded, ForwardReply::Expired);
         return None;
     }
-    // What does not decode would stop every node that applies it, so it is stopped here.
+    // An undecodable batch would stop every node that applies it, so keep it out of the log.
     let decoded = codec::decode::<Batch, BATCH_BYTES_MAX>(&forwarded.batch);
     if let Ok(decoded) = decoded
         && decoded.commands.len() <= BATCH_COMMANDS_MAX
@@ -325,11 +345,12 @@ fn admit(forwarded: ForwardedBatch) -> Option<DecodedBatch> {
 }
 
 fn answer(forwarded: ForwardedBatch, reply: ForwardReply) {
-    // A sender that is gone has given its requests their answer: unknown, at its own deadline.
+    // If the receiver is gone, it has already reported an unknown outcome to its requests at their
+    // deadline.
     drop(forwarded.reply.send(reply));
 }
 
-/// Gives each its outcomes, and counts these.
+/// Sends each batch its outcomes, and returns the total number of outcomes.
 fn answer_each(group: Vec<DecodedBatch>, outcomes: Vec<BatchOutcome>, took: Duration) -> usize {
     let mut count = 0;
     for (DecodedBatch { forwarded, .. }, outcome) in group.into_iter().zip(outcomes) {

@@ -1,7 +1,8 @@
-//! What peers say to each other after the handshake.
+//! The RPC messages that peers exchange after the handshake.
 //!
-//! The layouts are ours: openraft's change between its versions, and the codec is positional. A change of order
-//! or type here is a new protocol version. Appends have their own file; they are a stream, not calls.
+//! Highwater defines its own wire types because openraft's change between versions and the codec is
+//! positional. Any change to the order or type of a field or variant here is a new protocol
+//! version. Appends are a stream, not calls, and are defined in the `append` module.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -22,212 +23,211 @@ use crate::server::store::DiskState;
 use crate::server::trace::Span;
 use crate::server::types::{Member, NodeId, TypeConfig};
 
-/// The version of everything on the peer port. Nodes of different versions refuse each other.
+/// The version of the whole peer protocol. Nodes with different versions reject each other.
 pub(crate) const PROTOCOL_VERSION: u16 = 11;
 
-/// A question to a peer that has one answer.
+/// A request to a peer that has exactly one [`Reply`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Call {
     /// Raft's RequestVote.
     Vote(VoteCall),
-    /// Would you vote for me? Changes nothing at the peer.
+    /// Raft's PreVote. It changes nothing at the peer.
     PreVote(VoteCall),
-    /// The leader hands its leadership over.
+    /// Raft's TimeoutNow: the leader tells its successor to start an election.
     TransferLeader(TransferLeaderCall),
-    /// A batch for the leader, frozen byte for byte by its origin.
+    /// Forwards a batch to the leader, exactly as its origin encoded it.
     Forward {
         /// One encoded batch.
         batch: Bytes,
-        /// Milliseconds that its requests still wait: what is past them is dropped before it is proposed.
+        /// Milliseconds until the batch's deadline. An expired batch is dropped instead of
+        /// proposed.
         left_ms: u32,
-        /// Those of its requests that their callers record.
+        /// The spans of the batch's traced requests.
         traced: Vec<Span>,
     },
-    /// Asks the leader to prove its leadership and say how far a read must wait.
+    /// Asks the leader to confirm its leadership and return a read index.
     ReadIndex {
-        /// Milliseconds that the reader still waits.
+        /// Milliseconds until the caller's deadline.
         left_ms: u32,
     },
-    /// How far are you?
+    /// Requests the peer's own status.
     Status,
-    /// How far is everyone? For the leader, which alone knows.
+    /// Requests the status of all members. Only the leader knows their replication progress.
     Cluster {
-        /// Milliseconds that the asker still waits.
+        /// Milliseconds until the caller's deadline.
         left_ms: u32,
     },
-    /// Hand your leadership over. For the leader.
+    /// Asks the leader to transfer its leadership.
     RequestLeaderTransfer {
-        /// To whom; to whoever is fit, where nobody is named.
+        /// The successor, or `None` for any healthy voter.
         to: Option<NodeId>,
     },
-    /// Change who the members are. For the leader.
+    /// Asks the leader to change the membership.
     ChangeMember {
-        /// How.
         change: MemberChange,
-        /// Milliseconds that the asker still waits.
+        /// Milliseconds until the caller's deadline.
         left_ms: u32,
     },
-    /// Have the leader, whom the caller may not find, know where a member is reached.
+    /// Asks the peer to pass a member's new addresses to the leader, which the caller may be unable
+    /// to find.
     Announce {
-        /// Which.
+        /// The member that has moved.
         node: NodeId,
-        /// Where, and by which incarnation it shows who it is.
+        /// The new addresses, and the incarnation that identifies the node.
         member: Member,
-        /// Milliseconds that the asker still waits.
+        /// Milliseconds until the caller's deadline.
         left_ms: u32,
     },
-    /// Do all nodes know this feature level? For the leader.
+    /// Asks the leader whether all nodes support a feature level.
     CheckLevel {
-        /// Which.
         level: FeatureLevel,
-        /// Milliseconds that the asker still waits.
+        /// Milliseconds until the caller's deadline.
         left_ms: u32,
     },
-    /// Lease from cached sequences. For the leader. Sent from [`FeatureLevel::CACHES`] on, without which there is none.
+    /// Asks the leader for values of cached sequences. Sent only from [`FeatureLevel::CACHES`] on,
+    /// because no sequence is cached below that level.
     LeaseCached {
-        /// Which, each by itself.
+        /// The leases, which are served independently.
         leases: Vec<CachedLease>,
-        /// Milliseconds that the longest of them still waits.
+        /// Milliseconds until the latest deadline of the leases.
         left_ms: u32,
     },
-    /// Which is the latest leadership that you have heard of, or voted for?
+    /// Requests the latest leadership that the peer has seen or voted for.
     LatestLeadership,
 }
 
-/// The answer to a [`Call`].
+/// The reply to a [`Call`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// To [`Call::Vote`].
+    /// Reply to [`Call::Vote`].
     Vote(VoteReply),
-    /// To [`Call::PreVote`].
+    /// Reply to [`Call::PreVote`].
     PreVote(VoteReply),
-    /// To [`Call::TransferLeader`].
+    /// Reply to [`Call::TransferLeader`].
     TransferLeader(TransferLeaderReply),
-    /// To [`Call::Forward`].
+    /// Reply to [`Call::Forward`].
     Forward(ForwardReply),
-    /// To [`Call::ReadIndex`].
+    /// Reply to [`Call::ReadIndex`].
     ReadIndex(ReadIndexReply),
-    /// To [`Call::Status`].
+    /// Reply to [`Call::Status`].
     Status(NodeStatus),
-    /// To [`Call::Cluster`].
+    /// Reply to [`Call::Cluster`].
     Cluster(ClusterView),
-    /// To any call that the node could not carry out: its outcome is unknown.
+    /// Reply to any call that the node could not complete. The outcome is unknown.
     Failed {
-        /// For the caller's log.
+        /// A description for the caller's log.
         reason: String,
     },
-    /// To [`Call::HandOver`].
+    /// Reply to [`Call::RequestLeaderTransfer`].
     RequestLeaderTransfer(LeaderTransferReply),
-    /// To [`Call::ChangeMember`].
+    /// Reply to [`Call::ChangeMember`].
     ChangeMember(MemberReply),
-    /// To [`Call::Announce`].
+    /// Reply to [`Call::Announce`].
     Announce {
-        /// Whether the leader knows.
+        /// Whether the leader has recorded the addresses.
         done: bool,
     },
-    /// To [`Call::AllKnow`].
+    /// Reply to [`Call::CheckLevel`].
     CheckLevel(LevelReply),
-    /// To [`Call::LeaseCached`].
+    /// Reply to [`Call::LeaseCached`].
     LeaseCached(CachedReplies),
-    /// To [`Call::Heard`].
+    /// Reply to [`Call::LatestLeadership`].
     LatestLeadership(LeadershipFormat),
 }
 
-/// Why leadership stays where it is.
+/// The reason why the leader rejected a leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum LeaderTransferRefusal {
-    /// The named one is none of the voters.
+    /// The requested successor is not a voter.
     #[error("node {to} is no voter of this cluster")]
     NotVoter {
-        /// Who was named.
+        /// The requested successor.
         to: NodeId,
     },
-    /// Nobody that may lead is fit to.
+    /// No eligible voter was able to take over.
     #[error("{reason}")]
-    NoEligibleVoter {
-        /// In words.
-        reason: String,
-    },
+    NoEligibleVoter { reason: String },
 }
 
-/// What became of a forwarded batch.
+/// The result of a forwarded batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ForwardReply {
-    /// Applied, each command by itself, now or when it was sent before.
+    /// The batch was applied, now or on an earlier attempt. Each command has its own outcome.
     Applied(BatchResult),
-    /// Not proposed: this node does not lead, and never forwards again.
+    /// Not proposed: this node is not the leader. It never forwards a batch further.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader according to this node.
         leader: Option<NodeId>,
     },
     /// Not proposed: the queue is full.
     Overloaded,
-    /// Not proposed: the deadline passed before.
+    /// Not proposed: the deadline has passed.
     Expired,
-    /// Proposed, and not known whether it will be applied.
+    /// The batch may have been proposed, and may still be applied.
     Unknown,
-    /// Not proposed: the leader's disk is full, and no other node with room can lead.
+    /// Not proposed: the leader's disk is full, and no node with free space can take over.
     DiskFull,
-    /// This send changed nothing: the batch's session is over.
+    /// This attempt changed nothing because the batch's session has ended.
     Stale,
 }
 
-/// What a proof of leadership came to.
+/// The result of a ReadIndex request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ReadIndexReply {
-    /// It leads: a node that has applied this entry has all that was acknowledged before the question.
+    /// Leadership is confirmed. A node that has applied the entry `read` has everything that was
+    /// acknowledged before the request.
     Confirmed {
         /// The entry to wait for.
         read: LogIdFormat,
     },
-    /// It does not lead.
+    /// The node is not the leader.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader according to that node.
         leader: Option<NodeId>,
     },
-    /// No quorum confirmed it in time.
+    /// No quorum confirmed the leadership in time.
     Unconfirmed,
 }
 
-/// How far a node is.
+/// The status that a node reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeStatus {
-    /// The version of its program.
+    /// The version of the binary.
     pub(crate) version: String,
-    /// The last entry its table holds.
+    /// The last entry applied to the table.
     pub(crate) applied: Option<LogIdFormat>,
-    /// The index of the last entry in its log.
+    /// The index of the last log entry.
     pub(crate) last_log_index: Option<u64>,
-    /// The hash of its table after the entry `applied`.
+    /// The hash of the table after the entry `applied`.
     pub(crate) state_hash: StateHash,
-    /// The same after some earlier entries, which all nodes come to.
+    /// The table's hashes at earlier checkpoint indexes, which all nodes pass.
     pub(crate) checkpoints: Vec<(u64, StateHash)>,
-    /// How its disk is.
+    /// The health of the disk.
     pub(crate) disk: DiskState,
-    /// How much log it keeps.
+    /// The size of the log.
     pub(crate) log: LogStatus,
-    /// The latest feature level that it knows.
+    /// The highest supported feature level.
     pub(crate) level_max: FeatureLevel,
-    /// Whether strangers reach a port of it that nothing protects.
+    /// Whether an unsecured port of the node is exposed to untrusted clients.
     pub(crate) insecure: bool,
-    /// How busy it is.
+    /// The recent load.
     pub(crate) load: Load,
 }
 
-/// How much log a node keeps.
+/// The size of a node's log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogStatus {
-    /// Its records.
+    /// The number of retained entries.
     pub(crate) entries: u64,
-    /// Their bytes.
+    /// The size of the retained entries in bytes.
     pub(crate) bytes: u64,
-    /// The bytes of all that were appended since the node started.
+    /// The total bytes appended since the node started.
     pub(crate) appended_bytes: u64,
-    /// The last index in the snapshot that counts.
+    /// The last index in the current snapshot.
     pub(crate) snapshot_index: Option<u64>,
 }
 
-/// Raft's RequestVote, also as a pre-vote.
+/// The wire format of Raft's RequestVote and PreVote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VoteCall {
     vote: VoteFormat,
@@ -247,7 +247,8 @@ impl From<VoteRequest<TypeConfig>> for VoteCall {
 
 impl From<VoteCall> for VoteRequest<TypeConfig> {
     fn from(call: VoteCall) -> Self {
-        // Not by `new`, which sets `leadership_transfer` to false: the voters would wait for the old leader's lease.
+        // `VoteRequest::new` would set `leadership_transfer` to false, and the voters would then
+        // wait for the old leader's lease to expire.
         Self {
             vote: call.vote.into(),
             last_log_id: call.last_log_id.map(Into::into),
@@ -256,7 +257,7 @@ impl From<VoteCall> for VoteRequest<TypeConfig> {
     }
 }
 
-/// Raft's answer to RequestVote.
+/// The wire format of the response to RequestVote and PreVote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VoteReply {
     vote: VoteFormat,
@@ -284,7 +285,7 @@ impl From<VoteReply> for VoteResponse<TypeConfig> {
     }
 }
 
-/// The leader hands its leadership over.
+/// The wire format of the leader's request that its successor start an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TransferLeaderCall {
     from_leader: VoteFormat,
@@ -312,23 +313,23 @@ impl From<TransferLeaderCall> for TransferLeaderRequest<TypeConfig> {
     }
 }
 
-/// Whether the node that shall lead next accepted.
+/// The response to a [`TransferLeaderCall`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TransferLeaderReply {
-    /// It stands for election, or waits for the one who does.
+    /// The node starts an election, or waits for the named successor to start one.
     Accepted,
-    /// It has seen another vote since.
+    /// The node has seen a different vote in the meantime.
     VoteChanged {
-        /// The one the leader sent.
+        /// The vote that the leader sent.
         expected: VoteFormat,
-        /// The one it has.
+        /// The node's current vote.
         actual: VoteFormat,
     },
-    /// Its log does not reach the leader's end.
+    /// The node's durable log does not reach the leader's last entry.
     LogNotFlushed {
         /// The leader's last entry.
         expected: Option<LogIdFormat>,
-        /// Its own.
+        /// The node's last entry.
         actual: Option<LogIdFormat>,
     },
 }

@@ -15,7 +15,8 @@ pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config
         election_timeout_max: millis(timing.election_max()),
         quorum_loss_probe_interval: Some(millis(timing.quorum_check())),
         enable_pre_vote: Some(true),
-        // A leader that restarts stands for election again: it may have been replaced meanwhile (openraft#1511).
+        // A restarted leader must win a new election, because it may have been replaced in the
+        // meantime (databendlabs/openraft#1511).
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(retention.snapshot.entries),
         max_in_snapshot_log_to_keep: retention.kept,

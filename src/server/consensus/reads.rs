@@ -1,7 +1,8 @@
-//! How many reads and surveys a node has in flight at once (I9).
+//! Limits the reads and cluster status queries that a node has in flight (bounded resources, I9).
 //!
-//! They share the calls' connection with batches and votes, of which only so many may be unanswered: without a bound, a
-//! crowd of readers would keep a follower from forwarding its batches, and a candidate from being elected.
+//! They share the connection for calls, and its in-flight limit, with batches and votes. Without a
+//! limit of their own, a burst of reads could keep a follower from forwarding its batches and a
+//! candidate from being elected.
 
 use std::sync::Arc;
 
@@ -11,14 +12,15 @@ use tokio::time::{Instant, timeout_at};
 use super::ReadError;
 use super::frame::IN_FLIGHT_MAX;
 
-/// Proofs of leadership in flight. One takes a round trip, so this many serve any number of readers.
+/// Maximum number of ReadIndex requests in flight. Each takes one round trip, so this is enough for
+/// any number of readers.
 pub(super) const READS_MAX: usize = 64;
-/// Surveys of all members in flight.
+/// Maximum number of cluster status queries in flight.
 pub(super) const STATUS_QUERIES_MAX: usize = 16;
 
 const _: () = assert!(READS_MAX + STATUS_QUERIES_MAX < IN_FLIGHT_MAX / 2);
 
-/// Places for those who ask. Clones share them.
+/// Permits for reads and cluster status queries. Clones share them.
 #[derive(Debug, Clone)]
 pub(super) struct ReadLimiter {
     reads: Arc<Semaphore>,
@@ -35,10 +37,7 @@ impl Default for ReadLimiter {
 }
 
 impl ReadLimiter {
-    /// Waits for a place to prove a read in.
-    ///
-    /// # Errors
-    /// [`ReadError::Crowded`] where there is none by the deadline.
+    /// Waits for a permit for a read. Fails with [`ReadError::Overloaded`] at the deadline.
     pub(super) async fn acquire_read(
         &self,
         deadline: Instant,
@@ -46,10 +45,8 @@ impl ReadLimiter {
         permit(&self.reads, deadline).await
     }
 
-    /// Waits for a place to survey the members in.
-    ///
-    /// # Errors
-    /// [`ReadError::Crowded`] where there is none by the deadline.
+    /// Waits for a permit for a cluster status query. Fails with [`ReadError::Overloaded`] at the
+    /// deadline.
     pub(super) async fn acquire_status_query(
         &self,
         deadline: Instant,

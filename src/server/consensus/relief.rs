@@ -1,8 +1,9 @@
-//! A leader whose disk is full or does not answer is relieved: it hands over to a voter that is better off.
+//! Transfers leadership to a healthy voter if the leader's disk is full or hangs.
 //!
-//! Both are faults that Raft does not see. A full leader would refuse every request although others have room. One whose
-//! disk hangs goes on committing, because its followers are a quorum without it, until what it has not written fills its
-//! queue; then its core waits for the disk and says nothing any more, as at once where it has to store a vote.
+//! Raft detects neither fault. A leader with a full disk would reject every request although other
+//! nodes have free space. A leader whose disk hangs keeps committing, because its followers form a
+//! quorum without it, until its unwritten entries fill its queue. Its core then blocks on the disk
+//! and stops sending messages. It blocks immediately if it has to store a vote.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,24 +16,26 @@ use super::transfer::TransferError;
 use super::{Consensus, ForwardReply, Leader};
 use crate::server::store::DiskState;
 
-/// How often a leader looks at its disk where no proposal makes it.
+/// Interval at which the leader checks its disk if no proposal triggers a check.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a hand-over in vain: whoever was unfit is asked again soon.
+/// Pause after a failed transfer. It is short, because an unhealthy voter may recover.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after one that succeeded: should this node be elected again at once, then because nobody else can be.
+/// Pause after a successful transfer. If this node is reelected immediately, no other node can win.
 const REELECTION_PAUSE: Duration = Duration::from_secs(5);
 
-/// What the proposer and the one who relieves tell each other.
+/// The state shared by the proposer and the disk failover task.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DiskFailover {
     requested: Arc<Notify>,
-    /// The last attempt to hand over changed nothing, and the disk is as it was.
+    /// Whether a transfer was attempted and this node has not yet been seen to lose leadership or
+    /// to have a healthy disk.
     attempted: Arc<AtomicBool>,
 }
 
 impl Consensus {
-    /// What a leader answers instead of proposing, if its disk is full: that another will lead in a moment, or, where
-    /// none can, that the disk is full.
+    /// Returns the reply to send instead of proposing if the disk is full. That is `NotLeader`,
+    /// because another node is about to take over, or `DiskFull` if a transfer has already been
+    /// tried.
     pub(super) fn full_disk_refusal(&self) -> Option<ForwardReply> {
         if !self.disk.is_full() {
             return None;
@@ -44,12 +47,13 @@ impl Consensus {
         Some(ForwardReply::NotLeader { leader: None })
     }
 
-    /// Hands leadership over whenever this node has it and its disk is not fit for it, as long as the node runs.
+    /// Transfers leadership whenever this node is the leader and its disk is unhealthy. Runs until
+    /// the node stops.
     pub(crate) async fn transfer_on_disk_fault(self) {
         let mut last_logged = None;
         loop {
             let next_poll = Instant::now() + POLL_INTERVAL;
-            // Elapsed: it is time to look anyway.
+            // Check the disk after either a notification or the timeout.
             drop(timeout_at(next_poll, self.disk_failover.requested.notified()).await);
             let state = self.disk.state();
             if state == DiskState::Fit || !matches!(self.leader(), Leader::Local(_)) {
@@ -74,7 +78,7 @@ impl Consensus {
     }
 }
 
-/// Says why leadership stays here, once for each reason.
+/// Logs a failed transfer unless the same error was logged last.
 fn log_failure(error: &TransferError, last_logged: &mut Option<TransferError>) {
     if last_logged.as_ref() != Some(error) {
         tracing::warn!(%error, "leadership not handed over in spite of this node's disk");

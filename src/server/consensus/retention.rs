@@ -1,9 +1,10 @@
-//! How long the log may get (I9): when a snapshot takes the place of its older part, and how far a follower may lag
-//! before it is sent that snapshot.
+//! Limits the size of the log (bounded resources, I9): decides when a snapshot replaces its older
+//! part, and how far a follower may lag before it is sent that snapshot.
 //!
-//! openraft takes a snapshot every so many entries, however large they are, and does not purge what a follower is
-//! being sent, however long that takes. Both would leave the log without a bound in bytes: the first with large
-//! batches, the second with one disk that is slower than the others or hangs.
+//! openraft takes a snapshot after a fixed number of entries, regardless of their size. It also
+//! does not purge entries that are being sent to a follower, however long that takes. Either would
+//! leave the log's size in bytes unbounded: the first with large batches, the second with one slow
+//! or hanging disk.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -21,30 +22,34 @@ use crate::server::config::SnapshotInterval;
 use crate::server::store::{LogSize, LogSpan};
 use crate::server::types::LogId;
 
-/// A snapshot is taken after this many bytes of applied log, if its entries are large.
+/// Bytes of applied log after which a snapshot is taken, even if the entry count has not been
+/// reached.
 const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Entries below a snapshot that are kept for followers which are a little behind, or a tenth of the interval where that
-/// is less. The largest have 64 KiB, so this is at most 64 MiB.
+/// Maximum number of entries kept below a snapshot for slightly lagging followers. The number kept
+/// is also limited to 10% of the snapshot interval. An entry is at most 64 KiB, so they take at
+/// most 64 MiB.
 const KEPT_ENTRIES_MAX: u64 = 1_000;
-/// A follower that holds back a purge and is further behind than so many intervals gets the snapshot, if that is smaller
-/// than what it lacks: more than one, or healthy ones would get it too.
+/// The lag, in snapshot intervals, at which a follower that blocks a purge is sent the snapshot,
+/// provided that the snapshot is no larger than the entries it lacks. It must exceed 1, or healthy
+/// followers would be sent snapshots too.
 const LAG_INTERVALS_MAX: u64 = 2;
-/// The same in bytes, whatever the snapshot has. Nor does the log get larger above a snapshot that is being sent.
+/// The lag, in bytes, at which a follower that blocks a purge is sent the snapshot regardless of
+/// the snapshot's size. It also limits the log's growth above a snapshot that is being sent.
 const LAG_BYTES_MAX: u64 = 4 * LOG_BYTES_MAX;
 
-/// What is decided by.
+/// The limits for snapshots and log retention.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Retention {
-    /// What is applied above a snapshot before the next is taken.
+    /// The amount of log applied after a snapshot that triggers the next one.
     pub(super) snapshot: LogSpan,
-    /// How many entries below it are kept.
+    /// The number of entries kept below a snapshot.
     pub(super) kept: u64,
-    /// How far behind a follower may be that holds back a purge.
+    /// The maximum lag of a follower that blocks a purge.
     pub(super) lag: LogSpan,
 }
 
 impl Retention {
-    /// With a snapshot after so many entries.
+    /// Derives the limits from the snapshot interval.
     pub(crate) fn from_interval(interval: SnapshotInterval) -> Self {
         let entries = interval.entries();
         Self {
@@ -68,11 +73,13 @@ impl Default for Retention {
 }
 
 impl Consensus {
-    /// Has a snapshot taken whenever that many bytes were applied since the last one. openraft itself counts the entries.
+    /// Triggers a snapshot whenever the bytes applied since the last one reach the limit. openraft
+    /// itself triggers snapshots by entry count.
     pub(crate) async fn trigger_snapshots_by_size(self) {
         let mut changes = self.raft.data_metrics();
-        // Above which snapshot the last one was asked for, and after how many such stretches: while one is being sent none is
-        // taken, so it is asked for again.
+        // The last request: the snapshot that was current, and how many multiples of the byte limit
+        // had been applied. No snapshot is built while one is being sent, so the request is
+        // repeated at each multiple.
         let mut requested = None;
         loop {
             let applied = changes.borrow_watched().last_applied;
@@ -82,7 +89,8 @@ impl Consensus {
             let bytes = after_snapshot.bytes.saturating_sub(after_applied.bytes);
             let due = bytes.checked_div(self.retention.snapshot.bytes);
             if Some(0) < due && requested != Some((snapshot, due)) {
-                // Where one is being taken already, this does nothing, and is asked again once that one counts.
+                // This has no effect if a snapshot is already being built. The check runs again
+                // once that snapshot is current.
                 if self.raft.trigger().snapshot().await.is_err() {
                     return;
                 }
@@ -95,7 +103,7 @@ impl Consensus {
     }
 }
 
-/// Finds followers that hold back a purge from too far behind.
+/// The test for a follower that lags too far and blocks a purge.
 #[derive(Debug, Clone)]
 pub(crate) struct LagLimit {
     log_size: LogSize,
@@ -110,8 +118,11 @@ impl LagLimit {
         }
     }
 
-    /// Whether a follower that has answered up to here is too far behind. Where no purge waits for it, it is not: it could
-    /// not get a snapshot that takes it further. Nor while it lacks less than a snapshot has: that would take longer.
+    /// Returns whether a follower that has acknowledged up to `matched` is too far behind.
+    ///
+    /// A follower that blocks no purge never is, because no snapshot would advance it. Below the
+    /// byte limit, neither is a follower that lacks fewer bytes than the snapshot has, because the
+    /// snapshot would take longer to send.
     fn is_exceeded(&self, matched: Option<LogId>) -> bool {
         let Retention { kept, lag, .. } = self.retention;
         let purge = self.log_size.snapshot().map(|last| last.index());
@@ -123,15 +134,16 @@ impl LagLimit {
     }
 }
 
-/// How far a follower has answered in one append stream. Clones are of the same stream.
+/// The position that a follower has acknowledged in one append stream. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct StreamProgress {
-    /// None before the first request.
+    /// `None` before the first request.
     matched: Arc<Mutex<Option<Option<LogId>>>>,
 }
 
 impl StreamProgress {
-    /// A request builds on this entry, so the follower has it.
+    /// Sets the initial position to `prev`, the entry on which the first request builds, which the
+    /// follower is assumed to have.
     pub(super) fn begin(&self, prev: Option<LogId>) {
         self.lock().get_or_insert(prev);
     }
@@ -142,8 +154,8 @@ impl StreamProgress {
         }
     }
 
-    /// The stream's results, up to an error where the follower has come too far behind. openraft then purges what waited
-    /// for it, and sends it the snapshot.
+    /// Passes the stream's results through, and ends it with an error if the follower falls too far
+    /// behind. openraft then runs the blocked purge and sends the follower the snapshot.
     pub(super) fn enforce_lag_limit<'a>(
         self,
         results: impl Stream<Item = AppendResult> + Send + 'a,
@@ -164,7 +176,7 @@ impl StreamProgress {
                 }
             }
         };
-        // Whichever ends first ends the stream.
+        // The combined stream ends as soon as either part does.
         let ends = results.map(Some).chain(once(ready(None)));
         select(ends, once(lag_exceeded))
             .take_while(|result| ready(result.is_some()))
@@ -179,7 +191,7 @@ impl StreamProgress {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<Option<LogId>>> {
-        // Nothing panics while it is changed.
+        // No code panics while holding this lock.
         self.matched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! What a node answers to its peers: the seam between the peer port and Raft.
+//! The interface between the peer port and Raft: the operations that a node serves to its peers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,39 +21,40 @@ use crate::server::store::{SnapshotFile, SnapshotInbox};
 use crate::server::trace::Span;
 use crate::server::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};
 
-/// openraft's snapshot, of which the data is our file.
+/// openraft's snapshot type, with a snapshot file as its data.
 pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, Member, SnapshotFile>;
 
-/// A batch from another node, for the dispatcher.
+/// A batch in the proposer's queue, from this node or a peer.
 #[derive(Debug)]
 pub(crate) struct ForwardedBatch {
-    /// One encoded batch, as its origin froze it.
+    /// The batch, exactly as its origin encoded it.
     pub(crate) batch: Bytes,
-    /// After it the batch is dropped rather than proposed.
+    /// The time after which the batch is dropped instead of proposed.
     pub(crate) deadline: Instant,
-    /// Under which leadership alone it is proposed; `None`: under whichever this node has.
+    /// The only leadership under which the batch may be proposed, or `None` for any leadership of
+    /// this node.
     pub(crate) required: Option<Leadership>,
-    /// Those of its requests that their callers record.
+    /// The spans of the batch's traced requests.
     pub(crate) traced: Vec<Span>,
-    /// Takes what became of it. Dropped unanswered, the origin is told `Unknown`.
+    /// The channel for the result. If it is dropped unused, the origin receives `Unknown`.
     pub(crate) reply: oneshot::Sender<ForwardReply>,
 }
 
-/// A running node, as its peers see it: whoever gets here has shown who it is.
+/// The operations that a running node serves to its peers. The listener identifies a peer before it
+/// passes on any request.
 pub(crate) trait PeerService: Clone + Send + Sync + 'static {
-    /// The incarnation that the membership in this node's log, else its formation record, has for a node (I12).
+    /// Returns a node's incarnation according to the membership in this node's log, or to the
+    /// formation record if there is no membership yet (peer identity, I12).
     fn incarnation_of(&self, node: NodeId) -> Option<Incarnation>;
 
-    /// Whether the node was a member by what this node has applied, and is none any more.
+    /// Returns whether the node is a former member, according to this node's applied state.
     fn has_removed(&self, node: NodeId) -> bool;
 
-    /// With what this node's process began.
+    /// Returns this process's id and its durable position at startup.
     fn boot_info(&self) -> BootInfo;
 
-    /// Meets a peer that calls from this address.
-    ///
-    /// # Errors
-    /// [`Refusal`] where it has promised more than it holds, or runs twice.
+    /// Checks a peer that connects from the address `at`, and marks its process as connected. Fails
+    /// if the peer was rolled back or another of its processes is connected.
     fn register_process(
         &self,
         peer: PeerIdentity,
@@ -61,56 +62,60 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
         at: SocketAddr,
     ) -> Result<PeerProcessGuard, PeerRefusal>;
 
-    /// Raft's RequestVote.
+    /// Handles Raft's RequestVote.
     fn vote(
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> impl Future<Output = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>> + Send;
 
-    /// The same question without consequences.
+    /// Handles Raft's PreVote, which changes no state.
     fn pre_vote(
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> impl Future<Output = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>> + Send;
 
-    /// The leader hands its leadership over.
+    /// Handles the leader's request to transfer its leadership.
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> impl Future<Output = Result<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>>> + Send;
 
-    /// Raft's AppendEntries as a stream: one result for each request in their order, ending at the first refusal.
+    /// Handles a stream of AppendEntries requests. Yields one result per request, in order, and
+    /// ends at the first rejection.
     fn append(
         &self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static;
 
-    /// Where a snapshot is put while it comes.
+    /// Returns the inbox that stores incoming snapshots.
     fn snapshots(&self) -> &SnapshotInbox;
 
-    /// Raft's InstallSnapshot, of a snapshot that came whole.
+    /// Handles Raft's InstallSnapshot for a completely received snapshot.
     fn install(
         &self,
         vote: Vote,
         snapshot: Snapshot,
     ) -> impl Future<Output = Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>>> + Send;
 
-    /// Takes batches from other nodes; full, they are told so.
+    /// Returns the proposer's queue for forwarded batches. If it is full, the origin receives
+    /// `Overloaded`.
     fn forwards(&self) -> &mpsc::Sender<ForwardedBatch>;
 
-    /// Proves leadership within this time, or does not.
+    /// Tries to confirm this node's leadership within the timeout, and returns the read index.
     fn read_index(&self, within: Duration) -> impl Future<Output = ReadIndexReply> + Send;
 
-    /// The latest leadership that this node has heard of, or voted for; `None` once Raft has ended.
+    /// Returns the latest leadership that this node has seen or voted for, or `None` if Raft has
+    /// stopped.
     fn latest_leadership(&self) -> impl Future<Output = Option<Leadership>> + Send;
 
-    /// How far this node is.
+    /// Returns this node's status.
     fn status(&self) -> NodeStatus;
 
-    /// Serves a call that is for the leader, from this peer.
+    /// Serves a leader-only call from the peer `from`.
     fn serve_as_leader(&self, from: NodeId, call: Call) -> impl Future<Output = Reply> + Send;
 
-    /// Whether the leader knows where a member is reached, told within this time.
+    /// Passes a member's new addresses to the leader. Returns whether the leader recorded them
+    /// within the timeout.
     fn announce(
         &self,
         node: NodeId,
@@ -118,6 +123,6 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
         within: Duration,
     ) -> impl Future<Output = bool> + Send;
 
-    /// How far everyone is, asked within this time.
+    /// Collects the status of all members within the timeout.
     fn cluster(&self, within: Duration) -> impl Future<Output = ClusterView> + Send;
 }

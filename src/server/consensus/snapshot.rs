@@ -1,7 +1,9 @@
-//! A snapshot on its way, both ends: a header, then the file in pieces, then what became of it.
+//! Snapshot transfer, both sides. The sender writes a header and then the file in chunks, and the
+//! receiver sends one reply.
 //!
-//! Neither end holds more than a few pieces in memory; a slow disk slows the sender through the socket. What does not
-//! have the header's checksum is never given to Raft: the sender is told, and sends it again.
+//! Neither side holds more than a few chunks in memory, and a slow disk slows the sender through
+//! TCP backpressure. A file that does not match the header's checksum never reaches Raft. The
+//! receiver rejects it, and the sender retries.
 
 use std::io;
 use std::pin::pin;
@@ -26,9 +28,10 @@ use crate::server::protection::PeerAuth;
 use crate::server::store::SnapshotReader;
 use crate::server::types::{Address, SnapshotMeta, TypeConfig, Vote};
 
-/// The most bytes of one piece: over a slow link, too, one comes before the time for it is over.
+/// Maximum chunk size. It is small enough for a chunk to arrive within the timeout even on a slow
+/// link.
 pub(super) const CHUNK_BYTES_MAX: usize = 64 * 1024;
-/// How long the receiver waits for the next piece: the sender may have to read it from a slow disk.
+/// How long the receiver waits for the next chunk. The sender may have to read it from a slow disk.
 const CHUNK_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The first frame of a transfer.
@@ -41,19 +44,16 @@ pub(super) struct SnapshotHeader {
     pub(super) checksum: [u8; 32],
 }
 
-/// The only frame back.
+/// The receiver's only frame.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum SnapshotReply {
-    /// Raft has it, or did not want it because of this newer vote.
+    /// Raft has accepted the snapshot, or ignored it because `vote` is newer than the sender's.
     Installed {
-        /// The receiver's.
+        /// The receiver's vote.
         vote: VoteFormat,
     },
-    /// It did not come whole, or could not be kept. Nothing changed.
-    Refused {
-        /// In words.
-        reason: String,
-    },
+    /// The snapshot was incomplete or invalid, or could not be stored. Nothing changed.
+    Refused { reason: String },
 }
 
 impl SnapshotHeader {
@@ -68,10 +68,10 @@ impl SnapshotHeader {
     }
 }
 
-/// Sends a snapshot over a connection of its own; no step of it may take longer than `step`.
+/// Sends a snapshot over a dedicated connection, with `step` as the timeout of each step. Returns
+/// the receiver's vote.
 ///
-/// # Errors
-/// A transfer that shall be tried again, or a snapshot file that cannot be read.
+/// An unreadable snapshot file is a storage error. Every other error makes openraft retry.
 pub(super) async fn send(
     (peer_auth, address): (&PeerAuth, &Address),
     hello: PeerHello,
@@ -81,7 +81,8 @@ pub(super) async fn send(
 ) -> Result<Vote, StreamingError<TypeConfig>> {
     let file = match snapshot.snapshot.open().await {
         Ok(file) => file,
-        // A newer snapshot has replaced it since openraft chose it: the next attempt sends that one.
+        // A newer snapshot has replaced this one since openraft chose it. The next attempt sends
+        // the newer one.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(NetworkError::new(&error).into());
         }
@@ -97,12 +98,12 @@ pub(super) async fn send(
     let header = SnapshotHeader::new(vote, &snapshot);
     let reply = pin!(read_reply(reader));
     let chunks = pin!(write_chunks(&mut writer, file, &header, step));
-    // The receiver may refuse before it has seen everything.
+    // The receiver may reject the snapshot before it has read all of it.
     let reply = match select(chunks, reply).await {
         Either::Left((Ok(()), reply)) => timeout(step, reply)
             .await
             .map_err(|_elapsed| timeout_error(step))?,
-        // Its refusal explains a connection that it has closed.
+        // If the receiver closed the connection, its reply gives the reason.
         Either::Left((Err(error), reply)) => match timeout(limits.connect, reply).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(_)) | Err(_) => return Err(error),
@@ -111,7 +112,8 @@ pub(super) async fn send(
     };
     match reply {
         Ok(SnapshotReply::Installed { vote }) => Ok(vote.into()),
-        // After a pause: a disk that is full now is full in a millisecond too.
+        // `Unreachable` makes openraft back off. A full disk will still be full a millisecond
+        // later.
         Ok(SnapshotReply::Refused { reason }) => Err(Unreachable::from_string(reason).into()),
         Err(error) => Err(NetworkError::new(&error).into()),
     }
@@ -156,10 +158,8 @@ fn read_error(error: &io::Error) -> StreamingError<TypeConfig> {
     StorageError::read_snapshot(None, TypeConfig::err_from_error(error)).into()
 }
 
-/// Receives one snapshot, gives it to Raft and tells the sender.
-///
-/// # Errors
-/// The connection's, after which the sender knows nothing.
+/// Receives one snapshot, passes it to Raft and replies to the sender. Fails only on a connection
+/// error, in which case the sender does not learn the outcome.
 pub(super) async fn receive<S: PeerService>(
     mut connection: Connection,
     service: S,
@@ -177,42 +177,38 @@ pub(super) async fn receive<S: PeerService>(
         }
     };
     connection.send(codec::encode(&reply).into()).await?;
-    // To close before all is read would take the reply back from the sender's socket.
+    // Drain the socket first. Closing it with unread data resets the connection, which could
+    // discard the reply before the sender reads it.
     let rest = async { while connection.receive().await.is_ok() {} };
     timeout(limits.connect, rest).await.ok();
     Ok(())
 }
 
-/// Why a snapshot was not taken.
+/// The reason why a snapshot was not installed.
 #[derive(Debug, thiserror::Error)]
 enum ReceiveError {
-    /// The connection is gone.
+    /// The connection failed.
     #[error(transparent)]
     Connection(io::Error),
-    /// It could not be kept, or is not what the header says.
+    /// The file could not be stored, or does not match the header.
     #[error("it was not kept: {0}")]
     Inbox(io::Error),
-    /// More bytes came than announced.
+    /// More bytes arrived than the header announced.
     #[error("it is longer than the {length} bytes announced")]
     TooLong {
-        /// The header's length.
+        /// The length in the header.
         length: u64,
     },
-    /// No leader sends such a one.
+    /// The snapshot's last entry is from a later leadership than the sender's vote, which no
+    /// correct leader sends.
     #[error("it is of a later leadership than its sender")]
     NewerThanVote,
-    /// The header or the membership in it is damaged.
+    /// The header or its membership is corrupt.
     #[error("its header is damaged: {reason}")]
-    Header {
-        /// In words.
-        reason: String,
-    },
-    /// Raft has ended.
+    Header { reason: String },
+    /// Raft has stopped.
     #[error("{reason}")]
-    Raft {
-        /// In words.
-        reason: String,
-    },
+    Raft { reason: String },
 }
 
 async fn receive_and_install<S: PeerService>(
@@ -265,7 +261,8 @@ async fn receive_and_install<S: PeerService>(
     }
 }
 
-/// The header in openraft's types, which ends the process over one that no leader can have sent.
+/// Validates the header and converts it to openraft's types. openraft would terminate the process
+/// on a header that no leader can have sent.
 fn check(header: &SnapshotHeader) -> Result<(Vote, SnapshotMeta), ReceiveError> {
     let vote = Vote::from(header.vote);
     let last_log_id = header.last_log_id.map(openraft::LogId::from);

@@ -1,4 +1,5 @@
-//! Whether all nodes have applied an entry: for what has to hold everywhere once it is answered.
+//! Waits until all members have applied an entry, for changes that must be in effect on every node
+//! when the response is sent.
 
 use std::time::Duration;
 
@@ -10,11 +11,12 @@ use super::membership::LAG_MAX;
 use super::{Call, Consensus, Reply};
 use crate::server::types::{LogId, Member, NodeId};
 
-/// How long the members are waited for. One that is gone would be waited for in vain.
+/// Maximum time to wait for the members. A member that is down would never reply.
 pub(crate) const APPLY_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Consensus {
-    /// Waits until every member has applied this entry, and names those that have not said so by the deadline.
+    /// Waits until every member has applied the entry at `index`. Returns the members that have not
+    /// confirmed it by the deadline.
     pub(crate) async fn wait_for_apply_barrier(
         &self,
         index: u64,
@@ -28,7 +30,8 @@ impl Consensus {
         join_all(queries).await.into_iter().flatten().collect()
     }
 
-    /// Whether this node has applied nearly all that is committed, as far as it hears.
+    /// Returns whether this node is in contact with a leader and has applied all but at most
+    /// `LAG_MAX` of the entries that it knows to be committed.
     pub(crate) fn has_caught_up(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -53,7 +56,7 @@ impl Consensus {
             {
                 return true;
             }
-            // It hears of a commit by the next append or heartbeat.
+            // The member learns of the commit from the next append or heartbeat.
             sleep(self.timing().heartbeat() / 4).await;
         }
         false

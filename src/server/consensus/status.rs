@@ -1,4 +1,4 @@
-//! What the nodes know of one another, gathered for people: the `status` frame behind `/v1/cluster`.
+//! Collects the status of all members for operators. It backs `/v1/cluster`.
 
 use std::collections::BTreeMap;
 
@@ -13,36 +13,36 @@ use crate::server::config::Exposure;
 use crate::server::store::LogSpan;
 use crate::server::types::{Member, NodeId};
 
-/// The cluster as its leader sees it, or without one as the asked node does.
+/// The cluster as seen by the leader, or by the queried node if no leader is available.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterView {
-    /// The node that leads.
+    /// The leader.
     pub(crate) leader: Option<NodeId>,
     /// The term of the view.
     pub(crate) term: u64,
-    /// Everyone in the membership.
+    /// All members.
     pub(crate) members: BTreeMap<NodeId, MemberView>,
 }
 
 /// One node in a [`ClusterView`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberView {
-    /// Its addresses and incarnation.
+    /// The member's addresses and incarnation.
     pub(crate) member: Member,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub(crate) votes: bool,
-    /// Whether it answered the leader just now; unknown without a leader.
+    /// Whether the member replied to the leader's status query, or `None` without a leader.
     pub(crate) reachable: Option<bool>,
-    /// The last index known to be on its disk.
+    /// The last index known to be durable on the member.
     pub(crate) matched: Option<u64>,
     /// The leader's last index.
     pub(crate) leader_last: Option<u64>,
-    /// What it said of itself.
+    /// The status that the member reported.
     pub(crate) status: Option<NodeStatus>,
 }
 
 impl MemberView {
-    /// How many entries of the leader it lacks.
+    /// Returns the number of the leader's entries that the member lacks.
     pub(crate) fn lag(&self) -> Option<u64> {
         let last = self.leader_last?;
         Some(last.saturating_sub(self.matched?))
@@ -50,10 +50,8 @@ impl MemberView {
 }
 
 impl Consensus {
-    /// The leader's view of the cluster; this node's own where no leader answers before the deadline.
-    ///
-    /// # Errors
-    /// [`ReadError::Crowded`] where too many ask already.
+    /// Returns the leader's view of the cluster, or this node's own if no leader replies before the
+    /// deadline. Fails with [`ReadError::Overloaded`] if too many queries are in flight.
     pub(crate) async fn cluster(&self, deadline: Instant) -> Result<ClusterView, ReadError> {
         let _permit = self.read_limiter.acquire_status_query(deadline).await?;
         Ok(self.view(deadline).await)
@@ -82,7 +80,7 @@ impl Consensus {
         }
     }
 
-    /// What this node says of itself.
+    /// Returns this node's status.
     pub(crate) fn status(&self) -> NodeStatus {
         let metrics = self.raft().metrics();
         let last_log_index = metrics.borrow_watched().last_log_index;
@@ -101,7 +99,7 @@ impl Consensus {
         }
     }
 
-    /// How much log this node keeps.
+    /// Returns the size of this node's log.
     pub(crate) fn log_status(&self) -> LogStatus {
         let LogSpan { entries, bytes } = self.log_size.above(None);
         LogStatus {
@@ -112,7 +110,8 @@ impl Consensus {
         }
     }
 
-    /// Asks every member at once. Only the leader's survey knows how far each has come.
+    /// Queries all members concurrently and adds their replication progress. Only the leader knows
+    /// that progress, so any other node returns its local view.
     pub(crate) async fn collect_status(&self, deadline: Instant) -> ClusterView {
         let mut view = self.local_view();
         let (is_leader, last, matched) = {
@@ -144,7 +143,7 @@ impl Consensus {
         view
     }
 
-    /// Asks one member how it is.
+    /// Queries one member's status and stores it in `view`.
     pub(super) async fn query_status(&self, id: NodeId, view: &mut MemberView, deadline: Instant) {
         view.status = if id == self.node() {
             Some(self.status())

@@ -1,5 +1,9 @@
-//! What becomes of the members without anybody's asking: who was admitted becomes a learner, what a leader left unfinished
-//! is finished, who moved is found, and who was removed ends.
+//! Background reconciliation of the membership.
+//!
+//! - The leader adds admitted nodes as learners.
+//! - The leader finishes a membership change that its predecessor left incomplete.
+//! - A node whose addresses have changed announces them.
+//! - A node that has been removed detects it and exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,13 +17,15 @@ use super::promises::RejectedByPeer;
 use super::{Call, Consensus, Leader, Reply, left_ms};
 use crate::server::types::{Member, NodeId};
 
-/// How often a leader looks whether somebody was admitted, or a change of its predecessor is unfinished.
+/// Interval at which the leader checks for admitted nodes and for an unfinished membership change.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a node waits for the answer to where it is reached, and how often it looks whether it is still a member.
+/// Timeout of an address announcement, and the interval at which a node checks whether it is still
+/// a member.
 const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Consensus {
-    /// While this node leads: those who were admitted become learners, and an unfinished change is finished.
+    /// Adds admitted nodes as learners and finishes an interrupted change, whenever this node is
+    /// the leader.
     pub(crate) async fn run_reconciler(self) {
         loop {
             sleep(RECONCILE_INTERVAL).await;
@@ -32,7 +38,8 @@ impl Consensus {
     }
 
     pub(super) async fn reconcile_once(&self) {
-        // Before it is applied, whom the table has waiting may have come and gone.
+        // Until the membership is applied, a node that the table lists as admitted may already have
+        // joined and been removed.
         let Some(membership) = self.applied_membership() else {
             return;
         };
@@ -40,7 +47,8 @@ impl Consensus {
         let mut admitted = self.admitted_nodes();
         admitted.retain(|id, _| membership.get_node(id).is_none());
         let changes = match (joint, admitted.is_empty()) {
-            // Whoever was to go stays as a learner: whether it was to go for good is not known any more.
+            // An outgoing voter stays as a learner, because it is no longer known whether it was
+            // being removed or only demoted.
             (true, _) => ChangeMembers::AddVoterIds(BTreeSet::new()),
             (false, false) => ChangeMembers::AddNodes(admitted.clone()),
             (false, true) => return,
@@ -57,27 +65,29 @@ impl Consensus {
                     tracing::info!(%peer, "node admitted as a learner");
                 }
             }
-            // It is tried again, here or by the next leader.
+            // This leader or the next one will retry.
             Err(reply) => tracing::debug!(?reply, "members not tended"),
         }
     }
 
-    /// Who has an id and is no member yet, by what this node has applied.
+    /// Returns the nodes that have an id but are not members yet, according to this node's applied
+    /// state.
     pub(super) fn admitted_nodes(&self) -> BTreeMap<NodeId, Member> {
         let table = self.tables().table();
         let waiting = table.nodes().waiting().filter_map(|(id, info)| {
-            // It was parsed before it was admitted.
+            // The addresses were validated before the node was admitted.
             Some((NodeId::from(*id), Member::try_from(info).ok()?))
         });
         waiting.collect()
     }
 
-    /// Whether the node was a member, by what this node has applied, and is none any more.
+    /// Returns whether the node is a former member, according to this node's applied state.
     pub(super) fn has_left(&self, node: NodeId) -> bool {
         self.tables().table().nodes().has_left(node.get())
     }
 
-    /// Resolves where this process must not be this node, as a peer says or its own log.
+    /// Resolves when a peer or this node's own log shows that this process must stop acting as this
+    /// node.
     pub(crate) async fn wait_for_rejection(&self) -> RejectedByPeer {
         let node = self.node();
         let removed = async {
@@ -91,14 +101,16 @@ impl Consensus {
         }
     }
 
-    /// Has the membership say where this node is reached, if it says otherwise.
+    /// Updates this node's addresses in the membership if they differ from `own`. Returns once an
+    /// applied membership contains them.
     pub(crate) async fn announce(self, own: Member) {
         let node = self.node();
         loop {
             let membership = self.membership();
             let known = membership.get_node(&node);
             if known == Some(&own) {
-                // What is only in the log may be undone by another leader.
+                // Wait until the membership is applied, because another leader could undo an
+                // uncommitted entry.
                 if self.applied_membership().as_ref() == Some(&membership) {
                     return;
                 }
@@ -110,13 +122,14 @@ impl Consensus {
                     }
                 }
             }
-            // Who is no member yet will be one with these addresses.
+            // A node that is not a member yet will be added with these addresses.
             sleep(RECONCILE_INTERVAL).await;
         }
     }
 
-    /// Whether this member has had the leader carry it out. The leader, which cannot reach this node, may be unknown here
-    /// or have moved itself.
+    /// Asks one member to pass this node's addresses to the leader, and returns whether the leader
+    /// recorded them. The leader cannot reach this node, so it may be unknown here, or it may have
+    /// moved too.
     async fn announce_to(&self, id: NodeId, member: &Member, own: &Member) -> bool {
         let deadline = Instant::now() + SELF_CHECK_INTERVAL;
         if id == self.node() {
@@ -132,7 +145,7 @@ impl Consensus {
         matches!(reply, Ok(Reply::Announce { done: true }))
     }
 
-    /// Has whoever leads know that a member is reached elsewhere.
+    /// Asks the leader to record a member's new addresses.
     pub(super) async fn move_member(
         &self,
         node: NodeId,

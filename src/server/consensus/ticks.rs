@@ -2,7 +2,7 @@
 //!
 //! In openraft 0.10.0-alpha.37 ticks share a bounded queue with messages that the core sends to
 //! itself. If ticks fill the queue during a long stall (about 9 minutes by default), the core
-//! deadlocks as soon as the disk recovers (I10).
+//! deadlocks as soon as the disk recovers, which would break liveness (I10).
 
 use std::pin::pin;
 use std::time::Duration;

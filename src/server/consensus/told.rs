@@ -1,22 +1,23 @@
-//! What was said in the log, so that what is found again and again is said once, and once more for whoever looks later.
+//! Throttles repeated log lines. A recurring condition is logged once per interval, so that it also
+//! appears in recent logs.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What was said so long ago is said again.
+/// The interval after which a line may be logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// The most lines within that time, whoever causes them.
+/// Maximum number of lines per interval, across all keys.
 const LINES_MAX: usize = 16;
 
-/// What was said last.
+/// The keys that were logged within the last interval.
 #[derive(Debug, Default)]
 pub(crate) struct LogThrottle {
     key: Vec<(String, Instant)>,
 }
 
 impl LogThrottle {
-    /// Whether a line about this is to be written now.
+    /// Returns whether to log a line with this key now, and records it if so.
     pub(crate) fn is_due(&mut self, key: &str, now: Instant) -> bool {
         self.key.retain(|(_, at)| now < *at + REPEAT_INTERVAL);
         if LINES_MAX <= self.key.len() || self.key.iter().any(|(logged, _)| logged == key) {

@@ -1,9 +1,11 @@
-//! Hands leadership to another voter, by asking that one to stand for election now (Raft dissertation §3.10).
+//! Leadership transfer: the leader asks another voter to start an election immediately (Raft
+//! dissertation §3.10).
 //!
-//! The request goes out over our own connection and not by openraft's trigger. That one marks the leader, which from
-//! then on neither writes nor sends heartbeats, and nothing ever clears the mark: where the other node does not take
-//! over, and no third one can, the cluster is without a leader for good. Here the leader stays a whole one until it sees
-//! the election that it asked for; it only holds back its own proposals, for as long as the attempt lasts.
+//! The request is sent directly over the peer connection, not through openraft's trigger. The
+//! trigger sets a flag that stops the leader's writes and heartbeats, and nothing ever clears it.
+//! If the successor does not take over and no third node can, the cluster would have no leader
+//! permanently. Here the leader remains fully functional until it sees the election. It only holds
+//! back its own proposals for the duration of the attempt.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +22,8 @@ use super::{Call, Consensus, Leader, Reply};
 use crate::server::store::DiskState;
 use crate::server::types::{Leadership, LogId, Member, NodeId};
 
-/// The right to append as the leader: the proposer has it while an entry is in flight, a transfer until it has ended.
+/// The lock that excludes proposals during a leadership transfer. The proposer holds it while an
+/// entry is in flight, and a transfer holds it until it ends.
 #[derive(Debug)]
 pub(super) struct ProposalLock(Semaphore);
 
@@ -31,7 +34,7 @@ impl Default for ProposalLock {
 }
 
 impl ProposalLock {
-    /// The turn, unless somebody has it or waits for it.
+    /// Acquires the lock unless another task holds it or is waiting for it.
     pub(super) fn try_acquire(&self) -> Option<SemaphorePermit<'_>> {
         self.0.try_acquire().ok()
     }
@@ -41,67 +44,66 @@ impl ProposalLock {
     }
 }
 
-/// Why leadership was not handed over. This node leads on, unless it says otherwise.
+/// The failure of a leadership transfer. This node remains the leader unless the variant states
+/// otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TransferError {
-    /// There is nothing to hand over.
+    /// This node is not the leader.
     #[error("this node does not lead")]
     NotLeader,
-    /// The named one cannot lead.
+    /// The requested successor is not a voter.
     #[error("node {to} is no voter of this cluster")]
     NotVoter {
-        /// Who was named.
+        /// The requested successor.
         to: NodeId,
     },
-    /// Nobody can take it.
+    /// No other voter is reachable and has a healthy disk.
     #[error("no other voter is fit to lead: {why}")]
     NoEligibleVoter {
-        /// What is wrong with each.
+        /// The problem with each candidate.
         why: String,
     },
-    /// An entry is in flight and does not commit.
+    /// The entry in flight did not commit in time.
     #[error("an entry is in flight: it was not committed within {within:?}")]
     InFlight {
-        /// How long was waited.
+        /// The timeout.
         within: Duration,
     },
-    /// Those who are fit lack entries.
+    /// No eligible voter caught up with the log in time.
     #[error("no voter that is fit to lead has the last entry within {within:?}")]
     Behind {
-        /// How long was waited.
+        /// The timeout.
         within: Duration,
     },
-    /// The chosen one refused or did not answer.
+    /// The successor rejected the request or did not reply.
     #[error("node {to} does not take over: {reason}")]
     Refused {
-        /// Who was asked.
+        /// The chosen successor.
         to: NodeId,
-        /// In words.
         reason: String,
     },
-    /// The chosen one accepted, and did not win an election.
+    /// The successor accepted, but no other node became the leader in time. One may still do so.
     #[error("node {to} was asked to lead, and nobody else led within {within:?}")]
     NoNewLeader {
-        /// Who was asked.
+        /// The chosen successor.
         to: NodeId,
-        /// How long was waited.
+        /// The timeout.
         within: Duration,
     },
 }
 
-/// Who leads, or why nobody else does.
+/// The leader's reply to a transfer request. On success it contains the new leader.
 pub(crate) type LeaderTransferReply = LeaderReply<NodeId, LeaderTransferRefusal>;
-/// Why another node does not lead.
+/// The failure of a transfer request.
 pub(crate) type LeaderTransferError = LeaderError<LeaderTransferRefusal>;
 
 impl Consensus {
-    /// Hands leadership to this voter, or to whichever is fit: its disk is, it answers within one heartbeat and has the
-    /// last entry. Returns who leads instead.
+    /// Transfers this node's leadership to `to`, or to any eligible voter, and returns the new
+    /// leader. A voter is eligible if its disk is healthy, it replies within one heartbeat and it
+    /// has the last entry.
     ///
-    /// Ends within about four of the longest election time-outs, whatever happens.
-    ///
-    /// # Errors
-    /// [`TransferError`]. Nothing has to be undone: whoever leads can propose.
+    /// Each phase has a timeout, so the call returns within about 5 times the maximum election
+    /// timeout. A failure needs no cleanup: whichever node leads afterwards can propose.
     pub(crate) async fn transfer_leader(
         &self,
         to: Option<NodeId>,
@@ -112,7 +114,7 @@ impl Consensus {
         let within = self.timing().election_max();
         let eligible = self.eligible_voters(to, Instant::now() + within).await?;
 
-        // From here on nothing new is proposed, so that the last entry stays the last one.
+        // Block new proposals from here on, so that the last entry stays the last.
         let until = Instant::now() + within;
         let Some(_permit) = self.proposal_lock.acquire(until).await else {
             return Err(TransferError::InFlight { within });
@@ -125,11 +127,9 @@ impl Consensus {
         self.wait_for_successor(leadership, successor).await
     }
 
-    /// Has whoever leads hand over to this voter, or to whichever is fit. Returns who leads then; a node that leads already
-    /// stays.
-    ///
-    /// # Errors
-    /// [`HandOverError`], which says whether another may lead later.
+    /// Asks the leader to transfer its leadership to `to`, or to any eligible voter, and returns
+    /// the new leader. Does nothing if `to` already leads. The error states whether the leader may
+    /// still change.
     pub(crate) async fn request_leader_transfer(
         &self,
         to: Option<NodeId>,
@@ -147,7 +147,7 @@ impl Consensus {
         .await
     }
 
-    /// Hands this node's own leadership over, if it has it.
+    /// Serves a transfer request if this node is the leader.
     pub(super) async fn serve_leader_transfer(&self, to: Option<NodeId>) -> LeaderTransferReply {
         if to == Some(self.node()) && matches!(self.leader(), Leader::Local(_)) {
             return LeaderTransferReply::Done(self.node());
@@ -167,8 +167,9 @@ impl Consensus {
         }
     }
 
-    /// Hands leadership over because this node is about to end, where it leads and is not alone: the others go on at once
-    /// instead of missing it first. Where nobody can take over, they elect a leader once it is gone.
+    /// Transfers leadership before shutdown, if this node is the leader and not the only voter. The
+    /// other nodes then continue without waiting for an election timeout. If the transfer fails,
+    /// they elect a leader after this node exits.
     pub(crate) async fn resign(&self) {
         if self.raft().voter_ids().eq([self.node()]) {
             return;
@@ -184,7 +185,8 @@ impl Consensus {
         }
     }
 
-    /// The voters that could lead, and how to reach them.
+    /// Returns the candidate voters that are reachable and have a healthy disk, with their
+    /// addresses.
     async fn eligible_voters(
         &self,
         to: Option<NodeId>,
@@ -220,7 +222,8 @@ impl Consensus {
             if !eligible.is_empty() {
                 return Ok(eligible);
             }
-            // One that is slow once may be quick the next time; a disk does not change so soon.
+            // Retry only if a voter did not reply, because it may be faster next time. A disk state
+            // does not change that quickly.
             let silent = disk_states.iter().any(|(_, _, disk)| disk.is_none());
             if !silent || until <= Instant::now() {
                 let why = disk_states
@@ -233,20 +236,22 @@ impl Consensus {
         }
     }
 
-    /// How a voter's disk is, where it answers within one heartbeat.
+    /// Returns a voter's disk state, or `None` if it does not reply within one heartbeat.
     async fn query_disk_state(&self, id: NodeId, member: &Member) -> Option<DiskState> {
         let deadline = Instant::now() + self.timing().heartbeat();
         match self.call(id, member, Call::Status, deadline).await {
             Ok(Reply::Status(status)) => Some(status.disk),
             Ok(_) | Err(_) => {
-                // A connection that is down says so at once.
+                // A call fails immediately if the connection is down. Wait, so that the caller does
+                // not spin.
                 tokio::time::sleep_until(deadline).await;
                 None
             }
         }
     }
 
-    /// Waits for a voter of these that has the last entry on its disk; with that entry.
+    /// Waits until one of these voters has the last entry on its disk. Returns that voter and the
+    /// entry.
     async fn wait_for_caught_up_voter(
         &self,
         eligible: &BTreeMap<NodeId, Member>,
@@ -281,11 +286,12 @@ impl Consensus {
         };
         let vote = self.raft().server_metrics().borrow_watched().vote;
         let request = TransferLeaderRequest::new(vote, to, last);
-        // It may wait for its own disk before it answers.
+        // The successor may wait for its own disk before it replies.
         let deadline = Instant::now() + self.timing().election_max();
         let call = Call::TransferLeader(request.into());
         match self.call(to, member, call, deadline).await {
-            // It has seen another vote: then there is, or will be, another leader.
+            // `VoteChanged` counts as success: there already is another leader, or there soon will
+            // be.
             Ok(Reply::TransferLeader(
                 TransferLeaderReply::Accepted | TransferLeaderReply::VoteChanged { .. },
             )) => Ok(()),
@@ -298,7 +304,7 @@ impl Consensus {
         }
     }
 
-    /// Waits until somebody else is seen to lead, two election time-outs at most.
+    /// Waits up to twice the maximum election timeout for another node to become the leader.
     async fn wait_for_successor(
         &self,
         leadership: Leadership,
@@ -310,7 +316,7 @@ impl Consensus {
         while Instant::now() < until {
             match self.leader() {
                 Leader::Remote(id, _) => return Ok(id),
-                // It was deposed and won again.
+                // This node was deposed and then reelected.
                 Leader::Local(now) if now != leadership => break,
                 Leader::Local(_) | Leader::Unknown => self.wait_for_change(&mut changes).await,
             }

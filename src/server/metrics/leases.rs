@@ -1,4 +1,4 @@
-//! What is asked of this node, and what comes of it.
+//! Metrics for the client requests that this node serves.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use prometheus_client::registry::Registry;
 
 use super::Timings;
 
-/// The error codes that alerts watch. They are exported from startup, because `rate()` cannot see the first value of a
-/// series that appears later.
+/// The error codes that alerts watch. They are exported from startup, because `rate()` cannot see
+/// the first value of a series that appears later.
 const WATCHED_CODES: [&str; 6] = [
     "no_leader",
     "overloaded",
@@ -19,7 +19,7 @@ const WATCHED_CODES: [&str; 6] = [
     "leader_lost",
 ];
 
-/// Counts what workers are told.
+/// Counters of grants, replays and errors, and the lease latency histogram.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaseMetrics {
     grants: Counter,
@@ -31,19 +31,20 @@ pub(crate) struct LeaseMetrics {
 }
 
 impl LeaseMetrics {
-    /// A request was granted so many ranges with so many values, this long after it was read.
+    /// Records a request that was granted `grants` ranges with `ids` values in total, `took` after
+    /// it was read.
     pub(crate) fn granted(&self, grants: u64, ids: u64, took: Duration) {
         self.grants.inc_by(grants);
         self.ids.inc_by(ids);
         self.requests.record(took);
     }
 
-    /// A request was answered again what it was granted before.
+    /// Records a response that replayed an earlier grant.
     pub(crate) fn replayed(&self) {
         self.replays.inc();
     }
 
-    /// A request, of whatever kind, was answered with this problem code.
+    /// Records an error response to a request of any kind.
     pub(crate) fn refused(&self, code: &'static str) {
         self.refusals.get_or_create(&[("code", code)]).inc();
         self.refused.inc();

@@ -1,6 +1,8 @@
-//! What a node counts for `/metrics`: each part counts in what it is given here, and the text is made when somebody asks.
+//! The node's metrics. Each component updates its own counters, and `/metrics` encodes them on
+//! demand.
 //!
-//! Counters begin at 0 with the process. Labels take fixed values only, or as many as a named bound allows (I9).
+//! Counters start at 0 with the process. Each label has a fixed set of values or a named limit on
+//! their number (bounded resources, I9).
 
 mod leases;
 mod raft;
@@ -24,31 +26,31 @@ pub(crate) use self::recent::{Load, LoadSampler};
 pub(crate) use self::timings::Timings;
 pub(crate) use self::windows::{Loss, WindowMetrics};
 
-/// The content type of the text.
+/// The content type of the OpenMetrics text format.
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// All that a node counts. Clones are the same.
+/// All metrics of one node. Clones share the counters.
 #[derive(Debug, Clone)]
 pub(crate) struct Metrics {
     registry: Arc<Registry>,
-    /// What is leased from this node, and what is refused.
+    /// Grants and errors returned by this node.
     pub(crate) leases: LeaseMetrics,
-    /// What is proposed, committed and decided among the nodes.
+    /// Commits, forwarded batches and leader changes.
     pub(crate) raft: RaftMetrics,
-    /// How long the disk takes to make something durable.
+    /// Latency of durable disk writes.
     pub(crate) disk_syncs: Timings,
-    /// What becomes of windows.
+    /// Values reserved and lost in cache windows.
     pub(crate) windows: WindowMetrics,
     certificates: Family<[(&'static str, &'static str); 1], Gauge>,
 }
 
 impl Metrics {
-    /// The certificate that a listener shows ends then, in seconds since 1970.
+    /// Sets the expiry time of the certificate at `port`, in seconds since the Unix epoch.
     pub(crate) fn set_certificate_expiry(&self, port: &'static str, at: i64) {
         self.certificates.get_or_create(&[("port", port)]).set(at);
     }
 
-    /// The text, in the format of OpenMetrics: what was counted, and what is read now.
+    /// Encodes the registered metrics and `gauges` in the OpenMetrics text format.
     #[expect(
         clippy::expect_used,
         reason = "only a writer can fail, and a string takes whatever is written"
@@ -97,7 +99,7 @@ impl Default for Metrics {
     }
 }
 
-/// What all names begin with.
+/// The prefix of all metric names.
 const PREFIX: &str = "highwater";
 
 #[cfg(test)]

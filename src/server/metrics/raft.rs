@@ -1,4 +1,4 @@
-//! What the nodes decide together.
+//! Raft metrics.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use prometheus_client::registry::Registry;
 
 use super::Timings;
 
-/// Counts entries, and changes of the leader.
+/// Metrics for commits, forwarded batches, leader changes and replica divergence.
 #[derive(Debug, Clone)]
 pub(crate) struct RaftMetrics {
     commits: Timings,
@@ -22,25 +22,26 @@ pub(crate) struct RaftMetrics {
 }
 
 impl RaftMetrics {
-    /// So many other members have come to another state than this node, from the same log.
+    /// Records that `members` other members have a different state from this node after the same
+    /// log.
     pub(crate) fn differing(&self, members: u64) {
         self.differences.inc_by(members);
     }
 
-    /// This node, which leads, had an entry committed and applied: so many requests shared it.
+    /// Records that this node, as leader, committed and applied an entry with `requests` requests.
     pub(crate) fn committed(&self, requests: usize, took: Duration) {
         let requests = u32::try_from(requests).unwrap_or(u32::MAX);
         self.entry_requests.observe(requests.into());
         self.commits.record(took);
     }
 
-    /// A batch went to another node, which leads.
+    /// Records a batch forwarded to the leader.
     pub(crate) fn forwarded(&self) {
         self.forwards.inc();
     }
 
-    /// This node knows of another leadership than before, this long after it last heard of the one before, where it noticed that
-    /// nobody led.
+    /// Records a new leader or term. `after` is the time since the previous leader was last heard
+    /// from, if this node noticed a period without a leader.
     pub(crate) fn elected(&self, after: Option<Duration>) {
         self.leaderships.inc();
         if let Some(after) = after {
@@ -86,7 +87,8 @@ impl Default for RaftMetrics {
     fn default() -> Self {
         Self {
             commits: Timings::default(),
-            // 1, 4, 16 to 4,096: the batches of three nodes have room for some thousands.
+            // Buckets 1, 4, 16, ..., 4,096: the batches of three nodes can hold a few thousand
+            // requests.
             entry_requests: Histogram::new(exponential_buckets(1.0, 4.0, 7)),
             forwards: Counter::default(),
             leaderships: Counter::default(),

@@ -1,4 +1,4 @@
-//! What is read off the node when somebody asks, and not counted.
+//! Gauges that are read from the node's state at scrape time.
 
 use std::sync::atomic::AtomicU64;
 
@@ -8,28 +8,29 @@ use prometheus_client::registry::Registry;
 
 use super::PREFIX;
 
-/// A label and what it says.
+/// A label's name and value.
 pub(crate) type Label = (&'static str, String);
 
 type Gauges = Family<Vec<Label>, Gauge<f64, AtomicU64>>;
 
-/// Gauges as they are at one moment. One that nothing is known of is no number, so that its name is there all the same.
+/// The gauges of one scrape. An unknown value is exported as NaN, so that the metric name is always
+/// present.
 #[derive(Debug)]
 pub(crate) struct GaugeSet(Registry);
 
 impl GaugeSet {
-    /// Nothing is read yet.
+    /// Creates an empty set.
     pub(crate) fn new() -> Self {
         Self(Registry::with_prefix(PREFIX))
     }
 
-    /// One more gauge.
+    /// Adds a gauge without labels.
     pub(crate) fn add(&mut self, name: &str, help: &str, value: Option<impl Into<f64>>) {
         let value = value.map_or(f64::NAN, Into::into);
         self.add_labeled(name, help, [(Vec::new(), value)]);
     }
 
-    /// One more, with a value for each of these labels.
+    /// Adds a gauge with one value per label set.
     pub(crate) fn add_labeled(
         &mut self,
         name: &str,

@@ -1,4 +1,4 @@
-//! What a node did in the last seconds, for those who look at it now.
+//! The node's load over the last few seconds, as shown in the cluster status.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,31 +10,32 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::Metrics;
 use super::timings::Counts;
 
-/// How often the counters are looked at.
+/// How often the counters are sampled.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How many looks are kept: rates are those of the seconds between the first and the last.
+/// Number of samples kept. Rates cover the time between the first and the last.
 const SAMPLES: usize = 6;
 
-/// How busy a node is. Sent to peers: a change of order or type is a new protocol version.
+/// A summary of a node's recent load. It is sent to peers, so changing a field's order or type
+/// requires a new protocol version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Load {
-    /// Seconds since it started.
+    /// Seconds since the node started.
     pub(crate) uptime_seconds: u64,
-    /// Ranges that it answered a second.
+    /// Ranges granted per second.
     pub(crate) grants_per_second: u64,
-    /// Values in them.
+    /// Values granted per second.
     pub(crate) ids_per_second: u64,
-    /// Requests that it did not serve.
+    /// Error responses per second.
     pub(crate) refusals_per_second: u64,
-    /// Half of its leases took no longer, in microseconds.
+    /// Median lease latency in microseconds.
     pub(crate) p50_us: Option<u64>,
-    /// 99 of 100 took no longer.
+    /// 99th percentile of lease latency in microseconds.
     pub(crate) p99_us: Option<u64>,
-    /// Half of its disk's syncs took no longer.
+    /// Median fsync latency in microseconds.
     pub(crate) sync_us: Option<u64>,
 }
 
-/// Looks at what a node counts. Clones are the same.
+/// A sampler that derives recent rates from the node's counters. Clones share the samples.
 #[derive(Debug, Clone)]
 pub(crate) struct LoadSampler {
     metrics: Metrics,
@@ -53,7 +54,7 @@ struct Sample {
 }
 
 impl LoadSampler {
-    /// Of a node that starts now.
+    /// Creates a sampler and starts counting uptime.
     pub(crate) fn new(metrics: Metrics) -> Self {
         Self {
             metrics,
@@ -62,7 +63,7 @@ impl LoadSampler {
         }
     }
 
-    /// Looks for as long as the node runs.
+    /// Samples the counters until the node stops.
     pub(crate) async fn run(self) {
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -77,7 +78,7 @@ impl LoadSampler {
         }
     }
 
-    /// How busy the node is; nothing but its age in its first second.
+    /// Returns the recent load. During the first second, only the uptime is set.
     pub(crate) fn load(&self) -> Load {
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         let idle = Load {

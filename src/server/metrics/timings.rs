@@ -1,4 +1,4 @@
-//! How long things take.
+//! A lock-free latency histogram.
 
 use std::array;
 use std::fmt;
@@ -9,15 +9,16 @@ use std::time::Duration;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-/// The upper ends of the buckets but the last, in microseconds: from a lease out of memory to the longest deadline.
+/// Upper bounds of all buckets except the last, in microseconds. They range from a lease served
+/// from memory to the longest deadline.
 const UPPER_BOUNDS: [u64; 18] = [
     50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000,
     1_000_000, 2_000_000, 5_000_000, 10_000_000, 60_000_000,
 ];
 const BUCKETS: usize = UPPER_BOUNDS.len() + 1;
 
-/// A histogram without a lock, because it stands in the way of every lease, and of which the quantiles of a while can be told.
-/// Clones are the same.
+/// A latency histogram. It is lock-free because every lease updates it, and it exposes its counts
+/// so that quantiles can be computed over an interval. Clones share the buckets.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Timings(Arc<Buckets>);
 
@@ -37,7 +38,7 @@ impl Default for Buckets {
 }
 
 impl Timings {
-    /// One more, which took this long.
+    /// Records one duration.
     pub(crate) fn record(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let index = UPPER_BOUNDS.partition_point(|end| *end < micros);
@@ -47,7 +48,7 @@ impl Timings {
         self.0.micros.fetch_add(micros, Ordering::Relaxed);
     }
 
-    /// How many there were by now, by how long they took.
+    /// Returns the current count of each bucket.
     pub(super) fn counts(&self) -> Counts {
         let buckets = &self.0.buckets;
         Counts(
@@ -58,7 +59,7 @@ impl Timings {
     }
 }
 
-/// How many there were in each bucket.
+/// A copy of a histogram's bucket counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Counts([u64; BUCKETS]);
 
@@ -67,7 +68,7 @@ impl Counts {
         self.0.iter().sum()
     }
 
-    /// How many came after these.
+    /// Returns the counts added since `before`.
     pub(super) fn since(&self, before: &Self) -> Self {
         let mut before = before.0.iter();
         Self(
@@ -76,12 +77,12 @@ impl Counts {
         )
     }
 
-    /// So many of a thousand took no longer than this, in microseconds, as if those of a bucket were evenly spread; `None` of
-    /// none.
+    /// Returns the `per_mille` quantile in microseconds, interpolating linearly within its bucket.
+    /// Returns `None` if there are no samples.
     pub(super) fn quantile(&self, per_mille: u64) -> Option<u64> {
         let wanted = (self.sum() * per_mille).div_ceil(1_000);
         let (mut below, mut start) = (0, 0);
-        // Of those above the last end nothing more is known.
+        // The last bucket has no upper bound, so report its lower bound.
         for (count, end) in self
             .0
             .iter()

@@ -1,4 +1,4 @@
-//! What becomes of the values that are reserved for cached sequences.
+//! Metrics for the values reserved in the windows of cached sequences.
 
 use std::fmt;
 
@@ -7,7 +7,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
-/// Counts the values of windows. They are counted when a window opens or ends and not as they are granted, which costs nothing.
+/// Counters of reserved and lost window values. They change when a window opens or values are lost,
+/// so a grant pays nothing for them.
 #[derive(Debug, Clone)]
 pub(crate) struct WindowMetrics {
     reserved: Counter,
@@ -15,23 +16,23 @@ pub(crate) struct WindowMetrics {
 }
 
 impl WindowMetrics {
-    /// So many values were reserved.
+    /// Records reserved values.
     pub(crate) fn reserved(&self, values: u64) {
         self.reserved.inc_by(values);
     }
 
-    /// So many values that were reserved will be granted to nobody.
+    /// Records reserved values that will never be granted.
     pub(crate) fn lost(&self, loss: Loss, values: u64) {
         self.lost.get_or_create(&[("reason", loss)]).inc_by(values);
     }
 
-    /// How many were reserved.
+    /// Returns the number of reserved values.
     #[cfg(test)]
     pub(crate) fn count_reserved(&self) -> u64 {
         self.reserved.get()
     }
 
-    /// How many are lost, for any of these reasons.
+    /// Returns the number of values lost for any of these reasons.
     #[cfg(test)]
     pub(crate) fn count_lost(&self, losses: &[Loss]) -> u64 {
         let labels = losses.iter().map(|loss| [("reason", *loss)]);
@@ -60,28 +61,29 @@ impl Default for WindowMetrics {
             reserved: Counter::default(),
             lost: Family::default(),
         };
-        // All are there from the first reading on: what appears later is an increase that nobody sees.
+        // Export every reason from startup, because `rate()` cannot see the first value of a series
+        // that appears later.
         Loss::ALL.into_iter().for_each(|loss| windows.lost(loss, 0));
         windows
     }
 }
 
-/// Why values of a window are granted to nobody.
+/// The reason why reserved values will never be granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Loss {
-    /// The leadership that reserved them is over.
+    /// The leadership that reserved them ended.
     Leadership,
-    /// Another command on their sequence ended the window.
+    /// Another command on the sequence closed the window.
     Command,
-    /// The next lease did not fit into what was left.
+    /// The next lease did not fit into the rest of the window.
     Remainder,
-    /// Too many other sequences were leased from since.
+    /// The window was evicted because too many other sequences were used since.
     Unused,
-    /// Their reservation was answered when something had ended it already.
+    /// The window was closed before its reservation completed.
     Late,
-    /// They were taken, and leadership was not proved then.
+    /// They were taken for a lease, but the leadership check failed.
     Unproved,
-    /// They were taken for an entry that did not grant them.
+    /// They were taken for a command that did not grant them.
     Refused,
 }
 

@@ -1,4 +1,4 @@
-//! TLS for workers.
+//! TLS for the API listeners.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::kept::{Material, Source};
 use crate::server::config::CertificateFiles;
 use crate::trust;
 
-/// What workers' connections are accepted with: what is latest, each time.
+/// The TLS configuration for client connections. It always reflects the latest certificate.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiTls {
     latest: watch::Receiver<Arc<ServerConfig>>,
@@ -22,13 +22,13 @@ impl ApiTls {
         Self { latest }
     }
 
-    /// For the next connection.
+    /// Returns an acceptor for one new connection.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
         Arc::clone(&self.latest.borrow()).into()
     }
 }
 
-/// The files of the API's certificate.
+/// The certificate and key files of the API.
 #[derive(Debug)]
 pub(super) struct ApiFiles(pub(super) CertificateFiles);
 

@@ -1,4 +1,4 @@
-//! A node's own certificate: what it shows of itself, and until when.
+//! Loads a node's own certificate chain and private key.
 
 use std::sync::Arc;
 
@@ -13,21 +13,21 @@ use super::validity::expiry;
 use crate::server::config::CertificateFiles;
 use crate::trust;
 
-/// A certificate with its key, ready to be shown.
+/// A certificate chain with its key, ready for TLS handshakes.
 #[derive(Debug, Clone)]
 pub(crate) struct Certificate {
     pub(super) resolver: Arc<SingleCertAndKey>,
-    /// The end of its time, in seconds since 1970, or that of the first of those above it.
+    /// The earliest expiry time in the chain, in Unix seconds.
     pub(crate) expires: i64,
 }
 
 impl CertificateFiles {
-    /// The bytes of both.
+    /// Reads the certificate file and the key file.
     pub(crate) fn read(&self) -> Result<[Vec<u8>; 2], SecurityError> {
         Ok([read(&self.certificate)?, read_secret(&self.key)?])
     }
 
-    /// What both are together.
+    /// Parses the contents of both files, and checks that the key matches the certificate.
     pub(crate) fn parse(&self, [chain, key]: &[Vec<u8>; 2]) -> Result<Certificate, SecurityError> {
         let no_certificate = || SecurityError::NoCertificate {
             path: self.certificate.clone(),

@@ -1,4 +1,4 @@
-//! Files that protect a node, and those among them that nobody else may read.
+//! Reads certificate, key and secret files, with a size limit and a permission check for secrets.
 
 use std::fs::File;
 use std::io;
@@ -7,16 +7,16 @@ use std::path::Path;
 use super::SecurityError;
 use crate::{secrets, trust};
 
-/// Reads a file that is no secret.
+/// Reads a file that is not secret.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {
     let read = File::open(path).and_then(trust::read_bounded);
     read.map_err(unreadable(path))
 }
 
-/// Reads a secret. One that others may read is none any more, and is refused.
+/// Reads a secret file. Rejects it if other users can read it.
 pub(super) fn read_secret(path: &Path) -> Result<Vec<u8>, SecurityError> {
     let file = File::open(path).map_err(unreadable(path))?;
-    // Of the very file that is read, and not of what has its name by then.
+    // Check the open file rather than the path, which may refer to another file by now.
     let metadata = file.metadata().map_err(unreadable(path))?;
     if let Some(mode) = secrets::insecure_mode(&metadata) {
         let path = path.to_owned();

@@ -1,4 +1,4 @@
-//! What strangers say first where something protects a node.
+//! The fuzz target for peer authentication.
 #![expect(
     clippy::panic,
     clippy::expect_used,
@@ -20,13 +20,14 @@ static SECRETS: LazyLock<Secrets> = LazyLock::new(|| {
     Secrets::parse(&[b's'; SECRET_BYTES_MIN]).expect("it is as long as a secret must be")
 });
 
-/// Made once: a certificate of its own takes longer than all that a stranger says.
+/// Built once, because generating its certificate takes longer than running an input.
 static PEER_AUTH: LazyLock<PeerAuth> = LazyLock::new(|| {
     let (_latest, seen) = watch::channel(Arc::new(PeerTls::with_secrets(SECRETS.clone())));
     PeerAuth::new(seen)
 });
 
-/// What is sent to a protected peer port, and what is shown there instead of the secret.
+/// Fuzzes the first bytes sent to a secured peer port, the check of a secret's proof, and the
+/// parser of secret files.
 pub fn strangers(bytes: &[u8]) {
     let reads = std::io::Cursor::new(bytes.to_vec());
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));

@@ -1,8 +1,9 @@
-//! How a connection between two nodes begins, where something protects it: before either end reads a word of the other, each
-//! has shown that it belongs to the cluster.
+//! Mutual authentication of peer connections. If it is configured, both sides prove that they
+//! belong to the cluster before either reads a peer message.
 //!
-//! Whoever does not is told nothing: the connection ends. With certificates TLS itself sees to that; with a secret TLS only
-//! hides what is said, and each end shows that it has the secret by a hash of this very connection.
+//! With certificates, mutual TLS does the authentication. With a cluster secret, TLS only encrypts,
+//! and each side proves that it has the secret with a keyed hash bound to this TLS connection. A
+//! caller that fails gets no information: the listener closes the connection.
 
 use std::io;
 use std::pin::Pin;
@@ -21,40 +22,40 @@ use crate::server::host::Socket;
 use crate::server::types::Address;
 use crate::trust;
 
-/// Under which name a connection's own bytes are derived.
+/// The TLS exporter label for the channel binding.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-highwater-cluster-secret";
-/// What a caller hears once its certificate was accepted, which TLS 1.3 does not tell it.
+/// The byte that the listener sends after it accepts the caller's certificate. TLS 1.3 gives the
+/// caller no such confirmation.
 const ACCEPTED: u8 = 1;
 
-/// What each connection between nodes passes before anything else. Clones are the same, the default lets everybody pass.
+/// Authenticates new peer connections. Clones share the configuration. The default accepts every
+/// connection, without TLS.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerAuth {
     latest: Option<watch::Receiver<Arc<PeerTls>>>,
 }
 
-/// Why a connection ended there.
+/// The reason why peer authentication failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerAuthError {
-    /// TLS, or what it says of the other's certificate.
+    /// The TLS handshake failed, for example because a certificate was rejected.
     #[error("{reason}")]
-    Tls {
-        /// In words.
-        reason: String,
-    },
-    /// The other end has not shown the cluster's secret.
+    Tls { reason: String },
+    /// The other side did not prove that it has the cluster secret.
     #[error("it has another cluster secret")]
     WrongSecret,
-    /// The other end wants nothing to do with this one.
+    /// The other side closed the connection after the TLS handshake, so it probably rejected this
+    /// node.
     #[error(
         "it ends the connection unheard: give both nodes the same cluster secret, or certificates of one authority"
     )]
     Rejected,
-    /// The other end has closed before it said anything.
+    /// The other side closed the connection during the TLS handshake.
     #[error(
         "it ends the connection at once: it is stopping, or protected in another way than this node"
     )]
     Closed,
-    /// The connection broke.
+    /// The connection failed.
     #[error(transparent)]
     Connection(io::Error),
 }
@@ -80,10 +81,8 @@ impl PeerAuth {
         Some(Arc::clone(&latest.borrow()))
     }
 
-    /// Lets a caller in that belongs to the cluster.
-    ///
-    /// # Errors
-    /// [`GateError`]: it does not, or the connection broke. It was told nothing.
+    /// Authenticates an incoming connection and returns the encrypted socket. On failure, the
+    /// caller receives no information.
     pub(crate) async fn accept(&self, socket: Socket) -> Result<Socket, PeerAuthError> {
         let Some(tls) = self.latest() else {
             return Ok(socket);
@@ -112,10 +111,7 @@ impl PeerAuth {
         Ok(Socket::new((EofTolerantReader(reads), writes), peer))
     }
 
-    /// Shows a node that this one belongs to its cluster, and sees that it does too.
-    ///
-    /// # Errors
-    /// [`GateError`]: one of them does not, or the connection broke.
+    /// Authenticates an outgoing connection in both directions and returns the encrypted socket.
     pub(crate) async fn connect(
         &self,
         socket: Socket,
@@ -130,7 +126,7 @@ impl PeerAuth {
             peer,
         } = socket;
         let name = match &tls.secrets {
-            // It is in no certificate.
+            // With a secret, the server name is not verified.
             Some(_) => "highwater",
             None => to.host().trim_matches(['[', ']']),
         };
@@ -162,7 +158,8 @@ impl PeerAuth {
     }
 }
 
-/// Bytes that only the two ends of this connection have, and of no other one.
+/// Derives the channel binding: bytes that are unique to this TLS connection and known only to its
+/// two sides.
 pub(super) fn channel_binding<S: SideData>(
     connection: &ConnectionCommon<S>,
 ) -> Result<[u8; 32], PeerAuthError> {
@@ -172,7 +169,8 @@ pub(super) fn channel_binding<S: SideData>(
     })
 }
 
-/// An end without a word is what strangers get.
+/// Treats a closed or reset connection as a rejection, because that is how a listener rejects a
+/// caller.
 fn unheard(error: io::Error) -> PeerAuthError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => PeerAuthError::Rejected,
@@ -180,7 +178,8 @@ fn unheard(error: io::Error) -> PeerAuthError {
     }
 }
 
-/// Reads what says by itself where it ends, so that TLS need not: a process that is killed does not say goodbye.
+/// A reader that treats a missing TLS `close_notify` as a normal end of stream. A killed process
+/// sends none, and peer frames carry their own length, so truncation is still detected.
 #[derive(Debug)]
 struct EofTolerantReader<R>(R);
 
@@ -234,11 +233,10 @@ mod tests {
         "127.0.0.1:1".parse().unwrap()
     }
 
-    /// What the listener and the caller have of each other: nothing, or why not.
+    /// Connects the two sides, and returns the errors of the listener and the caller, if any.
     async fn handshake(listener_auth: &PeerAuth, caller_auth: &PeerAuth) -> [Option<String>; 2] {
         let (one, other) = sockets();
         let address = address();
-        // Who refuses closes.
         let admitted = async { listener_auth.accept(one).await };
         let passed = async { caller_auth.connect(other, &address).await };
         match tokio::join!(admitted, passed) {
@@ -344,7 +342,7 @@ mod tests {
             let name = ServerName::try_from("highwater").unwrap();
             let far = TlsConnector::from(Arc::clone(&own.client)).connect(name, far);
             let (near, far) = tokio::join!(near, far);
-            // To both it seems that it is the other node.
+            // Relay the bytes, so that each side believes it is talking to the other node.
             drop(copy_bidirectional(&mut near.unwrap(), &mut far.unwrap()).await);
         };
         let address = address();

@@ -1,10 +1,10 @@
-//! Counts handshakes, of which strangers begin as many as they like.
+//! Limits concurrent handshakes, because unauthenticated clients can start any number of them.
 
 use std::collections::VecDeque;
 
 use tokio_util::sync::CancellationToken;
 
-/// The handshakes that are not finished, the oldest first.
+/// The handshakes in progress, oldest first.
 #[derive(Debug)]
 pub(crate) struct HandshakeLimiter {
     unfinished: VecDeque<CancellationToken>,
@@ -12,7 +12,7 @@ pub(crate) struct HandshakeLimiter {
 }
 
 impl HandshakeLimiter {
-    /// None yet, and at most so many.
+    /// Creates a limiter that allows `max` concurrent handshakes.
     pub(crate) fn new(max: usize) -> Self {
         Self {
             unfinished: VecDeque::new(),
@@ -20,7 +20,8 @@ impl HandshakeLimiter {
         }
     }
 
-    /// Counts one more, which ends the oldest where there are too many. It is over when it is cancelled.
+    /// Registers a new handshake, and cancels the oldest one if the limit is reached. The handshake
+    /// counts until the returned token is cancelled.
     pub(crate) fn begin(&mut self) -> CancellationToken {
         self.unfinished.retain(|other| !other.is_cancelled());
         if self.max <= self.unfinished.len()

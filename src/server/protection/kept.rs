@@ -1,4 +1,4 @@
-//! What is made of files, and made anew when one of them changes.
+//! TLS configurations that are built from files and rebuilt when those files change.
 
 use std::sync::Arc;
 
@@ -6,31 +6,29 @@ use tokio::sync::watch;
 
 use super::SecurityError;
 
-/// Files, and what is made of them.
+/// A set of files, and the way to build a configuration from them.
 pub(super) trait Source: Send + 'static {
-    /// Their bytes.
+    /// The bytes of the files.
     type Contents: PartialEq + Send;
     type Material: Send + Sync;
-    /// Which listener they are for.
+    /// The name of the listener that uses the files, for logs and metrics.
     const PORT: &'static str;
 
-    /// # Errors
-    /// [`ProtectionError`] where one cannot be read, or by too many.
+    /// Reads the files. Fails if one is unreadable, or if a secret is readable by other users.
     fn read(&self) -> Result<Self::Contents, SecurityError>;
 
-    /// # Errors
-    /// [`ProtectionError`] where one protects nobody.
+    /// Builds the configuration from the files' contents. Fails if they are invalid.
     fn build(&self, contents: &Self::Contents) -> Result<Material<Self::Material>, SecurityError>;
 }
 
-/// What was made, and when its own certificate ends, in seconds since 1970.
+/// A configuration and the expiry time of its own certificate, in Unix seconds.
 #[derive(Debug)]
 pub(super) struct Material<T> {
     pub(super) value: T,
     pub(super) expires: Option<i64>,
 }
 
-/// What was made last.
+/// The latest valid configuration built from a [`Source`].
 #[derive(Debug)]
 pub(super) struct Reloadable<S: Source> {
     source: S,
@@ -39,19 +37,19 @@ pub(super) struct Reloadable<S: Source> {
     expires: Option<i64>,
 }
 
-/// What a look at the files brought.
+/// The result of checking the files for changes.
 #[derive(Debug)]
 pub(super) enum ReloadOutcome {
-    /// They are as they were.
+    /// The files are unchanged.
     Unchanged,
-    /// New connections are made with what is new.
+    /// New connections use the new configuration.
     Reloaded,
-    /// What was made before stays in use.
+    /// The files are unusable. The previous configuration stays in use.
     Failed(SecurityError),
 }
 
 impl<S: Source> Reloadable<S> {
-    /// Reads them for the first time.
+    /// Reads the files and builds the first configuration.
     pub(super) fn load(source: S) -> Result<Self, SecurityError> {
         let contents = source.read()?;
         let Material { value, expires } = source.build(&contents)?;
@@ -68,12 +66,12 @@ impl<S: Source> Reloadable<S> {
     }
 }
 
-/// The same, whatever it is made of.
+/// A [`Reloadable`] with its source type erased.
 pub(super) trait Reload: Send {
     fn port(&self) -> &'static str;
-    /// When the own certificate ends, in seconds since 1970.
+    /// Returns the expiry time of the node's own certificate, in Unix seconds.
     fn expires(&self) -> Option<i64>;
-    /// Reads the files again.
+    /// Reads the files again, and rebuilds the configuration if they have changed.
     fn reload(&mut self) -> ReloadOutcome;
 }
 

@@ -1,8 +1,8 @@
-//! What protects the two listeners: certificates, keys and the cluster's secret, read when the node starts and again whenever
-//! their files change.
+//! TLS and peer authentication. Certificates, keys and the cluster secret are read at startup, and
+//! reloaded whenever their files change.
 //!
-//! Whoever serves a listener asks here for each new connection, and keeps those that are open. Nothing here knows what is said
-//! on them.
+//! Listeners fetch the current configuration for each new connection, so a reload does not affect
+//! open connections. This module knows nothing about the protocols that run over them.
 
 mod api;
 mod certificate;
@@ -31,22 +31,19 @@ use self::peers::{PeerCertificates, SecretFile};
 use super::config::{PeerAuthConfig, SecurityConfig};
 use super::metrics::Metrics;
 
-/// What a node's listeners are protected with, and what keeps that up to date.
+/// The TLS and authentication state of a node's listeners, and the task that reloads it.
 #[derive(Debug)]
 pub(crate) struct NodeCredentials {
-    /// For workers' connections; none where they are not over TLS.
+    /// TLS for client connections, if configured.
     pub(crate) api: Option<ApiTls>,
-    /// For peers' connections.
+    /// Authentication for peer connections.
     pub(crate) peer_auth: PeerAuth,
-    /// To be run as long as the node.
+    /// Must run for the life of the node.
     pub(crate) reloader: Reloader,
 }
 
 impl NodeCredentials {
-    /// Reads the files.
-    ///
-    /// # Errors
-    /// [`ProtectionError`] where one of them protects nobody.
+    /// Reads the configured files. Fails if one of them is unusable.
     pub(crate) fn load(files: &SecurityConfig, metrics: Metrics) -> Result<Self, SecurityError> {
         let mut renewal = Reloader::new(metrics);
         let api = match &files.api {

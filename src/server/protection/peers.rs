@@ -1,4 +1,5 @@
-//! What peers' connections are made with: certificates of one authority, or a secret that all nodes have.
+//! The TLS configuration for peer connections: mutual TLS with a CA, or unverified TLS combined
+//! with a shared secret.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,20 +24,23 @@ use super::secret::Secrets;
 use crate::server::config::CertificateFiles;
 use crate::trust;
 
-/// What is spoken on peers' connections: a certificate that serves workers as well opens nothing else by mistake.
+/// The ALPN name of the peer protocol. It keeps a certificate that also serves the API from opening
+/// the wrong kind of connection.
 const PROTOCOL: &[u8] = b"highwater-peer";
 
-/// How peers' connections begin.
+/// The TLS configurations for incoming and outgoing peer connections.
 #[derive(Debug)]
 pub(super) struct PeerTls {
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
-    /// What is to be shown beside certificates; without it, these have to be of the right authority.
+    /// The secrets to prove after the TLS handshake. If `None`, the certificates must be issued by
+    /// a trusted CA.
     pub(super) secrets: Option<Secrets>,
 }
 
 impl PeerTls {
-    /// Nodes know one another by these, and no certificate is believed.
+    /// Returns a configuration in which peers authenticate with these secrets, and certificates are
+    /// not verified.
     pub(super) fn with_secrets(secrets: Secrets) -> Self {
         Self::new(
             &placeholder_certificate(),
@@ -56,7 +60,7 @@ impl PeerTls {
         let server = server.with_client_cert_verifier(client_verifier);
         let mut server = server.with_cert_resolver(Arc::<SingleCertAndKey>::clone(resolver));
         server.alpn_protocols = vec![PROTOCOL.to_vec()];
-        // Each connection is a handshake of its own, so that a new file counts for all that come after it.
+        // Disable session resumption, so that reloaded files apply to every later connection.
         server.send_tls13_tickets = 0;
 
         let client = tls13_only(ClientConfig::builder_with_provider(trust::provider()));
@@ -74,7 +78,7 @@ impl PeerTls {
     }
 }
 
-/// Both ends are ours: nothing but the newest version is spoken.
+/// Restricts the builder to TLS 1.3. Both sides are Highwater nodes, so no older version is needed.
 #[expect(
     clippy::expect_used,
     reason = "the library's own version goes with its own ciphers"
@@ -86,7 +90,7 @@ fn tls13_only<S: ConfigSide>(
     chosen.expect("ring has ciphers for TLS 1.3")
 }
 
-/// Certificates that each node shows, and those of the authorities whose certificates it takes.
+/// The files for mutual TLS: this node's certificate and key, and the trusted CA certificates.
 #[derive(Debug)]
 pub(super) struct PeerCertificates {
     pub(super) own: CertificateFiles,
@@ -122,7 +126,7 @@ impl Source for PeerCertificates {
     }
 }
 
-/// The file with the cluster's secret.
+/// The file that holds the cluster secret.
 #[derive(Debug)]
 pub(super) struct SecretFile(pub(super) PathBuf);
 
@@ -147,7 +151,8 @@ impl Source for SecretFile {
     }
 }
 
-/// TLS wants one. It says nothing, and nobody believes it.
+/// Generates a self-signed certificate. TLS requires one, but peers that use a secret do not verify
+/// it.
 #[expect(clippy::expect_used, reason = "nothing in it comes from outside")]
 fn placeholder_certificate() -> Arc<SingleCertAndKey> {
     let generated = rcgen::generate_simple_self_signed(["highwater".to_owned()]);
@@ -158,7 +163,8 @@ fn placeholder_certificate() -> Arc<SingleCertAndKey> {
     Arc::new(resolver.expect("they were made together").into())
 }
 
-/// Takes whatever certificate the other end shows, as long as it has its key: who it is shows by the secret.
+/// A verifier that accepts any certificate whose key the other side holds. The cluster secret does
+/// the authentication.
 #[derive(Debug)]
 struct AnyCertificate;
 

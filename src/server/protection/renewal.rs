@@ -1,4 +1,5 @@
-//! Looks after the files that protect a node: uses what is new in them, and says in time when a certificate ends.
+//! Polls the certificate and secret files, reloads them when they change, and warns before a
+//! certificate expires.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,13 +14,13 @@ use super::kept::{Reload, ReloadOutcome, Reloadable, Source};
 use crate::server::host;
 use crate::server::metrics::Metrics;
 
-/// The pause between two looks.
+/// The pause between polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// So many days before a certificate's end it is said for the first time, and then each day.
+/// Warnings start this many days before a certificate expires, and repeat daily.
 const WARNING_DAYS: i64 = 30;
 const DAY: i64 = 24 * 60 * 60;
 
-/// Keeps what was made of files up to date with them.
+/// The task that keeps TLS configurations up to date with their files.
 pub(crate) struct Reloader {
     watched: Vec<WatchedFiles>,
     metrics: Metrics,
@@ -27,16 +28,16 @@ pub(crate) struct Reloader {
 
 impl fmt::Debug for Reloader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // There are keys in it.
+        // Omit the fields, which contain private keys.
         f.debug_struct("Reloader").finish_non_exhaustive()
     }
 }
 
 struct WatchedFiles {
     files: Box<dyn Reload>,
-    /// Why the last look brought nothing, and how often in a row.
+    /// The error of the last reload, and how many times in a row it has occurred.
     last_error: Option<(String, u32)>,
-    /// How many days were left when it was said last.
+    /// The number of days that were left at the last expiry warning.
     last_warning_days: Option<i64>,
 }
 
@@ -48,7 +49,8 @@ impl Reloader {
         }
     }
 
-    /// Reads these files now, and again whenever they change.
+    /// Loads the files and registers them for polling. Returns a receiver of the latest
+    /// configuration.
     pub(super) fn watch<S: Source>(
         &mut self,
         source: S,
@@ -63,7 +65,7 @@ impl Reloader {
         Ok(latest)
     }
 
-    /// Looks after them until it is dropped.
+    /// Polls the files until the future is dropped.
     pub(crate) async fn run(mut self) {
         while !self.watched.is_empty() {
             let polled = host::blocking(move || {
@@ -72,7 +74,7 @@ impl Reloader {
             });
             match polled.await {
                 Ok(polled) => self = polled,
-                // It has panicked, and that has ended the process.
+                // The poll panicked, so the process is exiting.
                 Err(_) => return,
             }
             sleep(POLL_INTERVAL).await;
@@ -107,7 +109,8 @@ impl WatchedFiles {
                     Some((before, times)) if before == text => times.saturating_add(1),
                     _ => 1,
                 };
-                // Of two files one is written first: what is wrong for a moment only is not worth a line.
+                // Log only the second consecutive failure. A certificate and its key are written
+                // one after the other, so a brief mismatch is normal.
                 if times == 2 {
                     warn!(port, error = text, "certificate or secret stays as it was");
                 }
@@ -135,7 +138,7 @@ impl WatchedFiles {
     }
 }
 
-/// Seconds since 1970.
+/// Returns the current time in Unix seconds.
 fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let seconds = since.unwrap_or_default().as_secs();

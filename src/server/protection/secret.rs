@@ -1,24 +1,26 @@
-//! The secret that all nodes of a cluster have, and how two of them show each other that they do.
+//! The shared cluster secret, and the proofs with which two nodes show that they have it.
 //!
-//! It is never sent. What is sent is a keyed hash of the very connection, which is another each time and another for each end:
-//! so it is of no use to whoever sees it, on this connection or on any other. While one secret takes the other's place, nodes
-//! have both and each shows both; it is enough that two nodes have one in common.
+//! The secret is never sent. A proof is a keyed hash of the TLS channel binding and the sender's
+//! role, so it cannot be replayed on another connection or reflected on the same one. During a
+//! rotation a node has two secrets and proves both. Two nodes authenticate if they have one secret
+//! in common.
 
 use std::fmt;
 
 use blake3::{Hash, OUT_LEN};
 
-/// The shortest secret. Shorter ones could be tried out by whoever was shown a hash.
+/// The minimum length of a secret. An attacker who has seen a proof could brute-force a shorter
+/// one.
 pub(super) const SECRET_BYTES_MIN: usize = 32;
-/// The most secrets at once.
+/// The maximum number of secrets in use at the same time.
 pub(super) const SECRETS_MAX: usize = 2;
-/// How long a proof is, however many secrets there are.
+/// The length of a proof, regardless of the number of secrets.
 pub(super) const PROOF_BYTES: usize = OUT_LEN * SECRETS_MAX;
 
-/// What makes keys of secrets, and them of no use to anything else.
+/// The key derivation context, which makes the keys useless for any other purpose.
 const CONTEXT: &str = "highwater 2026 cluster secret between peers";
 
-/// The secrets of a node.
+/// The keys derived from a node's secrets.
 #[derive(Clone)]
 pub(super) struct Secrets {
     keys: Vec<[u8; OUT_LEN]>,
@@ -30,12 +32,12 @@ impl fmt::Debug for Secrets {
     }
 }
 
-/// Who shows that it has the secret.
+/// The side of a connection that produces a proof.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
-    /// The one that connected.
+    /// The side that opened the connection.
     Dialer,
-    /// The other.
+    /// The side that accepted it.
     Listener,
 }
 
@@ -49,7 +51,8 @@ impl Side {
 }
 
 impl Secrets {
-    /// Those in a file, one a line; nothing where that is none, or not what it should be.
+    /// Parses one secret per line. Returns `None` if there is none, there are too many, or one is
+    /// too short.
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let lines: Vec<&[u8]> = lines.filter(|line| !line.is_empty()).collect();
@@ -63,9 +66,9 @@ impl Secrets {
         })
     }
 
-    /// What this end shows on the connection with these bytes of its own.
+    /// Returns the proof that `side` sends on the connection with this channel binding.
     pub(super) fn proof(&self, side: Side, channel_binding: &[u8]) -> [u8; PROOF_BYTES] {
-        // How many secrets there are is nobody's business.
+        // Fill unused slots with random bytes, to hide the number of secrets.
         let mut proof: [u8; PROOF_BYTES] = rand::random();
         for (slot, key) in proof.chunks_exact_mut(OUT_LEN).zip(&self.keys) {
             slot.copy_from_slice(keyed_hash(key, side, channel_binding).as_bytes());
@@ -73,7 +76,7 @@ impl Secrets {
         proof
     }
 
-    /// Whether the other end has one of these secrets.
+    /// Returns whether the proof from `side` matches any of these secrets.
     pub(super) fn verify(
         &self,
         side: Side,
@@ -84,7 +87,7 @@ impl Secrets {
         for key in &self.keys {
             let expected = keyed_hash(key, side, channel_binding);
             for slot in proof.chunks_exact(OUT_LEN) {
-                // A hash compares itself in constant time, and all are compared.
+                // `Hash` compares in constant time, and the loops never exit early.
                 found |= expected == *slot;
             }
         }
@@ -163,7 +166,7 @@ mod tests {
             let secrets = secrets(&[ONE, TWO]);
             prop_assert!(!secrets.verify(Side::Dialer, b"session", &forged));
 
-            // One of the two stays whole.
+            // Corrupting one of the two hashes leaves the other valid.
             let mut corrupted = secrets.proof(Side::Dialer, b"session");
             corrupted[at] ^= 1 << bit;
             prop_assert!(secrets.verify(Side::Dialer, b"session", &corrupted));

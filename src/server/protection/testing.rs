@@ -1,4 +1,5 @@
-//! Authorities, certificates, gates and intruders for tests.
+//! Test helpers: certificate authorities, certificates, peer authentication and a simulated
+//! attacker.
 
 use std::fs;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
@@ -17,7 +18,7 @@ use crate::server::config::{CertificateFiles, PeerAuthConfig, SecurityConfig};
 use crate::server::host::Socket;
 use crate::server::metrics::Metrics;
 
-/// One that tests believe.
+/// A certificate authority (CA) for tests.
 pub(crate) struct TestCa {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
@@ -38,17 +39,17 @@ impl TestCa {
         }
     }
 
-    /// Its own certificate in a file.
+    /// Writes the CA's certificate to a file and returns the path.
     pub(crate) fn file(&self, directory: &Path, name: &str) -> PathBuf {
         write(&directory.join(name), &self.pem)
     }
 
-    /// A certificate for this machine.
+    /// Issues a certificate for the loopback address.
     pub(crate) fn node(&self, directory: &Path, name: &str) -> CertificateFiles {
         self.node_until(directory, name, 2040)
     }
 
-    /// The same, until this year.
+    /// Issues a certificate for the loopback address that expires at the start of `year`.
     pub(crate) fn node_until(&self, directory: &Path, name: &str, year: i32) -> CertificateFiles {
         let names = ["127.0.0.1".to_owned(), "localhost".to_owned()];
         let mut params = CertificateParams::new(names).unwrap();
@@ -71,7 +72,7 @@ pub(crate) fn write(path: &Path, text: &str) -> PathBuf {
     path.to_owned()
 }
 
-/// What those have whose secret is made of this letter.
+/// Returns peer authentication with a secret that consists of this letter, repeated.
 pub(crate) fn secret_peer_auth(letter: &str) -> PeerAuth {
     let directory = tempfile::tempdir().unwrap();
     let secret = letter.repeat(SECRET_BYTES_MIN);
@@ -79,7 +80,7 @@ pub(crate) fn secret_peer_auth(letter: &str) -> PeerAuth {
     load_peer_auth(PeerAuthConfig::Secret(file))
 }
 
-/// What those have whose certificates are of one new authority.
+/// Returns peer authentication with a certificate from a new CA.
 pub(crate) fn certificate_peer_auth() -> PeerAuth {
     let (directory, authority) = (tempfile::tempdir().unwrap(), TestCa::new("ours"));
     load_peer_auth(PeerAuthConfig::Certificates {
@@ -98,22 +99,23 @@ pub(super) fn load_peer_auth(peers: PeerAuthConfig) -> PeerAuth {
         .peer_auth
 }
 
-/// A stranger who speaks TLS as peers do, with a certificate that nobody signed, and goes on whatever the answer is.
+/// An attacker that speaks the peers' TLS with a self-signed certificate, and continues even if it
+/// is rejected.
 pub(crate) struct Intruder {
     own: PeerTls,
-    /// Only to make the proofs that a stranger may have come by.
+    /// The cluster's secrets, used only to build proofs that an attacker could have captured.
     cluster_secrets: Secrets,
 }
 
-/// What an intruder shows instead of the secret.
+/// The proof that an [`Intruder`] sends in place of a valid one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ForgedProof {
     Nothing,
     Zeros,
     OtherSecret,
-    /// What a peer showed on another connection.
+    /// A peer's proof from another connection.
     Replayed,
-    /// What the node itself would show on this one.
+    /// The proof that the listener itself would send on this connection.
     Reflected,
 }
 
@@ -128,7 +130,7 @@ impl ForgedProof {
 }
 
 impl Intruder {
-    /// Of a cluster whose secret is made of this letter.
+    /// Creates an intruder for a cluster whose secret consists of this letter, repeated.
     pub(crate) fn against(letter: &str) -> Self {
         let of = |letter: &str| Secrets::parse(letter.repeat(SECRET_BYTES_MIN).as_bytes()).unwrap();
         Self {
@@ -137,7 +139,7 @@ impl Intruder {
         }
     }
 
-    /// The connection inside TLS, behind the pretence.
+    /// Completes the TLS handshake, sends the forged proof and returns the encrypted socket.
     pub(crate) async fn connect(&self, socket: Socket, forged_proof: ForgedProof) -> Socket {
         let connector = TlsConnector::from(Arc::clone(&self.own.client));
         let name = "highwater".try_into().unwrap();
@@ -152,7 +154,7 @@ impl Intruder {
             ForgedProof::Replayed => &self.cluster_secrets.proof(Side::Dialer, &[0; 32]),
             ForgedProof::Reflected => &self.cluster_secrets.proof(Side::Listener, &session),
         };
-        // A node that asks for certificates may have closed already.
+        // A node that requires certificates may already have closed the connection.
         stream.write_all(presented).await.ok();
         Socket::new(split(stream), socket.peer)
     }
@@ -187,7 +189,7 @@ mod tests {
         assert!(trusts(&known, &two, directory));
         assert!(!trusts(&known, &one, directory));
 
-        // Whoever writes it in place may be half done.
+        // A file that is rewritten in place can be read while it is incomplete.
         fs::write(&file, "-----BEGIN").unwrap();
         assert!(trusts(&known, &two, directory));
     }

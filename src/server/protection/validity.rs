@@ -1,11 +1,12 @@
-//! When a certificate ends, read out of its bytes: what speaks TLS judges that and does not tell it.
+//! Reads the expiry time from a DER certificate. rustls checks that time but does not expose it.
 
-/// Marks the version in front of a certificate's other fields.
+/// The tag of the optional version field, which precedes a certificate's other fields.
 const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 
-/// In seconds since 1970; nothing where it is no certificate (RFC 5280 §4.1).
+/// Returns the certificate's `notAfter` time in Unix seconds, or `None` if the bytes are not a
+/// certificate (RFC 5280 §4.1).
 pub(super) fn expiry(certificate: &[u8]) -> Option<i64> {
     let (_, certificate) = Der(certificate).next()?;
     let (_, fields) = Der(certificate).next()?;
@@ -22,7 +23,7 @@ pub(super) fn expiry(certificate: &[u8]) -> Option<i64> {
     seconds(tag, not_after)
 }
 
-/// Values one after another, each behind its kind and its length (X.690, DER).
+/// A reader of consecutive tag-length-value items (X.690, DER).
 struct Der<'a>(&'a [u8]);
 
 impl<'a> Der<'a> {
@@ -46,7 +47,7 @@ impl<'a> Der<'a> {
     }
 }
 
-/// `YYMMDDhhmmssZ`, or with four digits for the year.
+/// Parses `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ`, depending on the tag, into Unix seconds.
 fn seconds(tag: u8, text: &[u8]) -> Option<i64> {
     let mut digits = text.strip_suffix(b"Z")?.iter();
     let mut two_digits = || {
@@ -66,12 +67,13 @@ fn seconds(tag: u8, text: &[u8]) -> Option<i64> {
     Some(((days(year, month, day) * 24 + hour) * 60 + minute) * 60 + second)
 }
 
-/// Days since 1970. A year begins in March here, so that a leap day is its last one.
+/// Returns the number of days since 1970-01-01. Years are counted from March, so that a leap day is
+/// the last day of its year.
 fn days(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
     let leap_days = year / 4 - year / 100 + year / 400;
-    // 1 March of the year 0 was so long before.
+    // 719,468 is the number of days from 0000-03-01 to 1970-01-01.
     year * 365 + leap_days + day_of_year - 719_468
 }
 
@@ -93,7 +95,7 @@ mod tests {
 
     #[test]
     fn expiry_is_read_from_certificate() {
-        // From 2050 on years have four digits.
+        // From 2050 on, years are encoded with four digits.
         for (year, not_after) in [
             (2020, 1_577_836_800),
             (2040, 2_208_988_800),

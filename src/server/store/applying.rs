@@ -1,4 +1,9 @@
-//! What an entry does to the state: the same wherever it is applied.
+//! Decodes committed log entries and applies them to the replicated state.
+//!
+//! The state machine passes each committed entry here. Its batches go to `Table::apply`, which
+//! grants the ranges and returns the outcomes for the proposer. The result depends only on the
+//! previous state and the entry, so it is the same on every node and during salvage (I8,
+//! determinism).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,7 +17,8 @@ use crate::sequence::{Batch, Command, EntryId, EntryOutcome, Position, SequenceN
 use crate::server::codec;
 use crate::server::types::{BATCH_BYTES_MAX, Entry, LogId, Membership, Proposal, StoredMembership};
 
-/// An entry whose batches are read: what is done while nobody can read the table is only to apply it.
+/// A log entry with its batches decoded. Decoding happens before the table's write lock is taken,
+/// so readers are blocked only while the entry is applied.
 pub(super) struct DecodedEntry {
     log_id: LogId,
     decoded: DecodedPayload,
@@ -59,18 +65,20 @@ fn batches(log_id: LogId, proposal: &Proposal) -> io::Result<Vec<Batch>> {
 }
 
 impl DecodedEntry {
-    /// Whether the feature level may be another after it.
+    /// Returns whether applying this entry may change the feature level.
     pub(super) fn may_raise_level(&self) -> bool {
         self.commands()
             .any(|command| matches!(command, Command::RaiseLevel { .. }))
     }
 
-    /// The sequences whose marks it may raise without that anybody is given values, each once.
+    /// Returns the sequences whose high-water mark this entry may raise without granting the
+    /// values.
     pub(super) fn skipping_sequences(&self, table: &Table) -> BTreeSet<SequenceName> {
         let mut names = BTreeSet::new();
         let is_restored = !table.restore_steps().is_empty();
         for command in self.commands() {
-            // A restore advances the sequences that this command creates. That is not part of their rate.
+            // A restore advances the sequences that this command creates. That does not count
+            // toward their usage rate.
             if is_restored {
                 command.for_each_closed_window(|name| {
                     if table.get(name).is_none_or(|sequence| sequence.retired) {
@@ -101,15 +109,12 @@ impl DecodedEntry {
 }
 
 impl State {
-    /// Applies the next entry.
-    ///
-    /// # Errors
-    /// Where it is not a later one than the last.
+    /// Applies the next entry. Fails if its index is not above the last applied index.
     pub(super) fn apply(
         &mut self,
         DecodedEntry { log_id, decoded }: DecodedEntry,
     ) -> io::Result<EntryOutcome> {
-        // An entry that is applied twice would grant what no other node grants (I8).
+        // Applying an entry twice would grant values that no other node grants (I8, determinism).
         if let Some(last) = self.meta.last_log_id
             && log_id.index() <= last.index()
         {

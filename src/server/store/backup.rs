@@ -1,7 +1,11 @@
-//! The layout of a backup: whose it is and when it was taken, how fast its sequences rose, then a snapshot of them.
+//! The backup file format: a header, the recent growth of each high-water mark, and a snapshot of
+//! the table.
 //!
-//! `magic | length, header | length, piece of rises | … | snapshot | checksum`. The checksum is the BLAKE3 of everything
-//! before it. It comes last, so that a backup is sent as it is made, and is looked at first, before any of it is believed.
+//! The layout is `magic | length, header | length, piece of growth entries | … | snapshot |
+//! checksum`. The header holds the cluster id and the time of the backup.
+//!
+//! The checksum is the BLAKE3 hash of all preceding bytes. It comes last so that a backup can be
+//! streamed while it is generated. The reader verifies it before decoding anything.
 
 #[cfg(feature = "cli")]
 mod reading;
@@ -21,31 +25,31 @@ use super::snapshot_format::{self, State, write_piece, write_pieces};
 use crate::sequence::{SequenceName, Table};
 use crate::server::types::{ClusterId, LogId, SnapshotMeta};
 
-/// The last byte is the format's version.
+/// The last byte is the format version.
 const MAGIC: &[u8; 8] = b"HWbkup\0\x01";
 const PIECE_GROWTH_ENTRIES_MAX: usize = 256;
 
-/// By how much marks rose in some time before the backup was taken.
+/// The growth of the high-water marks during an interval before the backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct MarkGrowth {
-    /// That time; 0 where nothing is known of it.
+    /// The length of the interval, or 0 if the growth is unknown.
     pub(crate) window_ms: u64,
-    /// Of the sequences that rose at all.
+    /// The growth of each sequence. Sequences that did not grow are omitted.
     pub(crate) by_name: BTreeMap<SequenceName, u64>,
 }
 
-/// A cluster's sequences as they were at one moment.
+/// A point-in-time copy of a cluster's sequences.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Backup {
-    /// Whose they are.
+    /// The source cluster.
     pub(crate) cluster: ClusterId,
-    /// When it was taken, by the wall clock, in milliseconds since 1970.
+    /// The wall-clock time of the backup, in milliseconds since the Unix epoch.
     pub(crate) taken_ms: u64,
-    /// How fast the sequences rose before.
+    /// Recent growth, used to estimate how many values were granted after the backup.
     pub(crate) growth: MarkGrowth,
-    /// The last entry that is in it.
+    /// The last log entry included.
     pub(crate) last: Option<LogId>,
-    /// The sequences, under the epoch in which they were.
+    /// The sequences, with the source cluster's epoch.
     pub(crate) table: Table,
 }
 
@@ -58,10 +62,7 @@ struct HeaderFormat {
 }
 
 impl Backup {
-    /// Writes it, holding no more than a piece in memory.
-    ///
-    /// # Errors
-    /// The file's.
+    /// Writes the backup, encoding one piece at a time to limit memory use.
     pub(crate) fn write(&self, file: impl Write) -> io::Result<()> {
         let mut file = HashingStream::new(file);
         file.write_all(MAGIC)?;
@@ -77,7 +78,7 @@ impl Backup {
             self.growth.by_name.iter(),
             PIECE_GROWTH_ENTRIES_MAX,
         )?;
-        // A restore makes its own membership.
+        // The membership is omitted because a restore creates its own.
         let meta = SnapshotMeta {
             last_log_id: self.last,
             ..SnapshotMeta::default()

@@ -1,4 +1,5 @@
-//! The `bootstrap` file, which exists only while a data directory starts a new cluster and for a short time afterwards.
+//! The `bootstrap` file, which exists only while a data directory starts a new cluster and for a
+//! short time afterwards.
 //!
 //! It is separate from the identity file so that release 0.1.0 can still open the directory.
 
@@ -14,7 +15,7 @@ use crate::server::codec;
 use crate::server::types::{ClusterId, NodeId};
 
 const FILE_NAME: &str = "bootstrap";
-/// The last byte is the format's version.
+/// The last byte is the format version.
 const MAGIC: &[u8] = b"HWboots\x01";
 /// Larger than the encoding of any state.
 const BYTES_MAX: usize = 256;
@@ -30,7 +31,8 @@ pub(crate) enum BootstrapState {
     Conflict(ForeignDial),
 }
 
-/// A connection from a member of another cluster that expected a different data directory at this node's address.
+/// A connection from a member of another cluster that expected a different data directory at this
+/// node's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForeignDial {
     /// The caller's cluster.
@@ -42,10 +44,8 @@ pub(crate) struct ForeignDial {
 }
 
 impl DataDir {
-    /// Reads the bootstrap state. A corrupt file counts as probation: it allows nothing, and a conflict is detected again.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the file exists and cannot be read.
+    /// Reads the bootstrap state. A corrupt file is treated as probation: it allows nothing, and a
+    /// conflict is detected again.
     pub(crate) fn bootstrap_state(&self) -> Result<Option<BootstrapState>, StoreError> {
         let file = self.path().join(FILE_NAME);
         match fs::read(&file) {
@@ -56,9 +56,6 @@ impl DataDir {
     }
 
     /// Durably replaces the bootstrap state. `None` removes the file.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the file cannot be written or removed.
     pub(crate) fn set_bootstrap_state(
         &self,
         state: Option<BootstrapState>,

@@ -1,10 +1,14 @@
-//! The sled database under the sync rules: what it takes for sled to keep what it was given.
+//! The sled database that holds log records and log metadata, and the rules that make its writes
+//! durable.
 //!
-//! sled's `flush` hands pages to the operating system but does not make them durable (sled#1452), so every
-//! change is followed by `flush` and then by `sync_data` on our own handle of its file. Between two of these the
-//! changes are few against a segment, because sled reuses segments on the strength of its own barrier. A value
-//! is never so large that sled moves it to a file of its own. `flush_every_ms` is off: only the writer flushes. It does so
-//! for many groups at once, which `journal` keeps until then.
+//! - sled's `flush` hands pages to the operating system but does not make them durable
+//!   (spacejam/sled#1452). Every commit therefore calls `flush` and then `sync_data` on the store's
+//!   own handle to sled's file.
+//! - The changes between two fsyncs stay small relative to a segment, because sled reuses segments
+//!   on the assumption that its own barrier was durable.
+//! - No value is large enough for sled to move it to a separate blob file.
+//! - `flush_every_ms` is off, so sled does not flush in the background. The writer flushes once per
+//!   checkpoint, for many groups. Until then the journal keeps those groups durable.
 
 use std::fs;
 use std::io;
@@ -25,19 +29,20 @@ use super::record::{self, Record, RecordError};
 use super::sled_guard::{CHECK_TIME_MAX, OPEN_TIME_MAX, run_guarded, wait_until_unlocked};
 use crate::server::codec;
 
-/// The most bytes of changes between two syncs, counted as key + value + [`OPERATION_BYTES`].
+/// The maximum size of the changes between two fsyncs, counted as key + value + [`OPERATION_BYTES`]
+/// each.
 pub(super) const CHANGES_BYTES_MAX: usize = SEGMENT_BYTES / 32;
-/// The most keys touched between two syncs.
+/// The maximum number of keys changed between two fsyncs.
 pub(super) const CHANGES_OPERATIONS_MAX: usize = 400;
-/// What sled adds to a key and its value.
+/// sled's overhead per key-value pair.
 const OPERATION_BYTES: usize = 64;
 const KEY_BYTES: usize = 8;
 
 const META_FORMAT: &[u8] = &[1];
-/// The most bytes of one of them.
+/// The maximum size of one metadata value.
 pub(super) const META_BYTES_MAX: usize = 256;
 
-/// The values beside the log.
+/// The key of a log metadata value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MetaKey {
     Vote,
@@ -54,7 +59,7 @@ impl MetaKey {
         }
     }
 
-    /// What stands for it in the journal.
+    /// Returns the byte that represents this key in the journal.
     pub(super) fn code(self) -> u8 {
         match self {
             Self::Vote => 0,
@@ -63,19 +68,19 @@ impl MetaKey {
         }
     }
 
-    /// The one that a code stands for.
+    /// Returns the key for a journal code, or `None` if the code is unknown.
     pub(super) fn from_code(code: u8) -> Option<Self> {
         let all = [Self::Vote, Self::Purged, Self::Committed];
         all.into_iter().find(|key| key.code() == code)
     }
 }
 
-/// The open database. It is closed when the last clone of its `Arc` is dropped, which then shows at `closed`.
+/// The open database. Dropping the last `Arc` closes it and resolves the `closed` channel.
 pub(super) struct Database {
     path: PathBuf,
     backend: Backend,
     io_hook: IoHook,
-    /// Dropped last, after sled has let go of its files.
+    /// Declared last so that it is dropped after sled has released its files.
     _closed: oneshot::Sender<()>,
 }
 
@@ -85,10 +90,10 @@ impl std::fmt::Debug for Database {
     }
 }
 
-/// Changes that fit between two syncs.
+/// A set of changes small enough to commit with one fsync.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// Records that are written, or removed.
+    /// Records to write (`Some`) or remove (`None`), by log index.
     pub(super) log: Vec<(u64, Option<Bytes>)>,
     pub(super) meta: Vec<(MetaKey, Bytes)>,
     operations: usize,
@@ -96,19 +101,20 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Whether a value of this many bytes can still be written or removed, and one beside the log after it.
+    /// Returns whether there is room to write or remove a value of this size, followed by one
+    /// metadata value.
     pub(super) fn has_room(&self, value_bytes: usize) -> bool {
         let total = self.cost + cost(value_bytes) + cost(META_BYTES_MAX);
         self.operations + 2 <= CHANGES_OPERATIONS_MAX && total <= CHANGES_BYTES_MAX
     }
 
-    /// Whether these may follow in the same sync.
+    /// Returns whether `later` fits into the same fsync.
     pub(super) fn has_room_for(&self, later: &Self) -> bool {
         self.operations + later.operations <= CHANGES_OPERATIONS_MAX
             && self.cost + later.cost <= CHANGES_BYTES_MAX
     }
 
-    /// Adds what follows. Of a value beside the log only the latest counts.
+    /// Appends `later`. Only the latest value of each metadata key is kept.
     pub(super) fn extend(&mut self, later: Self) {
         self.log.extend(later.log);
         self.operations += later.operations;
@@ -123,12 +129,12 @@ impl Changes {
         }
     }
 
-    /// How many keys they touch.
+    /// Returns the number of key writes and removals.
     pub(super) fn operations(&self) -> usize {
         self.operations
     }
 
-    /// Their bytes, as the sync rules count them.
+    /// Returns the size that counts toward [`CHANGES_BYTES_MAX`].
     pub(super) fn cost(&self) -> usize {
         self.cost
     }
@@ -146,7 +152,7 @@ impl Changes {
         self.put_framed(key, frame::seal(META_FORMAT, &codec::encode(value)).into());
     }
 
-    /// A value beside the log as it is stored.
+    /// Adds a metadata value that is already encoded and framed.
     pub(super) fn put_framed(&mut self, key: MetaKey, framed: Bytes) {
         self.count(framed.len());
         self.meta.push((key, framed));
@@ -167,7 +173,8 @@ fn cost(value_bytes: usize) -> usize {
     KEY_BYTES + value_bytes + OPERATION_BYTES
 }
 
-/// From which end records are removed: whichever leaves no hole.
+/// The end of a range to remove records from. The caller picks the end that leaves no hole in the
+/// log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     Front,
@@ -175,7 +182,8 @@ pub(super) enum End {
 }
 
 impl Database {
-    /// Makes an empty database. Durable before this returns, in the order that sled needs.
+    /// Durably creates an empty database, syncing its files and directories in the order that sled
+    /// needs.
     pub(super) fn create(path: &Path) -> Result<(), StoreError> {
         files::create_directory(path).map_err(StoreError::io("create", path))?;
         let (closed, _) = oneshot::channel();
@@ -187,8 +195,8 @@ impl Database {
         }
     }
 
-    /// Opens the database and gives it to `check` before anything is relied on, both without a panic and in
-    /// bounded time.
+    /// Opens and syncs the database, then runs `check` on it before the caller can rely on its
+    /// contents. Both steps have a timeout, and a panic becomes an error.
     pub(super) fn open<T: Send + 'static>(
         path: &Path,
         io_hook: IoHook,
@@ -222,16 +230,15 @@ impl Database {
         })
     }
 
-    /// What every start syncs before anything read from it may be relied on.
+    /// Syncs all of sled's files. Every startup must do this before relying on what it reads.
     fn sync_all(&self) -> Result<(), StoreError> {
         self.backend.sync_all(&self.path)
     }
 
-    /// Makes changes durable.
+    /// Applies the changes and makes them durable.
     ///
-    /// # Errors
-    /// sled's or the disk's; after it nothing may be written any more, and nothing tried again: the kernel may
-    /// have dropped the pages that it could not write.
+    /// After an error the caller must neither retry nor write anything else: the kernel may have
+    /// dropped the pages that it failed to write.
     pub(super) fn commit(&self, changes: Changes) -> io::Result<()> {
         let (operations, cost) = (changes.operations, changes.cost);
         debug_assert!(Changes::default().has_room_for(&changes));
@@ -241,10 +248,10 @@ impl Database {
         self.backend.sync()
     }
 
-    /// Makes the journal's groups durable here. Those that are here already change nothing.
+    /// Commits the journal's groups to the database. Replaying a group that is already there has no
+    /// effect.
     ///
-    /// # Errors
-    /// [`StoreError`] where the disk takes them not, or the database is damaged where they belong.
+    /// Fails on a disk error, or if the pages that the groups modify are corrupt.
     pub(super) fn replay(&self, groups: Vec<Changes>) -> Result<(), StoreError> {
         let commit = |changes| {
             let committed = self.commit(changes);
@@ -263,12 +270,13 @@ impl Database {
         commit(merged)
     }
 
-    /// Wakes a `commit` that sleeps although sled has an error for it. Writes nothing that it would not write.
+    /// Wakes a `commit` that is still blocked although sled has already failed its write. Writes
+    /// only data that the commit would write.
     pub(super) fn wake(&self) {
         self.backend.wake();
     }
 
-    /// The value beside the log, or `None` where it was never written.
+    /// Returns a metadata value, or `None` if it was never written.
     pub(super) fn meta<T: serde::de::DeserializeOwned>(
         &self,
         key: MetaKey,
@@ -288,19 +296,19 @@ impl Database {
             .map_err(|source| corrupt(FrameError::Content(source)))
     }
 
-    /// How long the next sync of a simulated disk takes.
+    /// Returns the duration of the simulated disk's next fsync.
     #[cfg(test)]
     pub(super) fn sync_time(&self) -> std::time::Duration {
         self.backend.sync_time()
     }
 
-    /// For tests of its layout.
+    /// Returns the stored bytes of a metadata value, for format tests.
     #[cfg(test)]
     pub(super) fn raw_meta(&self, key: MetaKey) -> Option<Value> {
         self.backend.meta(key).ok()?
     }
 
-    /// The records of a range in order, each with its size.
+    /// Returns the records in `range` in index order, each with its encoded size.
     pub(super) fn records(
         &self,
         range: impl RangeBounds<u64>,
@@ -322,12 +330,13 @@ impl Database {
         }
     }
 
-    /// Whether there is a record in a range.
+    /// Returns whether `range` contains a record.
     pub(super) fn has_records(&self, range: impl RangeBounds<u64>) -> bool {
         self.backend.scan(range).next().is_some()
     }
 
-    /// As many removals of records of a range as fit between two syncs; none where there are no records.
+    /// Returns as many removals from `range` as fit into one fsync. The result is empty if the
+    /// range has no records.
     pub(super) fn removals(&self, range: impl RangeBounds<u64>, end: End) -> io::Result<Changes> {
         let mut changes = Changes::default();
         let mut scan = self.backend.scan(range);
@@ -345,7 +354,7 @@ impl Database {
     }
 }
 
-/// The system's error, where that is what sled tells.
+/// Converts a sled error to an I/O error, preserving the OS error if there is one.
 fn to_io_error(error: sled::Error) -> io::Error {
     match error {
         sled::Error::Io(error) => restore_os_error(error),
@@ -353,7 +362,8 @@ fn to_io_error(error: sled::Error) -> io::Error {
     }
 }
 
-/// sled keeps the first error and gives out copies of it, of which only the text has the system's number.
+/// Recovers the OS error code from the message. sled stores its first error and returns copies that
+/// carry the code only as text.
 fn restore_os_error(error: io::Error) -> io::Error {
     let text = error.to_string();
     let number = text
@@ -380,12 +390,12 @@ fn decode(key: &[u8], value: &[u8]) -> Result<Record, (u64, RecordError)> {
     Ok(record)
 }
 
-/// The index that a record is kept at.
+/// Decodes a record's key into its log index.
 fn index_of(key: &[u8]) -> u64 {
     key.try_into().map(u64::from_be_bytes).unwrap_or_default()
 }
 
-/// A snapshot of sled's own that was not finished makes the next open fail (sled#1527).
+/// Removes unfinished sled snapshots, which would make the next open fail (spacejam/sled#1527).
 fn remove_unfinished_snapshots(path: &Path) -> Result<(), StoreError> {
     let mut entries = fs::read_dir(path).map_err(StoreError::io("read", path))?;
     entries

@@ -1,4 +1,5 @@
-//! The data directory itself: found or made, this process's alone, and writable. What is in it is `identity`'s part.
+//! Creates and exclusively locks the data directory, and checks that it is writable. The `identity`
+//! module determines which node it belongs to.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -10,14 +11,13 @@ use rustix::fs::{Access, access};
 use super::error::StoreError;
 use super::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME, files};
 
-/// How long the lock is waited for: a process that ends, or one that only looks, gives it back within this time.
+/// How long to wait for the lock. A process that is exiting or only inspecting the directory
+/// releases it within this time.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 
-/// Makes the directory where there is none, with all above it, and locks it for as long as the result lives.
-///
-/// # Errors
-/// [`StoreError`] where it cannot be made, is locked, or may not be written by this process.
+/// Creates the directory and its parents if needed, locks it, and checks that it is writable. The
+/// lock is held until the returned file is dropped.
 pub(super) fn create_and_lock(path: &Path) -> Result<File, StoreError> {
     files::create_directory(path).map_err(|error| creation_error(path, error))?;
     let directory = open(path)?;
@@ -33,11 +33,8 @@ pub(super) fn create_and_lock(path: &Path) -> Result<File, StoreError> {
     Ok(directory)
 }
 
-/// Refuses a directory that a process holds. The lock is held for a moment only, which is less than the patience of a node
-/// that starts.
-///
-/// # Errors
-/// [`StoreError`] where it is locked or cannot be.
+/// Fails if another process holds the directory's lock. Takes a shared lock only briefly, for less
+/// time than a starting node waits for it.
 pub(super) fn check_unused(path: &Path) -> Result<(), StoreError> {
     open(path)?
         .try_lock_shared()
@@ -57,7 +54,8 @@ fn lock_error(path: &Path, error: TryLockError) -> StoreError {
     }
 }
 
-/// What stands in the way of the directory: the first of its path that is there, and is none.
+/// Explains a failure to create the directory. Checks whether the nearest existing ancestor is a
+/// dangling symlink or not a directory.
 fn creation_error(path: &Path, error: io::Error) -> StoreError {
     let nearest = path.ancestors().find_map(|at| {
         let found = fs::symlink_metadata(at).ok()?;
@@ -76,7 +74,8 @@ fn creation_error(path: &Path, error: io::Error) -> StoreError {
     }
 }
 
-/// Whether this process may write what a store is made of: told by name, before anything is changed.
+/// Checks write access to the store's files before anything is modified, so that the error names
+/// the path.
 fn check_access(path: &Path) -> Result<(), StoreError> {
     let database = path.join(DATABASE_NAME);
     let directories = [
@@ -97,7 +96,7 @@ fn check_access(path: &Path) -> Result<(), StoreError> {
         .chain(files.iter().map(|file| (file, to_write)));
     for (path, wanted) in wanted {
         match access(path, wanted).map_err(io::Error::from) {
-            // What is missing is missed by the start-up check.
+            // The startup check reports missing files.
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(StoreError::io("write", path)(error));
             }

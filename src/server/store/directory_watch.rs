@@ -1,6 +1,7 @@
 //! Detects that the data directory of a running node was deleted, unmounted or replaced.
 //!
-//! Writes to an open file still succeed after the file is deleted, but the next start would not find them (I3, I7).
+//! Writes to an open file still succeed after the file is deleted, but the next startup would not
+//! find them. That would break durability (I3) and let the vote and log regress (I7).
 
 use std::fs;
 use std::io;
@@ -62,7 +63,8 @@ impl Fingerprint {
         fs::metadata(path).map(|_| Self::Exists)
     }
 
-    /// Whether the path has certainly changed. An error such as "too many open files" proves nothing.
+    /// Returns whether the path has certainly changed. An error such as "too many open files"
+    /// proves nothing.
     fn is_lost(&self, path: &Path) -> bool {
         use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, StaleNetworkFileHandle};
         let found = match self {
@@ -113,7 +115,8 @@ impl DirectoryWatch {
         if let Some((path, _)) = expected.find(|(path, known)| known.is_lost(path)) {
             return Some(DirectoryLost { path: path.clone() });
         }
-        // The handle keeps the store from deleting the file if a newer snapshot replaces it during the check.
+        // The handle keeps the store from deleting the file if a newer snapshot replaces it during
+        // the check.
         let snapshot = self.snapshot.file()?;
         let path = snapshot.name().path(&self.snapshots);
         let is_lost = Fingerprint::Exists.is_lost(&path);
@@ -121,7 +124,8 @@ impl DirectoryWatch {
     }
 }
 
-/// Runs one check at a time outside the runtime, so a hanging disk holds one thread and is never reported as a loss.
+/// Runs one check at a time outside the runtime, so a hanging disk holds one thread and is never
+/// reported as a loss.
 async fn poll(check: impl Fn() -> Option<DirectoryLost> + Send + Sync + 'static) -> DirectoryLost {
     let check = Arc::new(check);
     loop {

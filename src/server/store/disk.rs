@@ -1,7 +1,8 @@
-//! How the disk under a running node is: fit, below its floor, or one that does not answer.
+//! Tracks the health of a running node's disk: healthy, below the free-space threshold, or stuck.
 //!
-//! The writer tells when it is about to ask the disk for something, and when it has its answer. Nobody waits for the
-//! disk here: a disk that hangs is noticed by those it does not hold up.
+//! The writer marks the start and end of each disk operation on an `IoTimer`. Reading the timer
+//! never waits for that operation, so other threads can detect a hung disk while the writer is
+//! blocked.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -16,29 +17,31 @@ use super::space::DiskSpace;
 use crate::server::events::{Event, Events};
 use crate::server::metrics::Timings;
 
-/// How often the disk is looked at where nobody else does.
+/// How often `DiskWatch` polls the disk.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A disk that has not carried out one write or sync after this long does not answer. Slow ones take tenths of a second;
-/// a leader that is too patient keeps its cluster waiting, one that is not costs an election.
+/// The time after which an unfinished write or fsync marks the disk as stuck. A slow disk takes
+/// tenths of a second. A higher limit stalls the cluster for longer behind a stuck leader; a lower
+/// one risks needless elections.
 const IO_TIME_MAX: Duration = Duration::from_secs(3);
-/// One that took longer than this is slow: all grants waited for it.
+/// The duration from which an operation is reported as slow. All grants wait for it.
 const SLOW_TIME: Duration = Duration::from_millis(500);
-/// How often a slow disk is told of.
+/// The minimum time between two reports of a slow disk.
 const SLOW_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How a node's disk is. Sent to peers: a change of order or type is a new protocol version.
+/// The health of a node's disk. Sent to peers, so reordering or changing variants needs a new
+/// protocol version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum DiskState {
-    /// As it should be.
+    /// Healthy.
     #[default]
     Fit,
-    /// Less is free than the floor: nothing more is proposed.
+    /// Free space is below the threshold, and the node has stopped proposing.
     Full,
-    /// It has not carried out a write or a sync for seconds.
+    /// A write or fsync has been pending for at least [`IO_TIME_MAX`].
     Stuck,
 }
 
-/// Looks at the disk. Clones look at the same one.
+/// A handle for querying disk health. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
     inner: Arc<Inner>,
@@ -46,15 +49,15 @@ pub(crate) struct Disk {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// None in tests without a directory.
+    /// `None` in tests that have no data directory.
     space: Option<DiskSpace>,
-    /// The bytes below which the disk counts as full; 0 never does.
+    /// The free-space threshold in bytes. With 0 the disk is never considered full.
     threshold: u64,
     timer: IoTimer,
 }
 
 impl Disk {
-    /// The disk of a store, with a floor in bytes; 0 is none.
+    /// Creates a handle with a free-space threshold in bytes. A threshold of 0 disables the check.
     pub(crate) fn new(space: DiskSpace, threshold: u64, timer: IoTimer) -> Self {
         Self {
             inner: Arc::new(Inner {
@@ -65,7 +68,7 @@ impl Disk {
         }
     }
 
-    /// How it is now.
+    /// Returns the current health.
     pub(crate) fn state(&self) -> DiskState {
         if self.inner.timer.is_pending_for(IO_TIME_MAX) {
             DiskState::Stuck
@@ -76,22 +79,22 @@ impl Disk {
         }
     }
 
-    /// From now on it is counted there how long it takes.
+    /// Starts recording the duration of disk operations in `syncs`.
     pub(crate) fn measure(&self, syncs: Timings) {
         self.inner.timer.measure(syncs);
     }
 
-    /// Whether less is free than the floor. What cannot be measured is not taken for full.
+    /// Returns whether free space is below the threshold. Returns `false` if it cannot be measured.
     pub(crate) fn is_full(&self) -> bool {
         self.free().is_some_and(|free| free < self.threshold())
     }
 
-    /// The bytes that may still be written, where that can be measured.
+    /// Returns the free bytes, or `None` if they cannot be measured.
     pub(crate) fn free(&self) -> Option<u64> {
         self.inner.space.as_ref()?.free().ok()
     }
 
-    /// The bytes below which it counts as full.
+    /// Returns the free-space threshold in bytes.
     pub(crate) fn threshold(&self) -> u64 {
         self.inner.threshold
     }
@@ -104,35 +107,35 @@ impl Disk {
     }
 }
 
-/// Since when the writer waits for the disk. Clones tell of the same writer.
+/// A timer for the writer's disk operations. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct IoTimer(Arc<TimerInner>);
 
 #[derive(Debug, Default)]
 struct TimerInner {
     timer_state: Mutex<TimerState>,
-    /// Where it is counted how long each took, once somebody counts.
+    /// The metric for operation durations, once one is registered.
     syncs: OnceLock<Timings>,
 }
 
 #[derive(Debug, Default)]
 struct TimerState {
-    /// When it was asked for what it has not carried out.
+    /// The start of the pending operation, if any.
     since: Option<Instant>,
-    /// The longest that it took since somebody looked.
+    /// The longest operation since the last `take_longest`.
     longest: Duration,
 }
 
 impl IoTimer {
-    /// The disk is about to be asked. It has answered when what this returns is dropped.
+    /// Marks the start of a disk operation. Dropping the guard marks its end.
     pub(super) fn start(&self) -> IoGuard<'_> {
         self.timer_state().since = Some(Instant::now());
         IoGuard(self)
     }
 
-    /// From now on it is counted there how long the disk takes.
+    /// Starts recording the duration of disk operations in `syncs`.
     pub(super) fn measure(&self, syncs: Timings) {
-        // Whoever counts already goes on.
+        // If a metric is already registered, keep it.
         self.0.syncs.set(syncs).ok();
     }
 
@@ -140,12 +143,12 @@ impl IoTimer {
         self.elapsed().is_some_and(|elapsed| limit <= elapsed)
     }
 
-    /// For how long the writer has waited, if it does.
+    /// Returns how long the current operation has been pending, if there is one.
     fn elapsed(&self) -> Option<Duration> {
         self.timer_state().since.map(|since| since.elapsed())
     }
 
-    /// The longest that the disk took for anything since this was asked last.
+    /// Returns and resets the longest operation time since the previous call.
     fn take_longest(&self) -> Duration {
         std::mem::take(&mut self.timer_state().longest)
     }
@@ -158,7 +161,7 @@ impl IoTimer {
     }
 }
 
-/// A question to the disk that has no answer yet.
+/// A guard that times one disk operation until it is dropped.
 #[must_use = "the disk is asked for as long as this lives"]
 pub(super) struct IoGuard<'a>(&'a IoTimer);
 
@@ -177,7 +180,7 @@ impl Drop for IoGuard<'_> {
     }
 }
 
-/// Looks after the disk as long as the node runs.
+/// The background task that monitors the disk while the node runs.
 #[derive(Debug)]
 pub(crate) struct DiskWatch {
     disk: Disk,
@@ -198,7 +201,8 @@ impl DiskWatch {
         }
     }
 
-    /// Keeps the ballast, wakes the database where it sleeps over an error, and says how the disk is when that changes.
+    /// Polls the disk forever. Maintains the ballast file, wakes a writer that sled left blocked
+    /// after an error, and reports changes in disk health.
     pub(crate) async fn run(mut self, events: Events) {
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -223,7 +227,7 @@ impl DiskWatch {
         let state = self.disk.state();
         if state == DiskState::Fit {
             let disk = self.disk.clone();
-            // On a thread that may wait for the disk. A panic in it has ended the process.
+            // Use a thread that may block on the disk. A panic there exits the process.
             let result = tokio::task::spawn_blocking(move || disk.ensure_ballast()).await;
             if let Ok(Err(error)) = result {
                 tracing::debug!(%error, "the ballast cannot be made");
@@ -232,7 +236,7 @@ impl DiskWatch {
         self.report_state(state, events);
     }
 
-    /// How long the disk took for something, where that was too long and is to be told of.
+    /// Returns the longest operation time since the last poll if it was slow and a report is due.
     fn take_slow_report(&mut self) -> Option<Duration> {
         let longest = self.disk.inner.timer.take_longest();
         let is_recent = |at: Instant| at.elapsed() < SLOW_REPORT_INTERVAL;
@@ -270,8 +274,10 @@ impl DiskWatch {
         });
     }
 
-    /// sled has one path on which an error of a write wakes nobody who waits for that write. Any other flush finds the
-    /// error and wakes them. A disk that only hangs holds this thread too, so there is one at a time.
+    /// Flushes the database on a separate thread. On one path, sled fails a write without waking
+    /// the thread that waits for it. Any other flush finds the error and wakes that thread.
+    ///
+    /// A hung disk blocks the new thread too, so at most one runs at a time.
     fn wake_database(&mut self) {
         if self
             .wake_thread

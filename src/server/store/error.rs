@@ -1,4 +1,5 @@
-//! Why a store does not open, in words for the operator who has to act.
+//! Errors that prevent a store from opening. The messages are written for the operator who has to
+//! fix them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,233 +11,228 @@ use super::snapshot_format::SnapshotError;
 use crate::sequence::UnsupportedLevel;
 use crate::server::types::{LogId, NodeId};
 
-/// What an operator can do when something that was promised is gone (I7). Rejoining under the old id could make
-/// two majorities, so it is not among the ways out. What each way takes is in docs/a-node-refuses-to-start.md.
+/// The advice for an operator whose node has lost its persisted vote or acknowledged entries, which
+/// must never regress (I7).
+///
+/// Rejoining under the old node id is deliberately not offered, because it could create two
+/// majorities. The runbook for a node that refuses to start describes both options.
 pub(crate) const RECOVERY_ADVICE: &str =
     "put the whole directory back as it last was, or replace the node by a new one";
 
-/// Why a data directory or the store in it is refused. A refusal changes nothing but what sled notes for itself when it
-/// opens.
+/// An error opening a data directory or its store. A failed open repairs nothing, although sled
+/// writes its own bookkeeping when it opens.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
-    /// The operating system refused.
+    /// An operating system error.
     #[error("cannot {action} {path}: {}", advice_for(source))]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
         path: PathBuf,
-        /// Why not.
         #[source]
         source: io::Error,
     },
-    /// Something else is where the data directory, or one above it, is to be.
+    /// The data directory, or one of its ancestors, is not a directory.
     #[error("{path} is not a directory: move it away, or choose another data directory")]
-    NotDirectory {
-        /// What is no directory.
-        path: PathBuf,
-    },
-    /// The data directory, or one above it, is a link to nowhere: its disk may not be mounted.
+    NotDirectory { path: PathBuf },
+    /// The data directory, or one of its ancestors, is a dangling symlink. Its disk may not be
+    /// mounted.
     #[error(
         "{path} is a link to {target}, where nothing is: mount or make that, or choose another data directory"
     )]
     DanglingSymlink {
         /// The link.
         path: PathBuf,
-        /// Where it leads.
+        /// The link's target.
         target: PathBuf,
     },
-    /// Another process holds the directory.
+    /// Another process holds the directory's lock.
     #[error("{path} is in use by another process: stop it, or choose another data directory")]
     Locked {
         /// The data directory.
         path: PathBuf,
     },
-    /// A store without the file that says whose it is.
+    /// The directory has a store but no identity file.
     #[error("{path} is missing beside a store: {RECOVERY_ADVICE}")]
     IdentityMissing {
         /// The identity file.
         path: PathBuf,
     },
-    /// The identity file does not hold an identity.
+    /// The identity file is corrupt.
     #[error("{path} is damaged: {RECOVERY_ADVICE}")]
     IdentityCorrupt {
         /// The identity file.
         path: PathBuf,
-        /// How it is damaged.
         #[source]
         source: FrameError,
     },
-    /// A second formation record for one directory.
+    /// The directory has already adopted a different formation record.
     #[error(
         "this directory belongs to node {node} of cluster {cluster}: use another data directory for another cluster"
     )]
     AlreadyInCluster {
-        /// The node it is.
+        /// The directory's node id.
         node: NodeId,
-        /// The cluster it is in.
+        /// The directory's cluster.
         cluster: String,
     },
-    /// A formation record that names this node with other disks.
+    /// The formation record lists this node with a different incarnation.
     #[error(
         "the formation record expects other disks for node {node} than {path}: {RECOVERY_ADVICE}"
     )]
     IncarnationMismatch {
-        /// The node that the record makes of this directory.
+        /// The node id that the record assigns to this directory.
         node: NodeId,
         /// The data directory.
         path: PathBuf,
     },
-    /// A store is opened before its node is in a cluster.
+    /// The store was opened before the node formed or joined a cluster.
     #[error("{path} belongs to no cluster yet: form or join one first")]
     NotInCluster {
         /// The data directory.
         path: PathBuf,
     },
-    /// The file with what this node promised is gone.
+    /// The superblock, which holds the hard state, is missing.
     #[error("{path} is missing, and with it what this node promised: {RECOVERY_ADVICE}")]
     SuperblockMissing {
         /// The superblock.
         path: PathBuf,
     },
-    /// No slot of the superblock is whole.
+    /// The superblock has the wrong length, no intact slot, or a gap in its journal.
     #[error("{path} is damaged, and with it what this node promised: {RECOVERY_ADVICE}")]
     SuperblockCorrupt {
         /// The superblock.
         path: PathBuf,
     },
-    /// A superblock or a record of a later version.
+    /// A file or record was written in a newer format version.
     #[error("{path} was written by a later version: start that version, or {RECOVERY_ADVICE}")]
     NewerVersion {
         /// The file.
         path: PathBuf,
     },
-    /// The state holds, or may hold, what this node does not know.
+    /// The state is at a feature level that this node does not support.
     #[error(transparent)]
     Level(#[from] UnsupportedLevel),
-    /// The superblock and the identity file are of different nodes.
+    /// The superblock and the identity file belong to different nodes.
     #[error(
         "{path} belongs to another {what} ({found}) than the identity file beside it ({expected}): {RECOVERY_ADVICE}"
     )]
     OwnerMismatch {
         /// The superblock.
         path: PathBuf,
-        /// Cluster, node or incarnation.
+        /// The field that differs: cluster, node or incarnation.
         what: &'static str,
-        /// The superblock's.
+        /// The value in the superblock.
         found: String,
-        /// The identity's.
+        /// The value in the identity file.
         expected: String,
     },
-    /// A part of the database is gone.
+    /// One of the database's files is missing.
     #[error("{path} is missing, and with it this node's log: {RECOVERY_ADVICE}")]
     DatabaseMissing {
         /// The file or directory.
         path: PathBuf,
     },
-    /// The database has records although nothing was ever promised from it.
+    /// The database holds a vote or records, but there is no superblock and the identity file
+    /// records no store.
     #[error("{path} holds a vote or a log, but its superblock is missing: {RECOVERY_ADVICE}")]
     DatabaseOrphaned {
         /// The database.
         path: PathBuf,
     },
-    /// The database refused to open, or panicked.
+    /// sled failed or panicked on its files.
     #[error("{path} does not open ({reason}): {RECOVERY_ADVICE}")]
     DatabaseCorrupt {
         /// The database.
         path: PathBuf,
-        /// What it said.
+        /// sled's error or panic message.
         reason: String,
     },
-    /// The database neither opened nor failed.
+    /// Opening or checking the database timed out.
     #[error(
         "{path} did not open within {limit:?}: try once more on a quieter disk; then {RECOVERY_ADVICE}"
     )]
     DatabaseTimeout {
         /// The database.
         path: PathBuf,
-        /// How long was waited.
+        /// The timeout.
         limit: Duration,
     },
-    /// A value became a file of its own, which nothing makes durable.
+    /// sled moved a value to a blob file, which the store does not make durable.
     #[error("{path} is not empty, and nothing in it is durable: {RECOVERY_ADVICE}")]
     Blobs {
-        /// The database's directory of large values.
+        /// sled's blob directory.
         path: PathBuf,
     },
-    /// A value beside the log is not what was written.
+    /// A log metadata value is corrupt.
     #[error("the stored {what} is damaged: {RECOVERY_ADVICE}")]
     ValueCorrupt {
-        /// Vote, purged or committed.
+        /// The key: vote, purged or committed.
         what: &'static str,
-        /// How.
         #[source]
         source: FrameError,
     },
-    /// A record is not what was written.
+    /// A log record is corrupt.
     #[error("the log record at index {index} is damaged: {RECOVERY_ADVICE}")]
     RecordCorrupt {
-        /// Its index.
         index: u64,
-        /// How.
         #[source]
         source: RecordError,
     },
-    /// A record does not follow the one before it.
+    /// A record does not link to its predecessor, so records are missing.
     #[error(
         "the log record at index {index} does not follow {before}: records are missing; {RECOVERY_ADVICE}"
     )]
     ChainBroken {
         /// The index of the record that was found.
         index: u64,
-        /// The record it should follow.
+        /// The log id that it should link to.
         before: String,
     },
-    /// Acknowledged entries are gone.
+    /// Acknowledged entries are missing.
     #[error("the log ends at {found}, but this node acknowledged {promised}: {RECOVERY_ADVICE}")]
     LogBehind {
-        /// The greatest of last record, purge and snapshot.
+        /// The greatest log id among the last record, the purge marker and the snapshot.
         found: String,
-        /// What the superblock has.
+        /// The last log id according to the superblock.
         promised: LogId,
     },
-    /// The purge marker fell, so other values may have fallen with it.
+    /// The purge marker has regressed, so other values may have regressed too.
     #[error("the log is purged to {found}, but was purged to {promised} before: {RECOVERY_ADVICE}")]
     PurgedBehind {
-        /// What the database has.
+        /// The marker in the database.
         found: String,
-        /// What the superblock has.
+        /// The marker in the superblock.
         promised: LogId,
     },
-    /// The snapshot that replaces the purged log is gone.
+    /// The snapshot that the superblock references is missing.
     #[error("the snapshot {path} is missing: {RECOVERY_ADVICE}")]
     SnapshotMissing {
         /// The file.
         path: PathBuf,
     },
-    /// The snapshot is not what was written.
+    /// The snapshot is corrupt.
     #[error("the snapshot {path} is damaged: {RECOVERY_ADVICE}")]
     SnapshotCorrupt {
         /// The file.
         path: PathBuf,
-        /// How.
         #[source]
         source: SnapshotError,
     },
-    /// Entries between the snapshot and the log are gone.
+    /// Entries between the snapshot and the start of the log are missing.
     #[error(
         "the log is purged to {purged}, but the snapshot ends at {snapshot}: {RECOVERY_ADVICE}"
     )]
     SnapshotBehind {
-        /// Up to where the log is purged.
+        /// The last purged log id.
         purged: LogId,
-        /// Up to where the snapshot goes.
+        /// The snapshot's last log id.
         snapshot: String,
     },
 }
 
 impl StoreError {
-    /// The operating system's refusal of `action` on `path`.
+    /// Returns a function that wraps an OS error from `action` on `path`.
     pub(super) fn io(
         action: &'static str,
         path: impl AsRef<Path>,
@@ -251,9 +247,10 @@ impl StoreError {
 }
 
 impl StoreError {
-    /// sled's refusal of its files.
+    /// Classifies a sled error as an OS error or as corruption.
     pub(super) fn sled(path: &Path, error: &sled::Error) -> Self {
-        // What the operating system refuses says nothing of what is on the disk. sled's own findings have no such number.
+        // An OS error does not imply corrupt data. Corruption that sled detects has no OS error
+        // code.
         if let sled::Error::Io(source) = error
             && let Some(number) = source.raw_os_error()
         {
@@ -265,8 +262,8 @@ impl StoreError {
         }
     }
 
-    /// What stood in the way of a write into the database. What sled finds by itself has no number: to write into a page it
-    /// reads that first.
+    /// Returns a function that classifies a failed database write. sled reads a page before
+    /// modifying it, so a write can detect corruption. Such an error has no OS error code.
     pub(super) fn database_write(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |error| match error.raw_os_error() {
             Some(_) => Self::io("write", path)(error),
@@ -277,7 +274,7 @@ impl StoreError {
         }
     }
 
-    /// The same of the original, where it was found in a copy.
+    /// Rewrites paths under the temporary `copy` of the database to point at the `original`.
     pub(super) fn with_original_path(mut self, copy: &Path, original: &Path) -> Self {
         if let Self::DatabaseCorrupt { reason, .. } = &mut self {
             let (copy, original) = (copy.to_string_lossy(), original.to_string_lossy());
@@ -292,14 +289,14 @@ impl StoreError {
         | Self::Blobs { path } = &mut self
             && let Ok(below) = path.strip_prefix(copy)
         {
-            // By components, so that nothing below is no slash at the end.
+            // Join by components so that an empty `below` adds no trailing slash.
             *path = original.components().chain(below.components()).collect();
         }
         self
     }
 }
 
-/// The error and its causes on one line.
+/// Formats the error and its causes on one line.
 pub(super) fn error_chain(error: &StoreError) -> String {
     let mut line = error.to_string();
     let mut cause = std::error::Error::source(error);
@@ -311,7 +308,7 @@ pub(super) fn error_chain(error: &StoreError) -> String {
     line
 }
 
-/// What helps where the operating system refused.
+/// Returns advice for the operator about an OS error.
 fn advice_for(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "give it to the user that runs this node",
@@ -323,7 +320,7 @@ fn advice_for(error: &io::Error) -> &'static str {
     }
 }
 
-/// A log id or its absence, in words.
+/// Formats a log id, or "nothing" for `None`.
 pub(super) fn or_nothing(log_id: Option<LogId>) -> String {
     log_id.map_or_else(|| "nothing".to_owned(), |log_id| log_id.to_string())
 }

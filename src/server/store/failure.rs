@@ -1,4 +1,4 @@
-//! Why a store cannot go on, on its way to whoever ends the process.
+//! Carries a fatal store error to the task that exits the process.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,24 +7,25 @@ use tokio::sync::oneshot;
 
 use crate::sequence::{FeatureLevel, UnsupportedLevel};
 
-/// Why the store must not go on.
+/// A fatal error in a running store.
 #[derive(Debug)]
 pub(crate) enum StoreFailure {
     /// The disk failed.
     Disk(io::Error),
-    /// The log, or a snapshot, holds what this node does not know.
+    /// The log or a snapshot is at a feature level that this node does not support.
     Level(UnsupportedLevel),
 }
 
-/// Takes failures after which the store must not go on. The first one counts. Clones report to the same place.
+/// The sending side for fatal errors. Clones share one channel, and only the first error is
+/// delivered.
 #[derive(Debug, Clone)]
 pub(super) struct FailureSender(Arc<Mutex<Option<oneshot::Sender<StoreFailure>>>>);
 
-/// Resolves once the store cannot go on, after which the process has to end.
+/// The receiving side for fatal errors. The process must exit when one arrives.
 #[derive(Debug)]
 pub(crate) struct FailureReceiver(oneshot::Receiver<StoreFailure>);
 
-/// A report and where it arrives.
+/// Creates a connected sender and receiver.
 pub(super) fn channel() -> (FailureSender, FailureReceiver) {
     let (sender, receiver) = oneshot::channel();
     let report = FailureSender(Arc::new(Mutex::new(Some(sender))));
@@ -32,12 +33,13 @@ pub(super) fn channel() -> (FailureSender, FailureReceiver) {
 }
 
 impl FailureSender {
-    /// The disk failed with this error.
+    /// Reports a disk failure.
     pub(super) fn send(&self, error: &io::Error) {
         self.send_first(StoreFailure::Disk(copy(error)));
     }
 
-    /// Sees that the node knows the level of what it is given, and reports where it does not.
+    /// Checks that the node supports feature level `found`, and reports a fatal error if it does
+    /// not.
     pub(super) fn check(&self, supported: FeatureLevel, found: FeatureLevel) -> io::Result<()> {
         supported.check(found).map_err(|later| {
             self.send_first(StoreFailure::Level(later));
@@ -48,29 +50,29 @@ impl FailureSender {
     fn send_first(&self, failure: StoreFailure) {
         let first = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(first) = first {
-            // Where nobody listens the process is ending already.
+            // If the receiver is gone, the process is already exiting.
             first.send(failure).ok();
         }
     }
 }
 
 impl FailureReceiver {
-    /// What has failed already.
+    /// Returns the fatal error if one has been reported, without waiting.
     pub(crate) fn try_recv(&mut self) -> Option<StoreFailure> {
         self.0.try_recv().ok()
     }
 
-    /// Waits for what ends the store; for ever where nothing does.
+    /// Waits for a fatal error. Never resolves if none occurs.
     pub(crate) async fn wait(self) -> StoreFailure {
         match self.0.await {
             Ok(failure) => failure,
-            // Closed in good order.
+            // The store closed cleanly.
             Err(_) => std::future::pending().await,
         }
     }
 }
 
-/// What ended the writing, told to everybody from then on.
+/// The error returned to all pending and future writes after the disk has failed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("nothing is written any more since the disk failed: {reason}")]
 pub(super) struct WriterFailure {

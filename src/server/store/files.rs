@@ -1,26 +1,27 @@
-//! Files that are there, whole, after a power cut.
+//! Durable, atomic file and directory operations that survive a power cut.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-/// Makes the entries of a directory durable: a file created, renamed or removed in it.
+/// Fsyncs a directory, which makes the creation, renaming or removal of its entries durable.
 pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// What a directory is for: this program's user, and nobody else.
+/// Only the owner can access the directories that the store creates.
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// Creates a directory and all above it, and makes their entries durable.
+/// Durably creates a directory and any missing parents.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
     if path.is_dir() {
-        // An earlier try may have ended before its sync. Where the parent cannot be read, others made it.
+        // An earlier attempt may have crashed before its fsync. If the parent is unreadable,
+        // another user created the directory.
         return match sync_directory(parent) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             other => other,
@@ -34,7 +35,8 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     sync_directory(parent)
 }
 
-/// Puts `bytes` into a file that is either wholly new or wholly old after a power cut.
+/// Atomically and durably replaces a file. After a power cut it has either the old or the new
+/// content.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("new");
     let mut file = File::create(&temporary)?;
@@ -43,7 +45,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     publish(&temporary, path)
 }
 
-/// Gives a durable file its final name.
+/// Durably renames a file whose content is already synced.
 pub(super) fn publish(temporary: &Path, path: &Path) -> io::Result<()> {
     fs::rename(temporary, path)?;
     match path.parent() {

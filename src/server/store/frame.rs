@@ -1,40 +1,37 @@
-//! The frame around everything stored: what it is, in which version, and whether it is whole.
+//! The checksummed frame around stored values, which identifies their type and format version.
 //!
-//! A frame is a magic text that ends in the format's version, a CRC-32C, and a body. The checksum covers the
-//! magic and the body, so one flipped bit anywhere is found.
+//! A frame is a magic string whose last byte is the format version, then a CRC-32C, then the body.
+//! The checksum covers the magic and the body, so any single flipped bit is detected.
 
 use crate::server::codec::DecodeError;
 
-/// Between the magic text and the body.
+/// The length of the checksum between the magic and the body.
 pub(super) const CHECKSUM_LENGTH: usize = 4;
 
-/// Bytes that are not the frame expected.
+/// An error decoding a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     /// Too short to be a frame.
     #[error("{length} bytes are too short")]
     Short {
-        /// How many there are.
+        /// The actual length.
         length: usize,
     },
-    /// Another kind of frame, or a version that this program does not know.
+    /// A different type of frame, or an unsupported version.
     #[error("unknown format")]
     Format,
-    /// Bits changed since it was written.
+    /// The frame is corrupt.
     #[error("the checksum does not match")]
     Checksum,
-    /// Whole, and yet not the value expected.
+    /// The frame is intact, but its body does not decode.
     #[error("the content does not decode")]
     Content(#[source] DecodeError),
-    /// Decoded, and yet not a value that can be.
+    /// The body decodes to an invalid value.
     #[error("the content is not valid: {reason}")]
-    Invalid {
-        /// What is wrong with it.
-        reason: String,
-    },
+    Invalid { reason: String },
 }
 
-/// The frame of `body`.
+/// Wraps `body` in a frame.
 pub(super) fn seal(magic: &[u8], body: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(magic.len() + CHECKSUM_LENGTH + body.len());
     frame.extend_from_slice(magic);
@@ -43,10 +40,7 @@ pub(super) fn seal(magic: &[u8], body: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// The body of a frame.
-///
-/// # Errors
-/// [`FrameError`] where the bytes are no whole frame of this kind and version.
+/// Verifies the magic and checksum, and returns the body.
 pub(super) fn open<'a>(magic: &[u8], frame: &'a [u8]) -> Result<&'a [u8], FrameError> {
     let short = || FrameError::Short {
         length: frame.len(),
@@ -64,7 +58,7 @@ pub(super) fn open<'a>(magic: &[u8], frame: &'a [u8]) -> Result<&'a [u8], FrameE
     Ok(body)
 }
 
-/// Whether this is a whole frame of the same kind in a later version than `magic`'s.
+/// Returns whether `frame` is intact and of the same type as `magic`, but in a newer version.
 pub(super) fn is_newer_version(magic: &[u8], frame: &[u8]) -> bool {
     let Some((found, _)) = frame.split_at_checked(magic.len()) else {
         return false;

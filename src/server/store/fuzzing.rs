@@ -1,5 +1,7 @@
-//! What is read of a disk, and of a file that an operator brings. Checksums are put right first: behind them everything is
-//! to be read, because what writes them may be another version, or somebody who means harm.
+//! Fuzz targets for data read from disk or from a file that an operator supplies.
+//!
+//! Checksums are recomputed or bypassed so that the input reaches the decoders. A valid checksum
+//! does not make data safe: another version or an attacker may have written it.
 #![expect(
     clippy::panic,
     clippy::missing_panics_doc,
@@ -9,12 +11,12 @@
 use super::backup::{Backup, CHECKSUM_BYTES};
 use super::{record, snapshot_format};
 
-/// Records of the log.
+/// Fuzzes the log record decoder and checks that accepted input round-trips.
 pub fn records(bytes: &[u8]) {
     let Ok(read) = record::decode(&record::resealed(bytes)) else {
         return;
     };
-    // The bound counts the checksum, too.
+    // Encoding can fail, because its size limit also counts the frame's checksum.
     let Ok(written) = record::encode(&read.entry, read.previous) else {
         return;
     };
@@ -24,7 +26,7 @@ pub fn records(bytes: &[u8]) {
     }
 }
 
-/// Snapshots.
+/// Fuzzes the snapshot decoder and checks that accepted input round-trips.
 pub fn snapshots(bytes: &[u8]) {
     let Ok((state, _)) = snapshot_format::read(bytes) else {
         return;
@@ -40,7 +42,8 @@ pub fn snapshots(bytes: &[u8]) {
     }
 }
 
-/// Backups, without the checksum at their end.
+/// Fuzzes the backup decoder and checks that accepted input round-trips. The input omits the
+/// trailing checksum.
 pub fn backups(bytes: &[u8]) {
     let Ok(backup) = Backup::read_body(&mut &*bytes) else {
         return;

@@ -1,16 +1,16 @@
-//! A file's length and checksum, found while it is read or written.
+//! Computes a file's length and checksum while it is read or written.
 
 use std::io::{self, Read, Write};
 
-/// What a file's bytes add up to.
+/// The length and checksum of a byte stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Digest {
     pub(super) length: u64,
-    /// The BLAKE3 of them.
+    /// The BLAKE3 hash.
     pub(super) checksum: [u8; 32],
 }
 
-/// Counts and hashes what passes through it.
+/// A reader or writer that counts and hashes the bytes passing through it.
 pub(super) struct HashingStream<F> {
     file: F,
     hasher: blake3::Hasher,
@@ -26,7 +26,7 @@ impl<F> HashingStream<F> {
         }
     }
 
-    /// Of what has passed so far.
+    /// Returns the digest of the bytes so far.
     pub(super) fn digest(&self) -> Digest {
         Digest {
             length: self.length,

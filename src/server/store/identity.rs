@@ -1,7 +1,12 @@
-//! Whose data directory this is: the file that comes before any contact with a peer (I12).
+//! The identity file, which records the node and cluster that a data directory belongs to. It is
+//! written before any contact with a peer (I12, peer identity).
 //!
-//! The incarnation is made with the directory. The formation record is adopted once and never changes. The
-//! third field says that a store was made here, so that a store which is gone is told from one that never was.
+//! The file has three fields:
+//!
+//! - The incarnation, generated when the directory is created.
+//! - The formation record, which is adopted once and never changes.
+//! - A flag recording that a store was created, which distinguishes a lost store from one that
+//!   never existed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,21 +24,21 @@ use crate::server::codec;
 use crate::server::types::{ClusterId, Incarnation, Member, NodeId};
 
 pub(super) const FILE_NAME: &str = "identity";
-/// The last byte is the format's version.
+/// The last byte is the format version.
 const MAGIC: &[u8] = b"HWident\x01";
-/// Room for some hundred members with the longest host names.
+/// Enough for a few hundred members with the longest host names.
 const BYTES_MAX: usize = 256 * 1024;
 
-/// Who a data directory is.
+/// The identity of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// Made with the directory.
+    /// Generated when the directory is created.
     pub(crate) incarnation: Incarnation,
-    /// What it is in a cluster, once it is in one.
+    /// `None` until the node forms or joins a cluster.
     pub(crate) formation: Option<FormationRecord>,
 }
 
-/// A cluster as it was formed, and which of its members this directory is.
+/// A cluster's initial membership, and this directory's node id in that cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FormationRecord {
     /// The cluster.
@@ -44,7 +49,7 @@ pub(crate) struct FormationRecord {
     pub(crate) members: BTreeMap<NodeId, Member>,
 }
 
-/// The file's content.
+/// The stored form of the identity file.
 #[derive(Serialize, Deserialize)]
 struct IdentityFormat {
     incarnation: Incarnation,
@@ -52,12 +57,12 @@ struct IdentityFormat {
     store_created: bool,
 }
 
-/// Whether a store was ever made in a data directory.
+/// Whether a store was ever created in a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoreState {
-    /// Nothing was ever promised from here.
+    /// No store was completed, so this node has never voted or acknowledged an entry.
     NeverCreated,
-    /// There must be a store.
+    /// A store was created and must still exist.
     Created,
 }
 
@@ -72,10 +77,8 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// Opens a data directory, and makes it and its identity where there is none.
-    ///
-    /// # Errors
-    /// [`StoreError`] where it cannot be made or locked, or its identity is missing beside a store or damaged.
+    /// Opens and locks a data directory, creating it and its identity if needed. Fails if the
+    /// identity file is corrupt, or is missing although a store exists.
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
         let lock = directory::create_and_lock(path)?;
         let (identity, store) = match read(path)? {
@@ -90,25 +93,24 @@ impl DataDir {
         })
     }
 
-    /// Whether [`DataDir::open`] would create a new identity at this path.
+    /// Returns whether [`DataDir::open`] would create a new identity at this path.
     pub(crate) fn is_new(path: &Path) -> bool {
         matches!(read(path), Ok(None))
     }
 
-    /// Who it is.
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Where it is.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Becomes a member of a cluster, durably before this returns. The same record again changes nothing.
+    /// Durably makes this directory a member of a cluster. Adopting the same record again has no
+    /// effect.
     ///
-    /// # Errors
-    /// [`StoreError`] where another record was adopted, the record is of other disks, or it cannot be written.
+    /// Fails if a different record was already adopted, or if the record lists this node with
+    /// another incarnation.
     pub(crate) fn adopt(&mut self, record: FormationRecord) -> Result<(), StoreError> {
         if let Some(adopted) = &self.identity.formation {
             if *adopted == record {
@@ -139,7 +141,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Whether a store was ever made here.
+    /// Returns whether a store was ever created here.
     pub(super) fn store_state(&self) -> StoreState {
         if self.store_created.load(Ordering::Acquire) {
             StoreState::Created
@@ -148,7 +150,8 @@ impl DataDir {
         }
     }
 
-    /// From now on a directory without its store is refused. Durable before this returns.
+    /// Durably records that a store exists. From now on the node refuses to start if the store is
+    /// missing.
     pub(super) fn mark_store_created(&self) -> Result<(), StoreError> {
         self.write(&self.identity, StoreState::Created)?;
         self.store_created.store(true, Ordering::Release);
@@ -162,16 +165,16 @@ impl DataDir {
     }
 }
 
-/// Who a directory is, and whether there must be a store; `None` where it is nobody yet.
+/// Reads a directory's identity and store state. Returns `None` if the directory has no identity
+/// yet.
 ///
-/// # Errors
-/// [`StoreError`] where the file is missing beside a store, cannot be read, or is damaged.
+/// Fails if the file is unreadable or corrupt, or is missing although a store exists.
 pub(super) fn read(path: &Path) -> Result<Option<(Identity, StoreState)>, StoreError> {
     let file = path.join(FILE_NAME);
     let bytes = match fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // A new identity beside a store would be another node's.
+            // Generating a new identity would hand the existing store to a different node.
             return if has_store(path) {
                 Err(StoreError::IdentityMissing { path: file })
             } else {
@@ -193,14 +196,14 @@ pub(super) fn read(path: &Path) -> Result<Option<(Identity, StoreState)>, StoreE
     Ok(Some((identity, store)))
 }
 
-/// Whether there is anything of a store.
+/// Returns whether any part of a store exists.
 pub(super) fn has_store(path: &Path) -> bool {
     [SUPERBLOCK_NAME, DATABASE_NAME, SNAPSHOTS_NAME]
         .iter()
         .any(|name| path.join(name).exists())
 }
 
-/// A new directory's identity.
+/// Generates and durably writes the identity of a new directory.
 fn create(path: &Path) -> Result<(Identity, StoreState), StoreError> {
     let file = path.join(FILE_NAME);
     let identity = Identity {

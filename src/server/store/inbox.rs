@@ -1,5 +1,7 @@
-//! Where snapshots from the leader are received: checked against what the leader said, and made durable, before anybody
-//! sees them.
+//! Receives snapshots from the leader into temporary files.
+//!
+//! A snapshot is verified against the leader's length and checksum, and made durable, before the
+//! state machine can install it.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -15,10 +17,10 @@ use super::snapshot_format::{self, SNAPSHOT_BYTES_MAX, SnapshotError};
 use crate::sequence::FeatureLevel;
 use crate::server::host;
 
-/// How many snapshots may be received at once: the one that counts, and one whose sender fell silent.
+/// The limit on concurrent incoming snapshots: the active one, and one whose sender has stalled.
 const INCOMING_MAX: usize = 2;
 
-/// Where snapshots from the leader are received.
+/// The receiver for snapshots from the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotInbox {
     directory: SnapshotDirectory,
@@ -28,7 +30,7 @@ pub(crate) struct SnapshotInbox {
 }
 
 impl SnapshotInbox {
-    /// For a node that knows levels up to this one: a snapshot of a later one is reported.
+    /// Creates an inbox. A snapshot above feature level `level_max` is reported as a fatal error.
     pub(super) fn new(
         directory: SnapshotDirectory,
         level_max: FeatureLevel,
@@ -42,10 +44,8 @@ impl SnapshotInbox {
         }
     }
 
-    /// Makes room for one snapshot.
-    ///
-    /// # Errors
-    /// Where too many are being received, or the disk's.
+    /// Starts receiving a snapshot. Fails if [`INCOMING_MAX`] are already in progress, or on a disk
+    /// error.
     pub(crate) async fn begin(&self) -> io::Result<IncomingSnapshot> {
         let permit = Arc::clone(&self.permits)
             .try_acquire_owned()
@@ -69,7 +69,7 @@ impl SnapshotInbox {
     }
 }
 
-/// A snapshot on its way in. Dropped before its end, it leaves nothing.
+/// A partially received snapshot. Dropping it removes its temporary file.
 #[derive(Debug)]
 pub(crate) struct IncomingSnapshot {
     inbox: SnapshotInbox,
@@ -81,10 +81,8 @@ pub(crate) struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Adds the next bytes.
-    ///
-    /// # Errors
-    /// Where it grows beyond all bounds, or the disk's.
+    /// Appends the next bytes. Fails if the snapshot exceeds [`SNAPSHOT_BYTES_MAX`], or on a disk
+    /// error.
     pub(crate) async fn write(&mut self, bytes: Bytes) -> io::Result<()> {
         self.length = self.length.saturating_add(bytes.len() as u64);
         if SNAPSHOT_BYTES_MAX < self.length {
@@ -98,10 +96,8 @@ impl IncomingSnapshot {
         host::blocking(move || file.as_ref().write_all(&bytes)).await?
     }
 
-    /// Checks that it is what the leader sent, and makes it durable.
-    ///
-    /// # Errors
-    /// Where it is something else, or the disk's.
+    /// Verifies the length, checksum and feature level, then makes the snapshot durable under its
+    /// final name.
     pub(crate) async fn finish(self, length: u64, checksum: [u8; 32]) -> io::Result<SnapshotFile> {
         let digest = Digest {
             length: self.length,

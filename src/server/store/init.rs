@@ -27,10 +27,10 @@ pub(crate) enum InitError {
     Store(#[from] StoreError),
 }
 
-/// Allows the directory to start one new cluster. The permission is stored in the directory, so it is lost with it.
+/// Allows the directory to start one new cluster. The permission is stored in the directory, so it
+/// is lost with it.
 ///
-/// # Errors
-/// [`InitError`] if the directory belongs to a cluster or cannot be used.
+/// Fails if the directory already belongs to a cluster or cannot be used.
 pub(crate) fn init(path: &Path) -> Result<(), InitError> {
     let dir = DataDir::open(path)?;
     startup::check_no_orphan(&dir)?;

@@ -1,7 +1,9 @@
-//! What is in the data directory of a node that does not run, and what a start would make of it. Nothing in it changes.
+//! Inspects a stopped node's data directory without modifying it, and predicts whether the node
+//! would start.
 //!
-//! sled writes when it opens, so the database is looked at in a private copy. The verdict is the start-up check's own, on
-//! that copy. A part that cannot be read is told as such, and the others all the same.
+//! sled writes when it opens, so the database is opened in a temporary copy. The verdict comes from
+//! running the real startup check on that copy. An unreadable part is reported as such and does not
+//! hide the other parts.
 
 use std::fs::{self, File};
 use std::io;
@@ -29,34 +31,30 @@ use crate::sequence::FeatureLevel;
 use crate::server::formats::{LogIdFormat, VoteFormat};
 use crate::server::types::Vote;
 
-/// Why there is nothing to tell.
+/// An error that prevents an inspection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InspectError {
-    /// No data directory.
+    /// The path is not a data directory.
     #[error("{path} is not a data directory: {what}")]
     NotDataDirectory {
-        /// What was to be inspected.
         path: PathBuf,
-        /// What it is instead.
+        /// What was found instead.
         what: &'static str,
     },
-    /// It is in use, or the operating system refuses it.
+    /// The directory is in use, or cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The copy cannot be made.
+    /// The database cannot be copied.
     #[error("{path} cannot be copied for a look at it: give TMPDIR a directory with as much space")]
     Copy {
-        /// What was to be copied.
+        /// The source of the copy.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
 }
 
-/// Looks at a data directory.
-///
-/// # Errors
-/// [`InspectError`] where there is none, a node runs on it, or it cannot be copied.
+/// Inspects a data directory. Fails if the path is not a data directory, a node is running on it,
+/// or the database cannot be copied.
 pub(crate) fn inspect(path: &Path) -> Result<Inspection, InspectError> {
     let (_copy, paths) = with_private_database(path)?;
     let parts = Arc::new(Mutex::new(Parts::default()));
@@ -66,15 +64,13 @@ pub(crate) fn inspect(path: &Path) -> Result<Inspection, InspectError> {
     }
     let found = std::mem::take(&mut *Parts::lock(&parts));
     let inspection = found.into_inspection(path, &paths, startup_error);
-    // A node that was started meanwhile has changed what was read.
+    // A node that started in the meantime may have changed the files while they were read.
     directory::check_unused(path)?;
     Ok(inspection)
 }
 
-/// A stopped node's directory with its database in a private copy, which lives as long as the first of the result.
-///
-/// # Errors
-/// [`InspectError`] where it is no data directory, a node runs on it, or it cannot be copied.
+/// Copies a stopped node's database to a temporary directory, and returns store paths that use the
+/// copy. Dropping the `TempDir` deletes the copy.
 pub(super) fn with_private_database(path: &Path) -> Result<(TempDir, Paths), InspectError> {
     check_is_data_directory(path)?;
     directory::check_unused(path)?;
@@ -114,7 +110,8 @@ fn copy_error(path: &Path) -> impl FnOnce(io::Error) -> InspectError {
     move |source| InspectError::Copy { path, source }
 }
 
-/// Copies files and directories. What is neither is no part of a database.
+/// Recursively copies files and directories. Other file types are not part of a database and are
+/// skipped.
 fn copy_tree(from: &Path, to: &Path) -> Result<(), InspectError> {
     let entries = match fs::read_dir(from) {
         Ok(entries) => entries,
@@ -137,7 +134,7 @@ fn copy_tree(from: &Path, to: &Path) -> Result<(), InspectError> {
     Ok(())
 }
 
-/// The start-up check, as a start would go through it.
+/// Runs the startup check as a starting node would.
 fn run_startup_check(
     path: &Path,
     paths: &Paths,
@@ -171,7 +168,7 @@ fn run_startup_check(
     .map_err(to_original)
 }
 
-/// Looks at a database that the check did not come to.
+/// Reads the database when the startup check failed before reaching it.
 fn read_without_check(paths: &Paths, parts: &Arc<Mutex<Parts>>) {
     let (closed, _) = oneshot::channel();
     let seen = Arc::clone(parts);
@@ -189,7 +186,8 @@ fn read_without_check(paths: &Paths, parts: &Arc<Mutex<Parts>>) {
     }
 }
 
-/// What is in the database, each as soon as it is read: what comes after may panic.
+/// Reads the vote and the log into `parts`. Each result is stored immediately, because a later read
+/// may panic.
 fn read_database(database: &Database, parts: &Mutex<Parts>) {
     Parts::lock(parts).database_opened = true;
     match database.meta::<VoteFormat>(MetaKey::Vote) {
@@ -233,10 +231,10 @@ fn read_database(database: &Database, parts: &Mutex<Parts>) {
     }
 }
 
-/// What was read so far.
+/// The results collected so far.
 #[derive(Debug, Default)]
 struct Parts {
-    /// The database opened.
+    /// Whether the database was opened.
     database_opened: bool,
     vote: Option<Vote>,
     log: Option<LogView>,
@@ -248,14 +246,14 @@ impl Parts {
         parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first reason of each part is enough.
+    /// Records that a part is unreadable. Keeps only the first error for each part.
     fn unreadable(&mut self, part: &'static str, error: StoreError) {
         if !self.unreadable.iter().any(|(known, _)| *known == part) {
             self.unreadable.push((part, error));
         }
     }
 
-    /// Reads the other parts.
+    /// Reads the identity, superblock and snapshot, and builds the report.
     fn into_inspection(
         mut self,
         path: &Path,
@@ -333,7 +331,8 @@ impl Parts {
     }
 }
 
-/// The newest whole snapshot of a directory, whether it is named or not.
+/// Returns the newest readable snapshot in a directory, whether or not the superblock references
+/// it.
 pub(super) fn newest_snapshot(directory: &Path) -> Option<(PathBuf, State)> {
     let entries = fs::read_dir(directory).ok()?.flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
@@ -341,7 +340,7 @@ pub(super) fn newest_snapshot(directory: &Path) -> Option<(PathBuf, State)> {
         path.extension()
             .is_some_and(|extension| extension == COMPLETE_EXTENSION)
     });
-    // The names begin with the index.
+    // File names start with the zero-padded log index, so this sorts by index.
     paths.sort();
     paths.into_iter().rev().find_map(|path| {
         let (state, _) = snapshot_format::read(File::open(&path).ok()?).ok()?;

@@ -1,4 +1,4 @@
-//! What `inspect` found, in words and numbers for whoever shows it.
+//! The report that `inspect` produces, for display as text or JSON.
 
 use std::path::Path;
 
@@ -10,51 +10,52 @@ use super::superblock::SuperblockContents;
 use crate::sequence::{IdForm, Sequence, SequenceName};
 use crate::server::types::{LogId, Vote};
 
-/// What was found.
+/// The result of inspecting a data directory.
 #[derive(Debug, Serialize)]
 pub(crate) struct Inspection {
-    /// What a start would do.
+    /// Whether a node would start from this directory.
     pub(crate) verdict: Verdict,
-    /// Why it would be refused: the line with which it would end.
+    /// The error that the node would exit with, if it would refuse to start.
     pub(crate) reason: Option<String>,
-    /// Whose directory it is; none in a new one.
+    /// `None` if the directory is new or its identity is unreadable.
     pub(crate) identity: Option<IdentityView>,
     /// The greater of the votes in the database and in the superblock.
     pub(crate) vote: Option<VoteView>,
     /// The log above the purge marker.
     pub(crate) log: Option<LogView>,
-    /// The snapshot that the superblock names; the newest file where no superblock can be read.
+    /// The snapshot that the superblock references, or the newest file if the superblock is
+    /// unreadable.
     pub(crate) snapshot: Option<SnapshotView>,
-    /// What was promised.
+    /// The superblock's owner and hard state.
     pub(crate) superblock: Option<SuperblockView>,
-    /// What the snapshot holds beside its sequences.
+    /// A summary of the snapshot's table.
     pub(crate) table: Option<TableView>,
-    /// The marks in the snapshot, by name. What was granted after it is in the log.
+    /// The high-water marks in the snapshot, sorted by name. Later grants are only in the log.
     #[serde(skip)]
     pub(crate) sequences: Vec<MarkView>,
-    /// What is there and cannot be read.
+    /// The parts that could not be read.
     pub(crate) unreadable: Vec<UnreadablePart>,
 }
 
-/// What a start would do.
+/// The predicted result of starting a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
-    /// Go on from what is there.
+    /// The node would start.
     Starts,
-    /// End with the reason.
+    /// The node would refuse to start.
     Refused,
 }
 
-/// Whose directory it is.
+/// The contents of the identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct IdentityView {
-    /// None before the cluster is formed.
+    /// `None` before the cluster is formed.
     pub(crate) cluster: Option<String>,
-    /// None before the cluster is formed.
+    /// `None` before the cluster is formed.
     pub(crate) node: Option<u64>,
     pub(crate) incarnation: String,
-    /// Those of the formation.
+    /// The members at formation.
     pub(crate) members: Vec<MemberView>,
 }
 
@@ -66,16 +67,16 @@ pub(crate) struct MemberView {
     pub(crate) peer: String,
 }
 
-/// For whom this node voted last.
+/// This node's latest vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct VoteView {
     pub(crate) term: u64,
     pub(crate) node: u64,
-    /// Whether a quorum did.
+    /// Whether a quorum granted the vote.
     pub(crate) committed: bool,
 }
 
-/// Where an entry stands in the log.
+/// A log id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct EntryView {
     pub(crate) index: u64,
@@ -89,9 +90,9 @@ pub(crate) struct LogView {
     pub(crate) first: Option<EntryView>,
     pub(crate) last: Option<EntryView>,
     pub(crate) purged: Option<EntryView>,
-    /// Up to where it is known to be committed.
+    /// The last entry known to be committed.
     pub(crate) committed: Option<EntryView>,
-    /// How many whole records there are.
+    /// The number of intact records.
     pub(crate) records: u64,
 }
 
@@ -103,7 +104,7 @@ pub(crate) struct SnapshotView {
     pub(crate) last: Option<EntryView>,
 }
 
-/// The newest whole slot.
+/// The newest intact slot, updated with the journal's last group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct SuperblockView {
     pub(crate) cluster: String,
@@ -112,11 +113,11 @@ pub(crate) struct SuperblockView {
     pub(crate) vote: Option<VoteView>,
     pub(crate) last: Option<EntryView>,
     pub(crate) purged: Option<EntryView>,
-    /// The file it names.
+    /// The name of the referenced snapshot file.
     pub(crate) snapshot: Option<String>,
 }
 
-/// A snapshot's table, less its sequences.
+/// A summary of a snapshot's table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct TableView {
     pub(crate) sequences: usize,
@@ -129,10 +130,10 @@ pub(crate) struct TableView {
 pub(crate) struct MarkView {
     pub(crate) name: SequenceName,
     pub(crate) high: Option<u64>,
-    /// The value that would be granted next, if there is one left.
+    /// The next value to be granted, or `None` if the sequence is exhausted or retired.
     pub(crate) next: Option<u64>,
     pub(crate) retired: bool,
-    /// How its values are written.
+    /// The format in which its ids are displayed.
     pub(crate) form: IdForm,
 }
 

@@ -1,14 +1,18 @@
-//! The groups since the last slot, in the superblock's file behind its slots: what makes a group durable before the database
-//! has it.
+//! The write-ahead journal, which makes a group of changes durable before it reaches the database.
 //!
-//! A write-ahead log. sled takes some hundred microseconds of processor time and two waits for the disk to make one small
-//! record durable, and little more for a hundred; here a group is one write into a file that has its blocks already. The
-//! database takes many groups at once and the slot follows it; from then on these groups count no more, and the journal
-//! begins anew at its front.
+//! sled needs a few hundred microseconds of CPU time and two disk waits to make one small record
+//! durable, and little more for a hundred. The journal makes a group durable with one fsync of
+//! preallocated space in the superblock file, after the two slots. At a checkpoint, the writer
+//! commits many groups to the database together and then writes a new slot. That makes those groups
+//! obsolete, and the journal restarts at offset 0.
 //!
-//! Each group stands in both halves, so that one that lost bits at rest is read from the other. It names the slot that it
-//! follows and its number after that slot: what an earlier slot left is told from what counts, and a group is never written
-//! before the one in front of it is durable, so a gap is damage and the first that is missing is the end (I7).
+//! The journal has two mirrored halves. Each group is written to both, so a copy that is corrupted
+//! at rest is read from the other half.
+//!
+//! Each group records the counter of the slot that it follows and its own number after that slot.
+//! This distinguishes current groups from those left by an earlier slot. A group is written only
+//! after its predecessor is durable. The first missing group therefore marks the end of the
+//! journal, and a valid group beyond it means corruption (I7, the log never regresses).
 
 use std::ops::RangeInclusive;
 
@@ -21,46 +25,46 @@ use super::superblock::{HardState, HardStateFormat};
 use crate::server::codec;
 use crate::server::types::RECORD_BYTES_MAX;
 
-/// The last byte is the format's version.
+/// The last byte is the format version.
 const MAGIC: &[u8] = b"HWgroup\x01";
-/// Of one half. Two hundred and fifty-six small groups, or four of the largest, between two slots.
+/// The size of one half. It holds 256 one-page groups, or 3 to 4 of the largest.
 pub(super) const HALF_BYTES: usize = 1024 * 1024;
 pub(super) const JOURNAL_BYTES: usize = 2 * HALF_BYTES;
-/// Groups begin at pages, so that writing one never touches another.
+/// Groups are page-aligned, so writing one never touches another.
 const PAGE_BYTES: usize = 4096;
-/// A group's pages, and the bytes of its content, before the content.
+/// Two `u32` values precede a group's content: the page count and the content length in bytes.
 const LENGTHS_BYTES: usize = 8;
-/// What a group takes beside its changes, at most.
+/// The maximum overhead of a group in addition to its changes.
 const ENVELOPE_BYTES: usize = 512;
-/// The most bytes of a group's content.
+/// The maximum size of a group's content.
 const GROUP_BYTES_MAX: usize = 260 * 1024;
 const _: () = assert!(ENVELOPE_BYTES + CHANGES_BYTES_MAX <= GROUP_BYTES_MAX);
 const _: () = assert!(GROUP_BYTES_MAX < HALF_BYTES);
 const _: () = assert!(RECORD_BYTES_MAX + META_BYTES_MAX < CHANGES_BYTES_MAX);
 
-/// Where the next group goes.
+/// The position of the next group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct JournalPosition {
-    /// The counter of the slot that it follows.
+    /// The counter of the slot that the group follows.
     slot: u64,
-    /// How many groups are between.
+    /// The number of groups written since that slot.
     number: u64,
-    /// Where in each half.
+    /// The byte offset within each half.
     pub(super) offset: usize,
 }
 
-/// What is read of a journal.
+/// The valid groups read from a journal.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// The slot that they follow; none where there is no group.
+    /// The counter of the slot that the groups follow, or `None` if there are no groups.
     pub(super) slot: Option<u64>,
-    /// What was promised with the last.
+    /// The hard state recorded in the last group.
     pub(super) hard_state: Option<HardState>,
-    /// The changes of each, in their order.
+    /// The changes of each group, in write order.
     pub(super) changes: Vec<Changes>,
 }
 
-/// A group that must be there is not.
+/// The error for a missing or invalid group in the journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Gap;
 
@@ -74,7 +78,7 @@ struct GroupFormat {
 }
 
 impl JournalPosition {
-    /// The first behind a slot.
+    /// Returns the position of the first group after a slot.
     pub(super) fn first(slot: u64) -> Self {
         Self {
             slot,
@@ -83,13 +87,13 @@ impl JournalPosition {
         }
     }
 
-    /// Whether a group of these changes fits here.
+    /// Returns whether a group with these changes fits at this position.
     pub(super) fn has_room(self, changes: &Changes) -> bool {
         let bytes = (ENVELOPE_BYTES + changes.cost()).next_multiple_of(PAGE_BYTES);
         self.offset + bytes <= HALF_BYTES
     }
 
-    /// The one behind a group of so many bytes.
+    /// Returns the position that follows a group of length `bytes`.
     pub(super) fn after(self, bytes: usize) -> Self {
         Self {
             number: self.number + 1,
@@ -98,10 +102,10 @@ impl JournalPosition {
         }
     }
 
-    /// The group as it is written, whole pages.
+    /// Encodes a group for this position, padded to whole pages.
     pub(super) fn encode_group(self, hard_state: &HardState, changes: &Changes) -> Vec<u8> {
         let records = changes.log.iter();
-        // Nothing is removed by way of the journal.
+        // Removals never go through the journal.
         let records = records.filter_map(|(index, record)| Some((*index, record.clone()?)));
         let meta = changes.meta.iter();
         let meta = meta.map(|(key, value)| (key.code(), value.clone()));
@@ -124,13 +128,12 @@ impl JournalPosition {
     }
 }
 
-/// The groups behind the newest whole slot.
+/// Reads the groups that follow the newest intact slot, whose counter is `newest`. Fails with
+/// [`Gap`] if a group is missing before a valid one.
 ///
-/// Where a slot was spoiled after it was relied on, what follows it is found behind the one before it: then the database has
-/// what that slot promised, because no group is written before it does.
-///
-/// # Errors
-/// [`Gap`] where a group follows one that is missing.
+/// Groups that follow slot `newest + 1` are also accepted, in case that slot was corrupted after it
+/// was written. This is safe because no group is written until the database holds everything that
+/// the group's slot records.
 pub(super) fn read(journal: &[u8], newest: u64) -> Result<Groups, Gap> {
     let (first, second) = journal.split_at(HALF_BYTES.min(journal.len()));
     let halves = [first, second];
@@ -154,7 +157,8 @@ pub(super) fn read(journal: &[u8], newest: u64) -> Result<Groups, Gap> {
     Ok(groups)
 }
 
-/// The whole group that begins here in either half, and its bytes.
+/// Returns the intact group at `offset` in either half, with its padded length. If both halves
+/// match, prefers the group of the newer slot.
 fn group_at(
     halves: [&[u8]; 2],
     offset: usize,
@@ -183,7 +187,8 @@ fn decode(bytes: &[u8]) -> Option<(GroupFormat, usize)> {
     Some((group, bytes_used))
 }
 
-/// `None` where it is not one that was written.
+/// Rebuilds a group's changes. Returns `None` if the writer cannot have produced them: a metadata
+/// key is unknown, or they exceed the limits of one fsync.
 fn changes(records: Vec<(u64, Bytes)>, meta: Vec<(u8, Bytes)>) -> Option<Changes> {
     let mut changes = Changes::default();
     for (index, record) in records {

@@ -1,8 +1,16 @@
-//! The Raft log as openraft sees it.
+//! The Raft log: openraft's `RaftLogStorage` and `RaftLogReader`.
 //!
-//! An append changes the view, hands the records to the writer and returns; the callback comes when they are
-//! durable. A vote and a truncation are durable before they return. A purge changes the view, is queued and
-//! returns at once: openraft awaits it in its core loop, where a slow purge would be an election.
+//! openraft appends each proposed batch here, on the leader and on every follower. Each operation
+//! updates the in-memory `LogCache` for readers and queues a command for the writer thread, which
+//! makes it durable.
+//!
+//! - An append returns once its records are queued. The writer invokes openraft's callback when
+//!   they are durable, and only then does this node count toward the quorum (I3, durability).
+//! - A vote or a truncation is durable before the call returns.
+//! - A purge returns immediately. openraft awaits it in its core loop, where a slow purge would
+//!   cause an election.
+//!
+//! Reads are served from the cache, or from the database for older entries.
 
 use std::fmt::Debug;
 use std::io;
@@ -25,21 +33,23 @@ use crate::planted::Bug;
 use crate::server::host;
 use crate::server::types::{Entry, LogId, TypeConfig, Vote};
 
-/// The most entries of one append to a peer.
+/// The maximum number of entries in one append to a peer.
 const PAGE_ENTRIES_MAX: u64 = 64;
-/// The most bytes of records of one append to a peer, as many as one record may have: a peer behind a slow link answers
-/// nothing while one append arrives, and is not to be taken for silent. One record is always given.
+/// The maximum record bytes in one append to a peer, equal to the size limit of one record. A peer
+/// on a slow link cannot respond while an append is arriving, and must not appear unreachable. A
+/// page always includes at least one record.
 const PAGE_BYTES_MAX: u64 = 64 * 1024;
-/// The most bytes of records that wait for the writer; beyond it an append waits, and with it openraft.
+/// The maximum record bytes queued for the writer. Beyond this, an append blocks openraft.
 const QUEUE_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
-/// The log.
+/// The Raft log storage.
 #[derive(Debug)]
 pub(crate) struct LogStore {
     reader: LogReader,
     queue: mpsc::Sender<Command>,
     queue_bytes: Arc<Semaphore>,
-    /// What found the queue full and must not wait: it goes before the next command.
+    /// Commands that found the queue full and must not block. They are sent before the next
+    /// command.
     deferred: Deferred,
 }
 
@@ -49,7 +59,7 @@ struct Deferred {
     committed: Option<LogId>,
 }
 
-/// Reads the log beside the one that writes it. Clones read the same log.
+/// A handle that reads the log concurrently with writes. Clones read the same log.
 #[derive(Debug, Clone)]
 pub(crate) struct LogReader {
     shared: Arc<SharedLog>,
@@ -65,19 +75,19 @@ impl LogStore {
         }
     }
 
-    /// How many commands more the writer's queue takes, for tests.
+    /// Returns the free capacity of the writer's queue.
     #[cfg(test)]
     pub(super) fn queue_capacity(&self) -> usize {
         self.queue.capacity()
     }
 
-    /// For tests that look below.
+    /// Exposes the cache and the database to tests.
     #[cfg(test)]
     pub(super) fn shared(&self) -> Arc<SharedLog> {
         Arc::clone(&self.reader.shared)
     }
 
-    /// Encodes the entries and shows them to readers.
+    /// Encodes the entries and adds them to the cache, which makes them visible to readers.
     fn encode_and_cache(
         &self,
         entries: impl IntoIterator<Item = Entry>,
@@ -128,7 +138,7 @@ impl LogStore {
         reply.await.map_err(|_closed| writer_stopped())?
     }
 
-    /// Queues without waiting what is left in `deferred`.
+    /// Queues the deferred commands without blocking. Any that do not fit stay deferred.
     fn send_deferred(&mut self) -> io::Result<()> {
         if let Some(upto) = self.deferred.purge {
             match self.queue.try_send(Command::Purge { upto }) {
@@ -148,7 +158,8 @@ impl LogStore {
     }
 }
 
-/// The writer only ends after the last who could ask it, or by a panic, which ends the process.
+/// Returns the error for a stopped writer. The writer stops only after its last sender is dropped,
+/// or by a panic, which exits the process.
 fn writer_stopped() -> io::Error {
     io::Error::other("the store's writer has ended")
 }
@@ -191,8 +202,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let cache = self.reader.shared.cache();
-        // It may be ahead of the log, because openraft commits what others made durable before we did; beyond
-        // the log's end it would end the start.
+        // The commit index can be ahead of the local log, because a quorum can commit an entry
+        // before it is durable here. Clamp it, or openraft would fail at startup.
         Ok(cache.committed.min(cache.last))
     }
 
@@ -232,7 +243,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 impl LogReader {
-    /// The entries of a range that there are, with sizes.
+    /// Returns the entries that exist in `range`, each with its encoded size.
     async fn read(&self, range: Range<u64>) -> io::Result<Vec<(usize, Entry)>> {
         loop {
             let plan = self.shared.cache().plan(range.clone());
@@ -246,7 +257,7 @@ impl LogReader {
         }
     }
 
-    /// Reads from the database, on a thread that may wait for the disk.
+    /// Reads from the database on a thread that may block on the disk.
     async fn read_stored(&self, range: Range<u64>) -> io::Result<Vec<(usize, Entry)>> {
         let shared = Arc::clone(&self.shared);
         host::blocking(move || {
@@ -260,8 +271,10 @@ impl LogReader {
         .await?
     }
 
-    /// Both parts of a read, or `None` where the log was truncated meanwhile. What was purged meanwhile may be
-    /// missing; anything else that is missing is damage.
+    /// Joins the database and cache parts of a read. Returns `None` if the log was truncated in the
+    /// meantime.
+    ///
+    /// Entries purged in the meantime may be missing. Any other missing entry is corruption.
     fn join(
         &self,
         plan: ReadPlan,
@@ -286,7 +299,7 @@ impl LogReader {
         Ok(Some(entries))
     }
 
-    /// The first entries of a range, as many as one append to a peer may have.
+    /// Returns the first entries of `range`, up to the limits of one append to a peer.
     async fn page(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         let page = {
             let cache = self.shared.cache();
@@ -318,15 +331,16 @@ impl RaftLogReader<TypeConfig> for LogReader {
         if starts || end <= start {
             return Ok(entries);
         }
-        // Truncated or purged since the range was computed: the leadership that wanted it is over, or a snapshot goes
-        // instead. openraft finds that out by itself once it has an answer.
+        // The log was truncated or purged after openraft computed the range. Either the leader that
+        // requested it has stepped down, or the peer needs a snapshot. openraft detects both after
+        // an empty result.
         if self.shared.cache().lacks(start) {
             return Ok(Vec::new());
         }
         Err(missing(start))
     }
 
-    /// A page at a time, so that applying a long log does not hold it in memory.
+    /// Reads one page at a time, so that applying a long log does not load all of it into memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

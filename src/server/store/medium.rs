@@ -1,4 +1,4 @@
-//! What keeps the database's bytes: sled, or the memory disk of a simulated machine.
+//! The database's storage backend: sled, or an in-memory disk in the simulation.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,15 +11,16 @@ use super::files;
 #[cfg(test)]
 use super::memory_disk::MemoryDisk;
 
-/// Fixed for ever at creation; the bounds of what goes between two syncs follow from it.
+/// sled's segment size, which cannot change after the database is created. The limit on changes
+/// between two fsyncs derives from it.
 pub(super) const SEGMENT_BYTES: usize = 8 * 1024 * 1024;
-/// sled's page cache; its default is a gigabyte.
+/// The size of sled's page cache. sled's default is 1 GiB.
 const CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// The bytes of a record, or of a value beside the log.
+/// The bytes of a record or metadata value.
 pub(super) type Value = sled::IVec;
 
-/// An open database's bytes.
+/// An open storage backend.
 pub(super) enum Backend {
     Sled {
         db: sled::Db,
@@ -32,7 +33,7 @@ pub(super) enum Backend {
 }
 
 impl Backend {
-    /// Opens it, or makes it where there is none. sled may panic or hang on damage.
+    /// Opens the backend, creating it if needed. sled may panic or hang on corrupt files.
     pub(super) fn open(path: &Path) -> Result<Self, StoreError> {
         #[cfg(test)]
         if let Some(disk) = MemoryDisk::lookup(path) {
@@ -55,7 +56,7 @@ impl Backend {
         })
     }
 
-    /// What has to be there of a database that was made.
+    /// Checks that the required files of an existing database are present.
     pub(super) fn check_files(path: &Path) -> Result<(), StoreError> {
         #[cfg(test)]
         if MemoryDisk::lookup(path).is_some() {
@@ -69,7 +70,8 @@ impl Backend {
         Ok(())
     }
 
-    /// What every start syncs before anything read from it may be relied on.
+    /// Syncs all of sled's files, and fails if any blob file exists. Every startup must do this
+    /// before relying on what it reads.
     pub(super) fn sync_all(&self, path: &Path) -> Result<(), StoreError> {
         let db = match self {
             Self::Sled { db, .. } => db,
@@ -92,7 +94,7 @@ impl Backend {
         Ok(())
     }
 
-    /// Makes changes visible, not durable.
+    /// Applies the changes. They become visible but are not yet durable.
     pub(super) fn apply(&self, changes: Changes) -> sled::Result<()> {
         match self {
             Self::Sled { db, log, meta, .. } => {
@@ -120,7 +122,7 @@ impl Backend {
         }
     }
 
-    /// Makes what was applied durable.
+    /// Makes the applied changes durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         match self {
             Self::Sled { file, .. } => file.sync_data(),
@@ -132,7 +134,7 @@ impl Backend {
         }
     }
 
-    /// How long the next sync of a simulated disk takes.
+    /// Returns the duration of the simulated disk's next fsync.
     #[cfg(test)]
     pub(super) fn sync_time(&self) -> std::time::Duration {
         match self {
@@ -141,17 +143,18 @@ impl Backend {
         }
     }
 
-    /// Wakes whoever sleeps although sled has an error for him. Writes nothing that would not be written.
+    /// Wakes a thread that is still blocked although sled has already failed its write. Writes only
+    /// data that is already pending.
     pub(super) fn wake(&self) {
         match self {
-            // The one who sleeps gets the error as well.
+            // Ignore the error: the blocked thread receives it too.
             Self::Sled { db, .. } => drop(db.flush()),
             #[cfg(test)]
             Self::Memory(_) => {}
         }
     }
 
-    /// A value beside the log.
+    /// Returns a metadata value.
     pub(super) fn meta(&self, key: MetaKey) -> sled::Result<Option<Value>> {
         match self {
             Self::Sled { meta, .. } => meta.get(key.name()),
@@ -160,7 +163,7 @@ impl Backend {
         }
     }
 
-    /// The records of a range with their keys, in order.
+    /// Returns the keys and records in `range`, in index order.
     pub(super) fn scan(
         &self,
         range: impl RangeBounds<u64>,

@@ -1,4 +1,4 @@
-//! The disk of a simulated machine: what was synced survives a power cut, the rest does not.
+//! An in-memory disk for the simulation. Only synced data survives a power cut.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,14 +13,14 @@ use rand::Rng;
 use super::database::{Changes, MetaKey};
 use super::medium::Value;
 
-/// How long a sync takes at most, where nobody has said otherwise: a little more than a good disk's.
+/// The default maximum duration of an fsync, slightly more than a good disk needs.
 const SYNC_TIME: Duration = Duration::from_millis(3);
 
 thread_local! {
     static DISKS: RefCell<BTreeMap<PathBuf, MemoryDisk>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// One database's disk. Clones are the same one.
+/// The simulated disk of one database. Clones share the same contents.
 #[derive(Debug, Clone)]
 pub(crate) struct MemoryDisk(Arc<Mutex<Inner>>);
 
@@ -39,7 +39,7 @@ struct Content {
 }
 
 impl MemoryDisk {
-    /// Puts an empty one at the place of a database: whoever opens that, on this thread, has this disk.
+    /// Registers an empty disk for `path`. A database opened at that path on this thread uses it.
     pub(crate) fn register(path: &Path) -> Self {
         let disk = Self(Arc::new(Mutex::new(Inner {
             visible: Content::default(),
@@ -55,12 +55,12 @@ impl MemoryDisk {
         DISKS.with_borrow(|disks| disks.get(path).cloned())
     }
 
-    /// The power is cut.
+    /// Simulates a power cut by discarding unsynced changes.
     pub(crate) fn cut_power(&self) {
         self.with(|inner| inner.visible = inner.synced.clone());
     }
 
-    /// Everything on it is gone.
+    /// Erases the disk.
     pub(crate) fn wipe(&self) {
         self.with(|inner| {
             inner.visible = Content::default();
@@ -68,7 +68,7 @@ impl MemoryDisk {
         });
     }
 
-    /// How long a sync takes at most from now on.
+    /// Sets the maximum duration of future fsyncs.
     pub(crate) fn set_sync_time_max(&self, time: Duration) {
         self.with(|inner| inner.sync_time_max = time);
     }
@@ -77,7 +77,7 @@ impl MemoryDisk {
         self.set_sync_time_max(SYNC_TIME);
     }
 
-    /// How long the next sync takes.
+    /// Returns a random duration for the next fsync.
     pub(super) fn sync_time(&self) -> Duration {
         let longest = self.with(|inner| inner.sync_time_max);
         rand::rng().random_range(Duration::ZERO..=longest)

@@ -1,12 +1,27 @@
-//! Step 4 of the walk: what a node promised, on disk.
+//! A node's durable state: its identity, Raft vote, log and snapshots, and the state machine built
+//! from them.
 //!
-//! Read in this order: `directory` (where it is), `identity` (whose it is), `startup` (what a start checks), `database`,
-//! `superblock` and `journal` (what is written), `writer` (when it is written), `log` with `view` (what openraft appends and
-//! reads) and `sizes` (how much of it there is), `state_machine` (what it applies), `snapshots` with `snapshot`, `inbox`
-//! and `snapshot_format` (what replaces a purged log), `backup` with `pace` (the sequences of one moment, for another
-//! cluster), `restore` with `raise` (a directory made of them), and `inspect` and `salvage` (all of it, from outside).
-//! `record`, `frame`, `hashing`, `files` and `error` serve them; `space`, `disk` and `failure` watch the disk below. Nothing
-//! here knows the network or HTTP.
+//! A lease passes through the store twice:
+//!
+//! - openraft appends the lease's entry to the `log`, which caches it and queues it for the writer
+//!   thread. The writer adds it to the journal, fsyncs, and notifies openraft (I3, durability). A
+//!   later checkpoint moves it to the sled database and updates the superblock.
+//! - Once a quorum has the entry, openraft passes it to the `state_machine`, which applies it to
+//!   the table and returns the outcome to the proposer.
+//!
+//! At startup, `recovery` checks the database and the snapshot against the superblock. The node
+//! refuses to start if its vote, log or snapshot would regress (I7).
+//!
+//! The other modules:
+//!
+//! - `disk`: the data directory, its identity file, durable file operations and disk health.
+//! - `db`: the sled database and the log record format.
+//! - `snapshot`: building, receiving and encoding the snapshots that replace a purged log.
+//! - `backup`: backups, restoring one as a new cluster, and salvaging one from a stopped node.
+//! - `inspect`: read-only examination of a stopped node's directory.
+//! - `error` and `failure`: errors at startup, and fatal errors at run time.
+//!
+//! Nothing here depends on the network or HTTP.
 
 mod applying;
 mod backup;
@@ -114,34 +129,36 @@ const SUPERBLOCK_NAME: &str = "superblock";
 const DATABASE_NAME: &str = "sled";
 const SNAPSHOTS_NAME: &str = "snapshots";
 
-/// An open store: its parts, for openraft and for those beside it.
+/// The components of an open store, for openraft and the rest of the node.
 #[derive(Debug)]
 pub(crate) struct Store {
     /// The Raft log.
     pub(crate) log: LogStore,
-    /// How much of it there is.
+    /// Reports the size of the log and the snapshot.
     pub(crate) log_size: LogSize,
-    /// What committed entries are applied to.
+    /// The state machine that applies committed entries.
     pub(crate) machine: StateMachine,
-    /// Reads the table beside the state machine.
+    /// Reads the state machine's table concurrently.
     pub(crate) tables: TableReader,
-    /// Where the leader's snapshots are received.
+    /// Receives snapshots from the leader.
     pub(crate) snapshots: SnapshotInbox,
-    /// The vote found at the start.
+    /// The vote found at startup.
     pub(crate) vote: Option<Vote>,
-    /// The last entry found at the start: what was promised before is recovered once it is applied.
+    /// The last log id found at startup. Once it is applied, the state includes everything that
+    /// this node acknowledged before the restart.
     pub(crate) last_log_id: Option<LogId>,
-    /// Tells when it cannot write any more, whoever waits for a write or nobody.
+    /// Reports a fatal error, even if no caller is waiting for a write.
     pub(crate) failed: FailureReceiver,
-    /// Tells when everything is written and closed.
+    /// Resolves when all writes are done and the files are closed.
     pub(crate) closed: StoreClosed,
-    /// Tells since when the disk has not answered.
+    /// Times the pending disk operation.
     io_timer: IoTimer,
     database: Weak<Database>,
     snapshot: CurrentSnapshot,
 }
 
-/// Resolves once `log`, `machine`, and all readers and builders made of them are dropped and the files closed.
+/// A signal that resolves once `log`, `machine`, and all their readers and snapshot builders are
+/// dropped and the files are closed.
 #[derive(Debug)]
 pub(crate) struct StoreClosed {
     closed: oneshot::Receiver<()>,
@@ -150,25 +167,22 @@ pub(crate) struct StoreClosed {
 impl StoreClosed {
     /// Waits until the store's files are closed.
     pub(crate) async fn wait(self) {
-        // The sender is only ever dropped.
+        // The sender never sends. It signals by being dropped.
         self.closed.await.ok();
     }
 }
 
 impl Store {
-    /// Opens a directory's store after checking that nothing that was promised is missing, or makes it where
-    /// there never was one. Nothing above this feature level is applied. Blocks on the disk.
+    /// Opens a directory's store, or creates one if none ever existed. Blocks on the disk.
     ///
-    /// # Errors
-    /// [`StoreError`] with what is missing and the way out.
+    /// Fails if the persisted vote or an acknowledged entry is missing; the error names what is
+    /// missing and how to recover. The store applies nothing above feature level `level_max`.
     pub(crate) fn open(dir: &DataDir, level_max: FeatureLevel) -> Result<Self, StoreError> {
         Self::open_with(dir, level_max, IoHook::default())
     }
 
-    /// The same on a thread of its own: it reads and checks the whole log, which may take seconds.
-    ///
-    /// # Errors
-    /// Those of [`Store::open`].
+    /// Runs [`Store::open`] on a blocking thread. Opening reads and verifies the whole log, which
+    /// may take seconds.
     pub(crate) async fn open_async(
         dir: &DataDir,
         level_max: FeatureLevel,
@@ -178,15 +192,13 @@ impl Store {
         opened.map_err(StoreError::io("open", dir.path()))?
     }
 
-    /// Refuses what is there of another store beside an identity that is in no cluster: before that joins one.
-    ///
-    /// # Errors
-    /// [`StoreError`] where there is something, or it cannot be told.
+    /// Fails if a directory that is not yet in a cluster contains parts of another store, or if
+    /// that cannot be determined. Call this before joining a cluster.
     pub(crate) fn check_no_orphan(dir: &DataDir) -> Result<(), StoreError> {
         startup::check_no_orphan(dir)
     }
 
-    /// The same, with a probe that looks into the syncs.
+    /// Opens the store like [`Store::open`], with a hook around its disk operations.
     pub(crate) fn open_with(
         dir: &DataDir,
         level_max: FeatureLevel,
@@ -238,9 +250,6 @@ impl Store {
     }
 
     /// Records the state of the store's files, to detect later that they were deleted or replaced.
-    ///
-    /// # Errors
-    /// [`StoreError`] if one of them cannot be read.
     pub(crate) async fn watch_directory(
         &self,
         dir: &DataDir,
@@ -250,7 +259,8 @@ impl Store {
         watch.flatten().map_err(StoreError::io("read", dir.path()))
     }
 
-    /// The disk below, with a floor in bytes, and what looks after it.
+    /// Returns a disk health handle with a free-space threshold in bytes, and the task that
+    /// monitors the disk.
     pub(crate) fn disk(&self, space: DiskSpace, threshold: u64) -> (Disk, DiskWatch) {
         let disk = Disk::new(space, threshold, self.io_timer.clone());
         let watch = DiskWatch::new(disk.clone(), Weak::clone(&self.database));

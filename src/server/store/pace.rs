@@ -1,9 +1,12 @@
-//! How fast sequences give values: their marks of some minutes ago, beside those of now. Advances and imports raise marks too, and
-//! give nothing to anybody.
+//! Measures how fast each sequence is used, by comparing its high-water mark with a sample from a
+//! few minutes earlier.
 //!
-//! Only names and marks are kept: with the map of sequences itself each place that changes meanwhile would be there
-//! twice, and first be copied. A backup carries the difference, so that whoever restores it can tell how much was granted
-//! afterwards.
+//! Advances and imports also raise marks, but they grant nothing and are excluded. A backup
+//! includes the measured growth, so that the operator who restores it can estimate how many values
+//! were granted afterwards.
+//!
+//! A sample holds only names and marks. Keeping a clone of the table instead would force the state
+//! machine to copy every part that it changes, and both copies would stay in memory.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,31 +20,34 @@ use super::state_machine::TableReader;
 use crate::sequence::{Sequence, SequenceName, Table};
 use crate::server::host;
 
-/// How often the marks are looked at. Those of the look before the last are compared with, so rates are those of the last 5 to
-/// 10 minutes: long enough to even out bursts, short enough to be of now.
+/// The sampling interval. Rates are measured against the second-newest sample, so they cover the
+/// last 5 to 10 minutes: long enough to smooth bursts and short enough to be current.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// A sequence that rises this many times as fast as it did over the last day is leased from by something that is broken, or stolen.
+/// The ratio of the current rate to the daily mean above which usage is a spike. A spike suggests a
+/// broken or compromised client.
 const SPIKE_FACTOR: f64 = 10.0;
-/// Below this many values between two looks it is not worth a word, however quiet the sequence was.
+/// The minimum number of values between two samples for a spike, however quiet the sequence was
+/// before.
 const SPIKE_VALUES_MIN: u64 = 100_000;
-/// Over which time the mean is taken, and for how much of it a node must have looked: a start at night knows no day.
+/// The period of the mean rate. Spikes are reported only after `MEAN_TIME_MIN` of sampling, because
+/// a node started at night has not yet seen daytime load.
 const MEAN_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 const MEAN_TIME_MIN: Duration = Duration::from_secs(6 * 60 * 60);
-/// The most sequences that are told to burn.
+/// The maximum number of spikes reported per sample.
 const SPIKES_MAX: usize = 16;
 
-/// Less is no time to measure in: one lease in a moment makes no rate.
+/// The shortest measurement window. One lease in a very short time does not give a meaningful rate.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
 
-/// Remembers the marks of some minutes ago. Clones share them.
+/// A tracker that samples high-water marks to compute usage rates. Clones share the samples.
 #[derive(Debug, Clone)]
 pub(crate) struct RateTracker {
     tables: TableReader,
     samples: Arc<Mutex<Samples>>,
 }
 
-/// The two last looks, or fewer.
+/// Up to two of the latest samples.
 #[derive(Debug, Default)]
 struct Samples {
     before: Option<Sample>,
@@ -51,29 +57,31 @@ struct Samples {
 #[derive(Debug, Clone)]
 struct Sample {
     at: Instant,
-    /// For how long marks are looked at.
+    /// The time since the first sample.
     age: Duration,
     marks: Marks,
     spikes: Arc<[UsageSpike]>,
 }
 
-/// The marks of those sequences that have one, in the order of their names.
+/// The marks of all sequences that have one, sorted by name.
 type Marks = Arc<Vec<(SequenceName, Mark)>>;
 
 #[derive(Debug, Clone, Copy)]
 struct Mark {
-    /// How far it rose since the sequence began, without leaps.
+    /// The mark's growth since the sequence's start value, excluding skipped values.
     net_growth: u64,
-    /// Values given a second, over the last day or as long as it is looked at.
+    /// The mean values granted per second over the last day, or since sampling began if that is
+    /// shorter.
     mean: f32,
 }
 
-/// How far advances and imports raised marks since the node began: those values were given to nobody. A clone shares structure.
+/// The distance by which advances and imports have raised each mark since the node started. These
+/// values were never granted. Clones share structure.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SkippedValues(OrdMap<SequenceName, u64>);
 
 impl SkippedValues {
-    /// The mark was there before such an entry.
+    /// Records an entry that raised the mark from `before` without granting values.
     pub(super) fn add(&mut self, name: SequenceName, sequence: &Sequence, before: Option<u64>) {
         let distance = rise(sequence, before);
         if 0 < distance {
@@ -82,7 +90,8 @@ impl SkippedValues {
         }
     }
 
-    /// How far the mark rose since the sequence began, but for these; `None` where it has none.
+    /// Returns the mark's growth since the start value, excluding skipped values. Returns `None` if
+    /// the sequence has no mark.
     fn net_growth(&self, name: &SequenceName, sequence: &Sequence) -> Option<u64> {
         sequence.high?;
         let skipped = self.0.get(name).copied().unwrap_or(0);
@@ -90,19 +99,18 @@ impl SkippedValues {
     }
 }
 
-/// A sequence that rises much faster than it used to.
+/// A sequence that is being used much faster than usual.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct UsageSpike {
-    /// Which.
     pub(crate) sequence: SequenceName,
-    /// Values that it gives a second.
+    /// The current rate, in values per second.
     pub(crate) now: f64,
-    /// Values that it gave a second over the last day.
+    /// The mean rate over the last day, in values per second.
     pub(crate) mean: f64,
 }
 
 impl RateTracker {
-    /// Of the sequences in these tables.
+    /// Creates a tracker for the sequences in `tables`.
     pub(crate) fn new(tables: TableReader) -> Self {
         Self {
             tables,
@@ -110,21 +118,24 @@ impl RateTracker {
         }
     }
 
-    /// Looks at the marks for ever, once they are those that were left: a node that starts applies its log anew.
+    /// Samples the marks forever. Waits for recovery first, because replaying the log at startup
+    /// would look like usage.
     pub(crate) async fn run(self, mut recovered: watch::Receiver<bool>) {
-        // Closed: the node ends.
+        // A closed channel means that the node is shutting down.
         if recovered.wait_for(|recovered| *recovered).await.is_err() {
             return;
         }
         loop {
-            // One that comes between the two is missed here, and not taken for a rise later.
+            // Read the skipped values before the table. An advance between the two reads is missed
+            // in this sample, but is not counted as usage later.
             let (at, skipped, table) = (
                 Instant::now(),
                 self.tables.skipped_values(),
                 self.tables.table(),
             );
             let last = self.lock().last.clone();
-            // Elsewhere: a large table takes its time. Where there is no thread now, the next look tells of both intervals.
+            // Sample in the background, because a large table is slow to scan. If no thread is
+            // available, the next sample covers both intervals.
             let sampling = host::in_background("pace", move || sample(at, &table, &skipped, last));
             if let Ok(sample) = sampling.await {
                 self.lock().push(sample);
@@ -133,7 +144,8 @@ impl RateTracker {
         }
     }
 
-    /// By how much the sequences of a table rose; nothing is known of it in the first second of a node.
+    /// Returns the recent growth of each sequence in `table`. The result is empty during the first
+    /// second of sampling.
     pub(crate) fn growth(&self, table: &Table) -> MarkGrowth {
         let Some(rates) = self.rates() else {
             return MarkGrowth::default();
@@ -149,8 +161,10 @@ impl RateTracker {
         }
     }
 
-    /// By how much marks rise a second; nothing is known of it in the first second of a node. Asked for after the table that it is
-    /// about, so that each leap which is in there is known.
+    /// Returns the current rates, or `None` during the first second of sampling.
+    ///
+    /// Call this after reading the table that the rates will be applied to, so that they account
+    /// for every advance in that table.
     pub(crate) fn rates(&self) -> Option<Rates> {
         let then = self.lock().oldest()?;
         let window = then.at.elapsed();
@@ -161,14 +175,14 @@ impl RateTracker {
         })
     }
 
-    /// Which sequences rise much faster than they used to.
+    /// Returns the usage spikes found by the latest sample.
     pub(crate) fn spikes(&self) -> Arc<[UsageSpike]> {
         let last = self.lock().last.clone();
         last.map_or_else(Arc::default, |last| last.spikes)
     }
 
     fn lock(&self) -> MutexGuard<'_, Samples> {
-        // Nothing panics while it is changed.
+        // No code panics while holding this lock.
         self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -189,7 +203,8 @@ impl Sample {
         self.marks.get(place.ok()?).map(|(_, mark)| *mark)
     }
 
-    /// The same for names that rise from call to call, without a search.
+    /// Returns a lookup function that scans forward instead of searching. The caller must pass
+    /// names in ascending order.
     fn marks_in_order(&self) -> impl FnMut(&SequenceName) -> Option<Mark> {
         let mut rest = self.marks.iter().peekable();
         move |name| {
@@ -200,7 +215,7 @@ impl Sample {
     }
 }
 
-/// By how much marks rise, over the last minutes.
+/// The growth rates of the high-water marks over the last few minutes.
 #[derive(Debug)]
 pub(crate) struct Rates {
     baseline: Sample,
@@ -209,12 +224,12 @@ pub(crate) struct Rates {
 }
 
 impl Rates {
-    /// By how much the mark of this sequence rises a second.
+    /// Returns the growth per second of one sequence's mark.
     pub(crate) fn rate(&self, name: &SequenceName, sequence: &Sequence) -> f64 {
         self.per_second(self.rise(name, sequence, self.baseline.mark(name)))
     }
 
-    /// The same for who goes through a table, in the order of its names.
+    /// Returns a faster rate lookup for a caller that iterates over a table in name order.
     pub(crate) fn in_order(&self) -> impl FnMut(&SequenceName, &Sequence) -> f64 {
         let mut then = self.baseline.marks_in_order();
         move |name, sequence| self.per_second(self.rise(name, sequence, then(name)))
@@ -230,13 +245,14 @@ impl Rates {
     }
 }
 
-/// The marks by now, beside those of the last look.
+/// Samples the current marks, and compares them with the previous sample to update means and detect
+/// spikes.
 fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Sample>) -> Sample {
     let elapsed = last.as_ref().map_or(Duration::ZERO, |last| at - last.at);
     let age = last
         .as_ref()
         .map_or(Duration::ZERO, |last| last.age + elapsed);
-    // A plain mean until it is a day's; then the older a rate is, the less it counts.
+    // Use an arithmetic mean for the first day, then an exponentially weighted one.
     let weight = elapsed.as_secs_f64() / age.clamp(Duration::from_secs(1), MEAN_TIME).as_secs_f64();
     let mut before = last.as_ref().map(Sample::marks_in_order);
     let mut spikes = Vec::new();
@@ -272,7 +288,7 @@ fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Samp
         let mean = (mean + (now - mean) * weight) as f32;
         Some((name.clone(), Mark { net_growth, mean }))
     });
-    // Tens of megabytes, which are not to be copied as they grow.
+    // Preallocate: the list can reach tens of megabytes, and growing it would copy it.
     let mut marks = Vec::with_capacity(table.len());
     marks.extend(marked);
     Sample {
@@ -288,7 +304,8 @@ fn float(number: u64) -> f64 {
     number as f64
 }
 
-/// From where the mark was, or from below the first value.
+/// Returns the mark's growth since `before`, or since just below the start value if `before` is
+/// `None`.
 fn rise(sequence: &Sequence, before: Option<u64>) -> u64 {
     let Some(high) = sequence.high else {
         return 0;

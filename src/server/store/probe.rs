@@ -1,26 +1,26 @@
-//! Where the store tells that it asks the disk for something. Tests look into its syncs here, stall them and make them
-//! fail, and stop its ears.
+//! Hooks around disk operations. In production they time each operation. Tests use them to observe,
+//! delay or fail an fsync, and to disable the superblock check at startup.
 
 use std::io;
 
 use super::disk::{IoGuard, IoTimer};
 use super::superblock::HardState;
 
-/// A moment at which the store asks the disk for something.
+/// A disk operation that the store is about to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IoStep {
-    /// The database's changes are about to be made durable.
+    /// An fsync of the database.
     Database {
-        /// How many keys they touch.
+        /// The number of key writes and removals.
         operations: usize,
-        /// Their bytes, as the sync rules count them.
+        /// The size of the changes, as `Changes::cost` counts it.
         cost: usize,
     },
-    /// A superblock slot is about to be written.
+    /// A write of a superblock slot.
     Superblock,
-    /// A group is about to be written into the journal.
+    /// A write of a group to the journal.
     Group {
-        /// How many keys of the database it touches.
+        /// The number of database keys that the group writes.
         operations: usize,
     },
 }
@@ -28,7 +28,7 @@ pub(crate) enum IoStep {
 #[cfg(test)]
 type Callback = std::sync::Arc<dyn Fn(IoStep) -> io::Result<()> + Send + Sync>;
 
-/// Whether a start hears what the superblock says against the database.
+/// Whether startup checks the database against the superblock's hard state.
 #[cfg(test)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum SuperblockCheck {
@@ -37,7 +37,7 @@ pub(super) enum SuperblockCheck {
     Disabled,
 }
 
-/// The pulse, and a test's hook.
+/// The timer for disk operations and, in tests, a callback before each one.
 #[derive(Clone, Default)]
 pub(crate) struct IoHook {
     timer: IoTimer,
@@ -48,7 +48,7 @@ pub(crate) struct IoHook {
 }
 
 impl IoHook {
-    /// Calls the hook at each step, on the thread that takes it.
+    /// Creates a hook that runs the callback before each operation, on the thread that performs it.
     #[cfg(test)]
     pub(crate) fn new(callback: impl Fn(IoStep) -> io::Result<()> + Send + Sync + 'static) -> Self {
         Self {
@@ -58,17 +58,17 @@ impl IoHook {
         }
     }
 
-    /// Since when the disk has not answered.
+    /// Returns the timer for disk operations.
     pub(super) fn timer(&self) -> &IoTimer {
         &self.timer
     }
 
-    /// The disk is asked from now until what this returns is dropped.
+    /// Starts timing a disk operation. Dropping the guard ends it.
     pub(super) fn start_io(&self) -> IoGuard<'_> {
         self.timer.start()
     }
 
-    /// Lets a start hear the superblock, or not.
+    /// Creates a hook that enables or disables the superblock check at startup.
     #[cfg(test)]
     pub(super) fn with_superblock_check(superblock_check: SuperblockCheck) -> Self {
         Self {
@@ -77,7 +77,8 @@ impl IoHook {
         }
     }
 
-    /// What the superblock is heard to have promised. The snapshot's name is always heard: nothing else has it.
+    /// Returns the hard state that startup must verify. With the check disabled, only the snapshot
+    /// name remains, because it is stored nowhere else.
     #[cfg(test)]
     pub(super) fn state_to_verify(&self, hard_state: HardState) -> HardState {
         match self.superblock_check {
@@ -94,10 +95,7 @@ impl IoHook {
         hard_state
     }
 
-    /// The step is about to be taken.
-    ///
-    /// # Errors
-    /// What a test plants.
+    /// Runs the test callback before an operation, and returns any error that it injects.
     #[cfg(test)]
     pub(super) fn before(&self, step: IoStep) -> io::Result<()> {
         self.callback

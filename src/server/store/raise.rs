@@ -1,10 +1,12 @@
-//! How far a restore raises sequences above what a backup has of them: what was granted after the backup is not in it (I1).
+//! Raises the high-water marks from a backup during a restore. Values granted after the backup are
+//! not in it, and must not be granted again (I1, uniqueness).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sequence::{RestoreStep, Sequence, SequenceName, Skip, Table};
 
-/// What the operator decides. A mark is raised to the highest of what is named for it, and never falls.
+/// The operator's instructions for raising marks. Each mark rises to the highest value that any
+/// instruction gives, and is never lowered.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RaisePolicy {
     /// The advance of every mark. It is not limited by `max_value`.
@@ -17,10 +19,10 @@ pub(crate) struct RaisePolicy {
     pub(crate) all_sequences_known: bool,
 }
 
-/// Why sequences are not raised so.
+/// An error in the instructions for raising marks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RaiseError {
-    /// Nothing is said of a sequence.
+    /// A sequence has neither a floor nor an advance.
     #[error(
         "nothing says how far {name} is to be raised: give it a --floor, or all an --advance-by"
     )]
@@ -32,9 +34,7 @@ pub(crate) enum RaiseError {
 
 impl RaisePolicy {
     /// Returns the table with raised marks, and with the steps that raise sequences created later.
-    ///
-    /// # Errors
-    /// [`RaiseError`] if a sequence has neither a floor nor an advance.
+    /// Fails if a sequence has neither a floor nor an advance.
     pub(crate) fn apply(&self, table: &Table) -> Result<Table, RaiseError> {
         let mut raised = table.clone();
         for (name, sequence) in table.iter() {
@@ -97,7 +97,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// `granted` up to 10, `new` from 5 on and without a grant, and `short` up to 3 of 4.
+    /// Returns a table with `granted` at mark 10, `new` starting at 5 with no mark, and `short` at
+    /// mark 3 with maximum 4.
     fn table() -> Table {
         let create = |text: &str, start, max_value| Command::Create {
             sequence: name(text),

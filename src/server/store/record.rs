@@ -1,8 +1,10 @@
-//! One log entry on disk: a record that is whole, and that names the one before it.
+//! The on-disk format of one log entry.
 //!
-//! A record is a format byte, a CRC-32C, its log id, the id of the record before it, and the payload. The
-//! database forgets without an error what damage makes unreadable; the chain of ids shows that a record is
-//! missing, and the superblock shows where the chain has to end (I7).
+//! A record is a format byte, a CRC-32C, its log id, the previous record's log id, and the payload.
+//!
+//! sled silently drops data that corruption has made unreadable. The chain of log ids reveals a
+//! missing record, and the superblock records how far the chain must reach (I7, the log never
+//! regresses).
 
 use std::io;
 
@@ -17,10 +19,10 @@ use openraft::entry::RaftEntry;
 /// The format byte.
 const MAGIC: &[u8] = &[1];
 
-/// Why bytes are not a record.
+/// An error decoding a record.
 pub(crate) type RecordError = FrameError;
 
-/// An entry and the id of the one before it, `None` for the first of all.
+/// An entry and its predecessor's log id, which is `None` for the first entry ever appended.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Record {
     pub(super) entry: Entry,
@@ -34,7 +36,7 @@ struct RecordFormat {
     payload: PayloadFormat,
 }
 
-/// An entry that does not fit a record.
+/// The error for an entry that exceeds the record size limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("an entry of {length} bytes is too large: a record has at most {RECORD_BYTES_MAX}")]
 pub(crate) struct TooLarge {
@@ -47,10 +49,8 @@ impl From<TooLarge> for io::Error {
     }
 }
 
-/// The record of an entry that follows `previous`.
-///
-/// # Errors
-/// [`TooLarge`] where it does not fit: the entry was made without asking for its bound.
+/// Encodes an entry that follows `previous`. Fails if the record would be too large, which means
+/// that the entry's creator did not check the limit.
 pub(super) fn encode(entry: &Entry, previous: Option<LogId>) -> Result<Vec<u8>, TooLarge> {
     let bytes = frame::seal(
         MAGIC,
@@ -68,10 +68,7 @@ pub(super) fn encode(entry: &Entry, previous: Option<LogId>) -> Result<Vec<u8>, 
     Ok(bytes)
 }
 
-/// The record that these bytes are.
-///
-/// # Errors
-/// [`RecordError`] where they are not what was written.
+/// Verifies and decodes a record.
 pub(super) fn decode(bytes: &[u8]) -> Result<Record, RecordError> {
     let body = frame::open(MAGIC, bytes)?;
     let format: RecordFormat =
@@ -86,12 +83,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record, RecordError> {
     })
 }
 
-/// Whether this is a whole record of a later version.
+/// Returns whether `bytes` is an intact record in a newer format version.
 pub(super) fn is_newer_version(bytes: &[u8]) -> bool {
     frame::is_newer_version(MAGIC, bytes)
 }
 
-/// The same with the checksum that it should have.
+/// Returns `bytes` with a valid format byte and checksum.
 #[cfg(any(fuzzing, test))]
 pub(super) fn resealed(bytes: &[u8]) -> Vec<u8> {
     let body = bytes.get(frame::seal(MAGIC, &[]).len()..);

@@ -1,7 +1,9 @@
-//! A data directory made of a backup: the only member of a new cluster, which goes on above the old one's values.
+//! Restores a backup into a data directory. The node becomes the only member of a new cluster,
+//! which continues above the old cluster's values.
 //!
-//! Its parts come in the order of their use, each durable before the next, and the identity last: without it every start
-//! refuses what is there, so a restore that was interrupted is none.
+//! The snapshot, database, superblock and identity file are written in that order, each durable
+//! before the next. A node refuses to start from a store without an identity file, so an
+//! interrupted restore can never be used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -30,13 +32,13 @@ use crate::server::types::{
     StoredMembership, Vote,
 };
 
-/// The only thing that a fresh disk may hold.
+/// The only entry that a freshly formatted disk may contain.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Why nothing is restored.
+/// An error that prevents a restore.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {
-    /// What is there may be somebody's promises.
+    /// The directory is not empty, and may hold another node's vote and log.
     #[error(
         "{} is not empty: restore into an empty directory; remove this one only if all in it is what an interrupted restore left",
         path.display()
@@ -45,7 +47,7 @@ pub(crate) enum RestoreError {
         /// The data directory.
         path: PathBuf,
     },
-    /// The sequences cannot be raised so.
+    /// The marks cannot be raised as instructed.
     #[error(transparent)]
     Raise(#[from] RaiseError),
     /// The directory cannot be used.
@@ -53,19 +55,19 @@ pub(crate) enum RestoreError {
     Store(#[from] StoreError),
 }
 
-/// What was made.
+/// The result of a successful restore.
 #[derive(Debug)]
 pub(crate) struct RestoreSummary {
     /// The new cluster.
     pub(crate) cluster: ClusterId,
-    /// Its sequences, with its epoch.
+    /// The restored table, with its new epoch.
     pub(crate) table: Table,
 }
 
-/// Makes a data directory of a backup's sequences, raised: node 1 of a cluster of one, to be reached at these addresses.
+/// Creates a data directory from a backup, with raised marks. The node becomes node 1 of a
+/// single-node cluster, at the given addresses.
 ///
-/// # Errors
-/// [`RestoreError`] where the directory is not empty or cannot be written, or the sequences cannot be raised so.
+/// Fails if the directory is not empty or not writable, or if the marks cannot be raised.
 pub(crate) fn restore(
     path: &Path,
     backup: &Backup,
@@ -84,7 +86,7 @@ pub(crate) fn restore(
         peer,
         incarnation,
     };
-    // No other node ever had an id here.
+    // The new cluster has never assigned any other node id.
     table.set_members([(node.get(), (&member).into())].into());
     let members = BTreeMap::from([(node, member)]);
     let cluster = ClusterId::generate();
@@ -109,7 +111,8 @@ pub(crate) fn restore(
     Ok(RestoreSummary { cluster, table })
 }
 
-/// Above the old one, and above that of every other restore of the same backup, unless two are made in one second.
+/// Returns an epoch above `old`. The wall clock also puts it above every earlier restore of the
+/// same backup, unless both run in the same second.
 fn next_epoch(old: u64, now: SystemTime) -> u64 {
     let since_1970 = now.duration_since(SystemTime::UNIX_EPOCH);
     let seconds = since_1970.map_or(0, |since| since.as_secs());
@@ -128,15 +131,15 @@ fn check_empty(path: &Path) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// A store in which this node has led, its membership is committed, and the log is purged to that: as if the table had
-/// always been its own.
+/// Creates a store that looks as if this node had been leader, committed its membership, taken a
+/// snapshot of `table` and purged the log.
 fn create_store(
     paths: &Paths,
     owner: Owner,
     old_last: Option<LogId>,
     (table, members): (&Table, &BTreeMap<NodeId, Member>),
 ) -> Result<(), StoreError> {
-    // Above all that the backup has, so that log ids go on rising.
+    // Start above the backup's term and index, so that log ids keep increasing.
     let old_term = old_last.map_or(0, |last| last.committed_leader_id().term);
     let leadership = Leadership::new(old_term.saturating_add(1), owner.node);
     let index = old_last.map_or(0, |last| last.index().saturating_add(1));
@@ -176,7 +179,7 @@ fn create_store(
         },
     )?;
     drop(database);
-    // The sender is only ever dropped.
+    // Wait for the database to close. The sender signals by being dropped.
     closed.blocking_recv().ok();
 
     let hard_state = HardState {

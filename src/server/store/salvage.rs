@@ -1,7 +1,10 @@
-//! A backup of a stopped node's directory, for the day on which so many nodes are lost that no quorum comes back.
+//! Builds a backup from a stopped node's data directory, for use after a quorum is permanently
+//! lost.
 //!
-//! Every entry of its log is applied, committed or not: one that was not may be granted or not, and marks only rise by it.
-//! The directory passes the check of a start first, and nothing in it changes.
+//! Every log entry is applied, whether or not it is known to be committed. Such an entry may or may
+//! not have been granted, and applying it is safe because it can only raise marks.
+//!
+//! The directory must pass the startup check first, and is not modified.
 
 use std::fs;
 use std::io;
@@ -23,10 +26,10 @@ use super::{DATABASE_NAME, directory, identity};
 use crate::sequence::FeatureLevel;
 use crate::server::types::ClusterId;
 
-/// The sequences of a stopped node, as far as its log goes.
+/// Returns a backup of a stopped node's table with its whole log applied.
 ///
-/// # Errors
-/// [`InspectError`] where it is no data directory of a cluster's member, a node runs on it, or a start would be refused.
+/// Fails if the path is not the data directory of a cluster member, a node is running on it, or the
+/// startup check fails.
 pub(crate) fn salvage(path: &Path) -> Result<Backup, InspectError> {
     let taken_ms = last_write_ms(&Paths::of(path));
     let (_copy, paths) = with_private_database(path)?;
@@ -58,7 +61,7 @@ pub(crate) fn salvage(path: &Path) -> Result<Backup, InspectError> {
             .check(state.table.header().level)
             .map_err(StoreError::from)?;
     }
-    // A node that was started meanwhile has changed what was read.
+    // A node that started in the meantime may have changed the files while they were read.
     directory::check_unused(path)?;
     Ok(to_backup(owner.cluster, taken_ms, state))
 }
@@ -67,7 +70,7 @@ fn to_backup(cluster: ClusterId, taken_ms: u64, state: State) -> Backup {
     Backup {
         cluster,
         taken_ms,
-        // A log does not tell when its entries were made.
+        // The growth is unknown, because the log does not record when entries were created.
         growth: MarkGrowth::default(),
         last: state.meta.last_log_id,
         table: state.table.restored(state.table.header().epoch),
@@ -87,7 +90,8 @@ fn apply_error(index: u64, error: &io::Error) -> StoreError {
     StoreError::RecordCorrupt { index, source }
 }
 
-/// When the node wrote for the last time: what others granted later is not in its directory.
+/// Returns the time of the node's last write. Values that other nodes granted after it are not in
+/// this directory.
 fn last_write_ms(paths: &Paths) -> u64 {
     let files = [paths.superblock.clone(), paths.database.join("db")];
     let written = files.iter().filter_map(|file| {

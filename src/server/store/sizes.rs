@@ -1,7 +1,9 @@
-//! How many bytes of log there are, so that it is shortened before a disk or a start notices.
+//! Tracks the size of the log in bytes, so that it is compacted before it fills the disk or slows
+//! down startup.
 //!
-//! Entries alone do not bound a log: one may have a hundred bytes or 64 KiB. The view keeps the sizes of its records,
-//! and [`LogSize`] answers for those who decide when a snapshot is due and when a follower is too far behind.
+//! An entry count alone does not limit the size, because an entry can take 100 bytes or 64 KiB. The
+//! log cache keeps the size of each record. [`LogSize`] exposes the totals to the code that decides
+//! when a snapshot is due and when a follower lags too far.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -11,12 +13,13 @@ use super::snapshots::CurrentSnapshot;
 use super::view::{SharedLog, next_index};
 use crate::server::types::LogId;
 
-/// The sizes of consecutive records, as sums: what lies between two of them is a difference.
+/// The sizes of consecutive records as prefix sums, so that the size of any range is one
+/// subtraction.
 #[derive(Debug, Default)]
 pub(super) struct RecordSizes {
-    /// What was counted before the first.
+    /// The running total before the first record.
     before: u64,
-    /// What was counted up to each and with it.
+    /// The running total up to and including each record.
     sums: VecDeque<u64>,
 }
 
@@ -25,18 +28,18 @@ impl RecordSizes {
         self.sums.back().copied().unwrap_or(self.before)
     }
 
-    /// One more at the end.
+    /// Appends a record's size.
     pub(super) fn push(&mut self, bytes: usize) {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         self.sums.push_back(self.sum().saturating_add(bytes));
     }
 
-    /// None but the first so many are left.
+    /// Keeps only the first `length` records.
     pub(super) fn truncate(&mut self, length: usize) {
         self.sums.truncate(length);
     }
 
-    /// The first so many go.
+    /// Removes the first `count` records.
     pub(super) fn remove_front(&mut self, count: usize) {
         for _ in 0..count {
             let Some(sum) = self.sums.pop_front() else {
@@ -46,7 +49,7 @@ impl RecordSizes {
         }
     }
 
-    /// The bytes without those of the first so many.
+    /// Returns the total size of all records after the first `count`.
     pub(super) fn after(&self, count: usize) -> u64 {
         let skipped = match count.checked_sub(1) {
             None => self.before,
@@ -56,19 +59,19 @@ impl RecordSizes {
     }
 }
 
-/// Asks how much log there is. Clones ask of the same log, and none of them keeps it open.
+/// A handle for querying the size of the log. Clones refer to the same log, and none keeps it open.
 #[derive(Debug, Clone)]
 pub(crate) struct LogSize {
     shared: Weak<SharedLog>,
     snapshot: CurrentSnapshot,
 }
 
-/// A part of the log.
+/// The size of a range of the log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LogSpan {
-    /// How many records there are in it.
+    /// The number of records.
     pub(crate) entries: u64,
-    /// Their bytes.
+    /// The total size of the records.
     pub(crate) bytes: u64,
 }
 
@@ -80,24 +83,25 @@ impl LogSize {
         }
     }
 
-    /// The last entry in the snapshot that counts.
+    /// Returns the last log id in the current snapshot.
     pub(crate) fn snapshot(&self) -> Option<LogId> {
         self.snapshot.last()
     }
 
-    /// Its bytes; none where there is none.
+    /// Returns the size of the current snapshot, or 0 if there is none.
     pub(crate) fn snapshot_bytes(&self) -> u64 {
         self.snapshot.length()
     }
 
-    /// When it was made, in seconds since 1970; `None` where there is none.
+    /// Returns when the current snapshot was written, in seconds since the Unix epoch, or `None` if
+    /// there is none.
     pub(crate) fn snapshot_written_at(&self) -> Option<u64> {
         let written_at = self.snapshot.file()?.written_at().ok()?;
         let written_at = written_at.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         Some(written_at.as_secs())
     }
 
-    /// What follows this entry in the log; nothing once the store is closed.
+    /// Returns the size of the log after `log_id`. The span is empty once the store is closed.
     pub(crate) fn above(&self, log_id: Option<LogId>) -> LogSpan {
         let shared = self.shared.upgrade();
         shared.map_or_else(LogSpan::default, |shared| {
@@ -105,7 +109,7 @@ impl LogSize {
         })
     }
 
-    /// The bytes of all records that were appended since the store was opened.
+    /// Returns the total size of the records appended since the store was opened.
     pub(crate) fn appended_bytes(&self) -> u64 {
         let shared = self.shared.upgrade();
         shared.map_or(0, |shared| shared.cache().appended_bytes)

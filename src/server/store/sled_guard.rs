@@ -1,4 +1,4 @@
-//! Bounds around the opening of sled, which panics and hangs on some damage.
+//! Timeouts and panic handling for opening sled, which can panic or hang on corrupt files.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -9,21 +9,23 @@ use super::error::StoreError;
 use crate::panic_guard::catch_panics;
 use crate::server::host;
 
-/// How long sled may take to open before it counts as hanging.
+/// The timeout for opening sled.
 pub(super) const OPEN_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long the syncs and reads after it may take: a slow disk is no damage.
+/// The timeout for the fsyncs and reads after opening. It is longer so that a slow disk is not
+/// mistaken for corruption.
 pub(super) const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
-/// How often sled's lock is looked at again.
+/// The interval between attempts to take sled's lock.
 const LOCK_RETRY: Duration = Duration::from_millis(5);
-/// How much longer either may take for each gigabyte.
+/// The time added to each timeout per GiB of database.
 const TIME_MAX_PER_GIB: Duration = Duration::from_secs(1);
-/// Into how many parts either is divided.
+/// The number of slices that a timeout is divided into.
 const SLICES: u32 = 50;
-/// The thread on which sled opens. Its panics, and those of sled's own threads meanwhile, are errors.
+/// The name of the thread that opens sled. While it runs, its panics and those of sled's own
+/// threads become errors.
 const OPEN_THREAD: &str = "store-open";
 
-/// Runs what may panic or hang on damaged files on a thread of its own. One that hangs is left behind: the
-/// process is about to end.
+/// Runs `work` on its own thread, and turns a panic or a timeout into an error. A hung thread is
+/// abandoned, because the process is about to exit.
 pub(super) fn run_guarded<T: Send + 'static>(
     path: &Path,
     time_max: Duration,
@@ -37,7 +39,7 @@ pub(super) fn run_guarded<T: Send + 'static>(
     let limit = time_max + TIME_MAX_PER_GIB.saturating_mul(gib);
     let (outcome, received) = mpsc::sync_channel(1);
     let thread = move || {
-        // Nobody listens any more once the limit has passed.
+        // The receiver is gone if the timeout has expired.
         outcome.send(catch_panics(work)).ok();
     };
     std::thread::Builder::new()
@@ -61,8 +63,8 @@ pub(super) fn run_guarded<T: Send + 'static>(
     }
 }
 
-/// Waits for this long. What a process stands still meanwhile (it is stopped, or its machine is suspended) is no time that
-/// sled had, and counts as one slice however long it is.
+/// Waits up to `limit`, in [`SLICES`] equal slices. sled cannot run while the process is stopped or
+/// the machine is suspended, so a pause of any length uses up only one slice.
 fn wait_in_slices<T>(
     limit: Duration,
     mut wait: impl FnMut(Duration) -> Result<T, mpsc::RecvTimeoutError>,
@@ -76,8 +78,11 @@ fn wait_in_slices<T>(
     Err(mpsc::RecvTimeoutError::Timeout)
 }
 
-/// sled's own threads hold its lock for a moment after the last handle of an earlier store in this process is gone.
-/// Nobody else can hold it, because the directory is locked; so where it is not given back, sled says what is wrong.
+/// Waits for sled's file lock to be released. sled's threads hold it briefly after an earlier store
+/// in this process is dropped.
+///
+/// No other node can hold it, because the data directory is locked. If the wait times out, sled
+/// reports the error when it opens.
 pub(super) fn wait_until_unlocked(file: &Path) {
     let Ok(file) = File::open(file) else {
         return;
@@ -95,7 +100,8 @@ pub(super) fn wait_until_unlocked(file: &Path) {
 mod tests {
     use super::*;
 
-    // A node that was stopped while it started, for longer than that may take, did not come back by itself.
+    // A node that is paused during startup for longer than the timeout must still start when it
+    // resumes.
     #[test]
     fn process_pause_uses_only_one_timeout_slice() {
         let limit = Duration::from_secs(5);
@@ -103,7 +109,7 @@ mod tests {
 
         let outcome = wait_in_slices(limit, |slice| {
             waited.push(slice);
-            // Each may have lasted for hours.
+            // Each of these timeouts could have lasted hours.
             match waited.len() {
                 3 => Ok("it is open"),
                 _ => Err(mpsc::RecvTimeoutError::Timeout),
@@ -124,13 +130,14 @@ mod tests {
         let (release_later, released_later) = mpsc::channel::<()>();
         let limit = Duration::from_millis(20);
 
-        // Released in the end, so that a limit that is missing is a failure and no hanging test.
+        // The work finishes eventually, so that a missing timeout fails the test instead of hanging
+        // it.
         let hung = run_guarded(path, limit, move || {
             released.recv_timeout(Duration::from_secs(10)).ok();
             Ok(())
         });
         let file = File::create(path.join("db")).unwrap();
-        // A hole: it takes no disk.
+        // A sparse file uses no disk space.
         file.set_len(1 << 30).unwrap();
         let large = run_guarded(path, limit, move || {
             released_later.recv_timeout(Duration::from_secs(10)).ok();

@@ -1,8 +1,8 @@
-//! Snapshot files beside the database: built here or received from the leader, then named in the superblock.
+//! Snapshot files, either built locally or received from the leader.
 //!
-//! A file is written under a temporary name, checked, made durable, given its own name, and only then named by
-//! the superblock. A file that is not named, or no longer, is removed when nobody uses it any more; what a
-//! crash leaves behind is removed at the next start.
+//! A file is written under a temporary name, checksummed, fsynced and renamed. Only then may the
+//! superblock reference it. An unreferenced file is deleted when its last handle is dropped. Files
+//! left by a crash are deleted at the next startup.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -26,37 +26,41 @@ use crate::server::formats::LogIdFormat;
 use crate::server::host;
 use crate::server::types::{LogId, SnapshotMeta};
 
-/// After so many bytes of a file that is built the disk is given them, and the build rests. Just less than one write of `snapshot_format`.
+/// The number of bytes after which a build starts writeback and pauses. It is slightly less than
+/// one buffered write of the snapshot encoder.
 const BURST_BYTES: u64 = snapshot_format::BUFFER_BYTES as u64 / 8 * 7;
-/// How long it rests: a stretch takes a millisecond, and a full table of short names thirteen seconds.
+/// The pause after each burst. A burst takes about 1 ms, so a full table of short names takes about
+/// 13 s to write.
 const BURST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) const COMPLETE_EXTENSION: &str = "snapshot";
 const TEMPORARY_EXTENSION: &str = "new";
 
-/// Which snapshot the superblock means: its file's name and content.
+/// The superblock's reference to a snapshot, which identifies both its file name and its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SnapshotName {
     last: Option<LogIdFormat>,
-    /// Random: a file of the same log position received again is another file.
+    /// A random id, so that receiving the same log position again creates a different file.
     id: u64,
     checksum: [u8; 32],
 }
 
 impl SnapshotName {
-    /// The last entry in it.
+    /// Returns the snapshot's last log id.
     pub(super) fn last(&self) -> Option<LogId> {
         self.last.map(Into::into)
     }
 
-    /// The file, with the log index in front so that a listing is in order.
+    /// Returns the file's path. The name starts with the log index, so that a directory listing is
+    /// in log order.
     pub(super) fn path(&self, directory: &Path) -> PathBuf {
         let index = self.last().map_or(0, |last| last.index());
         directory.join(format!("{index:020}-{:016x}.{COMPLETE_EXTENSION}", self.id))
     }
 }
 
-/// A complete, checked and durable snapshot. It never changes, and lives as long as it is named or in use.
+/// A complete, verified, durable and immutable snapshot. The file exists as long as the superblock
+/// references it or a handle is alive.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFile {
     inner: Arc<Inner>,
@@ -69,25 +73,22 @@ struct Inner {
     meta: SnapshotMeta,
     length: u64,
     referenced: AtomicBool,
-    /// How many transfers of it there are.
+    /// The number of transfers in progress.
     transfers: AtomicUsize,
 }
 
-/// A transfer of a snapshot to another node, as long as it lasts.
+/// A guard that marks a snapshot as being sent to another node.
 #[derive(Debug)]
 pub(crate) struct TransferGuard {
     file: SnapshotFile,
 }
 
-/// Reads a snapshot piece by piece.
+/// A sequential reader of a snapshot file.
 #[derive(Debug)]
 pub(crate) struct SnapshotReader(Arc<File>);
 
 impl SnapshotReader {
-    /// The next so many bytes.
-    ///
-    /// # Errors
-    /// The disk's, or `UnexpectedEof` where there are fewer.
+    /// Reads exactly `bytes` bytes. Fails with `UnexpectedEof` if fewer remain.
     pub(crate) async fn next(&mut self, bytes: usize) -> io::Result<Bytes> {
         let file = Arc::clone(&self.0);
         let read = move || {
@@ -106,46 +107,40 @@ impl Drop for TransferGuard {
 }
 
 impl SnapshotFile {
-    /// Its size in bytes.
+    /// Returns the file size in bytes.
     pub(crate) fn length(&self) -> u64 {
         self.inner.length
     }
 
-    /// When it was written.
-    ///
-    /// # Errors
-    /// The operating system's.
+    /// Returns the file's modification time.
     pub(super) fn written_at(&self) -> io::Result<SystemTime> {
         fs::metadata(&self.inner.path)?.modified()
     }
 
-    /// The BLAKE3 of its content.
+    /// Returns the BLAKE3 hash of the file.
     pub(crate) fn checksum(&self) -> [u8; 32] {
         self.inner.name.checksum
     }
 
-    /// What openraft knows of it, read from the file itself.
+    /// Returns openraft's metadata, as stored in the file's header.
     pub(crate) fn meta(&self) -> &SnapshotMeta {
         &self.inner.meta
     }
 
-    /// Opens it for reading, from its first byte.
-    ///
-    /// # Errors
-    /// The operating system's.
+    /// Opens the file for reading from the beginning.
     pub(crate) async fn open(&self) -> io::Result<SnapshotReader> {
         let path = self.inner.path.clone();
         let file = host::blocking(move || File::open(path)).await??;
         Ok(SnapshotReader(Arc::new(file)))
     }
 
-    /// It is being sent from now on, until that is dropped.
+    /// Marks the snapshot as being sent until the guard is dropped.
     pub(crate) fn transfer(&self) -> TransferGuard {
         self.inner.transfers.fetch_add(1, Ordering::Release);
         TransferGuard { file: self.clone() }
     }
 
-    /// Whether it is being sent.
+    /// Returns whether a transfer is in progress.
     pub(super) fn is_being_sent(&self) -> bool {
         0 < self.inner.transfers.load(Ordering::Acquire)
     }
@@ -154,23 +149,24 @@ impl SnapshotFile {
         self.inner.name
     }
 
-    /// Reads it whole and checks it.
+    /// Reads and verifies the whole snapshot.
     pub(super) fn read(&self) -> Result<State, SnapshotError> {
         let file = File::open(&self.inner.path).map_err(SnapshotError::Read)?;
         read_checked(file, self.inner.name)
     }
 
-    /// The superblock names it: from now on it stays.
+    /// Marks the file as referenced by the superblock, so that it is not deleted.
     pub(super) fn keep(&self) {
         self.inner.referenced.store(true, Ordering::Release);
     }
 
-    /// The superblock names another: it goes when nobody reads it any more.
+    /// Marks the file as no longer referenced. It is deleted when its last handle is dropped.
     pub(super) fn release(&self) {
         self.inner.referenced.store(false, Ordering::Release);
     }
 
-    /// The snapshot that the superblock names, and the state in it, for a node that knows levels up to this one.
+    /// Loads and verifies the snapshot that the superblock references. Fails if its feature level
+    /// is above `level_max`.
     pub(super) fn recover(
         directory: &Path,
         name: SnapshotName,
@@ -191,7 +187,8 @@ impl SnapshotFile {
         let state = match read_checked(file, name) {
             Ok(state) => state,
             Err(source) => {
-                // What is whole is what was written, by whichever version.
+                // If the checksum matches, the file is not corrupt and may come from a newer
+                // version.
                 let intact_level = snapshot_format::level_if_intact(&path, name.checksum);
                 intact_level.map_or(Ok(()), |level| level_max.check(level))?;
                 return Err(match (intact_level, source) {
@@ -229,20 +226,21 @@ fn read_checked(file: File, name: SnapshotName) -> Result<State, SnapshotError> 
 impl Drop for Inner {
     fn drop(&mut self) {
         if !self.referenced.load(Ordering::Acquire) {
-            // What stays behind is removed at the next start.
+            // If this fails, the next startup removes the file.
             fs::remove_file(&self.path).ok();
         }
     }
 }
 
-/// The directory of snapshots, made and cleaned.
+/// The snapshot directory, created and cleaned up when it is opened.
 #[derive(Debug, Clone)]
 pub(super) struct SnapshotDirectory {
     path: Arc<Path>,
 }
 
 impl SnapshotDirectory {
-    /// Makes the directory and removes all snapshots in it, whole or not, but the one that is named.
+    /// Creates the directory if needed, and removes every complete or partial snapshot except the
+    /// referenced one.
     pub(super) fn open(path: &Path, referenced: Option<SnapshotName>) -> Result<Self, StoreError> {
         files::create_directory(path).map_err(StoreError::io("create", path))?;
         let keep = referenced.map(|name| name.path(path));
@@ -263,7 +261,7 @@ impl SnapshotDirectory {
         Ok(Self { path: path.into() })
     }
 
-    /// Writes a state. The file is durable when this returns; nobody names it yet.
+    /// Writes `state` to a new, durable snapshot file that the superblock does not reference yet.
     pub(super) fn build(&self, state: &State) -> io::Result<SnapshotFile> {
         let temporary = self.temporary();
         let file = File::create(&temporary.path)?;
@@ -306,7 +304,7 @@ impl SnapshotDirectory {
     }
 }
 
-/// A file that grows a stretch at a time: all at once it would hold up whoever waits for a grant.
+/// A writer that pauses between bursts. Writing a whole snapshot at full speed would delay grants.
 struct ThrottledWriter<'a, R> {
     file: &'a File,
     pause: R,
@@ -331,7 +329,8 @@ impl<R: FnMut(Duration)> Write for ThrottledWriter<'_, R> {
         self.end += written as u64;
         let burst = NonZeroU64::new(self.end - self.begin);
         if let Some(burst) = burst.filter(|burst| BURST_BYTES <= burst.get()) {
-            // Linux begins to write it to the disk. A sync would be waited for, by the log's syncs too, and comes at the end.
+            // On Linux this starts writeback without waiting for it. An fsync would block, and
+            // would delay the log's fsyncs too, so the build syncs only at the end.
             fadvise(self.file, self.begin, Some(burst), Advice::DontNeed).ok();
             (self.pause)(BURST_PAUSE);
             self.begin = self.end;
@@ -344,7 +343,7 @@ impl<R: FnMut(Duration)> Write for ThrottledWriter<'_, R> {
     }
 }
 
-/// A file that is removed where it does not get its final name.
+/// A temporary file that is deleted on drop unless it was renamed.
 #[derive(Debug)]
 pub(super) struct TemporaryFile {
     pub(super) path: PathBuf,
@@ -352,7 +351,7 @@ pub(super) struct TemporaryFile {
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        // It is gone already where it was given its final name.
+        // The path no longer exists if the file was renamed.
         fs::remove_file(&self.path).ok();
     }
 }
@@ -376,7 +375,7 @@ mod tests {
     }
 }
 
-/// Snapshots for the tests of what carries them.
+/// Fixtures for tests of snapshot transfer.
 #[cfg(test)]
 pub(crate) mod testing {
     use super::super::failure;
@@ -385,7 +384,7 @@ pub(crate) mod testing {
     use crate::sequence::{Command, Settings, Table, testing};
     use crate::server::types::SnapshotMeta;
 
-    /// What one sequence adds to a snapshot at least.
+    /// The minimum number of bytes that one test sequence adds to a snapshot.
     const SEQUENCE_BYTES_MIN: usize = 128;
 
     fn snapshots(directory: &Path) -> SnapshotDirectory {
@@ -394,18 +393,19 @@ pub(crate) mod testing {
         }
     }
 
-    /// An inbox in this directory.
+    /// Creates an inbox in `directory`.
     pub(crate) fn inbox(directory: &Path) -> SnapshotInbox {
         let (failed, _) = failure::channel();
         SnapshotInbox::new(snapshots(directory), FeatureLevel::LATEST, failed)
     }
 
-    /// How many snapshots it would still take. Looking takes no place from one that comes at that moment.
+    /// Returns how many more snapshots the inbox would accept. Takes no permit, so it cannot block
+    /// a concurrent transfer.
     pub(crate) fn permits_left(inbox: &SnapshotInbox) -> usize {
         inbox.permits.available_permits()
     }
 
-    /// A snapshot in this directory, of at least so many bytes.
+    /// Builds a snapshot of at least `bytes_min` bytes in `directory`.
     pub(crate) fn snapshot(
         directory: &Path,
         meta: &SnapshotMeta,

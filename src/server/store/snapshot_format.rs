@@ -1,9 +1,19 @@
-//! The layout of a snapshot: a header with the nodes, then the sequences in pieces, in the order of their names, then each
-//! session and what its batches were answered, one piece each, then the request keys in pieces, the oldest first. Tokens,
-//! restore steps and name shares (from feature level 3 on) and windows follow.
+//! The snapshot file format.
 //!
-//! `magic | length, header | length, piece | …`, lengths as 32-bit little-endian numbers. The BLAKE3 of all of it
-//! stands in the superblock and travels with the snapshot. Neither side holds more than a few pieces in memory.
+//! The layout is `magic | length, header | length, piece | …`. Each length is a 32-bit
+//! little-endian integer, and a piece is one encoded value or list of limited size. The sections
+//! are, in order:
+//!
+//! - The header, which includes the nodes.
+//! - The sequences, sorted by name.
+//! - Each session and then the stored reply to each of its batches, one piece each.
+//! - The idempotency keys, oldest first.
+//! - The tokens.
+//! - The restore steps and name shares, from feature level 3 on.
+//! - The windows, up to the end of the file.
+//!
+//! The BLAKE3 hash of the whole file is stored in the superblock and sent with the snapshot.
+//! Neither the writer nor the reader buffers more than a few pieces.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -24,70 +34,70 @@ use crate::server::codec::{self, DecodeError};
 use crate::server::formats::MembershipFormatError;
 use crate::server::types::SnapshotMeta;
 
-/// Hashed and written at once: both cost less by the byte in large pieces.
+/// The size of the write buffer. Hashing and writing both cost less per byte in large blocks.
 pub(super) const BUFFER_BYTES: usize = 256 * 1024;
 const PIECE_SEQUENCES_MAX: usize = 256;
 /// A sequence takes at most 256 bytes.
 const PIECE_BYTES_MAX: usize = PIECE_SEQUENCES_MAX * 256 + 8;
-/// A session without its answers takes less.
+/// The size limit of a session without its replies.
 const SESSION_BYTES_MAX: usize = 256;
-/// A key takes at most 8 KiB: what 256 leases were answered.
+/// A key takes at most 8 KiB: the stored reply to 256 leases.
 const PIECE_KEYS_MAX: usize = 16;
 const KEYS_BYTES_MAX: usize = PIECE_KEYS_MAX * 8 * 1024 + 8;
 /// A token takes at most 3 KiB: 16 scopes with the longest names.
 const PIECE_TOKENS_MAX: usize = 16;
 const TOKENS_BYTES_MAX: usize = PIECE_TOKENS_MAX * 3 * 1024 + 8;
-/// What a batch is answered takes a few times the bytes of the batch.
+/// The reply to a batch is at most a few times the size of the batch.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
-/// No table that fits a node's memory comes near it.
+/// The size limit of a snapshot, far above any table that fits in a node's memory.
 pub(super) const SNAPSHOT_BYTES_MAX: u64 = 1 << 34;
 
-/// Why bytes are not a snapshot.
+/// An error reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
     /// The file cannot be read.
     #[error("it cannot be read")]
     Read(#[source] io::Error),
-    /// No snapshot, or a version that this program does not know.
+    /// The file is not a snapshot, or has an unsupported version.
     #[error("unknown format")]
     Format,
-    /// It may hold what this program does not know.
+    /// The snapshot is at a feature level that this binary does not support.
     #[error(transparent)]
     Level(#[from] UnsupportedLevel),
-    /// A piece longer than any may be.
+    /// A piece exceeds its size limit.
     #[error("a piece of {length} bytes is longer than {limit}")]
     TooLong {
-        /// What stands in front of it.
+        /// The piece's length prefix.
         length: usize,
-        /// What may stand there.
+        /// The maximum length.
         limit: usize,
     },
     /// A header or piece that does not decode.
     #[error("its content does not decode")]
     Content(#[source] DecodeError),
-    /// The membership in it is none.
+    /// The membership is invalid.
     #[error("its membership is not valid")]
     Membership(#[source] MembershipFormatError),
-    /// It ends before all that it announces, or goes on after it.
+    /// The content is shorter or longer than the header declares.
     #[error("it ends elsewhere than it says")]
     Length,
-    /// Not as many sequences as the header says.
+    /// The number of sequences differs from the header's count.
     #[error("it has {found} sequences, not {expected}")]
     Count {
-        /// How many there are.
+        /// The number read.
         found: u64,
-        /// How many there should be.
+        /// The number in the header.
         expected: u64,
     },
-    /// Not the bytes that were written.
+    /// The checksum differs from the one in the superblock.
     #[error("its checksum does not match")]
     Checksum,
-    /// It is another log position's snapshot than its name says.
+    /// The last log id differs from the one in the snapshot's name.
     #[error("it ends at another entry than its name says")]
     LogIdMismatch,
 }
 
-/// A state machine's whole state.
+/// The complete state of a state machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) meta: SnapshotMeta,
@@ -96,7 +106,7 @@ pub(super) struct State {
 
 type PieceFormat = Vec<(SequenceName, Sequence)>;
 
-/// A session, and how many of its answers follow.
+/// A session and the number of stored replies that follow it.
 #[derive(Serialize, Deserialize)]
 struct SessionFormat {
     id: SessionId,
@@ -105,7 +115,7 @@ struct SessionFormat {
     answers: u64,
 }
 
-/// An answer under its batch's number.
+/// A batch number and its stored reply.
 type AnswerFormat = (u64, StoredResult);
 
 /// Writes a snapshot.
@@ -139,16 +149,15 @@ pub(super) fn write(state: &State, file: impl Write) -> io::Result<Digest> {
     if has_name_rules {
         write_name_rules(&mut file, &state.table)?;
     }
-    // Without any, it is what it was before there were windows, of which a node that knows no caches has none.
+    // An empty list writes nothing, so the format is unchanged at feature level 1, which has no
+    // windows.
     write_pieces(&mut file, state.table.windows(), PIECE_SEQUENCES_MAX)?;
     file.flush()?;
     Ok(file.get_ref().digest())
 }
 
-/// Reads a snapshot whole.
-///
-/// # Errors
-/// [`SnapshotError`] where it is not what was written.
+/// Decodes a whole snapshot. Returns its digest, which the caller must compare with the expected
+/// checksum.
 pub(super) fn read(file: impl Read) -> Result<(State, Digest), SnapshotError> {
     let mut file = HashingStream::new(io::BufReader::new(file));
     let header = header::read(&mut file)?;
@@ -188,15 +197,13 @@ pub(super) fn read(file: impl Read) -> Result<(State, Digest), SnapshotError> {
     Ok((state, file.digest()))
 }
 
-/// Reads only what a snapshot is of.
-///
-/// # Errors
-/// [`SnapshotError`] where there is no header.
+/// Reads only the snapshot's metadata from its header.
 pub(super) fn read_meta(file: impl Read) -> Result<SnapshotMeta, SnapshotError> {
     header::read(&mut io::BufReader::new(file))?.into_meta()
 }
 
-/// The feature level of a snapshot of any version, where the file is whole by the checksum that belongs to it.
+/// Returns the feature level of a snapshot in any format version, or `None` unless the file matches
+/// `checksum`.
 pub(super) fn level_if_intact(path: &Path, checksum: [u8; 32]) -> Option<FeatureLevel> {
     let mut file = HashingStream::new(io::BufReader::new(File::open(path).ok()?));
     let level = header::read_level(&mut file).ok()?;
@@ -204,10 +211,7 @@ pub(super) fn level_if_intact(path: &Path, checksum: [u8; 32]) -> Option<Feature
     (file.digest().checksum == checksum).then_some(level)
 }
 
-/// The feature level of a snapshot of any version.
-///
-/// # Errors
-/// [`SnapshotError`] where it is none.
+/// Reads the feature level of a snapshot in any format version.
 pub(super) fn read_level(mut file: impl Read) -> Result<FeatureLevel, SnapshotError> {
     header::read_level(&mut file)
 }
@@ -294,9 +298,9 @@ fn read_list<T: DeserializeOwned>(
     }
 }
 
-/// The windows, to the end of the file.
+/// Reads windows up to the end of the file.
 fn read_windows(file: &mut impl Read, table: &mut Table) -> Result<(), SnapshotError> {
-    // A window takes less than a sequence.
+    // A window takes fewer bytes than a sequence.
     while let Some(piece) = read_piece::<Vec<(SequenceName, Window)>, PIECE_BYTES_MAX>(file)? {
         for (name, window) in piece {
             if table.get(&name).is_none() || table.header().level < FeatureLevel::CACHES {
@@ -341,14 +345,14 @@ fn read_session(file: &mut impl Read) -> Result<(SessionId, Session), SnapshotEr
     Ok((id, session))
 }
 
-/// The next piece, which must be there.
+/// Reads the next piece, and fails at the end of the file.
 pub(super) fn read_required<T: DeserializeOwned, const LIMIT: usize>(
     file: &mut impl Read,
 ) -> Result<T, SnapshotError> {
     read_piece::<T, LIMIT>(file)?.ok_or(SnapshotError::Length)
 }
 
-/// Writes these, so many in a piece at most.
+/// Writes `items` in pieces of at most `piece_max` items.
 pub(super) fn write_pieces<T: Serialize>(
     file: &mut impl Write,
     items: impl Iterator<Item = T>,
@@ -369,7 +373,7 @@ pub(super) fn write_piece(file: &mut impl Write, piece: &impl Serialize) -> io::
     file.write_all(&bytes)
 }
 
-/// The next piece, or `None` at the end of the file.
+/// Reads the next piece, or returns `None` at the end of the file.
 pub(super) fn read_piece<T: DeserializeOwned, const LIMIT: usize>(
     file: &mut impl Read,
 ) -> Result<Option<T>, SnapshotError> {
@@ -419,7 +423,7 @@ mod tests {
         let beyond = |announced: &str, limit: usize| {
             let mut bytes = Vec::new();
             write(&State::default(), &mut bytes).unwrap();
-            // The last of the header are the numbers of sequences, sessions and keys.
+            // The header ends with the counts of sequences, sessions and keys.
             let at = bytes.len()
                 - match announced {
                     "sequences" => 24,
@@ -451,7 +455,7 @@ mod tests {
 
     #[test]
     fn largest_sequences_fit_piece_limit() {
-        // All of them in one would be far beyond a piece's bytes.
+        // These would far exceed the size limit in a single piece.
         let count = 4 * PIECE_SEQUENCES_MAX + 1;
         let create = |number: usize| Command::Create {
             sequence: format!("{number:0>128}").parse().unwrap(),
@@ -474,7 +478,7 @@ mod tests {
         assert_eq!(read(&*bytes).unwrap().0, state);
     }
 
-    /// As many leases as one command has, each of the shortest name.
+    /// Returns a command with the maximum number of leases, each with the shortest name.
     fn leases(key: u128) -> Command {
         let part = GrantPart {
             sequence: "p".parse().unwrap(),
@@ -506,7 +510,7 @@ mod tests {
         });
         let in_one = in_one.unwrap();
 
-        // Granted, and granted before.
+        // The first batch is granted, and the second replays the same keys.
         table.apply(at(2), &[sent(1, 0..in_one), sent(2, 0..in_one)]);
 
         let sessions = table.sessions().iter();

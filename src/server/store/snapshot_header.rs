@@ -1,7 +1,11 @@
-//! The header of a snapshot: what it is of, the nodes, and how much follows. Older ones are read as what they meant.
+//! The snapshot header: the last log id, the membership, the nodes, and the number of items in each
+//! section. Older versions are converted when they are read.
 //!
-//! The feature level comes first, and stays there in every later version: whoever does not know that version can tell why. Another
-//! layout is written only at the level that came with it, because until then a node may go back to an older program.
+//! The feature level is the header's first field and must stay there in all future versions. A
+//! binary that does not support a version can then still report the level that it would need.
+//!
+//! A new layout is written only once the cluster is at the feature level that introduced it,
+//! because until then a node may be downgraded.
 
 use std::io::{self, Read, Write};
 
@@ -13,19 +17,20 @@ use crate::sequence::{FeatureLevel, KnownNode, Table, TableHeader};
 use crate::server::formats::{LogIdFormat, StoredMembershipFormat};
 use crate::server::types::{SnapshotMeta, StoredMembership};
 
-/// The last byte is the format's version. This one is written from feature level 3 on.
+/// The last byte is the format version. This version is written from feature level 3 on.
 pub(super) const MAGIC: &[u8; 8] = b"HWsnap\0\x06";
 /// The version before restore steps and name shares. It has the same header.
 const MAGIC_WITHOUT_NAME_RULES: &[u8; 8] = b"HWsnap\0\x05";
-/// The version before tokens. It is written as long as there never was any.
+/// The version before tokens. It is still written below feature level 3 if no token was ever
+/// created.
 const MAGIC_WITHOUT_TOKENS: &[u8; 8] = b"HWsnap\0\x04";
 /// The version before feature levels.
 const MAGIC_WITHOUT_LEVEL: &[u8; 8] = b"HWsnap\0\x03";
-/// The version before admitted nodes: its nodes are the members.
+/// The version before node admission. Its nodes are the members.
 const MAGIC_WITHOUT_NODES: &[u8; 8] = b"HWsnap\0\x02";
-/// The version before sessions: its header ends before theirs, and so does the file.
+/// The version before sessions. It has neither their counts in the header nor their sections.
 const MAGIC_WITHOUT_SESSIONS: &[u8; 8] = b"HWsnap\0\x01";
-/// A membership fits one record; the header is little more.
+/// The membership fits in one log record, and the header is not much larger.
 const HEADER_BYTES_MAX: usize = 128 * 1024;
 
 #[derive(Serialize, Deserialize)]
@@ -35,7 +40,7 @@ pub(super) struct HeaderFormat {
     pub(super) tokens: TokensFormat,
 }
 
-/// How often the tokens were changed, and how many there are.
+/// The number of changes to the tokens so far, and the current number of tokens.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TokensFormat {
     pub(super) changes: u64,
@@ -49,7 +54,8 @@ struct HeaderWithoutTokens {
     rest: HeaderWithoutLevel,
 }
 
-/// The header of a snapshot without a feature level, and what follows that in a later one.
+/// The header of a snapshot without a feature level. In later versions these fields follow the
+/// level.
 #[derive(Serialize, Deserialize)]
 pub(super) struct HeaderWithoutLevel {
     pub(super) last_log_id: Option<LogIdFormat>,
@@ -61,7 +67,7 @@ pub(super) struct HeaderWithoutLevel {
     pub(super) keys: u64,
 }
 
-/// What the table holds beside its sequences, but for its feature level.
+/// The table's header without its feature level.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct TableFormat {
     epoch: u64,
@@ -77,7 +83,7 @@ impl From<TableHeader> for TableFormat {
     }
 }
 
-/// The next node id, and who has one.
+/// The next node id to assign, and the nodes that already have one.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct NodesFormat {
     pub(super) next: u64,
@@ -142,7 +148,8 @@ impl NodesFormat {
         }
     }
 
-    /// Before nodes were admitted, those of the only membership were all.
+    /// Derives the nodes from the membership, for versions before node admission, in which only
+    /// members had ids.
     fn from_membership(membership: &StoredMembershipFormat) -> Result<Self, SnapshotError> {
         let membership: StoredMembership = membership
             .clone()
@@ -175,7 +182,7 @@ impl From<HeaderWithoutTokens> for HeaderFormat {
 }
 
 impl HeaderFormat {
-    /// Writes it, after the version that it needs.
+    /// Writes the magic and the header, in the oldest of versions 4 to 6 that supports the content.
     pub(super) fn write(self, file: &mut impl Write) -> io::Result<()> {
         if self.has_name_rules() {
             file.write_all(MAGIC)?;
@@ -190,7 +197,7 @@ impl HeaderFormat {
         write_piece(file, &HeaderWithoutTokens { level, rest })
     }
 
-    /// Whether restore steps and name shares follow the tokens.
+    /// Returns whether restore steps and name shares follow the tokens.
     pub(super) fn has_name_rules(&self) -> bool {
         FeatureLevel::NEW_NAMES <= self.level
     }
@@ -216,10 +223,7 @@ impl HeaderFormat {
     }
 }
 
-/// The feature level of a snapshot of any version, also of one that this program does not know.
-///
-/// # Errors
-/// [`SnapshotError`] where there is none.
+/// Reads the feature level of a snapshot in any format version, including newer ones.
 pub(super) fn read_level(file: &mut impl Read) -> Result<FeatureLevel, SnapshotError> {
     let ([kind @ .., first], [found_kind @ .., found]) = (*MAGIC_WITHOUT_TOKENS, read_magic(file)?);
     if found_kind != kind {
@@ -229,17 +233,14 @@ pub(super) fn read_level(file: &mut impl Read) -> Result<FeatureLevel, SnapshotE
         return Ok(FeatureLevel::FIRST);
     }
     let mut bytes = [0; size_of::<u32>()];
-    // The length of the header, and what it begins with.
+    // Skip the header's length, then read its first field.
     file.read_exact(&mut bytes)
         .and_then(|()| file.read_exact(&mut bytes))
         .map_err(SnapshotError::Read)?;
     FeatureLevel::from_number(u32::from_le_bytes(bytes)).ok_or(SnapshotError::Format)
 }
 
-/// Reads the header of any version that this program knows.
-///
-/// # Errors
-/// [`SnapshotError`] where there is none, or what follows it may not be known.
+/// Reads the header in any supported format version. Fails if the feature level is unsupported.
 pub(super) fn read(file: &mut impl Read) -> Result<HeaderFormat, SnapshotError> {
     let older = match &read_magic(file)? {
         MAGIC | MAGIC_WITHOUT_NAME_RULES => {

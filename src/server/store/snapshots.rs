@@ -1,4 +1,8 @@
-//! The snapshot that counts: how one is built beside the state machine, and how the superblock comes to name it.
+//! Manages the current snapshot: builds new ones in the background and records them in the
+//! superblock.
+//!
+//! The current snapshot is only ever replaced by a newer one (I7, the snapshot never regresses).
+//! The old file is released only after the superblock durably references the new one.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +19,8 @@ use super::writer::Command;
 use crate::server::host;
 use crate::server::types::{LogId, TypeConfig};
 
-/// Writes the state of one moment to a file, while the state machine goes on.
+/// A builder that writes a point-in-time state to a file while the state machine keeps applying
+/// entries.
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
     state: State,
@@ -26,7 +31,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotFile>> {
-        // Moved: what it alone holds is freed where it is written.
+        // Move the state, so that any data that only this copy holds is freed on the background
+        // thread.
         let state = std::mem::take(&mut self.state);
         let directory = self.snapshots.directory.clone();
         let file = host::in_background("snapshot", move || directory.build(&state))
@@ -37,13 +43,13 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-/// The snapshot that the superblock names, and how it comes to name another. Clones share it.
+/// The current snapshot and the means to replace it. Clones share the same state.
 #[derive(Debug, Clone)]
 pub(super) struct SnapshotManager {
     directory: SnapshotDirectory,
     queue: mpsc::Sender<Command>,
     current: CurrentSnapshot,
-    /// One at a time, so that an older one never replaces a newer.
+    /// Serializes replacements, so that an older snapshot never replaces a newer one.
     replace_lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) failures: FailureSender,
 }
@@ -64,7 +70,7 @@ impl SnapshotManager {
         }
     }
 
-    /// Builds one of this state.
+    /// Returns a builder for a snapshot of `state`.
     pub(super) fn builder(&self, state: State) -> SnapshotBuilder {
         SnapshotBuilder {
             state,
@@ -72,13 +78,13 @@ impl SnapshotManager {
         }
     }
 
-    /// Shows which one counts, also later.
+    /// Returns a handle that always refers to the current snapshot.
     pub(super) fn current(&self) -> CurrentSnapshot {
         self.current.clone()
     }
 
-    /// Makes a snapshot the one that counts, durably, unless a newer one does: a build that took long may end
-    /// after an installation. Returns the one that counts.
+    /// Durably makes `file` the current snapshot unless the current one is at least as new, and
+    /// returns the current snapshot. A slow build can finish after a newer snapshot was installed.
     pub(super) async fn set_current(&self, file: SnapshotFile) -> io::Result<SnapshotFile> {
         let _guard = self.replace_lock.lock().await;
         if let Some(current) = self.current.file()
@@ -88,7 +94,7 @@ impl SnapshotManager {
         }
         let writer_stopped = || io::Error::other("the store's writer has ended");
         let (done, reply) = oneshot::channel();
-        // Kept from here on: if the answer is lost, the superblock may name it.
+        // Keep the file from here on. Even if the reply is lost, the superblock may reference it.
         file.keep();
         let command = Command::SetSnapshot {
             name: file.name(),
@@ -102,24 +108,24 @@ impl SnapshotManager {
         let before = self.current.lock().replace(file.clone());
         if let Some(before) = before {
             before.release();
-            // Its file goes with it, which takes milliseconds for a large one.
+            // Dropping the last handle deletes the file, which takes milliseconds if it is large.
             host::blocking(move || drop(before)).await?;
         }
         Ok(file)
     }
 }
 
-/// The snapshot that the superblock names, as it is now.
+/// A shared handle to the snapshot that the superblock currently references.
 #[derive(Debug, Clone)]
 pub(super) struct CurrentSnapshot(Arc<Mutex<Option<SnapshotFile>>>);
 
 impl CurrentSnapshot {
-    /// The last entry in it.
+    /// Returns the snapshot's last log id.
     pub(super) fn last(&self) -> Option<LogId> {
         self.lock().as_ref().and_then(|file| file.name().last())
     }
 
-    /// Its bytes.
+    /// Returns the snapshot's size in bytes, or 0 if there is none.
     pub(super) fn length(&self) -> u64 {
         self.lock().as_ref().map_or(0, SnapshotFile::length)
     }
@@ -129,12 +135,12 @@ impl CurrentSnapshot {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<SnapshotFile>> {
-        // Nothing panics while it is changed.
+        // No code panics while holding this lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// As openraft sees it.
+/// Wraps a snapshot file in openraft's snapshot type.
 pub(super) fn to_raft_snapshot(file: SnapshotFile) -> SnapshotOf<TypeConfig, SnapshotFile> {
     Snapshot {
         meta: file.meta().clone(),

@@ -1,8 +1,11 @@
-//! How much room the data directory's file system has, and the ballast that gives a start some (I9, I10).
+//! Measures free space in the data directory's file system, and maintains the ballast file (I9,
+//! bounded resources; I10, liveness).
 //!
-//! A full disk must not keep a node from starting: a start writes a little, and only a running node serves again by
-//! itself once there is room. So a file that holds nothing but its place lies in the directory, and a start that finds
-//! the disk full removes it. Below the floor a leader proposes nothing; who asks is in `disk`.
+//! A full disk must not prevent a node from starting: startup needs to write a little, and only a
+//! running node resumes service automatically when space is freed. The ballast file reserves space
+//! for this. A node that finds the disk full at startup deletes it.
+//!
+//! `Disk` compares free space with the threshold below which a leader stops proposing.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -18,16 +21,18 @@ use super::error::StoreError;
 use super::identity::DataDir;
 
 const BALLAST_NAME: &str = "ballast";
-/// Two of sled's segments: what several starts and elections write, or what a start and some seconds of appends do.
+/// Two sled segments. This covers several startups and elections, or one startup and a few seconds
+/// of appends.
 const BALLAST_BYTES: u64 = 16 * 1024 * 1024;
-/// A start goes on with this much: sled fills the rest of its newest segment, 8 MiB, and little else is written.
+/// The free space needed to start. sled fills the rest of its newest 8 MiB segment, and little else
+/// is written.
 const START_BYTES: u64 = 10 * 1024 * 1024;
-/// A file system that cannot allocate is filled in pieces of this size.
+/// The write size for filling the ballast on a file system without `fallocate`.
 const PIECE_BYTES: usize = 64 * 1024;
-/// How often a start looks again whether there is room.
+/// The interval between free-space checks while startup waits.
 const START_PAUSE: Duration = Duration::from_secs(1);
 
-/// The file system under a data directory.
+/// The file system that holds a data directory.
 #[derive(Debug)]
 pub(crate) struct DiskSpace {
     path: PathBuf,
@@ -35,10 +40,7 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// The file system of this directory.
-    ///
-    /// # Errors
-    /// [`StoreError`] where the directory cannot be opened.
+    /// Opens the file system that holds `dir`.
     pub(crate) fn of(dir: &DataDir) -> Result<Self, StoreError> {
         Self::at(dir.path())
     }
@@ -52,16 +54,13 @@ impl DiskSpace {
         })
     }
 
-    /// The bytes that this process may still write.
-    ///
-    /// # Errors
-    /// The operating system's.
+    /// Returns the number of bytes available to this process.
     pub(super) fn free(&self) -> io::Result<u64> {
         let found = fstatvfs(&self.directory)?;
         Ok(found.f_bavail.saturating_mul(found.f_frsize))
     }
 
-    /// Waits until there is room for a start, and gives up the ballast for it.
+    /// Waits until there is enough free space to start, deleting the ballast if necessary.
     pub(crate) async fn wait_for_space(&self) {
         let mut warned = false;
         while let Some(shortage) = self.free_space_for_start() {
@@ -73,13 +72,14 @@ impl DiskSpace {
         }
     }
 
-    /// What is missing for a start, also without the ballast.
+    /// Deletes the ballast if there is too little space to start. Returns the shortage if space is
+    /// still insufficient.
     fn free_space_for_start(&self) -> Option<SpaceShortage> {
         let found = || self.free().ok().filter(|free| *free < START_BYTES);
         found()?;
         match fs::remove_file(self.ballast()) {
             Ok(()) => tracing::warn!("the disk is full: the ballast made room for a start"),
-            // Where there is none, nothing can be given up.
+            // There is no ballast to delete.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => tracing::error!(%error, "the ballast cannot be removed"),
         }
@@ -89,17 +89,15 @@ impl DiskSpace {
         })
     }
 
-    /// Makes the ballast where it is missing and both it and the floor leave some room.
-    ///
-    /// # Errors
-    /// The operating system's. What was made is removed again.
+    /// Creates the ballast if it is missing or incomplete, provided that free space is at least the
+    /// threshold plus twice the ballast's size. Removes a partial file on error.
     pub(super) fn ensure_ballast(&self, threshold: u64) -> io::Result<()> {
         let path = self.ballast();
         if is_fully_allocated(&path) || self.free()? < threshold.saturating_add(2 * BALLAST_BYTES) {
             return Ok(());
         }
         fill(&path).inspect_err(|_| {
-            // The error that is told is the first one.
+            // Ignore this error and return the original one.
             fs::remove_file(&path).ok();
         })
     }
@@ -109,7 +107,7 @@ impl DiskSpace {
     }
 }
 
-/// A disk with too little room for a start.
+/// The error for a disk with too little free space to start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the disk of {} has {} MiB free, and a start needs {}: free some",
@@ -120,9 +118,9 @@ struct SpaceShortage {
     free: u64,
 }
 
-/// Whether the file takes the place that it is there for.
+/// Returns whether the ballast's full size is allocated on disk.
 fn is_fully_allocated(path: &Path) -> bool {
-    // A block of `blocks` has 512 bytes, whatever the file system's have.
+    // `blocks` counts 512-byte units, whatever the file system's block size.
     fs::metadata(path).is_ok_and(|found| BALLAST_BYTES <= found.blocks().saturating_mul(512))
 }
 
@@ -134,7 +132,8 @@ fn fill(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Fills a file on a file system that cannot allocate, by chance, so that none makes it smaller.
+/// Fills a file on a file system without `fallocate`. Random data prevents the file system from
+/// compressing it.
 fn fill_with_random_data(file: &mut File) -> io::Result<()> {
     let mut piece = [0; PIECE_BYTES];
     for _ in 0..BALLAST_BYTES / PIECE_BYTES as u64 {
@@ -158,12 +157,12 @@ mod tests {
         assert!(is_fully_allocated(&ballast));
         assert_eq!(fs::metadata(&ballast).unwrap().len(), BALLAST_BYTES);
 
-        // A short one, as a full disk leaves it, is made whole.
+        // A short file, as left by a full disk, is allocated again in full.
         File::create(&ballast).unwrap().set_len(4096).unwrap();
         space.ensure_ballast(0).unwrap();
         assert!(is_fully_allocated(&ballast));
 
-        // There is room here, so it stays.
+        // There is enough free space, so the ballast stays.
         assert_eq!(space.free_space_for_start(), None);
         assert!(is_fully_allocated(&ballast));
     }

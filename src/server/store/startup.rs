@@ -1,8 +1,12 @@
-//! What every start checks before this node takes part again (I7).
+//! Recovers and verifies the store before the node takes part in Raft again (I7, vote, log and
+//! snapshot never regress).
 //!
-//! The database forgets without an error what damage makes unreadable. So the superblock says what must be
-//! there, the chain of records says whether anything is missing between, and where they disagree the start ends
-//! with what is missing and the way out. Nothing is repaired here.
+//! sled silently drops data that corruption has made unreadable. The superblock therefore records
+//! what must exist, and the chain of records reveals any gap. Recovery loads the snapshot, replays
+//! the journal into the database, and checks both against the superblock.
+//!
+//! If anything is missing, the node refuses to start and reports what is missing and how to
+//! recover. Corruption is never repaired here.
 
 use std::fs;
 use std::io;
@@ -27,7 +31,7 @@ use crate::server::formats::{LogIdFormat, VoteFormat};
 use crate::server::types::{LogId, Vote};
 use openraft::entry::RaftEntry;
 
-/// A store that passed.
+/// A verified store, ready for writing.
 pub(super) struct RecoveredStore {
     pub(super) shared: Arc<SharedLog>,
     pub(super) superblock: Superblock,
@@ -37,7 +41,7 @@ pub(super) struct RecoveredStore {
     pub(super) state: State,
 }
 
-/// Where the parts of a store are. `inspect` has the database in a copy.
+/// The paths of a store's components. `inspect` points `database` at a copy.
 #[derive(Debug, Clone)]
 pub(super) struct Paths {
     pub(super) superblock: PathBuf,
@@ -46,7 +50,7 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    /// Those of a data directory.
+    /// Returns the standard paths in a data directory.
     pub(super) fn of(directory: &Path) -> Self {
         Self {
             superblock: directory.join(SUPERBLOCK_NAME),
@@ -56,7 +60,7 @@ impl Paths {
     }
 }
 
-/// Opens a directory's store, or makes it where there never was one.
+/// Opens and verifies a directory's store, or creates one if none ever existed.
 pub(super) fn recover(
     dir: &DataDir,
     level_max: FeatureLevel,
@@ -82,7 +86,8 @@ pub(super) fn recover(
         purged: cache.purged,
         snapshot: slot.hard_state.snapshot,
     };
-    // An unacknowledged tail is kept, so from now on it is promised. The database has what the journal had.
+    // Recovery keeps an unacknowledged log tail, so the hard state must cover it from now on. The
+    // journal has been replayed into the database, so this slot may supersede it.
     superblock
         .write(&persisted)
         .map_err(StoreError::io("write", &paths.superblock))?;
@@ -96,7 +101,7 @@ pub(super) fn recover(
     })
 }
 
-/// Whose promises a directory's store must hold.
+/// Returns the owner that the directory's superblock must record.
 pub(super) fn owner(identity: &Identity, directory: &Path) -> Result<Owner, StoreError> {
     let Some(record) = &identity.formation else {
         return Err(StoreError::NotInCluster {
@@ -110,8 +115,9 @@ pub(super) fn owner(identity: &Identity, directory: &Path) -> Result<Owner, Stor
     })
 }
 
-/// Refuses what is there of a store beside an identity that is in no cluster: a database that holds something, or the
-/// superblock of other disks. Told before a cluster is joined, because that changes the identity.
+/// Fails if a directory that is not yet in a cluster has a non-empty database without a superblock,
+/// or a superblock of another incarnation. This must run before joining a cluster, because joining
+/// changes the identity file.
 pub(super) fn check_no_orphan(dir: &DataDir) -> Result<(), StoreError> {
     let paths = Paths::of(dir.path());
     if dir.identity().formation.is_some()
@@ -124,7 +130,8 @@ pub(super) fn check_no_orphan(dir: &DataDir) -> Result<(), StoreError> {
     superblock::check_owner(&paths.superblock, found, expected)
 }
 
-/// Whose promises a store must hold beside an identity that is in no cluster: the cluster is not known, its disks are.
+/// Returns the expected owner for a directory that is not yet in a cluster. Only the incarnation is
+/// known, so only the incarnation is compared.
 pub(super) fn unformed_owner(identity: &Identity, found: Owner) -> Owner {
     Owner {
         incarnation: identity.incarnation,
@@ -132,8 +139,9 @@ pub(super) fn unformed_owner(identity: &Identity, found: Owner) -> Owner {
     }
 }
 
-/// Makes a store where there never was one: database, then superblock, then the mark in the identity, each
-/// durable before the next. Nothing is promised before the last.
+/// Creates a store if none ever existed. Writes the database, the superblock and the flag in the
+/// identity file in that order, each durable before the next. The node cannot vote or acknowledge
+/// entries before the last step.
 fn create_if_new(dir: &DataDir, paths: &Paths, owner: Owner) -> Result<(), StoreError> {
     let created = dir.store_state() == StoreState::Created;
     #[cfg(test)]
@@ -149,15 +157,16 @@ fn create_if_new(dir: &DataDir, paths: &Paths, owner: Owner) -> Result<(), Store
     dir.mark_store_created()
 }
 
-/// Whether there is a store to check.
+/// Whether a directory has a store to verify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StorePresence {
     Present,
-    /// None came to be, whatever is there of a database in the making.
+    /// No store was completed, although a partially created database may exist.
     Absent,
 }
 
-/// Tells a store from one that was never finished. Where none was, a database that holds anything was not in the making.
+/// Distinguishes an existing store from an unfinished creation. An unfinished database is always
+/// empty, so a database that has data but no superblock is an error.
 pub(super) fn detect_store(paths: &Paths, state: StoreState) -> Result<StorePresence, StoreError> {
     if state == StoreState::Created || paths.superblock.exists() {
         return Ok(StorePresence::Present);
@@ -178,7 +187,7 @@ pub(super) fn detect_store(paths: &Paths, state: StoreState) -> Result<StorePres
             | StoreError::RecordCorrupt { .. }
             | StoreError::NewerVersion { .. },
         ) => true,
-        // Whether it holds anything is not known.
+        // Whether the database holds data is unknown, so return the error.
         Err(StoreError::Io { source, .. }) if source.kind() != io::ErrorKind::NotFound => {
             return found.map(|_| StorePresence::Present);
         }
@@ -191,7 +200,7 @@ pub(super) fn detect_store(paths: &Paths, state: StoreState) -> Result<StorePres
     Ok(StorePresence::Absent)
 }
 
-/// Removes what a crash left of a database in the making.
+/// Removes a database whose creation was interrupted by a crash.
 fn remove_unfinished_creation(path: &Path) -> Result<(), StoreError> {
     if !path.exists() {
         return Ok(());
@@ -203,7 +212,7 @@ fn remove_unfinished_creation(path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// A store in which nothing is missing.
+/// A store that passed the startup check.
 pub(super) struct VerifiedStore {
     pub(super) slot: SuperblockContents,
     pub(super) database: Database,
@@ -212,8 +221,10 @@ pub(super) struct VerifiedStore {
     pub(super) state: State,
 }
 
-/// The check: whatever was promised is there. What can be told without opening the database comes first, because sled
-/// writes when it opens. `look` sees the database before it is judged.
+/// Verifies that everything in the hard state is present.
+///
+/// Checks that do not need the database run first, because sled writes when it opens. `observe` is
+/// called with the database after the journal is replayed and before the log is verified.
 pub(super) fn check(
     paths: &Paths,
     (owner, level_max): (Owner, FeatureLevel),
@@ -247,7 +258,8 @@ pub(super) fn check(
     })
 }
 
-/// Reads everything above the purge marker: each record whole, each naming the one before it.
+/// Reads the log above the purge marker, and verifies that each record is intact and links to its
+/// predecessor.
 fn check_log(database: &Database, slot: HardState) -> Result<LogCache, StoreError> {
     let purged = database
         .meta::<LogIdFormat>(MetaKey::Purged)?
@@ -285,7 +297,8 @@ fn greater_vote(stored: Option<VoteFormat>, persisted: Option<Vote>) -> Option<V
     stored.max(persisted.map(Into::into)).map(Into::into)
 }
 
-/// Whether all that was promised is there: as records, as purged, or in the snapshot.
+/// Verifies that the snapshot covers the purged log, and that the log or the snapshot reaches the
+/// last acknowledged entry.
 fn check_log_bounds(
     slot: HardState,
     cache: &LogCache,

@@ -1,7 +1,11 @@
-//! Step 5 of the walk: committed entries change the table, in log order.
+//! The Raft state machine, which applies committed entries to the table in log order.
 //!
-//! The table lives in memory. It is as durable as the log and the snapshot it is made from: after a start it is
-//! the snapshot's, and openraft applies the log to it again.
+//! openraft passes each entry here once it is committed. The state machine decodes it, applies it
+//! under the table's write lock, and sends the outcome to the waiting proposer, which replies to
+//! the clients. The rest of the node reads the table through a `TableReader`.
+//!
+//! The table is held only in memory, and its durability comes from the log and the snapshot. At
+//! startup it is loaded from the snapshot, and openraft replays the log on top.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -29,37 +33,41 @@ use crate::sequence::{
 use crate::server::host;
 use crate::server::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// After how many entries the hash of the state is remembered, at the same ones on every node.
+/// The state hash is recorded at every log index divisible by this, so all nodes record the same
+/// indices.
 const STATE_HASH_INTERVAL: u64 = 64;
-/// How many of these hashes: some thousand entries, more than any node lags behind that is well.
+/// The number of state hashes kept. They span about 2,000 entries, more than a healthy node lags.
 const STATE_HASHES_MAX: usize = 32;
 
-/// The replicated state, and what openraft asks of it.
+/// The replicated state, as openraft's `RaftStateMachine`.
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     shared: TableReader,
     snapshots: SnapshotManager,
     level_max: FeatureLevel,
-    /// How large the log may get above a snapshot that is being sent.
+    /// The limit on log growth while a snapshot is being sent.
     log_hold: Option<LogHold>,
 }
 
-/// The log that whoever is sent a snapshot needs next.
+/// A limit on the log retained for a follower that is receiving a snapshot and needs the following
+/// entries next.
 #[derive(Debug)]
 struct LogHold {
     size: LogSize,
     bytes_max: u64,
 }
 
-/// Reads the table as the last entry left it. Clones read the same table.
+/// A handle that reads the table as of the last applied entry. Clones read the same table.
 ///
-/// There is one, and it is changed where it stands: a copy for readers beside it would share each place, so that an entry had
-/// to copy whatever it touches, and the more there is the less of it is in the processor's cache.
+/// There is one table, updated in place under a lock. A separate copy for readers would share all
+/// its structure, so every entry would have to copy whatever it changes. That costs more as the
+/// table outgrows the CPU cache.
 #[derive(Debug, Clone)]
 pub(crate) struct TableReader {
     state: Arc<RwLock<State>>,
     state_hashes: Arc<Mutex<VecDeque<(u64, StateHash)>>>,
-    /// How often the tokens were changed: every request asks, and nobody waits for it.
+    /// The number of token changes. It is atomic because every request reads it and must not wait
+    /// for the lock.
     token_changes: Arc<AtomicU64>,
     skipped_values: Arc<Mutex<SkippedValues>>,
 }
@@ -74,48 +82,48 @@ impl TableReader {
         }
     }
 
-    /// The table as it is now. It shares structure with the state machine's, and does not change; as long as it is kept, what changes
-    /// there is copied first.
+    /// Returns an immutable copy of the table. The copy shares structure with the state machine's
+    /// table, which must copy on write while the copy exists.
     pub(crate) fn table(&self) -> Table {
         self.read(|state| state.table.clone())
     }
 
-    /// The generation of the cluster's history.
+    /// Returns the epoch, the generation of the cluster's history.
     pub(crate) fn epoch(&self) -> u64 {
         self.read(|state| state.table.header().epoch)
     }
 
-    /// Whether the sequence is there, not retired, and has a cache.
+    /// Returns whether the sequence exists, is not retired and has a cache.
     pub(crate) fn is_cached(&self, name: &SequenceName) -> bool {
         self.read(|state| state.table.is_cached(name))
     }
 
-    /// The feature level of the table.
+    /// Returns the table's feature level.
     pub(crate) fn level(&self) -> FeatureLevel {
         self.read(|state| state.table.header().level)
     }
 
-    /// How often the tokens were changed; 0 where there never was any.
+    /// Returns the number of token changes, which is 0 if no token was ever created.
     pub(crate) fn token_changes(&self) -> u64 {
         self.token_changes.load(Ordering::Acquire)
     }
 
-    /// The tokens as they are now.
+    /// Returns the current tokens.
     pub(crate) fn tokens(&self) -> Tokens {
         self.read(|state| state.table.tokens().clone())
     }
 
-    /// Whether this secret of a token is accepted.
+    /// Returns whether the table accepts this token secret.
     pub(crate) fn accepts_token(&self, id: TokenId) -> bool {
         self.read(|state| state.table.tokens().check(id).is_ok())
     }
 
-    /// The table and the last entry in it: these two belong together.
+    /// Returns the table and its last applied log id, read atomically.
     pub(crate) fn table_at(&self) -> (Table, Option<LogId>) {
         self.read(|state| (state.table.clone(), state.meta.last_log_id))
     }
 
-    /// The hash of the state after some entries, by their indexes.
+    /// Returns the recent state hashes, each with its log index.
     pub(crate) fn state_hashes(&self) -> Vec<(u64, StateHash)> {
         self.lock_state_hashes().iter().copied().collect()
     }
@@ -129,19 +137,19 @@ impl TableReader {
     }
 
     fn lock_state_hashes(&self) -> MutexGuard<'_, VecDeque<(u64, StateHash)>> {
-        // Nothing panics while it is changed.
+        // No code panics while holding this lock.
         self.state_hashes
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How far marks rose without that anybody was given values.
+    /// Returns how far marks were raised without granting values.
     pub(super) fn skipped_values(&self) -> SkippedValues {
         self.lock_skipped_values().clone()
     }
 
     fn lock_skipped_values(&self) -> MutexGuard<'_, SkippedValues> {
-        // Nothing panics while it is changed.
+        // No code panics while holding this lock.
         self.skipped_values
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -158,11 +166,11 @@ impl TableReader {
     }
 
     fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        // It panics where an invariant does not hold, and then the process ends.
+        // The lock is poisoned only by a violated invariant, and that panic exits the process.
         read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Nobody reads meanwhile.
+    /// Modifies the state under the write lock.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let changed = change(&mut state);
@@ -173,7 +181,8 @@ impl TableReader {
 }
 
 impl StateMachine {
-    /// A state machine that goes on from a snapshot's state, and applies nothing above this level.
+    /// Creates a state machine from a snapshot's state. It applies nothing above feature level
+    /// `level_max`.
     pub(super) fn new(state: State, snapshots: SnapshotManager, level_max: FeatureLevel) -> Self {
         Self {
             shared: TableReader::new(state),
@@ -183,13 +192,13 @@ impl StateMachine {
         }
     }
 
-    /// While a snapshot is being sent no other is built, so that the log above it stays for whoever gets it
-    /// (openraft#1706), up to so many bytes.
+    /// Postpones new snapshots while one is being sent, until the log after it reaches `bytes_max`.
+    /// This retains the entries that the receiver needs next (databendlabs/openraft#1706).
     pub(crate) fn hold_log_for_transfers(&mut self, size: LogSize, bytes_max: u64) {
         self.log_hold = Some(LogHold { size, bytes_max });
     }
 
-    /// The latest feature level that this node knows.
+    /// Returns the highest feature level that this node supports.
     pub(crate) fn level_max(&self) -> FeatureLevel {
         self.level_max
     }
@@ -203,7 +212,7 @@ impl StateMachine {
             })
     }
 
-    /// Reads its table.
+    /// Returns a reader for the table.
     pub(super) fn reader(&self) -> TableReader {
         self.shared.clone()
     }
@@ -219,7 +228,8 @@ impl StateMachine {
             let applied = state.apply(entry)?;
             let level = state.table.header().level;
             if let Err(later) = self.snapshots.failures.check(self.level_max, level) {
-                // What comes after this entry may be unknown here. So nobody sees this one either.
+                // This node may not understand the entries that follow. Roll this one back so that
+                // no reader sees the new level.
                 if let Some(before) = before {
                     *state = before;
                 }
@@ -239,7 +249,7 @@ impl StateMachine {
     }
 }
 
-/// The nodes of a membership, as the table knows them.
+/// Converts a membership's nodes to the table's representation.
 pub(super) fn node_infos(membership: &Membership) -> BTreeMap<u64, NodeInfo> {
     let nodes = membership.nodes();
     nodes
@@ -266,7 +276,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
             let applied = self.apply_entry(entry)?;
-            // Whoever is answered may read at once, here too, and finds what was answered (I6).
+            // Respond only after the entry is applied. A client that reads immediately, even from
+            // this node, then sees its own write (I6, linearizable reads).
             if let Some(responder) = responder {
                 responder.send(applied);
             }
@@ -307,7 +318,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         let last = self.shared.read(|state| state.meta.last_log_id);
         if meta.last_log_id < last {
-            // Going back would grant again what was granted since.
+            // Installing an older state would grant the same values again (I1, uniqueness).
             return Err(io::Error::other(format!(
                 "I1: the state would fall from {} to {meta}",
                 or_nothing(last)
@@ -319,7 +330,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .map_err(io::Error::other)?;
         self.snapshots.set_current(snapshot).await?;
         let before = self.shared.change(|now| std::mem::replace(now, state));
-        // Freed outside the lock: a large table takes its time.
+        // Free the old state outside the lock, because dropping a large table is slow.
         drop(before);
         Ok(())
     }

@@ -1,9 +1,16 @@
-//! What this node promised, in a file of its own: the witness against a database that forgets (I7).
+//! The superblock file, which stores the hard state outside sled so that startup can detect data
+//! that sled has lost (I7, vote, log and snapshot never regress).
 //!
-//! Two slots of one page are written in turn, so a torn write spoils at most the slot that was not yet relied
-//! on. The slot is written after the database where something rises and before it where something falls: a
-//! crash leaves the database ahead of the slot, never behind it. Behind the slots is the `journal`: the groups that
-//! were made durable since, with what was promised by each.
+//! The file holds two one-page slots, followed by the journal. The journal contains the groups made
+//! durable since the newest slot, each with its own hard state.
+//!
+//! Invariants:
+//!
+//! - Slots are written alternately, so a torn write can corrupt only the slot that nothing depends
+//!   on yet.
+//! - When the state advances, the database is written before the slot. When the log is truncated,
+//!   the slot is written first. A crash can therefore leave the database ahead of the slot, but
+//!   never behind it.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,17 +30,17 @@ use crate::server::codec;
 use crate::server::formats::{LogIdFormat, VoteFormat};
 use crate::server::types::{ClusterId, Incarnation, LogId, NodeId, Vote};
 
-/// The last byte is the format's version.
+/// The last byte is the format version.
 const MAGIC: &[u8] = b"HWslot\0\x02";
-/// The same without a journal behind the slots.
+/// Version 1, which has the same slots but no journal.
 const MAGIC_1: &[u8] = b"HWslot\0\x01";
-/// One page of every disk and file system in use.
+/// One page on every disk and file system in common use.
 const SLOT_BYTES: usize = 4096;
 const SLOT_BODY_BYTES: usize = SLOT_BYTES - MAGIC.len() - 4;
 const SLOTS_BYTES: usize = 2 * SLOT_BYTES;
 const FILE_BYTES: usize = SLOTS_BYTES + JOURNAL_BYTES;
 
-/// Whose promises these are.
+/// The node that a superblock belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Owner {
     pub(super) cluster: ClusterId,
@@ -41,32 +48,33 @@ pub(super) struct Owner {
     pub(super) incarnation: Incarnation,
 }
 
-/// What was promised: nothing of it may be missing after a start.
+/// The vote, log bounds and snapshot that must survive a crash. Startup fails if any of it is
+/// missing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct HardState {
     /// The greatest vote.
     pub(super) vote: Option<Vote>,
-    /// The last entry, or where the log is purged to if none follows.
+    /// The last log id, or the purge marker if no entry follows it.
     pub(super) last: Option<LogId>,
-    /// Where the log is purged to.
+    /// The last purged log id.
     pub(super) purged: Option<LogId>,
-    /// The snapshot that stands for what is purged.
+    /// The current snapshot, which replaces the purged entries.
     pub(super) snapshot: Option<SnapshotName>,
 }
 
-/// What the file says: the newest whole slot, and the groups behind it.
+/// The contents of the file: the newest intact slot and the journal groups that follow it.
 #[derive(Debug)]
 pub(super) struct SuperblockContents {
     pub(super) owner: Owner,
-    /// By the last group, or by the slot where none follows.
+    /// The hard state of the last group, or of the slot if no group follows it.
     pub(super) hard_state: HardState,
-    /// What the database may lack, in the order in which it was written.
+    /// Changes that may not have reached the database, in write order.
     pub(super) groups: Vec<Changes>,
-    /// The next slot's is greater.
+    /// The next slot is written with this counter plus 1.
     counter: u64,
 }
 
-/// A slot's content. Each slot is written with a greater counter than the other has.
+/// The stored form of a slot. Each slot is written with a greater counter than the other slot has.
 #[derive(Serialize, Deserialize)]
 struct SlotFormat {
     counter: u64,
@@ -76,7 +84,7 @@ struct SlotFormat {
     hard_state: HardStateFormat,
 }
 
-/// The layout of what was promised.
+/// The stored form of the hard state.
 #[derive(Serialize, Deserialize)]
 pub(super) struct HardStateFormat {
     vote: Option<VoteFormat>,
@@ -107,19 +115,19 @@ impl From<HardStateFormat> for HardState {
     }
 }
 
-/// The open file.
+/// The superblock file, open for writing.
 #[derive(Debug)]
 pub(super) struct Superblock {
     file: File,
     owner: Owner,
     counter: u64,
-    /// The next group's.
+    /// The position of the next journal group.
     position: JournalPosition,
     io_hook: IoHook,
 }
 
 impl Superblock {
-    /// Makes the file. Durable before this returns.
+    /// Durably creates the file.
     pub(super) fn create(
         path: &Path,
         owner: Owner,
@@ -130,10 +138,8 @@ impl Superblock {
         files::replace(path, &bytes).map_err(StoreError::io("write", path))
     }
 
-    /// Opens the file for writing what follows what was read of it. A slot has to come first.
-    ///
-    /// # Errors
-    /// [`StoreError`] where it cannot be written.
+    /// Opens the file for writing, continuing from the contents in `read`. The caller must write a
+    /// slot before the first group.
     pub(super) fn open(
         path: &Path,
         read: &SuperblockContents,
@@ -141,14 +147,16 @@ impl Superblock {
     ) -> Result<Self, StoreError> {
         let opened = || {
             if fs::metadata(path)?.len() == SLOTS_BYTES as u64 {
-                // As a whole: a file that a crash left between the two lengths would be damage.
+                // Upgrade a version 1 file by replacing it atomically. A crash while extending it
+                // in place could leave an invalid length, which counts as corruption.
                 let mut bytes = fs::read(path)?;
                 bytes.resize(FILE_BYTES, 0);
                 files::replace(path, &bytes)?;
             }
             let file = File::options().write(true).open(path)?;
-            // Groups of some pages are written into it. Where the kernel caches it in large pieces, as it does what is written or
-            // read as a whole, it looks through all pages of a piece for each group: a third of what a group costs.
+            // Evict the file from the page cache. The kernel caches a file that was read or written
+            // whole in large folios, and then walks every page of a folio for each small group
+            // write. That is about a third of a group's cost.
             fadvise(&file, 0, None, Advice::DontNeed)?;
             Ok(file)
         };
@@ -161,15 +169,14 @@ impl Superblock {
         })
     }
 
-    /// Writes the older slot. Durable before this returns. The database has what the groups so far have: they are
-    /// written over from now on.
+    /// Overwrites the older slot and fsyncs it. This restarts the journal, so the database must
+    /// already hold all groups written so far.
     ///
-    /// # Errors
-    /// The disk's; after it nothing may be written any more.
+    /// After an error the caller must not write again.
     pub(super) fn write(&mut self, hard_state: &HardState) -> io::Result<()> {
         let _io = self.io_hook.start_io();
         self.io_hook.before(IoStep::Superblock)?;
-        // 2^64 slots outlast the disk.
+        // The counter cannot saturate in practice: 2^64 writes outlast the disk.
         self.counter = self.counter.saturating_add(1);
         let at = if self.counter.is_multiple_of(2) {
             0
@@ -183,15 +190,15 @@ impl Superblock {
         Ok(())
     }
 
-    /// Whether a group of these changes fits before the next slot.
+    /// Returns whether the journal has room for a group with these changes.
     pub(super) fn has_room(&self, changes: &Changes) -> bool {
         self.position.has_room(changes)
     }
 
-    /// Writes a group, for which there is room, and what is promised with it. Durable before this returns.
+    /// Writes a group and its hard state to both halves of the journal, and fsyncs. The caller must
+    /// check `has_room` first.
     ///
-    /// # Errors
-    /// The disk's; after it nothing may be written any more.
+    /// After an error the caller must not write again.
     pub(super) fn write_group(
         &mut self,
         hard_state: &HardState,
@@ -219,7 +226,7 @@ pub(super) fn slot(counter: u64, owner: Owner, hard_state: &HardState) -> Vec<u8
         incarnation: owner.incarnation,
         hard_state: (*hard_state).into(),
     });
-    // The length stands first, so that the rest of the page is no part of the value.
+    // A length prefix separates the value from the page's padding.
     let mut padded = u16::try_from(body.len())
         .unwrap_or(u16::MAX)
         .to_le_bytes()
@@ -229,10 +236,8 @@ pub(super) fn slot(counter: u64, owner: Owner, hard_state: &HardState) -> Vec<u8
     frame::seal(MAGIC, &padded)
 }
 
-/// The newest whole slot, and the groups behind it.
-///
-/// # Errors
-/// [`StoreError`] where there is no slot, or a group is missing.
+/// Reads the newest intact slot and the groups that follow it. Fails if no slot is intact or the
+/// journal has a gap.
 pub(super) fn read(path: &Path) -> Result<SuperblockContents, StoreError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
@@ -267,7 +272,8 @@ pub(super) fn read(path: &Path) -> Result<SuperblockContents, StoreError> {
         },
         hard_state: hard_state.unwrap_or_else(|| newest.hard_state.into()),
         groups: changes,
-        // Where the newest slot is spoiled, the next takes its place, and not that of the only whole one.
+        // If the groups follow a newer slot that is now corrupt, skip ahead so that the next write
+        // replaces that slot and not the only intact one.
         counter: match slot {
             Some(lost_slot) if newest.counter < lost_slot => lost_slot.saturating_add(1),
             _ => newest.counter,
@@ -275,7 +281,7 @@ pub(super) fn read(path: &Path) -> Result<SuperblockContents, StoreError> {
     })
 }
 
-/// The newest whole slot with its magic.
+/// Returns the newest intact slot and its magic.
 fn newest(path: &Path, slots: &[u8]) -> Result<(SlotFormat, &'static [u8]), StoreError> {
     let (first, second) = slots.split_at(SLOT_BYTES);
     if [first, second]
@@ -302,10 +308,8 @@ fn decode(magic: &[u8], slot: &[u8]) -> Option<SlotFormat> {
     codec::decode::<SlotFormat, SLOT_BODY_BYTES>(value).ok()
 }
 
-/// Whether a slot is of the node that the identity names.
-///
-/// # Errors
-/// [`StoreError`] with what differs.
+/// Checks that the superblock's owner matches the identity file. The error names the first field
+/// that differs.
 pub(super) fn check_owner(path: &Path, found: Owner, expected: Owner) -> Result<(), StoreError> {
     let differs = |what, found: String, expected: String| {
         if found == expected {

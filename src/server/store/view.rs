@@ -1,8 +1,11 @@
-//! The log as readers see it: changed at once, while the writer makes it durable behind.
+//! The in-memory log cache that readers see. Appends, truncations and purges take effect here
+//! immediately, and the writer makes them durable afterwards.
 //!
-//! The view knows which indices there are, and keeps the newest entries. An entry stays in memory until it is
-//! durable; beyond that the newest [`TAIL_BYTES_MAX`] are kept, because replication and apply read the end of the
-//! log. What is older is read from the database, which only a follower that lags or a start does (I9).
+//! The cache tracks which indices exist and holds the newest entries. An entry stays in memory at
+//! least until a checkpoint has moved it to the database. After that, up to [`TAIL_BYTES_MAX`] of
+//! the newest entries are kept, because replication and apply read the end of the log (I9, bounded
+//! resources). Older entries are read from the database, which happens only for a lagging follower
+//! or at startup.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,37 +18,39 @@ use super::database::Database;
 use super::sizes::{LogSpan, RecordSizes};
 use crate::server::types::{Entry, LogId, Vote};
 
-/// How much of the durable log is kept in memory. With entries of some hundred bytes it is all of it.
+/// The cache size above which checkpointed entries are evicted. With entries of a few hundred
+/// bytes, the whole log fits.
 pub(super) const TAIL_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// What an entry in memory takes beside its own bytes.
+/// The memory overhead of a cached entry, in addition to its encoded size.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// What the log's readers and its writer share.
+/// The state shared by the log's readers and its writer.
 #[derive(Debug)]
 pub(super) struct SharedLog {
     cache: Mutex<LogCache>,
     pub(super) database: Arc<Database>,
 }
 
-/// The log, durable or not.
+/// The current log, including entries that are not yet durable.
 #[derive(Debug, Default)]
 pub(super) struct LogCache {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
     pub(super) purged: Option<LogId>,
     pub(super) last: Option<LogId>,
-    /// The indices that there are. They may begin above 0 where nothing was purged: openraft allows it.
+    /// The indices in the log. openraft allows them to start above 0 even if nothing was purged.
     indices: Range<u64>,
-    /// Of the records at these.
+    /// The size of the record at each index.
     sizes: RecordSizes,
-    /// The bytes of all records that were appended since the start.
+    /// The total size of the records appended since startup.
     pub(super) appended_bytes: u64,
     tail: VecDeque<CachedEntry>,
     tail_bytes: usize,
     /// Entries below this index are in the database.
     checkpointed: u64,
-    /// Counts truncations: what was read from the database before one may be another log's.
+    /// The number of truncations. A database read that overlaps a truncation may return entries
+    /// that are no longer in the log.
     truncations: u64,
 }
 
@@ -55,12 +60,12 @@ struct CachedEntry {
     bytes: usize,
 }
 
-/// A read: what memory holds, and what is still to be read from the database.
+/// A read, split into the entries found in the cache and the range to read from the database.
 #[derive(Debug)]
 pub(super) struct ReadPlan {
-    /// Indices below those of `kept`, to be read from the database.
+    /// The indices to read from the database. They precede those in `cached`.
     pub(super) stored: Range<u64>,
-    /// The end of what was asked for, with sizes.
+    /// The cached end of the requested range, with encoded sizes.
     pub(super) cached: Vec<(usize, Entry)>,
     truncations: u64,
 }
@@ -73,14 +78,16 @@ impl SharedLog {
         }
     }
 
-    /// The view. No caller panics while it changes it, so a poisoned one is whole.
+    /// Locks the cache. No caller panics while modifying it, so a poisoned lock still holds
+    /// consistent data.
     pub(super) fn cache(&self) -> MutexGuard<'_, LogCache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl LogCache {
-    /// The view of a log that ends at `purged`, to which a start appends what it finds.
+    /// Creates an empty cache for a log purged up to `purged`. Recovery appends the stored records
+    /// to it.
     pub(super) fn purged_to(purged: Option<LogId>) -> Self {
         let next = next_index(purged);
         Self {
@@ -92,10 +99,8 @@ impl LogCache {
         }
     }
 
-    /// Adds an entry.
-    ///
-    /// # Errors
-    /// Where it does not follow the last: nothing may leave a hole.
+    /// Appends an entry. Fails unless it directly follows the last entry, because the log must have
+    /// no holes.
     pub(super) fn append(&mut self, entry: Entry, bytes: usize) -> io::Result<()> {
         let log_id = entry.log_id();
         let index = log_id.index();
@@ -122,7 +127,7 @@ impl LogCache {
         Ok(())
     }
 
-    /// Removes what follows `after`, and says whether there was anything.
+    /// Removes the entries after `after`, and returns whether there were any.
     pub(super) fn truncate_after(&mut self, after: Option<LogId>) -> bool {
         let keep = next_index(after).max(self.indices.start);
         if self.indices.end <= keep {
@@ -141,12 +146,13 @@ impl LogCache {
         true
     }
 
-    /// The truncation is durable: nothing above the log's end is in the database any more.
+    /// Records that a truncation is durable, so the database holds nothing beyond the end of the
+    /// log.
     pub(super) fn mark_truncation_durable(&mut self) {
         self.checkpointed = self.checkpointed.min(self.indices.end);
     }
 
-    /// Forgets what is up to `upto`, which may be beyond the last entry.
+    /// Removes the entries up to and including `upto`, which may be beyond the last entry.
     pub(super) fn purge(&mut self, upto: LogId) {
         if self.purged >= Some(upto) {
             return;
@@ -165,35 +171,35 @@ impl LogCache {
         self.checkpointed = self.checkpointed.max(self.indices.start);
     }
 
-    /// Entries up to `last` are in the database.
+    /// Records that the entries up to `last` are in the database, which allows their eviction.
     pub(super) fn mark_checkpointed(&mut self, last: LogId) {
         self.checkpointed = self.checkpointed.max(last.index() + 1);
         self.evict();
     }
 
-    /// All that is in it was read from the database.
+    /// Records that all entries are in the database, because recovery read them from it.
     pub(super) fn mark_all_checkpointed(&mut self) {
         self.checkpointed = self.indices.end;
         self.evict();
     }
 
-    /// What the entries in memory take.
+    /// Returns the memory used by cached entries.
     #[cfg(test)]
     pub(super) fn tail_bytes(&self) -> usize {
         self.tail_bytes
     }
 
-    /// The first index that there is, or would be.
+    /// Returns the first index, or the next index if the log is empty.
     pub(super) fn first(&self) -> u64 {
         self.indices.start
     }
 
-    /// Whether this index was purged or truncated, or never was.
+    /// Returns whether `index` was purged, truncated or never appended.
     pub(super) fn lacks(&self, index: u64) -> bool {
         !self.indices.contains(&index)
     }
 
-    /// The log from this index on.
+    /// Returns the size of the log from `index` on.
     pub(super) fn span_from(&self, index: u64) -> LogSpan {
         let start = index.clamp(self.indices.start, self.indices.end);
         LogSpan {
@@ -202,7 +208,8 @@ impl LogCache {
         }
     }
 
-    /// Where so many bytes of a range end, after one entry at least.
+    /// Returns the end of the longest prefix of `range` that fits in `bytes_max`. The prefix has at
+    /// least one entry unless the range is empty.
     pub(super) fn page_end(&self, range: Range<u64>, bytes_max: u64) -> u64 {
         let from = |index| self.span_from(index).bytes;
         let fits = |end: &u64| from(range.start) - from(*end) <= bytes_max;
@@ -211,7 +218,7 @@ impl LogCache {
         end.unwrap_or_else(|| range.end.min(range.start.saturating_add(1)))
     }
 
-    /// How to read a range as it is now.
+    /// Plans a read of `range` against the current log.
     pub(super) fn plan(&self, range: Range<u64>) -> ReadPlan {
         let start = range.start.max(self.indices.start);
         let end = range.end.min(self.indices.end).max(start);
@@ -231,12 +238,12 @@ impl LogCache {
         }
     }
 
-    /// Whether what was read by a plan is still this log.
+    /// Returns whether the log has not been truncated since `plan` was created.
     pub(super) fn is_current(&self, plan: &ReadPlan) -> bool {
         self.truncations == plan.truncations
     }
 
-    /// How many of the indices are below this one.
+    /// Returns the number of entries below `index`.
     fn count_below(&self, index: u64) -> usize {
         let below = index
             .min(self.indices.end)

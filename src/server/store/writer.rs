@@ -1,13 +1,21 @@
-//! The one thread that writes the superblock, its journal and the database.
+//! The single thread that writes the journal, the database and the superblock.
 //!
-//! Step 4 of the walk. Whatever waits when the disk is free becomes one group: its changes go into the journal, are durable
-//! there, and everybody who waits is told (I3). What is too large for one sync is split, and each part is made durable by
-//! itself. Once the journal, or what goes between two syncs of the database, has no room for a further group, all groups
-//! since the last time are settled: they go to the database together, are made durable, then the superblock slot.
+//! The log queues appends, votes, truncations and purges here. The writer uses group commit: all
+//! commands that are queued when the disk becomes free form one group. It writes the group to the
+//! journal, fsyncs, and only then notifies the waiters (I3, durability). For an append, that is
+//! openraft's callback, after which the entry counts toward the quorum. Changes too large for one
+//! fsync are split into several groups, each made durable separately.
 //!
-//! What rises (append, vote, purge) goes to the database first and to the slot second; what falls (truncation) to the slot
-//! first, and nothing falls that is not settled. After a first error nothing is written any more and nothing tried again:
-//! who waits and who comes later gets the error, openraft ends, and with it the process.
+//! A checkpoint runs when the next group would overflow the journal or the limit of one database
+//! fsync. It commits all journaled groups to the database together, fsyncs it, and then writes a
+//! superblock slot. A purge, a truncation, a new snapshot and shutdown also force a checkpoint.
+//!
+//! Invariants:
+//!
+//! - An append, vote or purge reaches the database before it reaches a slot.
+//! - A truncation runs only after a checkpoint, and reaches the slots before the database.
+//! - After the first error, nothing is written or retried. All pending and future commands fail,
+//!   openraft stops, and the process exits.
 
 mod removing;
 #[cfg(test)]
@@ -31,25 +39,26 @@ use super::view::SharedLog;
 use crate::server::formats::{LogIdFormat, VoteFormat};
 use crate::server::types::{LogId, TypeConfig, Vote};
 
-/// The most commands that wait. Appends are also bounded in bytes, where they are queued.
+/// The maximum number of queued commands. `LogStore` also limits the bytes of queued appends.
 pub(super) const QUEUE_COMMANDS_MAX: usize = 1024;
 
-/// Told when it is durable, or why it never will be.
+/// A channel that receives `Ok` once a command is durable, or the error that prevents it.
 pub(super) type Done = oneshot::Sender<io::Result<()>>;
 
-/// What the writer is asked to do, in this order.
+/// A request to the writer. Commands run in queue order.
 pub(super) enum Command {
     Append {
         records: Vec<EncodedRecord>,
         flushed: IOFlushed<TypeConfig>,
-        /// The queue's bytes, given back when they are written.
+        /// The append's share of the queue's byte limit, released when the records are written.
         permit: OwnedSemaphorePermit,
     },
     SaveVote {
         vote: Vote,
         done: Done,
     },
-    /// Goes with the next group: it only makes a start shorter.
+    /// Written with the next group. It needs no fsync of its own, because it only speeds up
+    /// startup.
     SaveCommitted {
         committed: LogId,
     },
@@ -72,40 +81,41 @@ pub(super) struct EncodedRecord {
     pub(super) bytes: Bytes,
 }
 
-/// Changes on their way to one sync.
+/// The changes collected for the next journal write, and their waiters.
 #[derive(Default)]
 struct PendingGroup {
     changes: Changes,
     waiters: Vec<Waiter>,
 }
 
-/// What the journal has and the database has not.
+/// The changes that are in the journal but not yet in the database.
 #[derive(Default)]
 struct JournaledChanges {
     changes: Changes,
-    /// What is promised with it.
+    /// The hard state as of these changes.
     hard_state: HardState,
 }
 
-/// The thread's state.
+/// The state of the writer thread.
 pub(super) struct Writer {
     shared: Arc<SharedLog>,
     superblock: Superblock,
-    /// As it will be when the part is durable.
+    /// The hard state as it will be once the pending group is durable.
     hard_state: HardState,
-    /// Not written yet.
+    /// A commit index that has not been written yet.
     committed: Option<LogId>,
-    /// Records up to this index are to be removed.
+    /// Purged records up to this index remain to be removed.
     remove_upto: Option<u64>,
     pending: PendingGroup,
     journaled: JournaledChanges,
-    /// Who waits for a command that is not wholly in the part yet.
+    /// The waiter of the command in progress, whose changes are not all in the pending group yet.
     current_waiter: Option<Waiter>,
     failures: FailureSender,
 }
 
 impl Writer {
-    /// A writer that goes on from what was promised, and first finishes a purge.
+    /// Creates a writer that continues from the recovered hard state and resumes any unfinished
+    /// purge.
     pub(super) fn new(
         shared: Arc<SharedLog>,
         superblock: Superblock,
@@ -128,7 +138,7 @@ impl Writer {
         }
     }
 
-    /// Starts the thread. It ends when all senders are gone.
+    /// Starts the thread, which exits when all senders are dropped.
     pub(super) fn start(self) -> io::Result<mpsc::Sender<Command>> {
         let (sender, queue) = mpsc::channel(QUEUE_COMMANDS_MAX);
         #[cfg(test)]
@@ -146,7 +156,8 @@ impl Writer {
         let Err(error) = self.serve(&mut queue) else {
             return;
         };
-        // First, so that whoever is told ends for the reason that there is.
+        // Report the failure before notifying waiters, so that the process exits with the root
+        // cause.
         self.failures.send(&error);
         let failed = WriterFailure::from(&error);
         let fail = || Err(io::Error::other(failed.clone()));
@@ -159,14 +170,15 @@ impl Writer {
                 waiting.notify(fail());
             }
         }
-        // Closed, sled would write and sync once more. The database stays open until the process is gone.
+        // Closing sled would write and fsync again. Keep the database open until the process exits.
         loop {
             std::thread::park();
         }
     }
 
     fn serve(&mut self, queue: &mut mpsc::Receiver<Command>) -> io::Result<()> {
-        // Where no record follows the purged ones, they go before any may follow.
+        // If no record follows the purged ones, remove them all before accepting an append, which
+        // could leave a hole after them.
         if self.hard_state.last == self.hard_state.purged {
             self.remove_all_purged()?;
         }
@@ -176,7 +188,7 @@ impl Writer {
         self.close()
     }
 
-    /// Makes durable what waits by now, and removes a part of what was purged.
+    /// Makes the queued commands durable, then removes one batch of purged records.
     fn write_group(
         &mut self,
         first: Command,
@@ -193,7 +205,8 @@ impl Writer {
         self.remove_purged_batch()
     }
 
-    /// The next command. While there is none, purged records are removed.
+    /// Returns the next command, removing purged records while the queue is empty. Returns `None`
+    /// once all senders are dropped.
     fn next_command(&mut self, queue: &mut mpsc::Receiver<Command>) -> io::Result<Option<Command>> {
         while self.remove_upto.is_some() {
             match queue.try_recv() {
@@ -235,7 +248,8 @@ impl Writer {
                 self.set_snapshot(name)
             }
         }?;
-        // Where nothing is left to be made durable, there is nothing to wait for either.
+        // If no changes are pending, the command is already durable and its waiter is notified
+        // immediately.
         self.pending.waiters.extend(self.current_waiter.take());
         if self.pending.changes.is_empty() {
             self.notify_waiters();
@@ -272,7 +286,8 @@ impl Writer {
         self.flush_pending()
     }
 
-    /// Makes the part durable and tells who waits for it.
+    /// Writes the pending group to the journal and notifies its waiters. Checkpoints first if the
+    /// group does not fit.
     fn flush_pending(&mut self) -> io::Result<()> {
         if self.pending.changes.is_empty() {
             return Ok(());
@@ -289,13 +304,14 @@ impl Writer {
         Ok(())
     }
 
-    /// The same, and leaves nothing to the journal.
+    /// Writes the pending group, then moves all journaled changes to the database.
     fn checkpoint(&mut self) -> io::Result<()> {
         self.flush_pending()?;
         self.checkpoint_journal()
     }
 
-    /// Moves what the journal has to the database.
+    /// Commits the journaled changes to the database, then writes a slot, which restarts the
+    /// journal.
     fn checkpoint_journal(&mut self) -> io::Result<()> {
         let JournaledChanges {
             changes,
@@ -319,7 +335,7 @@ impl Writer {
         }
     }
 
-    /// Nobody waits any more. What was queued without a sync of its own is written now.
+    /// Writes any pending commit index and checkpoints. Called after all senders are dropped.
     fn close(&mut self) -> io::Result<()> {
         self.put_committed();
         self.checkpoint()

@@ -1,19 +1,17 @@
-//! What was granted of one sequence, every value of it, in as few ranges as describe it.
+//! A compact record of every value granted from one sequence.
 
 use std::collections::BTreeMap;
 
-/// Ranges that were granted. Neighbours become one, so in a run without gaps there are about as many as grants in flight.
+/// The granted ranges. Adjacent ranges are merged, so a run without gaps keeps about one range per
+/// in-flight grant.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// The last value of each range, by its first.
+    /// Maps the first value of each range to its last.
     ranges: BTreeMap<u64, u64>,
 }
 
 impl Ledger {
-    /// Adds a grant.
-    ///
-    /// # Errors
-    /// What shows that a value of it was granted before (I1).
+    /// Adds a grant. Fails if it overlaps an earlier grant, which violates uniqueness (I1).
     pub(super) fn grant(&mut self, first: u64, last: u64) -> Result<(), String> {
         let below = self.ranges.range(..=last).next_back();
         if let Some((start, end)) = below.filter(|(_, end)| first <= **end) {
@@ -35,12 +33,12 @@ impl Ledger {
         Ok(())
     }
 
-    /// The highest value, 0 before the first grant.
+    /// Returns the highest granted value, or 0 before the first grant.
     pub(super) fn high(&self) -> u64 {
         self.ranges.last_key_value().map_or(0, |(_, last)| *last)
     }
 
-    /// How many values from 1 to the highest nobody got.
+    /// Returns the number of values between 1 and the highest that no worker received.
     pub(super) fn missing(&self) -> u64 {
         let granted = self.ranges.iter().map(|(first, last)| last - first + 1);
         self.high() - granted.sum::<u64>()

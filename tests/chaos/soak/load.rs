@@ -1,4 +1,5 @@
-//! Workers that lease as fast as they are answered, one value at a time and many at once, and check every value they get.
+//! The soak test's closed-loop workers. They send single and batched leases, and check every value
+//! they receive.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,14 +14,14 @@ use tokio::time::sleep;
 
 use super::ledger::Ledger;
 
-/// Leases of one request of several: as many as there may be.
+/// Leases per batched request, which is the maximum allowed.
 const LEASES: usize = 256;
-/// How many grants of several at once there are for each that is leased by itself.
+/// The ratio of batched grants to single grants.
 const BATCHED_PER_SINGLE: u64 = 4;
-/// How long a worker waits where its node has no leader, or another worker has to catch up.
+/// How long a worker waits if its node has no leader, or if the single leases must catch up.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What all workers share.
+/// State shared by all workers.
 #[derive(Debug)]
 pub(super) struct Load {
     urls: Vec<String>,
@@ -28,20 +29,20 @@ pub(super) struct Load {
     ledgers: BTreeMap<SequenceName, Mutex<Ledger>>,
     singles: AtomicU64,
     several: AtomicU64,
-    /// Values of requests of which nobody knows what became of them.
+    /// The number of values in requests whose outcome is unknown.
     unknown: AtomicU64,
-    /// Requests that were refused and sent again.
+    /// The number of requests that were rejected and retried.
     refused: AtomicU64,
-    /// Grants that are wanted in all.
+    /// The total number of grants to reach.
     wanted: u64,
 }
 
-/// What became of a request.
+/// The outcome of a request.
 enum RequestOutcome {
     Granted(RawAnswer),
-    /// It changed nothing.
+    /// The request changed nothing.
     Rejected,
-    /// Nobody knows.
+    /// The request may or may not have been applied.
     Unknown,
 }
 
@@ -60,12 +61,12 @@ impl Load {
         }
     }
 
-    /// Grants so far.
+    /// Returns the number of grants so far.
     pub(super) fn grants(&self) -> u64 {
         self.singles() + self.several.load(Ordering::Relaxed)
     }
 
-    /// Grants that were leased by themselves.
+    /// Returns the number of grants from single leases.
     pub(super) fn singles(&self) -> u64 {
         self.singles.load(Ordering::Relaxed)
     }
@@ -82,7 +83,8 @@ impl Load {
         self.wanted <= self.grants()
     }
 
-    /// What was granted, by sequence: the highest value, and how many below it nobody got.
+    /// Returns each sequence's highest granted value, and the number of lower values that no worker
+    /// received.
     pub(super) fn granted(&self) -> BTreeMap<SequenceName, (u64, u64)> {
         let ledgers = self.ledgers.iter().map(|(name, ledger)| {
             let ledger = ledger.lock().unwrap();
@@ -91,7 +93,7 @@ impl Load {
         ledgers.collect()
     }
 
-    /// One grant, checked against all others of its sequence.
+    /// Checks a grant against all others of its sequence, and returns its last value.
     pub(super) fn check(&self, grant: &GrantBody) -> Result<u64, String> {
         let value = |number: Number| number.get().ok_or("a value that is none");
         let (first, last) = (value(grant.first)?, value(grant.last)?);
@@ -117,7 +119,7 @@ impl Load {
         Ok(())
     }
 
-    /// Leases from many sequences at once, in one commit.
+    /// Leases from many sequences per request. Each request is one commit.
     pub(super) async fn lease_batches(self: Arc<Self>, number: usize) -> Result<(), String> {
         let mut worker = Worker::new(&self, number).await?;
         let part = |name| format!("{{\"sequence\":\"{name}\"}}");
@@ -145,7 +147,7 @@ impl Load {
         Ok(())
     }
 
-    /// Waits until the single leases have caught up, so that both kinds go on to the end.
+    /// Waits until the single leases have caught up, so that both kinds run until the end.
     async fn wait_for_singles(&self) {
         let several = || self.several.load(Ordering::Relaxed);
         while !self.is_done() && self.singles() * BATCHED_PER_SINGLE < several() {
@@ -154,12 +156,12 @@ impl Load {
     }
 }
 
-/// One connection, and what came over it.
+/// One connection and the values it has received.
 struct Worker<'a> {
     load: &'a Load,
     url: &'a str,
     connection: Connection,
-    /// The highest value of each sequence that came over this connection.
+    /// The highest value of each sequence received on this connection.
     seen: BTreeMap<SequenceName, u64>,
 }
 
@@ -175,7 +177,7 @@ impl<'a> Worker<'a> {
         })
     }
 
-    /// Sends a request for so many values.
+    /// Sends a request for `values` values.
     async fn send(
         &mut self,
         path: &str,
@@ -202,7 +204,7 @@ impl<'a> Worker<'a> {
         Connection::open(self.url).await
     }
 
-    /// Checks a grant, also against what this worker got before it (I2).
+    /// Checks a grant for uniqueness, and for ordering (I2) against this worker's earlier grants.
     fn check_grant(&mut self, grant: &GrantBody) -> Result<(), String> {
         let last = self.load.check(grant)?;
         let before = self.seen.insert(grant.sequence.clone(), last);
@@ -218,7 +220,8 @@ async fn wait_a_moment() {
     sleep(PAUSE).await;
 }
 
-/// A node that refuses or loses a request says so, and nothing else happens in a soak.
+/// Classifies a failed request. The soak test allows only a 503 that was not applied, or a 504 with
+/// an unknown outcome.
 fn classify_failure(answer: &RawAnswer) -> Result<RequestOutcome, String> {
     let problem: Problem = parse_body(answer)?;
     match (answer.status, problem.outcome) {

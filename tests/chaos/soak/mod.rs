@@ -1,7 +1,8 @@
-//! A long run: many grants through a cluster of real processes, with snapshots and purges all the while. Every value is
-//! checked; memory, disk and log must level off; all nodes must end in one state; a restart must be short.
+//! A soak test that sends many leases through real node processes while they snapshot and purge
+//! their logs. It checks every value. Memory, disk and log size must level off, all nodes must
+//! reach the same state, and a restart must be fast.
 //!
-//! Here it is a short one. `scripts/soak` runs ten million grants on the release binary.
+//! The default run is short. `scripts/soak` runs 10 million grants against the release binary.
 
 mod ledger;
 mod load;
@@ -24,29 +25,29 @@ use self::samples::{NodeSample, Sample, levels_off, series, snapshots, table};
 use crate::settings::{program, setting};
 use crate::world::wait_for_convergence;
 
-/// Longer than anything takes on a busy machine, but for the run itself.
+/// A timeout longer than any single step takes on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Grants of a short run. `HIGHWATER_TEST_SOAK_GRANTS` asks for more.
+/// Grants in a short run. `HIGHWATER_TEST_SOAK_GRANTS` overrides it.
 const GRANTS: u64 = 60_000;
-/// The interval of snapshots in a short run, so that there are several on every node.
+/// The snapshot interval of a short run, small enough that every node takes several snapshots.
 const SNAPSHOT_ENTRIES: &str = "500";
-/// Workers that lease one value at a time, and those that lease many at once.
+/// The numbers of workers that send single leases and batched leases.
 const SINGLE_WORKERS: usize = 6;
 const BATCH_WORKERS: usize = 3;
-/// Sequences they share.
+/// The number of sequences that the workers share.
 const SEQUENCES: usize = 64;
-/// Samples of a run, evenly spaced in grants.
+/// Samples per run, evenly spaced by grant count.
 const SAMPLES: u64 = 60;
-/// With so many snapshots a run is long enough to judge whether what it uses levels off.
+/// The minimum number of snapshots needed to check that resource usage levels off.
 const LEVEL_SNAPSHOTS_MIN: usize = 6;
 
-/// What a node may use in any run.
+/// Resource limits per node, for a run of any length.
 const MEMORY_MAX: u64 = 384 * 1024 * 1024;
 const DISK_MAX: u64 = 768 * 1024 * 1024;
-/// A snapshot is due after 10,000 entries or 64 MiB, and 1,000 entries are kept below it; beside that there is what comes
-/// while one is being written.
+/// A snapshot is due after 10,000 entries or 64 MiB, and 1,000 entries are kept below it. The
+/// limits also allow for entries appended while a snapshot is written.
 const LOG_ENTRIES_MAX: u64 = 16_000;
 const LOG_BYTES_MAX: u64 = 160 * 1024 * 1024;
 
@@ -59,7 +60,7 @@ async fn request(url: &str, method: &str, path: &str) -> (u16, Vec<u8>) {
     (answer.status, answer.body)
 }
 
-/// All sequences, but for what follows from the time.
+/// Returns all sequences without their time-dependent fields.
 async fn sequences(url: &str) -> Vec<SequenceBody> {
     let (status, body) = request(url, "GET", "/v1/sequences").await;
     assert_eq!(status, 200, "{}", String::from_utf8_lossy(&body));
@@ -78,7 +79,7 @@ async fn shown(url: &str) -> ClusterBody {
     serde_json::from_slice(&body).unwrap()
 }
 
-/// Waits for the end of the load, and looks at the nodes meanwhile.
+/// Samples the nodes until the load finishes.
 async fn wait_and_sample(cluster: &mut LocalCluster, load: &Load, wanted: u64) -> Vec<Sample> {
     let begun = Instant::now();
     let url = cluster.urls().remove(0);
@@ -90,7 +91,7 @@ async fn wait_and_sample(cluster: &mut LocalCluster, load: &Load, wanted: u64) -
             sleep(POLL_INTERVAL).await;
         }
         let shown = shown(&url).await;
-        // While there is no leader, nobody knows how the members are.
+        // Member statistics are unavailable while there is no leader.
         if shown
             .members
             .iter()
@@ -103,7 +104,7 @@ async fn wait_and_sample(cluster: &mut LocalCluster, load: &Load, wanted: u64) -
     samples
 }
 
-/// Has the grants leased.
+/// Runs the load and returns the samples.
 async fn run(cluster: &mut LocalCluster, load: &Arc<Load>, wanted: u64) -> Vec<Sample> {
     let mut workers = JoinSet::new();
     for number in 0..SINGLE_WORKERS {
@@ -121,7 +122,8 @@ async fn run(cluster: &mut LocalCluster, load: &Arc<Load>, wanted: u64) -> Vec<S
     samples
 }
 
-/// Whether the marks are what was granted, and nothing is missing that was not lost on the way.
+/// Checks that the high-water marks cover all grants, and that requests with unknown outcomes
+/// explain all gaps.
 async fn check_marks(url: &str, load: &Load) {
     let mut missing = 0;
     for (name, (granted, gaps)) in load.granted() {
@@ -139,7 +141,7 @@ async fn check_marks(url: &str, load: &Load) {
     );
 }
 
-/// Stops all nodes in good order and starts them again; how long they took to be ready.
+/// Shuts down all nodes gracefully and restarts them. Returns the time until they are ready.
 async fn restart(cluster: &mut LocalCluster) -> Duration {
     let ended = cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
     assert!(ended.iter().all(|status| status.success()), "{ended:?}");
@@ -149,7 +151,7 @@ async fn restart(cluster: &mut LocalCluster) -> Duration {
     begun.elapsed()
 }
 
-/// The next value of each sequence follows its mark.
+/// Checks that the next value of each sequence directly follows its high-water mark.
 async fn check_continuation(url: &str, load: &Load) {
     for name in load.granted().into_keys() {
         let (_, before) = request(url, "GET", &format!("/v1/sequences/{name}")).await;
@@ -247,7 +249,7 @@ impl Outcome<'_> {
         .to_string()
     }
 
-    /// Leaves it where the script looks for it.
+    /// Writes the summary files, if the script configured a path.
     fn write(&self) {
         if let Some(path) = setting::<PathBuf>("SOAK_SUMMARY") {
             std::fs::write(path.with_extension("txt"), self.text()).unwrap();
@@ -256,7 +258,8 @@ impl Outcome<'_> {
     }
 }
 
-// sebadob/hiqlite v0.11.0: log files that are never cleaned. databendlabs/openraft#1273: memory and disk that grow.
+// Guards against logs that are never purged, and against unbounded memory and disk growth
+// (databendlabs/openraft#1273).
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
     let asked = setting("SOAK_GRANTS");
@@ -299,7 +302,7 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
         restart,
     };
     outcome.write();
-    // Each start opens a session, so the state as a whole is another.
+    // Compare only the sequences: each start opens a session, which changes the state hash.
     let after = sequences(&url).await;
     assert!(after == before, "a restart changed the sequences");
     check_continuation(&url, &load).await;

@@ -1,4 +1,4 @@
-//! What the nodes use while they are under load, and whether that levels off.
+//! Samples the nodes' resource usage under load and checks that it levels off.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use highwater::chaos::{LocalCluster, ProcessUse, disk_use};
 use highwater::wire::{ClusterBody, MemberBody};
 use serde_json::{Value, json};
 
-/// How much the last third of a run may use beyond its middle third.
+/// The allowed ratio of peak usage in the last third of a run to that in the middle third.
 const GROWTH_MAX: f64 = 1.2;
 
-/// All nodes at one moment.
+/// The usage of all nodes at one instant.
 #[derive(Debug, Clone)]
 pub(super) struct Sample {
     pub(super) at: Duration,
@@ -18,14 +18,14 @@ pub(super) struct Sample {
     pub(super) nodes: Vec<NodeSample>,
 }
 
-/// One node at one moment.
+/// The usage of one node at one instant.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct NodeSample {
     pub(super) used: ProcessUse,
     pub(super) disk: u64,
     pub(super) log_entries: u64,
     pub(super) log_bytes: u64,
-    /// The bytes of all records that it appended to its log.
+    /// The total size of all records that the node appended to its log.
     pub(super) appended: u64,
     pub(super) snapshot: u64,
 }
@@ -43,7 +43,7 @@ impl NodeSample {
         }
     }
 
-    /// The bytes that its process wrote to disk for each byte that it appended to its log.
+    /// Returns the bytes that the process wrote to disk per byte appended to its log.
     #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
     pub(super) fn write_amplification(&self) -> f64 {
         self.used.written as f64 / self.appended.max(1) as f64
@@ -65,7 +65,7 @@ impl Sample {
     }
 }
 
-/// Every sample's value of one node.
+/// Returns one figure of one node from every sample.
 pub(super) fn series(samples: &[Sample], node: usize, of: fn(&NodeSample) -> u64) -> Vec<u64> {
     samples
         .iter()
@@ -73,7 +73,7 @@ pub(super) fn series(samples: &[Sample], node: usize, of: fn(&NodeSample) -> u64
         .collect()
 }
 
-/// How many different snapshots a node had.
+/// Returns the number of distinct snapshots observed on a node.
 pub(super) fn snapshots(samples: &[Sample], node: usize) -> usize {
     let mut indices = series(samples, node, |node| node.snapshot);
     indices.retain(|index| *index != 0);
@@ -81,10 +81,7 @@ pub(super) fn snapshots(samples: &[Sample], node: usize) -> usize {
     indices.len()
 }
 
-/// Whether what is used does not grow for ever.
-///
-/// # Errors
-/// By how much it grew.
+/// Checks that `values` levels off. The error describes the growth.
 #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
 pub(super) fn levels_off(what: &str, values: &[u64]) -> Result<(), String> {
     let third = values.len() / 3;
@@ -99,7 +96,7 @@ pub(super) fn levels_off(what: &str, values: &[u64]) -> Result<(), String> {
     Ok(())
 }
 
-/// About so many of the samples, as a table for people.
+/// Formats about `rows` of the samples as a table.
 pub(super) fn table(samples: &[Sample], rows: usize) -> String {
     let mut text = format!(
         "{:>8} {:>10}  {:<17} {:<17} {:<17} {:<20}\n",
@@ -130,7 +127,7 @@ pub(super) fn table(samples: &[Sample], rows: usize) -> String {
     text
 }
 
-/// All samples, for programs.
+/// Returns all samples as JSON.
 pub(super) fn to_json(samples: &[Sample]) -> Value {
     let node = |node: &NodeSample| {
         json!({

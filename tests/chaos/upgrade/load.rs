@@ -1,4 +1,4 @@
-//! Authenticated workers on a plain and a cached sequence. Every request must succeed.
+//! Authenticated workers that lease from a plain and a cached sequence. Every request must succeed.
 
 use highwater::chaos::monotonic_ns;
 use highwater::client::{Client, IdempotencyKey};
@@ -16,7 +16,8 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Starts two workers per sequence. One of them sends each lease twice under an idempotency key.
+    /// Starts two workers per sequence. One of them sends each lease twice under an idempotency
+    /// key.
     pub(super) fn start(client: &Client) -> Self {
         let (stop, mut workers) = (CancellationToken::new(), JoinSet::new());
         for sequence in [PLAIN, CACHED] {

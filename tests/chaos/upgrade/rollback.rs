@@ -1,4 +1,5 @@
-//! Upgrades three nodes one at a time and rolls them back, using every feature of 0.1.0 at each step.
+//! Upgrades three nodes one at a time and rolls them back, using every feature of 0.1.0 at each
+//! step.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -20,7 +21,7 @@ use crate::world::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_for_convergenc
 
 /// The highest feature level of 0.1.0. Using its features must not raise the cluster above it.
 const LEVEL: u32 = 2;
-/// A node keeps a tenth of this many entries below its snapshot.
+/// A node keeps 10% of this many entries below its snapshot.
 const SNAPSHOT_ENTRIES: u64 = 100;
 
 fn body<T: DeserializeOwned>(value: Value) -> T {
@@ -70,7 +71,8 @@ async fn create_token(admin: &Client, name: &str) -> TokenSecret {
     token
 }
 
-/// Sends one of each command under a new name, including rejected ones and ones that change nothing.
+/// Sends one of each command under a new name, including rejected ones and ones that change
+/// nothing.
 async fn send_all_commands(admin: &Client, name: &str) {
     let sequence: SequenceName = name.parse().unwrap();
     let settings = body(json!({"cache": 100, "max_value": 10_000, "max_lease": 20_000}));
@@ -94,7 +96,8 @@ async fn send_all_commands(admin: &Client, name: &str) {
     admin.tokens().revoke(&name.parse().unwrap()).await.unwrap();
 }
 
-/// Waits until the running nodes have purged entries that the stopped node lacks, so that it needs a snapshot.
+/// Waits until the running nodes have purged entries that the stopped node lacks, so that it needs
+/// a snapshot.
 async fn wait_until_log_is_purged(admin: &Client, stopped: u64) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut first_missing = None;

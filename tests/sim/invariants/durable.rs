@@ -1,4 +1,4 @@
-//! I3: the marks that are read at the end cover everything that was acknowledged.
+//! Durability (I3): the final high-water marks cover every acknowledged grant.
 
 use super::CheckedRun;
 use crate::history::ViolationKind;

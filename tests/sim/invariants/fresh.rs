@@ -1,5 +1,5 @@
-//! I6: a read shows every grant that was answered before it was sent, none that was asked for after it was answered, and no less
-//! than an earlier read.
+//! Linearizable reads (I6): a read reflects every grant received before it was sent, and no grant
+//! requested after it returned. It never returns less than an earlier read.
 
 use super::CheckedRun;
 use crate::history::ViolationKind;

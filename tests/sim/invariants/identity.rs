@@ -1,4 +1,4 @@
-//! I12: a node that has lost what it promised takes no part any more.
+//! Peer identity (I12): a node that has lost its vote and log no longer participates.
 
 use super::CheckedRun;
 

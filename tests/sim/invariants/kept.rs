@@ -1,4 +1,5 @@
-//! I7: what a node said that it had, it has after a power cut; and it starts again.
+//! No regression of persisted state (I7): a node restarts after a power cut, and its vote never
+//! goes backwards.
 
 use std::collections::BTreeMap;
 

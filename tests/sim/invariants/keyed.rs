@@ -1,4 +1,4 @@
-//! I4: a request key has one range.
+//! Idempotency (I4): an idempotency key always returns the same range.
 
 use super::CheckedRun;
 use crate::history::ViolationKind;

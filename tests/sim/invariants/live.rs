@@ -1,4 +1,4 @@
-//! I10: once the faults are over every node serves.
+//! Liveness (I10): every node serves requests once the faults have ended.
 
 use super::CheckedRun;
 use crate::history::Line;

@@ -1,4 +1,5 @@
-//! What has to be true of every run, one file each. What the workers saw is judged by the checker of `highwater verify`.
+//! The invariants that every run must satisfy, one per module. The checker behind
+//! `highwater verify` checks the workers' history.
 
 mod durable;
 mod fresh;
@@ -15,14 +16,15 @@ mod unique;
 use super::run::Run;
 use crate::history::{Checker, GapRule, Report, Source, ViolationKind};
 
-/// A run, and the checker's judgement of its history.
+/// A run and the checker's report on its history.
 struct CheckedRun<'a> {
     run: &'a Run,
     report: Report,
 }
 
 impl CheckedRun<'_> {
-    /// What the checker found of these kinds, each with its witnesses.
+    /// Returns the checker's violations of these kinds, each with the operations that demonstrate
+    /// it.
     fn violations_of(&self, kinds: &[ViolationKind]) -> Vec<String> {
         let found = self.report.violations.iter();
         let found = found.filter(|violation| kinds.contains(&violation.kind));
@@ -30,7 +32,7 @@ impl CheckedRun<'_> {
     }
 }
 
-/// What is not true of it, in words.
+/// Returns a description of every invariant violation in the run.
 pub(super) fn violations(run: &Run) -> Vec<String> {
     let lines: Vec<String> = run.seen.lines.iter().map(|line| line.to_json()).collect();
     let report = Checker::new(GapRule::MustBeExplained)
@@ -49,7 +51,7 @@ pub(super) fn violations(run: &Run) -> Vec<String> {
         same_state::violations(&judged),
         quorum::violations(&judged),
         identity::violations(&judged),
-        // Last: of what is broken it says the least.
+        // Liveness comes last, because its failure says the least about the cause.
         live::violations(&judged),
     ];
     found.into_iter().flatten().collect()

@@ -1,4 +1,4 @@
-//! I2: what is asked for after an answer lies above it.
+//! Ordering (I2): a lease requested after a grant was received returns higher values.
 
 use super::CheckedRun;
 use crate::history::ViolationKind;

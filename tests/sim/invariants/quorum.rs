@@ -1,11 +1,12 @@
-//! I11: a node that reaches no majority from before a request was sent until it was answered grants nothing.
+//! No grant without a quorum (I11): a node that is partitioned from the majority for the whole
+//! duration of a request does not grant it.
 
 use super::CheckedRun;
 use crate::history::Operation;
 
 pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String> {
     let granted = run.seen.lines.iter().filter(|line| {
-        // Under a key that was used before, what was granted is told again.
+        // Skip keyed leases, which may replay an earlier grant.
         line.is_grant() && matches!(line.operation, Operation::Lease { key: None, .. })
     });
     let alone = granted.filter_map(|line| {

@@ -1,4 +1,4 @@
-//! I8: after the same entry every node has the same table.
+//! Determinism (I8): all nodes have the same state after applying the same entry.
 
 use std::collections::BTreeMap;
 

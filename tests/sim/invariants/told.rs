@@ -1,4 +1,5 @@
-//! I5: values are dense. One that nobody has is a request that was applied twice, or refused and applied.
+//! A rejected request changes nothing (I5), so values have no unexplained gaps. A gap means that a
+//! request was applied twice, or was applied although reported as rejected.
 
 use super::CheckedRun;
 use crate::history::ViolationKind;

@@ -1,4 +1,4 @@
-//! I1: no value is given twice, and what is given is the range that was asked for.
+//! Uniqueness (I1): no value is granted twice, and each grant is a range of the requested size.
 
 use super::CheckedRun;
 use crate::history::ViolationKind;

@@ -1,4 +1,4 @@
-//! What the screen shows and what keys do, over it.
+//! The help overlay of the demo screen.
 
 use ratatui::Frame;
 use ratatui::layout::Rect;
@@ -8,7 +8,7 @@ use crate::chaos::demo_view::DemoView;
 
 const WIDTH: u16 = 78;
 
-/// Draws it over what is there.
+/// Draws the help in the center of the frame, over the other content.
 pub(super) fn draw(frame: &mut Frame<'_>, view: &DemoView) {
     let text = text(view);
     let area = frame.area();

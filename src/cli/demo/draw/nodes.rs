@@ -1,4 +1,4 @@
-//! A line for each node.
+//! The node table of the demo screen.
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
@@ -8,7 +8,7 @@ use super::{Colours, has_quorum, truncate};
 use crate::chaos::demo_view::{DemoView, NodeState, NodeView};
 use crate::cli::output::or_dash;
 
-/// The nodes of a run, with a heading.
+/// Returns the heading and one row per node.
 pub(super) fn rows(view: &DemoView, input: InputState, colours: Colours) -> Vec<Line<'static>> {
     let heading = line(
         " ",
@@ -58,7 +58,7 @@ fn state(state: NodeState) -> &'static str {
 fn role(node: &NodeView, view: &DemoView) -> &'static str {
     match (node.status, view.leader) {
         (None, _) => "-",
-        // Who led goes on saying so.
+        // A leader that has lost its quorum still reports itself as leader.
         (Some(_), _) if !has_quorum(view) => "no quorum",
         (Some(status), _) if status.is_leader => "leader",
         (Some(_), Some(_)) => "follower",

@@ -1,16 +1,16 @@
-//! Which part of a screen is where. What matters most is there in the smallest window.
+//! The layout of the demo screen. In a small terminal, the most important sections get space first.
 
 use ratatui::layout::Rect;
 
 use super::workers;
 use crate::chaos::demo_view::DemoView;
 
-/// A rule and three lines: fewer events say too little beside the workers.
+/// The workers are shown only if this height remains for the events: a border and 3 lines.
 const EVENTS_MIN_WITH_WORKERS: u16 = 4;
-/// A rule and a line.
+/// Minimum height of the events section: a border and 1 line.
 const EVENTS_MIN: u16 = 2;
 
-/// The places, from the top down. Those for which there is no room are empty.
+/// The area of each section, from top to bottom. A section that does not fit has zero height.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ScreenLayout {
     pub(super) header: Rect,
@@ -22,7 +22,7 @@ pub(super) struct ScreenLayout {
 }
 
 impl ScreenLayout {
-    /// The places of a run in this area.
+    /// Computes the layout of `view` within `area`.
     pub(super) fn of(area: Rect, view: &DemoView) -> Self {
         let mut left = area.height;
         let mut take = |height: u16| {
@@ -30,7 +30,7 @@ impl ScreenLayout {
             left -= taken;
             taken
         };
-        // By weight, and then by place.
+        // Allocate heights in order of importance, then assign positions from top to bottom.
         let header = take(2);
         let nodes = take(rows(view.nodes.len()).saturating_add(2));
         let keys = take(1);

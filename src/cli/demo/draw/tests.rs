@@ -7,7 +7,7 @@ use ratatui::buffer::Buffer;
 use super::*;
 use crate::chaos::demo_view::{LastGrant, Latency, NodeState, NodeStatus, NodeView, WorkerView};
 
-/// A run in its thirteenth second: node 2 leads, and node 3 is on its way back.
+/// Builds a view 12.7 seconds into a run: node 2 is the leader, and node 3 is down.
 fn view() -> DemoView {
     let node = |id, state, lag| NodeView {
         id,
@@ -72,7 +72,7 @@ fn view() -> DemoView {
     }
 }
 
-/// The buffer of a terminal of this size.
+/// Renders the view into a buffer of the given size.
 fn render(
     (width, height): (u16, u16),
     view: &DemoView,
@@ -84,7 +84,7 @@ fn render(
     render.unwrap().buffer.clone()
 }
 
-/// What stands there, line by line.
+/// Returns the buffer's text, line by line.
 fn text(buffer: &Buffer) -> String {
     let width = usize::from(buffer.area.width);
     let lines = buffer.content.chunks(width).map(|cells| {
@@ -98,7 +98,7 @@ fn render_text(size: (u16, u16), view: &DemoView) -> String {
     text(&render(size, view, InputState::default(), Colours::Enabled))
 }
 
-/// The line that begins so.
+/// Returns the first line that starts with `prefix`.
 fn line<'a>(text: &'a str, prefix: &str) -> &'a str {
     let line = text.lines().find(|line| line.starts_with(prefix));
     line.unwrap_or_else(|| panic!("no line begins with {prefix:?}:\n{text}"))
@@ -187,7 +187,7 @@ fn status_distinguishes_election_from_lost_quorum() {
     let nothing = " Nothing is granted: 1 of 3 nodes up, and a grant needs 2. Press r.";
     assert!(text.contains(nothing), "{text}");
     assert!(line(&text, " 1 ").contains("killed by you: r"));
-    // Who led goes on saying so.
+    // A leader that has lost its quorum still reports itself as leader.
     assert!(line(&text, " 2 ").contains(" no quorum "), "{text}");
 }
 

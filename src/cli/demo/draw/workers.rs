@@ -1,4 +1,4 @@
-//! What each worker got last, in as many columns as there is room for.
+//! The worker section of the demo screen: each worker's latest grant, in as many columns as fit.
 
 use std::time::Duration;
 
@@ -9,15 +9,16 @@ use super::{Colours, truncate};
 use crate::chaos::demo_view::WorkerView;
 
 const COLUMN_WIDTH: u16 = 40;
-/// Longer than a change of the leader takes: who has waited so long waits for something else.
+/// A grant at least this old is highlighted with its age. A leader change takes less time, so the
+/// worker is stalled for another reason.
 const STALE_AGE: Duration = Duration::from_secs(2);
 
-/// How many lines so many workers take.
+/// Returns the number of lines needed for this many workers.
 pub(super) fn lines(workers: usize, width: u16) -> usize {
     workers.div_ceil(columns(width))
 }
 
-/// The workers, column by column.
+/// Returns the rows, with the workers arranged column by column.
 pub(super) fn rows(workers: &[WorkerView], width: u16, colours: Colours) -> Vec<Line<'static>> {
     let lines = lines(workers.len(), width);
     let row = |line: usize| {
@@ -56,7 +57,7 @@ fn cell(worker: &WorkerView, colours: Colours) -> Span<'static> {
     Span::styled(text, style)
 }
 
-/// In at most eight letters, for the first hours.
+/// Formats an age in at most 8 characters, for ages of up to a few hours.
 fn format_age(age: Duration) -> String {
     match age.as_secs() {
         seconds @ ..100 => format!("{seconds} s ago"),

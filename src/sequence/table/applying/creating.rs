@@ -17,7 +17,8 @@ impl EntryApplier<'_> {
         let created = self.change(name, |found| {
             let fresh = found.retired;
             if fresh {
-                // After the backup, the old cluster may have created the name again with a higher `start`.
+                // After the backup, the old cluster may have created the name again with a higher
+                // `start`.
                 let restored_high = new.clone()?.high;
                 found.revive(*settings)?;
                 found.high = found.high.max(restored_high);
@@ -60,7 +61,8 @@ impl EntryApplier<'_> {
         let raise = |sequence: &mut Sequence| -> Result<Advance, Refusal> {
             let mut raised = sequence.clone();
             let previous = raised.advance(part.at_least)?.previous;
-            // The old cluster may have run the same import after the backup, and granted ids above `at_least`.
+            // The old cluster may have run the same import after the backup, and granted ids above
+            // `at_least`.
             raised.replay(&steps, Some(part.at_least))?;
             *sequence = raised;
             Ok(Advance {
@@ -103,7 +105,8 @@ impl EntryApplier<'_> {
         create: Option<&Settings>,
     ) -> Result<Outcome, Refusal> {
         self.table.tokens.check(token)?;
-        // I8: below this level, older versions apply the same command without counting.
+        // Below this level, older versions apply the same command without counting, and all
+        // replicas must agree (determinism, I8).
         let is_counted = create.is_some() && FeatureLevel::NEW_NAMES <= self.table.header.level;
         let names = if is_counted {
             self.table.missing_names(parts)

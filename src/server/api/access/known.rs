@@ -1,4 +1,5 @@
-//! The tokens as requests are judged by them: found by what is shown, with what is noted of their use.
+//! The token cache: an index of the cluster's credentials by hash, with each token's quota and last
+//! use at this node. It is rebuilt whenever the table's tokens change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,12 +11,14 @@ use subtle::ConstantTimeEq;
 use crate::sequence::{Credential, Scope, Scopes, TokenHash, TokenId, TokenLimits, Tokens};
 use crate::server::api::quota::Quota;
 
-/// The name of the token in a node's own file: no other can have brackets.
+/// The name of the admin file token. It cannot collide, because token names cannot contain
+/// parentheses.
 const ADMIN_FILE_TOKEN_NAME: &str = "(admin-token-file)";
-/// How exactly the last use is noted: a use within it writes nothing, so that the processors need not agree about it each time.
+/// Resolution of the last-use time. Uses within this interval write nothing, which avoids
+/// cache-line contention between CPUs.
 const USE_STEP_MS: u64 = 1_000;
 
-/// A secret that is accepted, with what is known of its token.
+/// One secret of a token, with the token's name, scopes and quota.
 #[derive(Debug)]
 pub(in crate::server::api) struct CachedCredential {
     name: SmolStr,
@@ -24,12 +27,12 @@ pub(in crate::server::api) struct CachedCredential {
     hash: TokenHash,
     expires_ms: Option<u64>,
     used_ms: AtomicU64,
-    /// The same for all secrets of a token.
+    /// Shared by all secrets of the token.
     quota: Arc<Quota>,
 }
 
 impl CachedCredential {
-    /// That of a node's own file.
+    /// Creates the credential for the node's admin token file.
     pub(super) fn for_admin_file(hash: TokenHash) -> Self {
         Self {
             name: SmolStr::new_static(ADMIN_FILE_TOKEN_NAME),
@@ -42,32 +45,29 @@ impl CachedCredential {
         }
     }
 
-    /// The token's name.
     pub(in crate::server::api) fn name(&self) -> &str {
         &self.name
     }
 
-    /// What it is good for.
     pub(in crate::server::api) fn scopes(&self) -> &Scopes {
         &self.scopes
     }
 
-    /// Which secret it is; `None`: that of the node's own file.
+    /// Returns the credential's id, or `None` for the admin file token.
     pub(in crate::server::api) fn id(&self) -> Option<TokenId> {
         self.id
     }
 
-    /// What was asked with it.
     pub(in crate::server::api) fn quota(&self) -> &Arc<Quota> {
         &self.quota
     }
 
-    /// Whether it is what was shown. How long that takes tells nothing.
+    /// Compares `hash` with this credential's hash in constant time.
     pub(super) fn matches_hash(&self, hash: TokenHash) -> bool {
         self.hash.0.ct_eq(&hash.0).into()
     }
 
-    /// Notes that it is used now.
+    /// Records the current time as the last use.
     pub(super) fn record_use(&self) {
         let now_ms = now_ms();
         if self.used_ms.load(Ordering::Relaxed) + USE_STEP_MS <= now_ms {
@@ -81,27 +81,29 @@ impl CachedCredential {
     }
 }
 
-/// The wall clock, in milliseconds since 1970. Nothing but expiry and what is shown to people depends on it.
+/// Returns wall-clock milliseconds since the Unix epoch. Only token expiry and displayed times
+/// depend on it.
 pub(in crate::server::api) fn now_ms() -> u64 {
     let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// All secrets that are accepted after so many changes of the tokens.
+/// All credentials as of one version of the table's tokens.
 #[derive(Debug, Default)]
 pub(in crate::server::api) struct TokenCache {
     changes: u64,
-    /// By the beginnings of their hashes.
+    /// Sorted by hash prefix.
     cached: Vec<(u64, Arc<CachedCredential>)>,
 }
 
 impl TokenCache {
-    /// After how many changes.
+    /// Returns the number of token changes that this cache reflects.
     pub(super) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// The same after other changes, with what was noted of those that stay.
+    /// Builds a new cache from `tokens`. Keeps the last-use times of remaining credentials, and the
+    /// quota state of tokens whose limits are unchanged.
     pub(super) fn rebuild(&self, tokens: &Tokens) -> Self {
         let mut cached = Vec::new();
         for (name, token) in tokens.iter() {
@@ -145,7 +147,8 @@ impl TokenCache {
         }
     }
 
-    /// What was shown, where it is accepted now. Where it is looked for tells of others no more than how their hashes begin.
+    /// Returns the unexpired credential with this hash. The search time reveals at most the hash
+    /// prefixes of other credentials.
     pub(super) fn find(&self, hash: TokenHash) -> Option<Arc<CachedCredential>> {
         let wanted_prefix = hash_prefix(hash);
         let from = self
@@ -158,7 +161,7 @@ impl TokenCache {
         (!found.has_expired()).then(|| Arc::clone(found))
     }
 
-    /// When each secret was used last at this node, in milliseconds since 1970.
+    /// Returns each used credential's last use at this node, in milliseconds since the Unix epoch.
     pub(in crate::server::api) fn uses(&self) -> impl Iterator<Item = (TokenId, u64)> {
         self.cached.iter().filter_map(|(_, cached)| {
             let used_ms = cached.used_ms.load(Ordering::Relaxed);

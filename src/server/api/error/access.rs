@@ -1,4 +1,4 @@
-//! What fails because of who asks, and where that is to be changed.
+//! Problem codes and hints for authentication, authorization, quota and token errors.
 
 use super::{Kind, kind};
 use crate::server::api::quota::QuotaError;
@@ -61,7 +61,7 @@ pub(super) fn too_many_tokens() -> Kind {
     )
 }
 
-/// What the test of all errors says of these.
+/// Cases for the parent module's test of all errors.
 #[cfg(test)]
 pub(super) mod cases {
     use crate::sequence::Refusal;

@@ -1,4 +1,4 @@
-//! What fails where the cluster itself is to change: who leads, and who its members are.
+//! Problem codes and hints for leadership transfers, membership changes and feature levels.
 
 use super::{Kind, kind};
 use crate::server::consensus::{
@@ -70,7 +70,8 @@ pub(super) fn members_kind(error: &MemberError) -> Kind {
 
 pub(super) fn level_kind(error: &LevelError) -> Kind {
     match error {
-        // To ask changes nothing, so that one without an answer did not either.
+        // Checking level support changes nothing, so a check without a response counts as not
+        // applied.
         LevelError::NoLeader | LevelError::Unknown { .. } => kind(
             ProblemCode::NoLeader,
             "send it again; if it lasts, look for a quorum of nodes",
@@ -89,7 +90,7 @@ pub(super) fn older_node_kind() -> Kind {
     )
 }
 
-/// What the test of all errors says of these.
+/// Cases for the parent module's test of all errors.
 #[cfg(test)]
 pub(super) mod cases {
     use super::*;
@@ -99,7 +100,7 @@ pub(super) mod cases {
     use crate::server::consensus::LevelRefusal;
     use crate::server::types::NodeId;
 
-    /// Of another leader.
+    /// Failed leadership transfers.
     pub(in crate::server::api::error) fn leader_transfer_errors() -> Vec<Case> {
         let reason = || "node 2 does not answer".to_owned();
         let refused = |refusal| ApiError::LeaderTransfer(LeaderTransferError::Refused(refusal));
@@ -131,7 +132,7 @@ pub(super) mod cases {
         ]
     }
 
-    /// Of other members, which no leader was asked for.
+    /// Membership changes that got no decision from a leader.
     pub(in crate::server::api::error) fn member_request_errors() -> Vec<Case> {
         let reason = || "no other voter is fit to lead: node 2 does not answer".to_owned();
         vec![
@@ -158,7 +159,7 @@ pub(super) mod cases {
         ]
     }
 
-    /// Of other members, which the leader refuses.
+    /// Membership changes that the leader rejects because of the node's state.
     pub(in crate::server::api::error) fn member_state_errors() -> Vec<Case> {
         let refused = |refusal| ApiError::Members(MemberError::Refused(refusal));
         let node = NodeId::from(4);
@@ -199,7 +200,7 @@ pub(super) mod cases {
         ]
     }
 
-    /// Of a feature level that somebody does not know.
+    /// Failed feature level checks.
     pub(in crate::server::api::error) fn feature_level_errors() -> Vec<Case> {
         let [first, second] = [1, 2].map(|number| FeatureLevel::from_number(number).unwrap());
         let lacking = [(2.into(), Some(first)), (3.into(), None)].into();
@@ -241,7 +242,7 @@ pub(super) mod cases {
         ]
     }
 
-    /// Of other members, which would leave too few, or come at a bad moment.
+    /// Membership changes that would lose the quorum or cannot run now.
     pub(in crate::server::api::error) fn member_safety_errors() -> Vec<Case> {
         let refused = |refusal| ApiError::Members(MemberError::Refused(refusal));
         vec![

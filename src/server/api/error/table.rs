@@ -1,4 +1,4 @@
-//! What the table refuses.
+//! Problem codes and hints for the state machine's rejections.
 
 use super::{Kind, access, kind, overloaded};
 use crate::sequence::Refusal;

@@ -1,4 +1,4 @@
-//! The document, put together.
+//! Generates the OpenAPI document and checks it against the checked-in file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,24 +16,26 @@ use crate::wire::ProblemCode::{self, *};
 
 const PROBLEM: &str = "application/problem+json";
 
-/// In the order in which a reader wants it. What is the same whatever the routes are is in a file.
+/// The top-level document, with its fields in reading order. The parts that do not depend on the
+/// routes come from `frame.json`.
 #[derive(Serialize, Deserialize)]
 struct Document {
     openapi: String,
     info: Map<String, Value>,
     servers: Value,
-    /// A node without tokens asks for none.
+    /// Authentication is optional, because a node without tokens requires none.
     security: Value,
     #[serde(default)]
     paths: BTreeMap<String, Map<String, Value>>,
     components: Map<String, Value>,
 }
 
-/// What the operations refer to.
+/// The shared schemas and responses that operations refer to.
 struct Components {
-    /// Of what nodes write.
+    /// Schemas of response bodies.
     response_schemas: SchemaGenerator,
-    /// Of what they read: another schema of the same type, where something may be left out.
+    /// Schemas of request bodies. They differ from response schemas of the same type, because a
+    /// request may omit fields.
     request_schemas: SchemaGenerator,
     responses: Map<String, Value>,
 }
@@ -57,11 +59,11 @@ fn document() -> String {
     }
     document.components.extend(components.into_sections());
     let text = serde_json::to_string_pretty(&document).unwrap() + "\n";
-    // Comments of the source have a width.
+    // Descriptions come from doc comments, so undo their line wrapping.
     text.replace("\\n", " ")
 }
 
-/// All that programs ask for. What browsers get is no part of it.
+/// Returns the API routes, without those of the status page.
 fn routes() -> Vec<Route> {
     let routes = routes::all().into_iter();
     routes
@@ -171,7 +173,7 @@ impl Components {
                 response["content"][PROBLEM] = content;
                 continue;
             }
-            // The same in many operations.
+            // Many operations share this response, so define it once under `components`.
             let name = codes.join(".");
             responses.insert(status.to_string(), reference("responses", &name));
             let response = json!({
@@ -216,7 +218,8 @@ fn headers(status: u16, options: &[&str]) -> Value {
     Value::Object(headers.collect())
 }
 
-/// A null in place of a number is refused, because it may be a client's lost value.
+/// Removes `null` from optional numbers. The API rejects it because it may stand for a value that
+/// the client lost.
 fn without_null(schema: &mut Value) {
     let number = reference("schemas", "Number");
     match schema {
@@ -248,7 +251,7 @@ fn permission_description(permission: Permission) -> &'static str {
     }
 }
 
-/// The parameter in a path, and how it may be wrong.
+/// Returns the name of the path's parameter and the errors that an invalid value causes.
 fn path_parameter(path: &str) -> Option<(&'static str, &'static [ProblemCode])> {
     let parameters: [(&str, _, &[_]); 3] = [
         ("/v1/sequences/{name}", "sequence", &[InvalidName]),
@@ -268,12 +271,12 @@ fn path_parameter(path: &str) -> Option<(&'static str, &'static [ProblemCode])> 
     Some((found.1, found.2))
 }
 
-/// All codes of each status.
+/// Returns the operation's problem codes, grouped by HTTP status.
 fn error_codes(
     operation: &Operation,
     permission: Permission,
 ) -> BTreeMap<u16, BTreeSet<&'static str>> {
-    // Of whatever comes over the connection.
+    // Any request can fail with these.
     let mut codes = vec![InvalidRequest, TlsRequired, CrossSite, Overloaded];
     codes.extend(&operation.errors);
     if permission != Permission::Nothing {
@@ -285,7 +288,7 @@ fn error_codes(
     if let Some((_, wrong)) = path_parameter(operation.path) {
         codes.extend(wrong);
     }
-    // What asks the cluster has a deadline.
+    // An operation with a timeout contacts the cluster.
     if operation.options.contains(&"timeout") {
         codes.extend([InvalidQuery, NoLeader, Starting]);
     }

@@ -1,5 +1,5 @@
-//! What the document says of each route and nothing else in the source does: in words, which options it takes, which
-//! answers it has, and why it may refuse.
+//! The parts of the OpenAPI document that cannot be derived from the code: each operation's
+//! summary, parameters, responses and errors.
 
 use axum::routing::MethodFilter;
 use schemars::{Schema, SchemaGenerator};
@@ -9,26 +9,26 @@ use crate::server::api::routes::{DELETE, GET, PATCH, POST, PUT};
 use crate::wire::ProblemCode::*;
 use crate::wire::*;
 
-/// A type's schema.
+/// A function that generates a type's schema.
 pub(super) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
-/// What a request's body is.
+/// The shape of a request body.
 #[derive(Clone, Copy)]
 pub(super) enum RequestBody {
-    /// There is none.
+    /// No body.
     Nothing,
-    /// It may be left out.
+    /// An optional object.
     Optional(SchemaFn),
     Object(SchemaFn),
-    /// From one up to so many of them.
+    /// A list of at least one element and at most the given number.
     List(SchemaFn, usize),
 }
 
-/// What an answer's body is.
+/// The shape of a response body.
 #[derive(Clone, Copy)]
 pub(super) enum ResponseBody {
     Json(SchemaFn),
-    /// Of this media type, in these words.
+    /// A non-JSON body: its media type and description.
     Other(&'static str, &'static str),
 }
 
@@ -37,11 +37,12 @@ pub(super) struct Operation {
     pub(super) path: &'static str,
     pub(super) id: &'static str,
     pub(super) summary: &'static str,
-    /// Names of the document's parameters, but for those in the path.
+    /// Names of the operation's parameters, except those in the path.
     pub(super) options: &'static [&'static str],
     pub(super) body: RequestBody,
     pub(super) responses: Vec<(u16, ResponseBody)>,
-    /// Why it may be refused, beside what is so of every route that needs the same.
+    /// Errors specific to this operation, in addition to those that follow from its permission,
+    /// path and method.
     pub(super) errors: Vec<ProblemCode>,
 }
 
@@ -82,16 +83,16 @@ impl Operation {
     }
 }
 
-/// The schema of a type.
+/// Expands to the `SchemaFn` of a type.
 macro_rules! typed {
     ($body:ty) => {
         SchemaGenerator::subschema_for::<$body>
     };
 }
 
-/// What goes through the log.
+/// Errors of any operation that goes through the log.
 const COMMIT_ERRORS: &[ProblemCode] = &[DiskFull, DiskStuck, Draining, TimedOut, LeaderLost];
-/// What a change of the members is refused for.
+/// Errors of a membership change.
 const MEMBERSHIP_ERRORS: &[ProblemCode] = &[
     UnknownMember,
     NotCaughtUp,
@@ -99,7 +100,7 @@ const MEMBERSHIP_ERRORS: &[ProblemCode] = &[
     ChangeInProgress,
     TimedOut,
 ];
-/// What a lease is refused for.
+/// Errors of a lease.
 const LEASE_ERRORS: &[ProblemCode] = &[
     InvalidCount,
     UnknownSequence,

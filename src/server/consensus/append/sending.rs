@@ -1,4 +1,8 @@
-//! The leader's end: requests go out without waiting for answers.
+//! The leader's side of an append stream.
+//!
+//! Takes openraft's requests, sends them on the peer's `Channel` without waiting for replies, and
+//! yields the results in request order. The `RollbackGuard` checks each result before openraft sees
+//! it.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -19,17 +23,19 @@ use crate::server::consensus::handshake::PeerIdentity;
 use crate::server::consensus::promises::RollbackGuard;
 use crate::server::types::{Entry, TypeConfig};
 
-/// The most bytes of entries in a stream's unanswered requests: the follower holds them in memory until they are on its disk.
+/// Maximum entry bytes in flight per stream. The follower holds them in memory until they are on
+/// its disk.
 const STREAM_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 /// How long a request that carries only the commit index waits to be merged with the next one. A
 /// read at a follower directly after a write may wait this long.
 const COMMIT_WAIT_MAX: Duration = Duration::from_millis(2);
 
-/// What openraft reads from a stream: results, ending at the first that is not a success.
+/// An item of the result stream that openraft reads. The stream ends after the first item that is
+/// not a success.
 pub(in crate::server::consensus) type AppendResult =
     Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Sends the requests of one stream over the connection, many before the first answer.
+/// Sends the requests of one stream, pipelined, and yields their results in order.
 pub(in crate::server::consensus) fn send<'a>(
     channel: Arc<Channel>,
     stream: u64,
@@ -40,7 +46,8 @@ pub(in crate::server::consensus) fn send<'a>(
     let sent = piggyback_commits(requests).then(move |request| {
         let (channel, byte_budget) = (Arc::clone(&channel), Arc::clone(&byte_budget));
         async move {
-            // The semaphore is never closed; without a place the request would only be unbounded.
+            // The semaphore is never closed. A missing permit would only exempt the request from
+            // the byte limit.
             let permit = byte_budget
                 .acquire_many_owned(entry_bytes(&request))
                 .await
@@ -68,8 +75,9 @@ pub(in crate::server::consensus) fn send<'a>(
         })
 }
 
-/// The same requests, without those that only tell how far is committed where the next comes soon: it tells that too. Raft
-/// takes an answer for all requests before it.
+/// Drops a request without entries if another request follows within `COMMIT_WAIT_MAX`, because
+/// that one also carries the commit index. Raft treats a reply as acknowledging all earlier
+/// requests.
 fn piggyback_commits(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send {
@@ -85,7 +93,7 @@ fn piggyback_commits(
     })
 }
 
-/// About how many bytes a request's entries have, at most what a stream may have in flight.
+/// Estimates the size of a request's entries, capped at `STREAM_BYTES_IN_FLIGHT_MAX`.
 fn entry_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u32 {
     let bytes = |entry: &Entry| match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.batches.iter().map(Bytes::len).sum(),
@@ -95,7 +103,7 @@ fn entry_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u32 {
     u32::try_from(bytes.min(STREAM_BYTES_IN_FLIGHT_MAX)).unwrap_or(u32::MAX)
 }
 
-/// Waits for one answer.
+/// Waits for the reply to one append and converts it to openraft's result.
 pub(in crate::server::consensus) async fn receive(
     sent: Result<PendingReply, SendError>,
 ) -> AppendResult {

@@ -1,4 +1,8 @@
-//! One sequence's windows: values are taken upwards out of the present one, and then out of the next.
+//! The windows of one cached sequence.
+//!
+//! Values are taken in ascending order from the current window, and then from the next one. Once a
+//! value of the next window is taken, the rest of the current window is discarded. Each value is
+//! therefore taken at most once (uniqueness, I1) and values only increase (ordering, I2).
 
 use std::mem;
 
@@ -7,80 +11,85 @@ use tokio::sync::watch;
 use crate::sequence::{EntryId, Grant, Outcome, Range, RangeCount, Refusal, Reservation};
 use crate::server::metrics::{Loss, WindowMetrics};
 
-/// What values are taken for.
+/// The purpose for which values are taken from a window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum ValueUse {
-    /// They are the answer, once it is proved that the owner still leads.
+    /// The values are returned to the client once the window's leadership is confirmed.
     Response,
-    /// They go into a command, which is applied only if the reservation is the latest one then.
+    /// The values go into a command, which is applied only if their reservation is still the latest
+    /// one at that point in the log.
     Command,
 }
 
-/// What those who wait for a window are told.
+/// The result sent to requests that wait for a window.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ReservationResult {
-    /// Nothing yet.
+    /// No result yet.
     Pending,
-    /// For a lease of so many values it was refused.
+    /// The reservation for a lease of this size was rejected.
     Refused(RangeCount, Refusal),
     /// The disk is full.
     DiskFull,
-    /// A window is open.
+    /// A window has opened.
     Opened,
-    /// A window is open, but the leases that waited for it need this many values, which is more than it has.
+    /// A window has opened, but the waiting leases need this many values in total, which is more
+    /// than it holds.
     Contended(u64),
-    /// The entry that the line was paused for has left its windows open.
+    /// The entry that paused the windows has left them open.
     Resumed,
 }
 
-/// What became of a reservation.
+/// The outcome of proposing a reservation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProposalOutcome {
-    /// It is applied by this entry.
+    /// This entry applied the reservation command, with this outcome.
     Applied(EntryId, Outcome),
-    /// It is not, or nobody knows.
+    /// The reservation was not applied, or its outcome is unknown.
     Lost,
-    /// It is not: the disk is full.
+    /// The reservation was not proposed because the disk is full.
     DiskFull,
 }
 
-/// One sequence's windows: the present one, the next, and the one that is being reserved.
+/// One sequence's current window, next window and pending reservation.
 #[derive(Debug, Default)]
 pub(super) struct SequenceWindows {
     pub(super) current: Option<Window>,
     next: Option<Window>,
     pub(super) pending: Option<PendingReservation>,
-    /// The last was reserved: nothing is left for a next one.
+    /// Whether a reservation has found the sequence exhausted. No window is reserved ahead after
+    /// that.
     is_last: bool,
-    /// Whether a command has requested values. See [`Line::is_low`].
+    /// Whether a command has requested values. See [`SequenceWindows::is_low`].
     serves_commands: bool,
-    /// The table may have no record of windows reserved up to this log index. They serve answers, but no commands.
+    /// The table may have no record of windows reserved up to this log index. Such windows serve
+    /// responses, but not commands.
     unrecorded_through: u64,
-    /// Set while an entry that could end the windows is in flight. No values are taken until its outcome is known.
+    /// Set while an entry that could close the windows is in flight. No values are taken until its
+    /// outcome is known.
     pub(super) paused: Option<watch::Sender<ReservationResult>>,
 }
 
-/// A reservation on its way.
+/// A reservation that is queued or in flight.
 #[derive(Debug)]
 pub(super) struct PendingReservation {
     pub(super) request_id: u64,
     pub(super) count: RangeCount,
-    /// The values of all leases that wait for it.
+    /// The total number of values that the waiting leases need.
     pub(super) demand: u64,
     pub(super) result: watch::Sender<ReservationResult>,
 }
 
-/// Values that one entry reserved.
+/// The values reserved by one log entry.
 #[derive(Debug)]
 pub(super) struct Window {
     entry: EntryId,
     reserved: Reservation,
-    /// From here on they are free; `None`: none is.
+    /// The lowest free value, or `None` if the window is exhausted.
     pub(super) free: Option<u64>,
 }
 
 impl ProposalOutcome {
-    /// How many values were reserved.
+    /// Returns the number of values reserved.
     pub(super) fn reserved(&self) -> u64 {
         match self {
             Self::Applied(_, Outcome::Reserved(Reservation { range, .. })) => {
@@ -92,7 +101,8 @@ impl ProposalOutcome {
 }
 
 impl SequenceWindows {
-    /// Values that nobody else is given, and the entry that reserved them.
+    /// Takes `count` values that no other caller receives, and returns them with the entry that
+    /// reserved them. Returns `None` if no window can serve the lease.
     pub(super) fn take(
         &mut self,
         count: RangeCount,
@@ -117,30 +127,31 @@ impl SequenceWindows {
         Some(granted)
     }
 
-    /// The entry at this index has removed the table's record of the sequence's window.
+    /// Records that the entry at `index` removed the table's record of the sequence's window.
     pub(super) fn mark_unusable_for_commands(&mut self, index: u64) {
         self.unrecorded_through = self.unrecorded_through.max(index);
     }
 
-    /// The log index of the latest window; 0 if there is none.
+    /// Returns the log index of the latest window, or 0 if there is none.
     fn latest_index(&self) -> u64 {
         let latest = self.next.as_ref().or(self.current.as_ref());
         latest.map_or(0, |window| window.entry.index)
     }
 
-    /// Goes on with the next window. What is left of the present one is lost, because what comes after has to be higher.
+    /// Makes the next window current. The rest of the current window is lost, because later grants
+    /// must be higher (ordering, I2).
     fn switch_to_next(&mut self, metrics: &WindowMetrics) {
         let discarded = mem::replace(&mut self.current, self.next.take());
         metrics.lost(Loss::Remainder, discarded.map_or(0, |window| window.free()));
     }
 
-    /// How many values are free in both windows.
+    /// Returns the number of free values in both windows.
     pub(super) fn free(&self) -> u64 {
         let windows = self.current.iter().chain(&self.next);
         windows.map(Window::free).fold(0, u64::saturating_add)
     }
 
-    /// Whether every value that this line can still grant is above `floor`.
+    /// Returns whether every value that these windows can still grant is above `floor`.
     pub(super) fn is_above(&self, floor: u64) -> bool {
         let mut windows = self.current.iter().chain(&self.next);
         match windows.find_map(|window| window.free) {
@@ -150,8 +161,11 @@ impl SequenceWindows {
         }
     }
 
-    /// Whether the next window is to be reserved: when less than half of the present one is free. A command discards the
-    /// rest of the present window once the next one exists, so a line that serves commands waits until 1/16 is free.
+    /// Returns whether to reserve the next window, which is due when less than half of the current
+    /// one is free.
+    ///
+    /// Once the next window exists, a command discards the rest of the current one. A sequence that
+    /// serves commands therefore waits until less than 1/16 is free.
     pub(super) fn is_low(&self) -> bool {
         let parts = if self.serves_commands { 16 } else { 2 };
         let current = self.current.as_ref();
@@ -159,7 +173,7 @@ impl SequenceWindows {
         is_low && self.next.is_none() && !self.is_last
     }
 
-    /// The reservation that was on its way has come to its end.
+    /// Records the outcome of the pending reservation and wakes its waiters.
     pub(super) fn finish_reservation(&mut self, reply: ProposalOutcome, metrics: &WindowMetrics) {
         let count = self.pending.as_ref().map(|pending| pending.count);
         let result = match reply {
@@ -173,7 +187,7 @@ impl SequenceWindows {
                     Some(_) => &mut self.next,
                     None => &mut self.current,
                 };
-                // There is one already where somebody did not fit into it.
+                // A next window already exists if a lease did not fit into it.
                 let discarded = slot.replace(window);
                 metrics.lost(Loss::Remainder, discarded.map_or(0, |window| window.free()));
                 let values = values_from(reserved.range.first(), reserved.range);
@@ -186,13 +200,13 @@ impl SequenceWindows {
                 count.map(|count| ReservationResult::Refused(count, refusal))
             }
             ProposalOutcome::Applied(..) | ProposalOutcome::Lost => {
-                // It may have replaced the table's record.
+                // The reservation may have replaced the table's record of the latest window.
                 self.mark_unusable_for_commands(self.latest_index());
                 None
             }
             ProposalOutcome::DiskFull => Some(ReservationResult::DiskFull),
         };
-        // Without a word its end tells all who wait to ask again.
+        // If there is no result, dropping the sender makes all waiters retry.
         if let (Some(pending), Some(result)) = (self.pending.take(), result) {
             pending.result.send_replace(result);
         }
@@ -215,20 +229,20 @@ impl Window {
         Some((Grant { range, id_form }, self.entry))
     }
 
-    /// Whether less than one in `parts` of its values is free.
+    /// Returns whether less than `1 / parts` of the window is free.
     fn is_low(&self, parts: u64) -> bool {
         let whole = self.reserved.range;
         self.free().saturating_mul(parts) < values_from(whole.first(), whole)
     }
 
-    /// How many values are free.
+    /// Returns the number of free values.
     fn free(&self) -> u64 {
         self.free
             .map_or(0, |free| values_from(free, self.reserved.range))
     }
 }
 
-/// How many values a range has from this one of them on.
+/// Returns the number of values in `range` from `first` to its end, inclusive.
 pub(super) fn values_from(first: u64, range: Range) -> u64 {
     ((range.last() - first) / range.increment()).saturating_add(1)
 }

@@ -1,7 +1,20 @@
-//! Cached sequences, at the leader: it reserves windows in the log, grants out of them from memory, and before an answer proves
-//! that it still leads. What it gives away without an answer is lost, and never given again.
+//! Cached sequences: the leader reserves windows of values in the log and grants from them in
+//! memory.
 //!
-//! That every value is unique, and that values follow the order of requests, is argued in `docs/cached-sequences.md`.
+//! Leases arrive from the batcher, either locally or from a follower as `Call::LeaseCached`. The
+//! leader takes their values from a window, and its leadership is confirmed before the client gets
+//! a response. Such a lease writes nothing to disk. Only reservations go through the proposer and
+//! the log. Values taken for a command are returned unconfirmed, because the log checks them when
+//! it applies the command.
+//!
+//! Invariants:
+//!
+//! - A value that was taken is never taken again, even if no client receives it (uniqueness, I1).
+//! - A window belongs to the leadership that reserved it. Its values go into a response only if a
+//!   quorum confirms that same leadership after they were taken (ordering, I2; no grant without a
+//!   quorum, I11).
+//!
+//! The full argument is in `docs/cached-sequences.md`.
 
 mod line;
 mod pause;
@@ -29,49 +42,52 @@ use crate::server::formats::LeadershipFormat;
 use crate::server::metrics::{Loss, WindowMetrics};
 use crate::server::types::{Leadership, NodeId};
 
-/// Reservations of one batch: with the longest names they fit.
+/// Maximum number of reservations per batch. This many fit even with the longest sequence names.
 const RESERVATIONS_MAX: usize = 256;
-/// How many windows may open for a command without serving it. Each of them can discard the one before.
+/// Maximum number of windows that may open for a command without serving it. Each of them can
+/// discard the previous one.
 const COMMAND_WINDOWS_MAX: usize = 4;
 
-/// A lease of a cached sequence.
+/// A lease request for a cached sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CachedLease {
-    /// Which.
+    /// The sequence and the number of values.
     pub(crate) part: GrantPart,
-    /// What its values are for.
+    /// The purpose of the values.
     pub(crate) value_use: ValueUse,
-    /// What was shown for it, where tokens are asked for.
+    /// The token that the client presented, if tokens are required.
     pub(crate) token: Option<TokenId>,
 }
 
-/// What became of the lease of a cached sequence. But for the first, nobody was given anything.
+/// The result of a cached lease. Only `Granted` hands out values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CachedReply {
-    /// These values, of the window that this entry reserved.
+    /// The values, and the entry that reserved their window.
     Granted(Grant, EntryId),
-    /// The log has to grant it: the sequence is not cached, or its windows are too contended for a command.
+    /// The lease must be granted through the log: the sequence is not cached, or its windows are
+    /// too contended for a command.
     NotCached,
-    /// The log refused to reserve as much.
+    /// The lease or its reservation was rejected.
     Refused(Refusal),
-    /// This node does not lead, or has reserved no window in time.
+    /// This node is not the leader, or did not reserve a window in time.
     NotTaken,
-    /// No window can be reserved: the disk is full.
+    /// No window can be reserved because the disk is full.
     DiskFull,
-    /// Values were taken, and it was not proved that this node still leads. They are lost.
+    /// Values were taken, but the leadership was not confirmed. The values are lost.
     Unconfirmed,
 }
 
-/// The replies to the leases that came to another node.
+/// The leader's replies to leases that another node forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CachedReplies {
-    /// One for each.
+    /// One reply per lease, in request order.
     pub(crate) per_lease: Vec<CachedReply>,
-    /// What was given for an answer counts only if the other node, when it has this, has heard of no later leadership.
+    /// If set, values taken for a response are valid only if the forwarding node has seen no
+    /// leadership later than this one. It must check that after it receives the replies.
     pub(crate) leadership_to_confirm: Option<LeadershipFormat>,
 }
 
-/// A leader's windows. Clones share them.
+/// A handle to the leader's windows. Clones share them.
 #[derive(Debug, Clone)]
 pub(super) struct WindowCache {
     windows: Arc<Mutex<Windows>>,
@@ -79,7 +95,7 @@ pub(super) struct WindowCache {
 }
 
 impl WindowCache {
-    /// No windows yet, counted here.
+    /// Creates an empty set of windows that reports to `metrics`.
     pub(super) fn new(metrics: WindowMetrics) -> Self {
         Self {
             windows: Arc::new(Mutex::new(Windows::new(metrics))),
@@ -88,7 +104,7 @@ impl WindowCache {
     }
 
     fn windows(&self) -> MutexGuard<'_, Windows> {
-        // Nothing panics while it is held.
+        // No code panics while holding this lock.
         self.windows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -103,17 +119,19 @@ impl WindowCache {
 }
 
 impl Consensus {
-    /// Whether values of this sequence are leased from a window, as far as this node has applied the log.
+    /// Returns whether the sequence is cached, according to this node's applied state.
     pub(crate) fn is_cached(&self, sequence: &SequenceName) -> bool {
         self.tables.is_cached(sequence)
     }
 
-    /// Whether every value that this node's windows of the sequence can still grant is above `floor`.
+    /// Returns whether every value that this node's windows of the sequence can still grant is
+    /// above `floor`.
     pub(crate) fn windows_are_above(&self, sequence: &SequenceName, floor: u64) -> bool {
         self.cached.windows().is_above(sequence, floor)
     }
 
-    /// Serves leases of cached sequences, if this node leads. Those that nothing is reserved for wait, to the deadline at most.
+    /// Serves cached leases if this node is the leader. A lease that no window can serve waits for
+    /// a reservation until the deadline.
     pub(crate) async fn lease_cached(
         &self,
         leases: &[CachedLease],
@@ -127,8 +145,11 @@ impl Consensus {
         replies
     }
 
-    /// The same for leases that came to another node. Where that one and this are a majority they prove it between them: the other
-    /// has the last word, and no round of messages is needed.
+    /// Serves cached leases that node `other` forwarded.
+    ///
+    /// If the two nodes form a quorum, no confirmation round is needed. This node checks its own
+    /// leadership after taking the values, and `other` completes the check in
+    /// [`Consensus::confirm_cached_replies`].
     pub(super) async fn lease_cached_for_peer(
         &self,
         other: NodeId,
@@ -151,7 +172,8 @@ impl Consensus {
         }
     }
 
-    /// What the leader's replies come to at this node, which the leases came to.
+    /// Completes the leadership check on the node that forwarded the leases. Discards the values if
+    /// this node has seen a leadership later than their owner, or if Raft has stopped.
     pub(crate) async fn confirm_cached_replies(&self, replies: CachedReplies) -> Vec<CachedReply> {
         let mut per_lease = replies.per_lease;
         if let Some(owner) = replies.leadership_to_confirm
@@ -162,7 +184,8 @@ impl Consensus {
         per_lease
     }
 
-    /// Leaves the replies as they are if this node still leads, else what was taken is lost.
+    /// Confirms that this node still holds the leadership `owner`, and discards the values in
+    /// `replies` if that fails.
     async fn confirm_or_discard(
         &self,
         owner: Leadership,
@@ -184,7 +207,7 @@ impl Consensus {
         self.discard(replies);
     }
 
-    /// Gives nobody what was taken.
+    /// Replaces every grant with `Unconfirmed` and counts its values as lost.
     fn discard(&self, replies: &mut [CachedReply]) {
         for reply in replies {
             if let CachedReply::Granted(grant, _) = reply {
@@ -195,14 +218,17 @@ impl Consensus {
         }
     }
 
-    /// Ends the windows of a leadership that is over. Until this node leads again nothing else does, and how much is lost is not told.
+    /// Closes the windows of a leadership that has ended. Without this call they would stay open,
+    /// and their loss uncounted, until this node leads again.
     pub(crate) fn close_stale_windows(&self) {
         let mut windows = self.cached.windows();
-        // Asked under the lock: what is here then is of no later leadership than what is known now.
+        // Read the leadership while holding the lock, so that the windows cannot belong to a later
+        // leadership than the one read.
         windows.close_stale(self.leadership());
     }
 
-    /// Takes what is leased out of this node's windows, and names their owner where it must prove itself before an answer.
+    /// Takes values for the leases from this node's windows. Also returns the owning leadership if
+    /// it must be confirmed before the response.
     async fn take_all(
         &self,
         leases: &[CachedLease],
@@ -228,8 +254,9 @@ impl Consensus {
     }
 
     fn take(&self, windows: &mut Windows, owner: Leadership, lease: &CachedLease) -> TakeResult {
-        // If a window is open, this table has every revocation that was acknowledged before the lease arrived, or this node is
-        // no longer the leader: the window's entry follows the entries of all earlier leaderships.
+        // If a window is open, this table has every revocation that was acknowledged before the
+        // lease arrived, or this node is no longer the leader: the window's entry follows the
+        // entries of all earlier leaderships.
         let is_revoked = |token| !self.tables.accepts_token(token);
         if lease.token.is_some_and(is_revoked) {
             return TakeResult::Refused(Refusal::Revoked);
@@ -245,7 +272,8 @@ impl Consensus {
         attempt
     }
 
-    /// Whether the sequence of this lease has this many values above its mark.
+    /// Returns whether the lease's sequence has at least `values` values left above its high-water
+    /// mark.
     fn has_values_left(&self, lease: &CachedLease, values: u64) -> bool {
         let found = self
             .tables
@@ -253,7 +281,8 @@ impl Consensus {
         found.is_some_and(|found| u128::from(values) <= found.settings.remaining_above(found.high))
     }
 
-    /// What came of it in the end.
+    /// Drives one lease to its final reply, waiting for reservations and retrying until the
+    /// deadline.
     async fn complete_lease(
         &self,
         owner: Leadership,
@@ -285,7 +314,8 @@ impl Consensus {
                             return CachedReply::Refused(refusal);
                         }
                         Ok(ReservationResult::DiskFull) => return CachedReply::DiskFull,
-                        // The next reservation would overtake the command. The window that it ends instead is smaller than the demand.
+                        // The next reservation would overtake the command, so grant through the log
+                        // instead. That closes this window, which is smaller than the demand.
                         Ok(ReservationResult::Contended(demand))
                             if is_command && self.has_values_left(lease, demand) =>
                         {
@@ -310,14 +340,16 @@ impl Consensus {
         }
     }
 
-    /// Whether a quorum answered lately: else a proof would come to nothing, and what is taken would be lost.
+    /// Returns whether a quorum has responded recently. If not, confirmation would likely fail and
+    /// any values taken would be lost.
     fn can_confirm_leadership(&self) -> bool {
         self.leader_check
             .succeeded_within(self.timing().election_max())
             || self.has_leader_contact()
     }
 
-    /// Whether this node still leads by this very leadership, proved after now.
+    /// Returns whether a round that starts after this call confirms that this node holds exactly
+    /// the leadership `owner`.
     async fn confirm_leadership(&self, owner: Leadership, deadline: Instant) -> bool {
         let confirmed = self.leader_check.confirm(deadline).await;
         let confirmed_leadership = confirmed.map(|confirmed| confirmed.leadership);
@@ -325,18 +357,20 @@ impl Consensus {
         if Bug::WindowsKept.is_injected() {
             return confirmed_leadership.is_some();
         }
-        // Whole: between two leaderships of this node another may have led, in the same term too.
+        // Compare the whole leadership. Between two leaderships of this node another node may have
+        // led, even in the same term.
         confirmed_leadership == Some(owner)
     }
 
-    /// Has the log reserve what is wished for. One batch is in flight: what is wished meanwhile makes the next.
+    /// Proposes the requested reservations. One batch is in flight at a time, and requests that
+    /// arrive meanwhile form the next batch.
     pub(crate) async fn reserve_windows(self, proposals: mpsc::Sender<ForwardedBatch>) {
         let mut changes = self.changes();
         loop {
             let (owner, requests) = self.cached.next_requests().await;
             let replies = self.reserve(owner, &requests, &proposals).await;
             if replies.is_none() {
-                // Whoever waits asks again at once.
+                // Pause before waking the waiters, because they retry immediately.
                 self.wait_for_change(&mut changes).await;
             }
             let replies = replies.unwrap_or_else(|| vec![ProposalOutcome::Lost; requests.len()]);
@@ -347,7 +381,8 @@ impl Consensus {
         }
     }
 
-    /// What the reservations came to, proposed under this leadership; `None` where they were not applied, or nobody knows.
+    /// Proposes the reservations under the leadership `owner` and returns their outcomes. Returns
+    /// `None` if the batch was not applied or its outcome is unknown.
     async fn reserve(
         &self,
         owner: Leadership,
@@ -358,7 +393,8 @@ impl Consensus {
             sequence: request.sequence.clone(),
             count: request.count,
         });
-        // Outside any session, because it is sent once: one of which nobody knows costs a window.
+        // The batch needs no session because it is sent only once. An unknown outcome costs one
+        // window per reservation.
         let batch = Batch {
             session: SessionId::NONE,
             number: 0,
@@ -390,7 +426,8 @@ impl Consensus {
     }
 }
 
-/// What is said to those who wait, or nothing where it is time to ask again.
+/// Waits for a reservation's result. Returns `Pending` if the sender was dropped, which means that
+/// the caller should retry.
 async fn wait_for_result(result: &mut watch::Receiver<ReservationResult>) -> ReservationResult {
     match result.changed().await {
         Ok(()) => result.borrow().clone(),

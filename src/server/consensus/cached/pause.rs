@@ -1,11 +1,11 @@
-//! The proposer pauses windows while an entry that could end them is in flight.
+//! Lets the proposer pause windows while an entry that could close them is in flight.
 
 use super::WindowCache;
 use crate::sequence::{Batch, BatchOutcome};
 
 impl WindowCache {
-    /// Pauses the windows that these batches could end, before the batches are proposed. If it returns true, call
-    /// [`Cached::release`] before the next entry is proposed.
+    /// Pauses the windows that these batches could close. Call it before proposing the batches. If
+    /// it returns true, call [`WindowCache::resume`] before proposing the next entry.
     pub(in crate::server::consensus) fn pause<'a>(
         &self,
         batches: impl Iterator<Item = &'a Batch>,
@@ -14,8 +14,8 @@ impl WindowCache {
             .pause(batches.flat_map(|batch| &batch.commands))
     }
 
-    /// Ends the paused windows that these batches have made unusable, and resumes the others. It needs every batch that may
-    /// have been applied, with its outcome if that is known.
+    /// Closes the paused windows that these batches have made unusable, and resumes the others. The
+    /// caller must pass every batch that may have been applied, with its outcome if that is known.
     pub(in crate::server::consensus) fn resume<'a>(
         &self,
         batches: impl Iterator<Item = (&'a Batch, Option<&'a BatchOutcome>)>,

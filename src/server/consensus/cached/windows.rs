@@ -1,9 +1,13 @@
-//! The windows of a leadership: what it reserved in the log, and which of those values are free.
+//! The windows of one leadership: the values that it reserved in the log, and which of them are
+//! free.
 //!
-//! All of them belong to one leadership, and go with it: a later one of the same node has none of them, because others may
-//! have granted higher values between the two. While another command on a sequence is in flight, the sequence's line is
-//! paused and grants nothing. Unless the outcome shows that the command has no effect on the free values, the line then ends
-//! together with its reservation in flight. Values therefore only rise (I2), and a rejected command loses none (I5).
+//! All windows belong to one leadership and are discarded with it. A later leadership of the same
+//! node inherits none of them, because another leader may have granted higher values in between.
+//!
+//! While another command on a sequence is in flight, the sequence's windows are paused and grant
+//! nothing. They then close, together with their pending reservation, unless the outcome shows that
+//! the command does not affect their free values. Values therefore only increase (ordering, I2),
+//! and a rejected command loses none (a rejected request changes nothing, I5).
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -24,21 +28,23 @@ use crate::sequence::{
 use crate::server::metrics::{Loss, WindowMetrics};
 use crate::server::types::Leadership;
 
-/// The most sequences that have windows here. Where there are more, those that were not used for longest lose theirs.
+/// Maximum number of sequences with windows. Beyond it, the least recently used sequences lose
+/// theirs.
 pub(super) const CACHED_SEQUENCES_MAX: usize = 65_536;
 
-/// What became of the wish for values.
+/// The result of one attempt to take values.
 #[derive(Debug)]
 pub(super) enum TakeResult {
-    /// These, of the window that this entry reserved. Nobody else gets them.
+    /// The values, and the entry that reserved their window. No other caller receives them.
     Granted(Grant, EntryId),
-    /// The sequence has no windows.
+    /// The sequence is not cached.
     NotCached,
-    /// Nothing is free: this tells when to ask again, by its end, or why that is no use.
+    /// No values are available yet. The receiver yields a result, or closes if the caller should
+    /// retry.
     Wait(watch::Receiver<ReservationResult>),
     /// This node's table rejects the lease. The table may be stale.
     Refused(Refusal),
-    /// Another leadership owns the windows.
+    /// A later leadership owns the windows.
     NotOwner,
 }
 
@@ -50,30 +56,31 @@ pub(super) struct ReservationRequest {
     pub(super) count: RangeCount,
 }
 
-/// All windows of the present leadership.
+/// All windows of the current leadership.
 #[derive(Debug, Default)]
 pub(super) struct Windows {
     metrics: WindowMetrics,
     owner: Option<Leadership>,
-    /// Used lately.
+    /// The recently used sequences.
     active: BTreeMap<SequenceName, SequenceWindows>,
-    /// Not used since there were half as many as may be.
+    /// The sequences that have not been used since `active` last reached half of
+    /// `CACHED_SEQUENCES_MAX`.
     older: BTreeMap<SequenceName, SequenceWindows>,
     requests: ReservationQueue,
-    /// The sequences whose lines are paused for the entry in flight.
+    /// The sequences whose windows are paused for the entry in flight.
     paused: Vec<SequenceName>,
 }
 
-/// Reservations that were not proposed yet.
+/// Reservations that have not been proposed yet.
 #[derive(Debug, Default)]
 struct ReservationQueue {
     waiting: Vec<ReservationRequest>,
-    /// Of the last one. No two have the same.
+    /// The id of the latest request. Ids are never reused.
     request_id: u64,
 }
 
 impl Windows {
-    /// None yet, counted here.
+    /// Creates an empty set of windows that reports to `metrics`.
     pub(super) fn new(metrics: WindowMetrics) -> Self {
         Self {
             metrics,
@@ -109,7 +116,8 @@ impl Windows {
             return TakeResult::Wait(paused.subscribe());
         }
         if let Some((grant, entry)) = sequence_windows.take(*count, value_use, &self.metrics) {
-            // Not for a command: the next reservation would end the window that it is of.
+            // Do not reserve ahead for a command: the new reservation would invalidate the window
+            // that its values come from.
             if value_use == ValueUse::Response
                 && sequence_windows.pending.is_none()
                 && sequence_windows.is_low()
@@ -120,7 +128,7 @@ impl Windows {
         }
         // A reservation that is bound to fail would delay those of other leases.
         match reservable() {
-            // The reservation in flight may have the last values.
+            // The pending reservation may hold the last values.
             Reservable::No(Refusal::Exhausted { .. }) if sequence_windows.pending.is_some() => {}
             Reservable::No(refusal) => return TakeResult::Refused(refusal),
             Reservable::NotCached => return TakeResult::NotCached,
@@ -132,8 +140,10 @@ impl Windows {
         TakeResult::Wait(pending.result.subscribe())
     }
 
-    /// Pauses the lines that these commands could end, and returns whether any line is paused. Call it before the commands are
-    /// proposed. Then call [`Windows::conclude`] for each command that may have been applied, and [`Windows::release`].
+    /// Pauses the windows that these commands could close, and returns whether any are paused.
+    ///
+    /// Call it before proposing the commands. Afterwards call [`Windows::apply_outcome`] for each
+    /// command that may have been applied, and then [`Windows::resume`].
     pub(super) fn pause<'a>(&mut self, commands: impl Iterator<Item = &'a Command>) -> bool {
         if self.active.is_empty() && self.older.is_empty() {
             return false;
@@ -158,8 +168,8 @@ impl Windows {
         !self.paused.is_empty()
     }
 
-    /// Ends the paused lines whose free values this command has made unusable. `applied` is the index of its entry and its
-    /// outcome, if these are known.
+    /// Closes the paused windows whose free values this command has made unusable. `applied` is the
+    /// index of the command's entry and its outcome, if known.
     pub(super) fn apply_outcome(&mut self, command: &Command, applied: Option<(u64, &Outcome)>) {
         match (command, applied) {
             (_, Some((_, outcome))) if outcome.is_unchanged() => {}
@@ -184,7 +194,7 @@ impl Windows {
         }
     }
 
-    /// Lets the paused lines that have not ended grant again.
+    /// Resumes the paused windows that are still open.
     pub(super) fn resume(&mut self) {
         for sequence in mem::take(&mut self.paused) {
             if let Some(paused) = self
@@ -196,7 +206,7 @@ impl Windows {
         }
     }
 
-    /// Whether every value that the present windows of this sequence can still grant is above `floor`.
+    /// Returns whether every value that the sequence's windows can still grant is above `floor`.
     pub(super) fn is_above(&self, sequence: &SequenceName, floor: u64) -> bool {
         self.sequence_windows(sequence)
             .is_none_or(|sequence_windows| sequence_windows.is_above(floor))
@@ -216,7 +226,8 @@ impl Windows {
         }
     }
 
-    /// Ends a paused line. Any other line was created after the pause, so its reservations follow the entry in the log.
+    /// Closes the sequence's windows if they are paused. Windows that are not paused were created
+    /// after the pause, so their reservations follow the entry in the log.
     fn close_if_paused(&mut self, sequence: &SequenceName) {
         if let Some(sequence_windows) = self
             .sequence_windows(sequence)
@@ -238,19 +249,20 @@ impl Windows {
         recent.or_else(|| self.older.get_mut(sequence))
     }
 
-    /// Ends all windows but those of the present leadership.
+    /// Closes all windows unless they belong to the leadership `current`.
     pub(super) fn close_stale(&mut self, current: Option<Leadership>) {
         if let Some(owner) = self.owner.filter(|owner| Some(*owner) != current) {
             self.reset(owner);
         }
     }
 
-    /// Whether there is something to propose.
+    /// Returns whether any reservation is waiting to be proposed.
     pub(super) fn has_requests(&self) -> bool {
         !self.requests.waiting.is_empty()
     }
 
-    /// Reservations that are still wanted, so many at most, and under which leadership.
+    /// Dequeues up to `limit` reservations that are still needed, and returns them with the
+    /// leadership under which to propose them.
     pub(super) fn requests(
         &mut self,
         limit: usize,
@@ -265,7 +277,7 @@ impl Windows {
         (!needed.is_empty()).then_some((owner, needed))
     }
 
-    /// A reservation that was proposed under this leadership has come to its end.
+    /// Records the outcome of a reservation that was proposed under the leadership `owner`.
     pub(super) fn finish_reservation(
         &mut self,
         owner: Leadership,
@@ -282,7 +294,8 @@ impl Windows {
             .filter_map(|active| active.get_mut(&request.sequence))
             .next();
         let Some(sequence_windows) = sequence_windows.filter(|_| still_needed) else {
-            // Whatever it came to, somebody may have been given higher values since.
+            // Discard the reservation whatever its outcome: higher values may have been granted
+            // since.
             tracing::debug!(sequence = %request.sequence, ?reply, "a reservation came too late");
             self.metrics.lost(Loss::Late, reserved);
             return;
@@ -290,7 +303,7 @@ impl Windows {
         sequence_windows.finish_reservation(reply, &self.metrics);
     }
 
-    /// A leadership begins with nothing.
+    /// Discards all windows and queued reservations, and makes `owner` the owning leadership.
     fn reset(&mut self, owner: Leadership) {
         #[cfg(test)]
         if Bug::WindowsKept.is_injected() {
@@ -304,7 +317,8 @@ impl Windows {
         self.owner = Some(owner);
     }
 
-    /// Of two halves the one that was not used for longer goes.
+    /// Adds a sequence to `active`. If `active` is full, first evicts `older` and moves `active`
+    /// there.
     fn insert(&mut self, sequence: &SequenceName, sequence_windows: SequenceWindows) {
         if CACHED_SEQUENCES_MAX / 2 <= self.active.len() {
             let unused = mem::replace(&mut self.older, mem::take(&mut self.active));
@@ -327,13 +341,13 @@ impl Windows {
         pending.is_some_and(|pending| pending.request_id == request.request_id)
     }
 
-    /// How many sequences have a line.
+    /// Returns the number of tracked sequences.
     #[cfg(test)]
     fn len(&self) -> usize {
         self.active.len() + self.older.len()
     }
 
-    /// Has the values of these leases given again.
+    /// Makes the values of these leases free again. Used only by an injected bug.
     #[cfg(test)]
     pub(super) fn reissue(&mut self, leases: &[CachedLease], replies: &[CachedReply]) {
         for (lease, reply) in leases.iter().zip(replies) {
@@ -375,7 +389,7 @@ mod tests {
     use crate::sequence::{Changes, GrantParts, IdForm, Range, RequestKey, Reservation};
 
     impl Windows {
-        /// An entry with these commands, whose outcome is unknown.
+        /// Simulates an entry with these commands whose outcome is unknown.
         fn close(&mut self, commands: &[Command]) {
             self.pause(commands.iter());
             for command in commands {
@@ -404,7 +418,7 @@ mod tests {
         }
     }
 
-    /// The entry at this index, which reserved these values.
+    /// Returns the outcome of an entry at `index` that reserved `first..=last`.
     fn reserved(index: u64, first: u64, last: u64) -> ProposalOutcome {
         let entry = EntryId { term: 1, index };
         let reserved = Reservation {
@@ -415,7 +429,8 @@ mod tests {
         ProposalOutcome::Applied(entry, Outcome::Reserved(reserved))
     }
 
-    /// Windows of node 1 in term 1, which takes from `p`. All that they reserve is given, lost or free.
+    /// The windows of node 1 in term 1, leasing from sequence `p`. On drop it checks that every
+    /// reserved value is granted, lost or free.
     struct Fixture(Windows, u64);
 
     impl Drop for Fixture {
@@ -446,7 +461,7 @@ mod tests {
             Self(Windows::default(), 0)
         }
 
-        /// With a window of these values, of the entry 5.
+        /// Starts with a window of `first..=last`, reserved by entry 5.
         fn with(first: u64, last: u64) -> Self {
             let mut fixture = Self::new();
             fixture.expect_wait(1);
@@ -498,7 +513,7 @@ mod tests {
             requests.remove(0)
         }
 
-        /// The only wish comes to this.
+        /// Completes the only queued reservation with this outcome.
         #[track_caller]
         fn reserve(&mut self, reply: ProposalOutcome) {
             let request = self.request();
@@ -812,7 +827,7 @@ mod tests {
             let attempt = fixture.take_by(later, 1, ValueUse::Response);
 
             drop(expect_wait(attempt));
-            // And who still believes in the earlier one gets nothing.
+            // A caller that still uses the earlier leadership gets nothing.
             let attempt = fixture.take(1, ValueUse::Response);
             assert!(matches!(attempt, TakeResult::NotOwner), "{attempt:?}");
             fixture.assert_lost(Loss::Leadership, 99);

@@ -17,7 +17,7 @@ const PREFERENCE_LIFETIME: Duration = Duration::from_millis(100);
 /// The preferred peers get twice their measured response time plus this margin.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(2);
 
-/// Remembers the fastest quorum between rounds.
+/// The fastest quorum, remembered between rounds.
 #[derive(Debug, Default)]
 pub(super) struct QuorumPoll(Option<PreferredQuorum>);
 
@@ -30,7 +30,7 @@ struct PreferredQuorum {
 
 impl QuorumPoll {
     /// Returns whether a quorum of `voters` has seen no leadership after `own`. The caller has
-    /// checked the leader itself. `ask` returns the latest leadership that a peer has seen.
+    /// checked the leader itself. `query` returns the latest leadership that a peer has seen.
     pub(super) async fn confirms<A: Future<Output = Option<Leadership>>>(
         &mut self,
         own: Leadership,

@@ -1,4 +1,4 @@
-//! The append stream.
+//! Tests of the append stream.
 
 use openraft::entry::RaftEntry;
 use openraft::errors::RPCError;
@@ -11,7 +11,7 @@ use crate::server::consensus::handshake::{self, Purpose};
 use crate::server::consensus::network::PeerClient;
 use crate::server::types::{Entry, Payload, Proposal};
 
-/// An append of one entry behind this index.
+/// Returns an append of one entry that follows index `prev`.
 pub(super) fn append_after(prev: u64) -> AppendEntriesRequest<TypeConfig> {
     append_of(prev, 100)
 }
@@ -34,7 +34,8 @@ fn append_of(prev: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
 
 type Results = Vec<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
-/// Sends these as one stream, and reads at most so many results.
+/// Sends one append per index in `prevs` as a single stream, and reads at most `results_max`
+/// results.
 async fn append(
     client: &mut PeerClient,
     prevs: impl Iterator<Item = u64> + Send + Unpin + 'static,
@@ -91,7 +92,8 @@ async fn commit_index_is_piggybacked_or_sent_alone_after_a_delay() {
     assert_eq!(entries.collect::<Vec<_>>(), [1, 1, 0]);
 }
 
-/// Sends appends of this size while none is answered, and then answers them all.
+/// Sends appends of `size` bytes while the follower withholds its replies, then releases them.
+/// Returns the peak number in flight.
 async fn peak_in_flight(size: usize, expected: usize) -> usize {
     let node = Node::start().await;
     let shared = &node.service.shared;
@@ -135,7 +137,8 @@ async fn dropped_stream_does_not_affect_the_next_one() {
     for round in 0..20 {
         let from = round * 1000;
         node.service.shared.append_permits.add_permits(3);
-        // Heartbeats are dropped so: the follower has more requests than were answered.
+        // Drop the stream while the follower still has requests in flight, as happens with
+        // heartbeats.
         let results = append(&mut client, from..from + 50, 3).await;
         assert_eq!(results, matching(from + 1..from + 4));
         node.service.shared.append_permits.add_permits(47);
@@ -240,7 +243,8 @@ async fn stream_to_a_dead_peer_fails_as_unreachable() {
     assert!(pauses[5] <= Duration::from_millis(200), "{pauses:?}");
 }
 
-// openraft pauses only between the requests of a stream, and of a peer that is away it asks for stream after stream.
+// openraft backs off only between the requests of a stream. For a peer that is down, it opens one
+// stream after another.
 #[tokio::test]
 async fn streams_to_a_dead_peer_fail_only_after_the_retry_delay() {
     let (socket, address) = free_socket().await;
@@ -300,7 +304,7 @@ async fn append_with_a_gap_closes_only_the_connection() {
 async fn reordered_replies_are_yielded_in_request_order() {
     let (socket, address) = free_socket().await;
     let mut client = Caller::new().client_to(&member(NODE, address)).await;
-    // Raft answers in order; what a peer sends is not for its caller to trust.
+    // Raft replies in order, but the sender must not rely on a peer doing so.
     let peer = async {
         let mut peer = silent_peer(&socket, Purpose::Append).await;
         let mut ids = Vec::new();

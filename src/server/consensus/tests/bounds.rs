@@ -1,4 +1,5 @@
-//! What a peer connection holds at most, at both ends, and what happens beyond (I9).
+//! Tests of the limits at both ends of a peer connection, and of the behavior beyond them (bounded
+//! resources, I9).
 
 use bytes::Bytes;
 use openraft::network::{RPCOption, RaftNetworkV2};
@@ -14,7 +15,7 @@ use crate::server::types::{Entry, Payload, Proposal, SnapshotMeta};
 
 const READ: Call = Call::ReadIndex { left_ms: 60_000 };
 
-/// A node that is in no hurry to find anyone silent, and node 1's connection to it.
+/// Starts a node with long timeouts, and returns it with a connection from node 1.
 async fn dialed(purpose: Purpose) -> (Node, Connection) {
     let (socket, _) = free_socket().await;
     let node = Node::start_with(socket, slow_timing());
@@ -37,7 +38,7 @@ async fn calls_beyond_the_limit_are_not_read() {
             .unwrap();
     }
 
-    // Each call that is carried out asks first who it is from.
+    // Every call that is served first looks up its sender's incarnation.
     wait_until(|| lookups() == before + calls::SERVED_MAX).await;
     node.service.shared.read_permits.add_permits(1);
     with_timeout(connection.receive()).await.unwrap();
@@ -47,7 +48,7 @@ async fn calls_beyond_the_limit_are_not_read() {
     const { assert!(IN_FLIGHT_MAX < calls::SERVED_MAX) };
 }
 
-/// How many appends of this size reach Raft while it answers none.
+/// Returns how many appends of `size` bytes reach Raft while it replies to none.
 async fn appends_accepted(size: usize, expected: usize) -> usize {
     let (node, mut connection) = dialed(Purpose::Append).await;
     let shared = &node.service.shared;
@@ -76,7 +77,7 @@ async fn appends_accepted(size: usize, expected: usize) -> usize {
         () = sends => {}
         () = wait_until(|| expected <= shared.append_count.load(Ordering::Relaxed)) => {}
     }
-    // What is read beyond it would be there with the next answer.
+    // Any append read beyond the limit would have arrived by the next reply.
     shared.append_permits.add_permits(1);
     wait_until(|| shared.append_permits.available_permits() == 0).await;
     shared.append_count_peak.load(Ordering::Relaxed)
@@ -113,7 +114,7 @@ async fn slow_peer_applies_backpressure_to_senders() {
         waiting.push(sent.unwrap());
     }
 
-    // Beside those that wait there is what the two sockets and the writer hold.
+    // Besides the queued frames, the two sockets and the writer buffer some.
     assert!(channel::QUEUE_MAX <= waiting.len());
     assert!(waiting.len() < channel::QUEUE_MAX + 16, "{}", waiting.len());
 }
@@ -234,7 +235,7 @@ async fn server_stops_reading_from_a_peer_that_reads_no_replies() {
     let stalls = async {
         loop {
             let frame = tagged(sent + 1, &Call::Status).unwrap();
-            // As many frames as fill every buffer between the two ends.
+            // Send until every buffer between the two ends is full.
             let flushed = timeout(Duration::from_millis(300), connection.send(frame)).await;
             if flushed.is_err() {
                 return;

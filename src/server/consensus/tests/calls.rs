@@ -1,4 +1,4 @@
-//! Calls and the pool of connections.
+//! Tests of RPCs and the connection pool.
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -151,7 +151,7 @@ async fn call_is_cancelled_when_its_caller_disconnects() {
 
     caller.tasks.stop().await;
 
-    // The connection's place is free for others long before the deadline.
+    // The call is cancelled long before its deadline, which frees the connection's permit.
     with_timeout(forwarded.reply.closed()).await;
 }
 
@@ -175,7 +175,7 @@ async fn vote_round_trip_preserves_all_fields() {
         response,
         VoteResponse::new(vote(4, 1), Some(log_id(1, 3, 9)), true)
     );
-    // A peer that does not grant is not one that was not asked.
+    // A denied vote is a response, not an RPC error.
     assert_eq!(pre_vote, VoteResponse::new(vote(4, 1), None, false));
 }
 
@@ -221,7 +221,7 @@ async fn call_to_a_dead_peer_fails_fast_as_not_sent() {
             .to_string()
             .starts_with("node 2 was not called: no connection: ")
     );
-    // Known to be dead, it is not even waited for.
+    // A call to a peer that is known to be down fails without waiting.
     let again = caller
         .peers
         .call(id(NODE), &member, Call::Status, deadline());
@@ -331,7 +331,7 @@ async fn silent_connection_is_closed_and_reopened() {
         error.to_string(),
         "the connection was lost before the answer"
     );
-    // It asked before it gave up.
+    // The link sent a ping before it gave up.
     assert_eq!(first.receive().await.unwrap()[0], 1);
     assert_eq!(first.receive().await.unwrap(), [0; 8].as_slice());
 }
@@ -351,7 +351,7 @@ async fn pings_keep_a_connection_open_for_a_late_reply() {
     let call = channel.send(&Call::Status).await.unwrap();
 
     let request_frame = with_timeout(peer.receive()).await.unwrap();
-    // One sign of life more than the silence allows to be without.
+    // Reply to pings for longer than the silence timeout.
     for _ in 0..=limits.silence.as_millis() / limits.ping.as_millis() {
         assert_eq!(with_timeout(peer.receive()).await.unwrap(), ping());
         peer.send(ping()).await.unwrap();
@@ -400,7 +400,7 @@ async fn abandoned_calls_release_their_in_flight_slots() {
         .read_permits
         .add_permits(IN_FLIGHT_MAX + 1);
 
-    // Late answers find nobody, and the next call gets its own.
+    // Late replies are discarded, and the next call receives its own reply.
     assert_eq!(caller.call(&node, Call::Status).await, Ok(status_reply()));
 }
 
@@ -455,7 +455,7 @@ async fn pool_connects_to_members_and_drops_former_members() {
     caller.peers.set_members(&BTreeMap::new());
 
     let renewed = caller.peers.link(id(NODE), &node.member());
-    // A link that starts again is not known to be up.
+    // The link is new, so it has not connected yet.
     assert!(renewed.channel().now_or_never().is_none());
 }
 

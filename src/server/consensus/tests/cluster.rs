@@ -1,4 +1,4 @@
-//! Three Rafts that know each other only by the peer port.
+//! Tests of three Raft instances that communicate only through the peer port.
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -212,7 +212,7 @@ impl Peer {
     }
 }
 
-/// Nodes 1, 2, 3, and their members' description.
+/// Starts nodes 1 to 3, and returns them with their membership entries.
 async fn start_three_nodes() -> (Vec<Peer>, BTreeMap<NodeId, Member>) {
     let mut sockets = Vec::new();
     let mut members = BTreeMap::new();

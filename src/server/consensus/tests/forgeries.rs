@@ -1,5 +1,7 @@
-//! What a peer says, said by a stranger: as it was or changed, in the clear, replayed as it was overheard, or inside TLS of the
-//! stranger's own. A protected node reads none of it (xerj#75, GHSA-p378-jp5r-gpgw).
+//! Tests that a secured node reads no peer traffic from an unauthenticated client.
+//!
+//! The client sends recorded traffic, unchanged or mutated: in plaintext, as replayed ciphertext,
+//! or inside its own TLS session.
 
 use std::cell::Cell;
 use std::future::pending;
@@ -21,13 +23,13 @@ use crate::server::protection::testing::{
 };
 use crate::server::types::{SnapshotMeta, StoredMembership};
 
-/// What a caller said, connection by connection.
+/// The bytes that a caller sent, per connection.
 type Recording = Vec<Vec<u8>>;
 
-/// However short the run is.
+/// Minimum number of forgeries, however short the run.
 const FORGERIES_MIN: u64 = 300;
 
-/// Passes connections on to the node, and writes down what is said to it.
+/// Proxies connections to the node and records the bytes sent to it.
 async fn tap(node: &Node, recording: Arc<Mutex<Recording>>) -> SocketAddr {
     let (socket, address) = free_socket().await;
     let (to, tasks) = (node.address, node.tasks.clone());
@@ -50,7 +52,7 @@ async fn tap(node: &Node, recording: Arc<Mutex<Recording>>) -> SocketAddr {
     address
 }
 
-/// What goes over the wire where a peer asks for a vote, appends an entry and sends a snapshot.
+/// Records the traffic of a peer that requests a vote, appends an entry and sends a snapshot.
 async fn record_traffic(peer_auth: &PeerAuth) -> Recording {
     let (node, recording) = (start(peer_auth).await, Arc::default());
     let tapped = member(NODE, tap(&node, Arc::clone(&recording)).await);
@@ -78,7 +80,7 @@ async fn record_traffic(peer_auth: &PeerAuth) -> Recording {
     std::mem::take(&mut recording.lock().unwrap())
 }
 
-/// One of them, with up to three changes.
+/// Returns one of the recorded connections with up to 3 mutations.
 fn forged(genuine: &Recording, rng: &mut StdRng) -> Vec<u8> {
     let mut bytes = genuine.choose(rng).unwrap().clone();
     for _ in 0..rng.random_range(0..=3) {
@@ -102,7 +104,7 @@ async fn connect(node: &Node) -> Socket {
     stream.try_into().unwrap()
 }
 
-/// How often the node has judged who calls, voted, appended and installed.
+/// Returns the node's counts of identity lookups, votes, appends and installed snapshots.
 fn operation_counts(node: &Node) -> [usize; 4] {
     let recorded = &node.service.shared;
     [
@@ -113,7 +115,8 @@ fn operation_counts(node: &Node) -> [usize; 4] {
     ]
 }
 
-/// Tells whether a task of this thread has panicked since: the runtime keeps that to itself.
+/// Returns a function that reports whether a task on this thread has panicked since this call. The
+/// runtime does not propagate such panics.
 fn watch_for_panics() -> impl Fn() -> bool {
     thread_local!(static PANICKED: Cell<bool> = const { Cell::new(false) });
     let before = std::panic::take_hook();
@@ -163,7 +166,8 @@ async fn forged_and_replayed_peer_traffic_has_no_effect() {
         count += 1;
     }
 
-    // The nodes are well, and it was not for the words that nothing happened: said by a peer, they do all of it.
+    // Control: the nodes are healthy and the recorded traffic is valid. From an authenticated peer
+    // it triggers every operation.
     for (node, _, peer_auth) in &targets {
         let mut open = Vec::new();
         for bytes in &plaintext {

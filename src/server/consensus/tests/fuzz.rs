@@ -1,4 +1,5 @@
-//! Whatever comes over the peer port, the node answers its peers afterwards, and Raft has heard of nothing.
+//! Tests that random input on the peer port never reaches Raft, and that the node keeps serving its
+//! peers.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -10,7 +11,7 @@ use crate::server::consensus::handshake::{self, Purpose};
 use crate::server::consensus::protocol::{Call, PROTOCOL_VERSION, Reply};
 use crate::server::host::{ReadStream, Socket, WriteStream};
 
-/// Says this, closes, and waits until the node has closed too; what it answered.
+/// Sends the bytes, closes the write side, and returns all that the node sends until it closes too.
 pub(super) async fn send_and_drain(mut socket: Socket, bytes: &[u8]) -> Vec<u8> {
     // The node may close before it has read everything.
     socket.writes.write_all(bytes).await.ok();
@@ -22,7 +23,7 @@ pub(super) async fn send_and_drain(mut socket: Socket, bytes: &[u8]) -> Vec<u8> 
     answer
 }
 
-/// Sends these bytes, waits until the node closes, and asks it how it is.
+/// Sends the bytes, waits until the node closes the connection, and checks that it is healthy.
 async fn assert_survives(
     node: &Node,
     halves: (impl ReadStream + 'static, impl WriteStream + 'static),
@@ -50,7 +51,7 @@ fn with_length(body: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes(), body].concat()
 }
 
-/// Bytes, a frame of bytes, or a frame that begins as a hello does.
+/// Generates raw bytes, a frame of random bytes, or a frame with a valid handshake prefix.
 fn first_bytes() -> impl Strategy<Value = Vec<u8>> {
     let bytes = || vec(any::<u8>(), 0..200);
     prop_oneof![
@@ -65,7 +66,7 @@ fn first_bytes() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// Frames for a connection that was let in: with an id, and now and then with the number of a message.
+/// Generates frames for an accepted connection. Some have an id and a plausible message tag.
 fn frames() -> impl Strategy<Value = Vec<u8>> {
     let body = (any::<u64>(), 0..8_u32, vec(any::<u8>(), 0..200)).prop_map(|(id, tag, rest)| {
         let id = id.to_le_bytes();

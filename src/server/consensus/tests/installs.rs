@@ -1,4 +1,4 @@
-//! The order in which a follower installs snapshots and applies entries.
+//! Tests of the order in which a follower installs snapshots and applies entries.
 
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
@@ -11,7 +11,7 @@ use crate::server::consensus::Retention;
 use crate::server::consensus::append::Append;
 use crate::server::types::{Entry, Membership, Proposal, SnapshotMeta, StoredMembership};
 
-/// Node 2 leads.
+/// Returns the committed vote of node 2 as the leader of `term`.
 fn leader_vote(term: u64) -> Vote {
     Vote::from_leader_id(Leadership::new(term, id(2)), true)
 }
@@ -21,7 +21,8 @@ fn membership(members: &BTreeMap<NodeId, Member>) -> Membership {
     Membership::new(vec![voters], members.clone()).unwrap()
 }
 
-/// Appends these entries to an empty log, as node 2 does that leads; some of them are committed.
+/// Appends the entries to an empty log as leader 2 would, and waits until they are applied up to
+/// `committed`.
 async fn append(node: &StoredNode, entries: Vec<Entry>, committed: u64) {
     let request = AppendEntriesRequest {
         vote: leader_vote(1),

@@ -1,4 +1,4 @@
-//! The gate before the log changes: a level is told to be known only where every node says so itself.
+//! Tests that the feature level check succeeds only if every node reports support for the level.
 
 use super::stored::{Cluster, StoredNode, cluster, stored_leader};
 use super::*;
@@ -10,7 +10,8 @@ fn level(number: u32) -> FeatureLevel {
     FeatureLevel::from_number(number).unwrap()
 }
 
-/// Nodes that know level 2, but for those that know level 1.
+/// Returns a cluster whose nodes support level 2, except those in `held_back`, which support level
+/// 1.
 async fn level_2_cluster_except(nodes: u64, held_back: &[u64]) -> Cluster {
     let mut cluster = cluster(nodes).await;
     for slot in &mut cluster.slots {
@@ -20,7 +21,7 @@ async fn level_2_cluster_except(nodes: u64, held_back: &[u64]) -> Cluster {
     cluster
 }
 
-/// What this node is told of level 2.
+/// Runs the check for level 2 from this node.
 async fn check_level_2(node: &StoredNode) -> Result<(), LevelError> {
     node.consensus
         .check_level_supported(level(2), deadline())
@@ -103,14 +104,14 @@ async fn level_check_is_retried_at_the_next_leader() {
     let leader = nodes.remove(leader);
     let mut check = Box::pin(check_level_2(&nodes[0]));
 
-    // The leader asks the new node, which never answers.
+    // The leader queries the new node, which never replies.
     tokio::select! {
         result = &mut check => panic!("{result:?}"),
         dialed = silent.accept() => drop(dialed.unwrap()),
     }
     leader.stop().await;
 
-    // The lost leader is a member that does not answer, too.
+    // The stopped leader is also reported as an unreachable member.
     let lost = cluster.slots.iter().map(|slot| slot.node);
     let lost = lost
         .filter(|lost| nodes.iter().all(|node| node.consensus.node() != *lost))

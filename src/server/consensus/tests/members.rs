@@ -1,4 +1,4 @@
-//! What is told of changes of the members that are begun and not finished.
+//! Tests of the results reported for membership changes that start but do not finish.
 
 use super::stored::cluster;
 use super::*;
@@ -21,14 +21,15 @@ async fn uncommitted_change_is_not_reported_as_done() {
         matches!(first, Err(MemberError::Unknown { .. })),
         "{first:?}"
     );
-    // That it is no member any more is only in this log, and another leader could undo it.
+    // The removal is only in this node's log, so another leader could undo it.
     assert_eq!(second, Err(MemberError::Refused(MemberRefusal::Busy)));
     cluster.slots[0].disk.resume();
     let third = leader.change_member(remove(), deadline()).await;
     assert_eq!(third, Ok(MemberChangeOutcome::Unchanged));
 }
 
-// I5: the new one votes already when it turns out that it cannot take over.
+// A rejected request changes nothing (I5). Here the new node is already a voter when the transfer
+// to it fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn partial_leader_replacement_is_reported_as_unknown() {
     let mut cluster = cluster(2).await;

@@ -1,4 +1,4 @@
-//! A log and a state machine in memory, as little as openraft needs.
+//! A minimal in-memory log and state machine for openraft.
 
 use std::io;
 use std::ops::RangeBounds;
@@ -17,7 +17,7 @@ use crate::sequence::EntryOutcome;
 use crate::server::store::SnapshotFile;
 use crate::server::types::{Entry, SnapshotMeta, StoredMembership};
 
-/// A log that forgets everything with the process.
+/// A log that is kept only in memory.
 #[derive(Debug, Clone, Default)]
 pub(super) struct MemoryLog(Arc<Mutex<Log>>);
 
@@ -100,7 +100,7 @@ pub(super) struct MemoryMachine {
     snapshots: Snapshots,
 }
 
-/// What is in the snapshots of all machines, by checksum: how a file is written is not this test's matter.
+/// The contents of all machines' snapshots, by checksum. These tests do not cover the file format.
 pub(super) type Snapshots = Arc<Mutex<BTreeMap<[u8; 32], Vec<Bytes>>>>;
 
 #[derive(Debug, Clone, Default)]

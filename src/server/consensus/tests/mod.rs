@@ -1,4 +1,4 @@
-//! The peer port, between nodes in one process.
+//! Fixtures for testing the peer port with several nodes in one process.
 
 mod appends;
 mod bounds;
@@ -61,31 +61,31 @@ use crate::server::types::{
     Address, ClusterId, Incarnation, Leadership, LogId, Member, NodeId, TypeConfig, Vote,
 };
 
-/// Long enough for any machine: a test that reaches it has failed.
+/// A timeout that is long enough for any machine. A test that reaches it has failed.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn deadline() -> Instant {
     Instant::now() + TEST_TIMEOUT
 }
 
-/// With which no time limit ends a connection before the test gives up.
+/// Returns a timing so slow that no connection times out before the test does.
 fn slow_timing() -> Timing {
     Timing::from_heartbeat_ms(10_000).unwrap()
 }
 
-/// The value, or the end of the test.
+/// Awaits the future, and panics after `TEST_TIMEOUT`.
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, future)
         .await
         .expect("it should have happened by now")
 }
 
-/// Waits until it holds.
+/// Polls until the condition holds.
 async fn wait_until(mut condition: impl FnMut() -> bool) {
     wait_until_async(async || condition()).await;
 }
 
-/// Waits until it holds.
+/// Polls until the async condition holds.
 async fn wait_until_async(mut condition: impl AsyncFnMut() -> bool) {
     with_timeout(async {
         while !condition().await {
@@ -99,7 +99,7 @@ pub(in crate::server::consensus) fn id(node: u64) -> NodeId {
     NodeId::from(node)
 }
 
-/// Ids that are the same in every run, for bytes and texts.
+/// Returns an id that is the same in every run, for comparing bytes and messages.
 pub(in crate::server::consensus) fn fixed<T: serde::de::DeserializeOwned>(number: u128) -> T {
     crate::server::codec::decode::<T, 16>(&number.to_le_bytes()).unwrap()
 }
@@ -159,7 +159,8 @@ async fn free_socket() -> (TcpListener, SocketAddr) {
     (socket, address)
 }
 
-/// A peer that shakes hands with who comes for this, and then does nothing.
+/// Accepts the first connection with this purpose and completes its handshake. Nothing serves it
+/// afterwards.
 async fn silent_peer(socket: &TcpListener, purpose: Purpose) -> Connection {
     loop {
         let (stream, _) = with_timeout(socket.accept()).await.unwrap();
@@ -175,7 +176,7 @@ async fn silent_peer(socket: &TcpListener, purpose: Purpose) -> Connection {
     }
 }
 
-/// A listener whose Raft only writes down what it is asked.
+/// A listener whose service records requests instead of running Raft.
 struct Node {
     address: SocketAddr,
     service: Recorder,
@@ -190,7 +191,7 @@ const NODE: u64 = 2;
 const FILE: [u8; 32] = [7; 32];
 
 impl Node {
-    /// Node 2 of the cluster.
+    /// Starts node 2 of the cluster.
     async fn start() -> Self {
         let (socket, _) = free_socket().await;
         Self::start_on(socket)
@@ -242,7 +243,7 @@ impl Node {
     }
 }
 
-/// Node 1's view of its peers.
+/// The connection pool of node 1.
 struct Caller {
     peers: Peers,
     tasks: Tasks,
@@ -261,7 +262,7 @@ impl Caller {
         }
     }
 
-    /// A connection for calls with these limits.
+    /// Opens a link for calls with these timeouts.
     fn link_to(&self, address: SocketAddr, limits: Limits) -> Link {
         let hello = self
             .peers
@@ -291,11 +292,11 @@ struct RecorderState {
     roster_lookups: AtomicUsize,
     votes: Mutex<Vec<VoteRequest<TypeConfig>>>,
     appends: Mutex<Vec<AppendEntriesRequest<TypeConfig>>>,
-    /// The request with this previous index is refused, once.
+    /// The append with this previous index is rejected once.
     conflict_at: Mutex<Option<u64>>,
-    /// Appends are answered only as far as there are permits.
+    /// Each reply to an append consumes one permit.
     append_permits: Semaphore,
-    /// Appends that came and are not answered, and the most there ever were.
+    /// The number of appends awaiting a reply, and its peak.
     append_count: AtomicUsize,
     append_count_peak: AtomicUsize,
     /// ReadIndex waits for a permit.
@@ -329,7 +330,7 @@ impl RecorderState {
         self.votes.lock().unwrap().len()
     }
 
-    /// The previous indexes of all appends that came, in their order.
+    /// Returns the previous index of every received append, in arrival order.
     fn appended(&self) -> Vec<u64> {
         let appends = self.appends.lock().unwrap();
         let index = |append: &AppendEntriesRequest<TypeConfig>| append.prev_log_id.unwrap().index();
@@ -386,7 +387,8 @@ impl PeerService for Recorder {
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
     {
-        // As openraft does it: all that comes is taken up at once, answers come in order, the first refusal ends it.
+        // Mimic openraft: accept requests immediately, reply in order, and end at the first
+        // rejection.
         let shared = Arc::clone(&self.shared);
         let taken = requests.map(move |request| {
             let prev = request.prev_log_id.unwrap();

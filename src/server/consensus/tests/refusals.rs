@@ -1,4 +1,5 @@
-//! Who is let in, and who is told why not (I12).
+//! Tests of which peers the listener accepts, and of the reasons that it gives for a rejection
+//! (peer identity, I12).
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -145,7 +146,7 @@ async fn handshake_for_another_incarnation_is_rejected() {
 async fn version_mismatch_reply_contains_both_versions() {
     let node = Node::start().await;
     let mut stream = TcpStream::connect(node.address).await.unwrap();
-    // What a later version says behind its version is not known here.
+    // The bytes after the version are arbitrary, because a future version's layout is unknown.
     let from_the_future = b"\0\0\0\x0ehighwatr\x0c\0abcd";
 
     stream.write_all(from_the_future).await.unwrap();
@@ -291,7 +292,7 @@ async fn vote_does_not_reach_raft_after_the_sender_incarnation_changes() {
     assert_eq!(node.service.shared.votes(), 1, "I12: raft heard of it");
 }
 
-/// A node that waits for minutes before it gives up on anyone.
+/// Starts a node whose timeouts are minutes long.
 async fn node_with_long_timeouts() -> Node {
     let (socket, _) = free_socket().await;
     Node::start_with(socket, slow_timing())
@@ -313,7 +314,7 @@ async fn idle_connections_do_not_block_peers() {
     .await;
 
     dialed.unwrap();
-    // The oldest lost their places, the newest wait for their time-out.
+    // The oldest handshakes were evicted. The newest are still waiting for their timeout.
     with_timeout(idle[0].read_to_end(&mut Vec::new()))
         .await
         .unwrap();
@@ -355,7 +356,7 @@ async fn connection_beyond_the_limit_is_rejected() {
     .await;
 }
 
-/// Takes what is logged in this thread, at warn and above.
+/// A buffer for this thread's log output at level warn and above.
 #[cfg(feature = "cli")]
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);

@@ -1,4 +1,4 @@
-//! Snapshots on their way.
+//! Tests of snapshot transfer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,7 +17,7 @@ use crate::server::types::{SnapshotMeta, StoredMembership};
 
 const BYTES_MIN: usize = 3 * 1024 * 1024 + 5;
 
-/// A snapshot of node 1, up to this entry.
+/// Creates a snapshot that ends at the entry `last`.
 async fn snapshot_in(directory: &tempfile::TempDir, last: LogId) -> Snapshot {
     let meta = SnapshotMeta {
         last_log_id: Some(last),
@@ -59,7 +59,7 @@ fn installed(node: &Node) -> Vec<Snapshot> {
     node.service.shared.installed.lock().unwrap().clone()
 }
 
-/// It was installed once, as it was sent.
+/// Asserts that exactly one snapshot was installed, and that it equals `sent`.
 async fn assert_installed(node: &Node, sent: &Snapshot) {
     let installed = installed(node);
     let [received] = installed.as_slice() else {
@@ -69,7 +69,8 @@ async fn assert_installed(node: &Node, sent: &Snapshot) {
     assert!(content(received).await == content(sent).await);
 }
 
-/// Passes bytes on to the node, but flips one bit of the byte at this place of the first connection that has so many.
+/// Proxies connections to the node, and flips one bit at byte `offset` of the first connection that
+/// gets that far.
 async fn corrupt_once(socket: TcpListener, node: SocketAddr, offset: u64, tasks: Tasks) {
     let offset = Arc::new(AtomicU64::new(offset));
     loop {
@@ -81,7 +82,7 @@ async fn corrupt_once(socket: TcpListener, node: SocketAddr, offset: u64, tasks:
             let (mut to_read, to_write) = to.into_split();
             let there = relay(from_read, to_write, &offset);
             let back = tokio::io::copy(&mut to_read, &mut from_write);
-            // Whichever end closes first, both are closed.
+            // Close both directions as soon as either one ends.
             tokio::select! {
                 () = there => {}
                 _ = back => {}

@@ -1,4 +1,4 @@
-//! Nodes with stores on disk: what becomes of a log over restarts, snapshots and followers that lag.
+//! Tests with on-disk stores: the log across restarts, snapshots and lagging followers.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ use crate::server::types::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, Entry, PROPOSAL_BYTES_MAX, Payload, Proposal,
 };
 
-/// A disk that can stand still.
+/// A disk that a test can stall.
 #[derive(Clone, Default)]
 pub(super) struct Disk(Arc<(Mutex<bool>, Condvar)>);
 
@@ -48,26 +48,26 @@ impl Disk {
     }
 }
 
-/// A cluster's nodes, whether they run or not.
+/// The directories and addresses of a cluster's nodes, whether or not they are running.
 pub(super) struct Cluster {
     pub(super) slots: Vec<NodeSlot>,
     pub(super) members: BTreeMap<NodeId, Member>,
     _directory: tempfile::TempDir,
 }
 
-/// Where a node is.
+/// The directory, address and configuration of one node.
 pub(super) struct NodeSlot {
     pub(super) node: NodeId,
     pub(super) path: PathBuf,
     address: SocketAddr,
     pub(super) disk: Disk,
-    /// Below so many bytes its disk counts as full.
+    /// The free-space threshold below which the disk counts as full.
     pub(super) free_bytes_min: u64,
-    /// The latest feature level that it knows.
+    /// The highest feature level that the node supports.
     pub(super) level_max: FeatureLevel,
 }
 
-/// A running node, from its store to its peer port.
+/// A running node, with its store and its peer port.
 pub(super) struct StoredNode {
     pub(super) consensus: Consensus,
     log_size: LogSize,
@@ -78,7 +78,7 @@ pub(super) struct StoredNode {
     closed: StoreClosed,
 }
 
-/// The directories of so many nodes, which hold one formation record.
+/// Creates the directories of `nodes` nodes that share one formation record.
 pub(super) async fn cluster(nodes: u64) -> Cluster {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster {
@@ -118,7 +118,7 @@ pub(super) async fn cluster(nodes: u64) -> Cluster {
 }
 
 impl Cluster {
-    /// Starts all nodes and makes them a cluster.
+    /// Starts all nodes and initializes Raft with all of them as voters.
     pub(super) async fn start(&self, retention: Retention) -> Vec<StoredNode> {
         let mut nodes = Vec::new();
         for slot in &self.slots {
@@ -129,7 +129,7 @@ impl Cluster {
         nodes
     }
 
-    /// Starts all nodes and makes them a cluster in which the first votes and the others learn.
+    /// Starts all nodes, with the first as the only voter and the others as learners.
     pub(super) async fn start_with_learners(&self) -> Vec<StoredNode> {
         let mut nodes = Vec::new();
         for slot in &self.slots {
@@ -207,7 +207,7 @@ impl NodeSlot {
         }
     }
 
-    /// Appends entries that no other node has seen, as a leader does that is cut off.
+    /// Appends entries that no other node has, as a partitioned leader would.
     async fn append_tail(&self, tail: Vec<Proposal>) {
         let dir = DataDir::open(&self.path).unwrap();
         let Store {
@@ -244,7 +244,7 @@ impl StoredNode {
         with_timeout(self.closed.wait()).await;
     }
 
-    /// Proposes a batch of these commands, and says whether it was applied.
+    /// Proposes a batch of these commands, and returns whether it was applied.
     pub(super) async fn propose(&self, commands: Vec<Command>) -> bool {
         let (reply, answer) = oneshot::channel();
         let forwarded = ForwardedBatch {
@@ -275,12 +275,12 @@ pub(super) async fn stored_leader(nodes: &[StoredNode]) -> &StoredNode {
     nodes.iter().find(|node| node.is_leader()).unwrap()
 }
 
-/// Has a batch of these commands applied by whoever leads.
+/// Proposes a batch of these commands at the leader, retrying until it is applied.
 async fn propose(nodes: &[StoredNode], commands: &[Command]) {
     while !stored_leader(nodes).await.propose(commands.to_vec()).await {}
 }
 
-/// A sequence, created, and the command that grants one value of it.
+/// Creates a sequence, and returns a command that grants one value of it.
 pub(super) async fn sequence(nodes: &[StoredNode], name: &str) -> Command {
     let sequence: SequenceName = name.parse().unwrap();
     let create = Command::Create {
@@ -294,7 +294,8 @@ pub(super) async fn sequence(nodes: &[StoredNode], name: &str) -> Command {
     }
 }
 
-/// Three nodes that have stopped after all of them applied the same entries, and the last of these.
+/// Returns a stopped three-node cluster whose nodes have applied the same entries, and the last of
+/// those entries.
 async fn stopped_at_one_entry() -> (Cluster, Option<LogId>) {
     let cluster = cluster(3).await;
     let nodes = cluster.start(Retention::default()).await;
@@ -307,7 +308,7 @@ async fn stopped_at_one_entry() -> (Cluster, Option<LogId>) {
     (cluster, applied)
 }
 
-/// A proposal of no batch, so long after the one before.
+/// Returns a proposal without batches that advances state time by `elapsed_ms`.
 fn empty_proposal(elapsed_ms: u32) -> Proposal {
     Proposal {
         elapsed_ms,
@@ -315,13 +316,14 @@ fn empty_proposal(elapsed_ms: u32) -> Proposal {
     }
 }
 
-/// A batch as large as batches get.
+/// Returns a batch of nearly the maximum size.
 fn large_batch(command: Command) -> Vec<Command> {
     let size = codec::encode(&command).len();
     vec![command; (BATCH_BYTES_MAX / size).min(BATCH_COMMANDS_MAX) - 1]
 }
 
-// openraft#1511: recovered means by whole log ids; the log that replaced the lost tail is shorter, and nobody writes.
+// databendlabs/openraft#1511: recovery must compare whole log ids. The log that replaces the lost
+// tail is shorter, and no client writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_recovers_in_an_idle_cluster_after_a_shorter_log_replaces_its_tail() {
     let (cluster, applied) = stopped_at_one_entry().await;
@@ -345,7 +347,8 @@ async fn node_recovers_in_an_idle_cluster_after_a_shorter_log_replaces_its_tail(
     assert!(last.index() < started_with.index(), "{started_with} {last}");
 }
 
-// Two logs that Raft takes for one: the same log id, and another entry. No node can see it but by its state.
+// The logs have different entries under the same log id, so Raft considers them equal. Only the
+// state hash reveals the difference.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_diverged_node_reports_divergence() {
     let (cluster, applied) = stopped_at_one_entry().await;
@@ -370,7 +373,7 @@ async fn only_the_diverged_node_reports_divergence() {
     }
 }
 
-// sebadob/hiqlite v0.11.0: entries alone do not bound a log.
+// A limit on the entry count alone does not bound the log's size.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_of_large_batches_is_purged_by_size() {
     let cluster = cluster(1).await;
@@ -396,7 +399,8 @@ async fn log_of_large_batches_is_purged_by_size() {
     );
 }
 
-/// Somebody who reads a node's table: as long as that lasts, the next one cannot be published there.
+/// A thread that holds a read lock on a node's table, which keeps the node from publishing the next
+/// one.
 pub(super) struct BlockingReader {
     release: std::sync::mpsc::Sender<()>,
     reading: std::thread::JoinHandle<()>,
@@ -423,7 +427,7 @@ impl BlockingReader {
     }
 }
 
-// I6: whoever is answered may read at once, and finds what was answered.
+// Linearizable reads (I6): a client that reads immediately after a response must see that write.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_completes_only_after_its_table_is_published() {
     let cluster = cluster(1).await;
@@ -444,7 +448,8 @@ async fn write_completes_only_after_its_table_is_published() {
     assert!(Some(answered) <= consensus.tables().applied());
 }
 
-// I6: a proof says how far a table has to be, and not that the asked node's is.
+// Linearizable reads (I6): a read index says what must be applied, not that the queried node has
+// applied it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn follower_read_waits_until_the_read_index_is_applied() {
     let cluster = cluster(3).await;
@@ -476,7 +481,7 @@ async fn proposer_queue_and_entry_size_are_bounded() {
     let cluster = cluster(1).await;
     let nodes = cluster.start(Retention::default()).await;
     let grant = sequence(&nodes, &"n".repeat(32)).await;
-    // Two fit into an entry, three do not.
+    // Two batches fit into an entry, but three do not.
     let count = BATCH_BYTES_MAX / 2 / codec::encode(&grant).len();
     let commands = batch(vec![grant; count.min(BATCH_COMMANDS_MAX)]);
     let encoded: bytes::Bytes = codec::encode(&commands).into();
@@ -495,7 +500,7 @@ async fn proposer_queue_and_entry_size_are_bounded() {
             reply,
         };
         if nodes[0].proposals.try_send(forwarded).is_err() {
-            // Full, and not only for a moment: one entry is in flight, and the disk hangs.
+            // The queue stays full, because one entry is in flight and the disk hangs.
             break;
         }
         answers.push(answer);
@@ -514,7 +519,8 @@ async fn proposer_queue_and_entry_size_are_bounded() {
     assert!(taken / 2 <= usize::try_from(entries).unwrap());
 }
 
-/// A follower's disk stands still while its leader's log grows by twice this lag; its process is well.
+/// Stalls a running follower's disk while the leader's log grows by twice the lag limit. Checks
+/// that the leader still purges its log and that the follower catches up from a snapshot.
 async fn assert_stalled_follower_gets_a_snapshot(
     retention: Retention,
     batch_of: impl Fn(Command) -> Vec<Command>,

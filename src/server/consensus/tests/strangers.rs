@@ -1,4 +1,4 @@
-//! A peer port that something protects: strangers get nothing there, and Raft hears nothing of them.
+//! Tests of a secured peer port: unauthenticated clients are rejected and never reach Raft.
 
 use super::*;
 use crate::server::protection::testing::secret_peer_auth;
@@ -18,7 +18,7 @@ async fn dial(
     with_timeout(handshake::dial(peer_auth, &at.into(), hello)).await
 }
 
-/// Raft was asked nothing, and peers are let in.
+/// Asserts that no request reached Raft and that the node still accepts peers.
 async fn assert_healthy(node: &Node, peer_auth: &PeerAuth) {
     dial(peer_auth, node.address).await.unwrap();
     assert_eq!(node.service.shared.votes(), 0);

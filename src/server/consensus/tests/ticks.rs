@@ -1,4 +1,4 @@
-//! A Raft core that is blocked on its disk for longer than its queue of ticks lasts.
+//! Tests a Raft core that is blocked on its disk for long enough that ticks would fill its queue.
 
 use openraft::{Config, Raft, ServerState};
 

@@ -1,4 +1,5 @@
-//! Leadership that is handed over: to whom, and what its holder does until then.
+//! Tests of leadership transfer: the choice of successor, and the leader's behavior during the
+//! transfer.
 
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -9,7 +10,7 @@ use crate::server::consensus::Retention;
 use crate::server::consensus::protocol::{Call, Reply, TransferLeaderReply};
 use crate::server::consensus::transfer::TransferError;
 
-/// Three nodes by what they are: one leads, one follows, and one follows whose disk is full.
+/// A three-node cluster with a leader, a healthy follower and a follower whose disk is full.
 struct Roles {
     cluster: Cluster,
     nodes: Vec<StoredNode>,
@@ -108,7 +109,7 @@ async fn leader_resumes_proposing_after_a_failed_transfer() {
     let leader = &roles.leader().consensus;
     let slot = &roles.cluster.slots[roles.follower];
 
-    // The only one with room lacks the last entry.
+    // The only follower with free space will lack the last entry.
     slot.disk.hang();
     assert!(roles.grants().await);
     let result = with_timeout(leader.transfer_leader(None)).await;
@@ -120,7 +121,7 @@ async fn leader_resumes_proposing_after_a_failed_transfer() {
     assert!(granted, "it has the turn for ever");
 }
 
-// Whoever obeyed these would depose a leader that is well.
+// A follower that obeyed these requests would depose a healthy leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_request_without_the_current_vote_is_rejected() {
     let roles = Roles::new().await;
@@ -144,7 +145,7 @@ async fn transfer_request_without_the_current_vote_is_rejected() {
         let called = leader.consensus.call(follower, &to, call, deadline());
         let reply = with_timeout(called).await.unwrap();
 
-        // Which of the two is a matter of how the votes compare.
+        // The rejection reason depends on how the votes compare.
         let refused = matches!(
             reply,
             Reply::TransferLeader(

@@ -1,4 +1,5 @@
-//! Every message of the peer protocol, byte for byte: a change here is a new protocol version, not a new expectation.
+//! Golden encodings of every peer protocol message. A change here requires a new protocol version,
+//! not just new expected bytes.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -39,7 +40,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Its bytes are these, and they are it. Blanks are for the reader.
+/// Asserts that the message encodes to the hex string `bytes` and decodes back. Whitespace in
+/// `bytes` is ignored.
 #[track_caller]
 fn assert_encoding<T: Serialize + DeserializeOwned + PartialEq + Debug>(message: &T, bytes: &str) {
     let encoded = codec::encode(message);

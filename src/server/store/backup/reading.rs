@@ -1,4 +1,4 @@
-//! A backup is read where it is restored, and where it has just been written.
+//! Reads and verifies backup files, both for a restore and to check a backup that was just written.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,13 +11,13 @@ use crate::sequence::SequenceName;
 use crate::server::store::hashing::HashingStream;
 use crate::server::store::snapshot_format::{self, SnapshotError, read_piece};
 
-/// What stands at the end.
+/// The length of the trailing checksum.
 pub(in crate::server::store) const CHECKSUM_BYTES: usize = 32;
 const HEADER_BYTES_MAX: usize = 256;
-/// A rise takes at most 144 bytes: the longest name, its length, and the number.
+/// A growth entry takes at most 144 bytes: the longest name, its length and the number.
 const PIECE_BYTES_MAX: usize = PIECE_GROWTH_ENTRIES_MAX * 144 + 8;
 
-/// A file that is not restored from.
+/// An error that makes a backup file unusable.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", path.display())]
 pub(crate) struct BackupError {
@@ -26,7 +26,7 @@ pub(crate) struct BackupError {
     fault: Fault,
 }
 
-/// What is wrong with it.
+/// The cause of a [`BackupError`].
 #[derive(Debug, thiserror::Error)]
 enum Fault {
     #[error("it cannot be read")]
@@ -44,17 +44,16 @@ enum Fault {
 type GrowthFormat = Vec<(SequenceName, u64)>;
 
 impl Backup {
-    /// Reads a backup whose checksum holds.
-    ///
-    /// # Errors
-    /// [`BackupError`] where it is none, damaged, cut off, or of a later version.
+    /// Verifies the checksum, then decodes the backup. Fails if the file is not a backup, is
+    /// corrupt or truncated, or was written by a newer version.
     pub(crate) fn read(mut file: File, path: &Path) -> Result<Self, BackupError> {
         let read = || {
             let body_bytes = verify(&mut file)?;
             file.rewind().map_err(Fault::Read)?;
             let mut body = BufReader::new(file).take(body_bytes);
             Self::read_body(&mut body).map_err(|error| match error {
-                // It is what was written, so only a later version has written it.
+                // The checksum matched, so an unknown format or level means a newer version, not
+                // corruption.
                 SnapshotError::Format | SnapshotError::Level(_) => Fault::NewerVersion,
                 error => Fault::Content(error),
             })
@@ -65,10 +64,7 @@ impl Backup {
         })
     }
 
-    /// Reads a backup up to its checksum.
-    ///
-    /// # Errors
-    /// [`SnapshotError`] where it is not what was written.
+    /// Decodes the bytes that precede the checksum.
     pub(in crate::server::store) fn read_body(body: &mut impl Read) -> Result<Self, SnapshotError> {
         let mut magic = [0; MAGIC.len()];
         body.read_exact(&mut magic).map_err(SnapshotError::Read)?;
@@ -98,7 +94,8 @@ impl Backup {
     }
 }
 
-/// Whether the file is a whole backup of this version. Tells how many bytes come before its checksum.
+/// Verifies the magic, checksum and format version. Returns the number of bytes before the
+/// checksum.
 fn verify(file: &mut File) -> Result<u64, Fault> {
     let length = file.metadata().map_err(Fault::Read)?.len();
     let length_min = (MAGIC.len() + CHECKSUM_BYTES) as u64;
@@ -145,7 +142,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// Of two sequences, of which one rose.
+    /// Returns a backup of two sequences, one of which grew.
     fn backup() -> Backup {
         let create = |text| Command::Create {
             sequence: name(text),
@@ -178,7 +175,7 @@ mod tests {
         bytes
     }
 
-    /// The error and its cause, without the path in front.
+    /// Reads `bytes` as a backup and returns the cause of the error, without the path.
     fn read_error(bytes: &[u8]) -> String {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), bytes).unwrap();
@@ -187,14 +184,15 @@ mod tests {
         error.fault.to_string()
     }
 
-    /// Gives it the checksum that it should have.
+    /// Appends a valid checksum.
     fn with_checksum(mut body: Vec<u8>) -> Vec<u8> {
         let checksum = *blake3::hash(&body).as_bytes();
         body.extend(checksum);
         body
     }
 
-    /// What stands before the snapshot: a change here is a new format version, not a new expectation.
+    /// The bytes before the snapshot. If they change, add a format version instead of updating this
+    /// value.
     const GOLDEN: &str = "\
         4857626b75700001 \
         28000000 01000000000000000000000000000000 0500000000000000 0600000000000000 0100000000000000 \
@@ -204,7 +202,7 @@ mod tests {
     fn backup_format_is_stable() {
         let bytes = written(&backup());
 
-        // The snapshot keeps its own bytes.
+        // The snapshot format has its own golden tests.
         let mut snapshot = Vec::new();
         let meta = SnapshotMeta {
             last_log_id: backup().last,
@@ -260,7 +258,7 @@ mod tests {
             read_error(&with_checksum(body)),
             "it was written by a later version: use that one"
         );
-        // The snapshot in it has a version of its own, in the byte after its name.
+        // The embedded snapshot has its own version, in the last byte of its magic.
         let mut body = written(&backup());
         body.truncate(body.len() - CHECKSUM_BYTES);
         let snapshot = body.windows(6).position(|bytes| bytes == b"HWsnap");
@@ -293,7 +291,7 @@ mod tests {
         let mut header = MAGIC.to_vec();
         header.extend(length(HEADER_BYTES_MAX + 1));
         let mut piece = written(&backup());
-        // The magic, the length of the header, and the header.
+        // Keep the magic, the header's length and the header.
         piece.truncate(8 + 4 + 40);
         piece.extend(length(PIECE_BYTES_MAX + 1));
 

@@ -1,4 +1,4 @@
-//! A store in a temporary directory, and what the tests do with it.
+//! Fixtures and helpers for a store in a temporary directory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,12 +25,12 @@ use crate::server::types::{
     ClusterId, Entry, Leadership, LogId, Member, NodeId, Payload, Proposal, TypeConfig, Vote,
 };
 
-/// The node that every fixture is.
+/// Returns the node id that all fixtures use.
 pub(super) fn node() -> NodeId {
     NodeId::from(1)
 }
 
-/// A directory that belongs to a cluster and has no store yet.
+/// Creates a directory that belongs to a cluster and has no store yet.
 pub(super) fn new_directory() -> (TempDir, DataDir) {
     let guard = tempfile::tempdir().unwrap();
     let mut dir = DataDir::open(guard.path()).unwrap();
@@ -38,7 +38,7 @@ pub(super) fn new_directory() -> (TempDir, DataDir) {
     (guard, dir)
 }
 
-/// A cluster of one, with this directory as its member.
+/// Returns the formation record of a single-node cluster with `dir` as its member.
 pub(super) fn formation_of(dir: &DataDir) -> FormationRecord {
     let member = Member {
         incarnation: dir.identity().incarnation,
@@ -51,7 +51,7 @@ pub(super) fn formation_of(dir: &DataDir) -> FormationRecord {
     }
 }
 
-/// A new store. Its directory lives as long as the guard.
+/// Creates a store. Dropping the guard deletes its directory.
 pub(super) fn new_store() -> (TempDir, Store) {
     new_store_with(IoHook::default())
 }
@@ -70,14 +70,14 @@ pub(super) fn open_with(path: &Path, io_hook: IoHook) -> Result<Store, StoreErro
     Store::open_with(&DataDir::open(path)?, FeatureLevel::LATEST, io_hook)
 }
 
-/// What the disk holds at this moment: what a process that is killed now leaves behind.
+/// Copies the directory as it is now, which is what a killed process would leave behind.
 pub(super) fn copy_of(path: &Path) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     copy_into(path, copy.path());
     copy
 }
 
-/// A copy whose journal has nothing that the database has not.
+/// Returns a copy whose journal has been replayed into the database.
 pub(super) async fn checkpointed_copy(path: &Path) -> TempDir {
     let copy = copy_of(path);
     close(open(copy.path()).unwrap()).await;
@@ -121,7 +121,7 @@ pub(super) fn name(text: &str) -> SequenceName {
     text.parse().unwrap()
 }
 
-/// An entry with one batch of these commands.
+/// Returns an entry with one batch of `commands`.
 pub(super) fn entry_of(term: u64, index: u64, commands: Vec<Command>) -> Entry {
     let batch = Batch {
         session: SessionId::NONE,
@@ -137,7 +137,7 @@ pub(super) fn entry_of(term: u64, index: u64, commands: Vec<Command>) -> Entry {
     Entry::new(log_id(term, index), Payload::Normal(proposal))
 }
 
-/// An entry that grants from the sequence `s`; those at index 0 create it.
+/// Returns an entry that grants 3 values from sequence `s`, or creates `s` at index 0.
 pub(super) fn grant(term: u64, index: u64) -> Entry {
     let sequence = name("s");
     let command = match index {
@@ -153,7 +153,7 @@ pub(super) fn grant(term: u64, index: u64) -> Entry {
     entry_of(term, index, vec![command])
 }
 
-/// An entry of about this many bytes. It cannot be applied.
+/// Returns an entry of about `bytes` bytes. It cannot be applied.
 pub(super) fn large(term: u64, index: u64, bytes: usize) -> Entry {
     let proposal = Proposal {
         elapsed_ms: 0,
@@ -162,7 +162,7 @@ pub(super) fn large(term: u64, index: u64, bytes: usize) -> Entry {
     Entry::new(log_id(term, index), Payload::Normal(proposal))
 }
 
-/// Queues an append; what is received is whether it became durable.
+/// Queues an append, and returns a receiver for its durability result.
 pub(super) async fn start_append(
     store: &mut Store,
     entries: impl IntoIterator<Item = Entry, IntoIter: Send> + Send,
@@ -176,7 +176,7 @@ pub(super) async fn start_append(
     flushed
 }
 
-/// Appends durably.
+/// Appends entries and waits until they are durable.
 pub(super) async fn append(
     store: &mut Store,
     entries: impl IntoIterator<Item = Entry, IntoIter: Send> + Send,
@@ -184,7 +184,7 @@ pub(super) async fn append(
     start_append(store, entries).await.await.unwrap().unwrap();
 }
 
-/// Appends grants of these indices durably.
+/// Appends a grant at each index and waits until they are durable.
 pub(super) async fn append_grants(store: &mut Store, term: u64, indices: std::ops::Range<u64>) {
     let entries: Vec<_> = indices.map(|index| grant(term, index)).collect();
     append(store, entries).await;
@@ -207,7 +207,7 @@ pub(super) async fn build(store: &mut Store) -> SnapshotFile {
     builder.build_snapshot().await.unwrap().snapshot
 }
 
-/// All entries, by way of the log's readers.
+/// Returns all entries, and asserts that range reads and streamed reads agree.
 pub(super) async fn entries(store: &mut Store) -> Vec<Entry> {
     let mut reader = store.log.get_log_reader().await;
     let entries = reader.try_get_log_entries(..).await.unwrap();
@@ -246,7 +246,7 @@ pub(super) async fn receive(store: &Store, sent: &SnapshotFile) -> SnapshotFile 
         .unwrap()
 }
 
-/// Waits until a condition holds, at most ten seconds.
+/// Waits up to 10 seconds for a condition to hold.
 pub(super) async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
     while !condition() {
@@ -255,7 +255,7 @@ pub(super) async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// Waits until the writer has nothing left to do, purged records included.
+/// Waits until the writer is idle and has removed all purged records.
 pub(super) async fn wait_for_writer(store: &mut Store) {
     let shared = store.log.shared();
     let purged = store.log.get_log_state().await.unwrap().last_purged_log_id;
@@ -269,10 +269,10 @@ pub(super) async fn wait_for_writer(store: &mut Store) {
     store.log.save_vote(&vote).await.unwrap();
 }
 
-/// Which steps are meant.
+/// A predicate that selects disk operations.
 type StepFilter = fn(IoStep) -> bool;
 
-/// A disk that counts what it is asked, and that a test can hold or break.
+/// A test disk that records operations and can block or fail them.
 #[derive(Clone, Default)]
 pub(super) struct Disk {
     inner: Arc<DiskInner>,
@@ -287,7 +287,7 @@ struct DiskInner {
 #[derive(Default)]
 struct DiskState {
     steps: Vec<IoStep>,
-    /// How many steps may still be taken before one waits.
+    /// The number of operations allowed before one blocks, or `None` for no limit.
     allowed: Option<usize>,
     waiting: bool,
     failing: Option<(StepFilter, u32)>,
@@ -317,12 +317,12 @@ impl Disk {
         })
     }
 
-    /// From now on every step waits.
+    /// Blocks all further operations.
     pub(super) fn hold(&self) {
         self.hold_after(0);
     }
 
-    /// So many steps may be taken before one waits.
+    /// Allows `steps` more operations, then blocks.
     pub(super) fn hold_after(&self, steps: usize) {
         self.inner.state.lock().unwrap().allowed = Some(steps);
         self.inner.changed.notify_all();
@@ -333,18 +333,18 @@ impl Disk {
         self.inner.changed.notify_all();
     }
 
-    /// Whether a step waits.
+    /// Returns whether an operation is blocked.
     pub(super) fn is_blocked(&self) -> bool {
         let state = self.inner.state.lock().unwrap();
         state.waiting && state.allowed == Some(0)
     }
 
-    /// The next `times` steps of a kind fail, and later ones succeed.
+    /// Fails the next `times` matching operations. Later ones succeed.
     pub(super) fn fail_next(&self, times: u32, filter: StepFilter) {
         self.inner.state.lock().unwrap().failing = Some((filter, times));
     }
 
-    /// What was asked since the last call.
+    /// Returns the operations attempted since the previous call.
     pub(super) fn steps(&self) -> Vec<IoStep> {
         std::mem::take(&mut self.inner.state.lock().unwrap().steps)
     }

@@ -1,5 +1,6 @@
-//! The layouts of all that is stored, byte for byte: a change here is a new format version with a test that
-//! reads the old bytes, not a new expectation.
+//! Golden tests that pin every stored format byte for byte.
+//!
+//! Do not update an expected value. Add a new format version, with a test that reads the old bytes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -48,7 +49,7 @@ fn bytes_of(golden: &str) -> Vec<u8> {
         .collect()
 }
 
-/// The id types have no constructor for a chosen value; their bytes have.
+/// Builds an id by decoding it, because the id types have no constructor for a chosen value.
 fn fixed<T: serde::de::DeserializeOwned>(number: u128) -> T {
     codec::decode::<T, 16>(&number.to_le_bytes()).unwrap()
 }
@@ -259,7 +260,7 @@ async fn snapshot_format_is_stable() {
     let without_level = bytes_of(&golden("4857736e61700003 b8000000", no_nodes, nothing));
     let (read, _) = snapshot_format::read(&without_level[..]).unwrap();
     assert_eq!(read, state);
-    // Before nodes were admitted, those of the membership were all that had an id.
+    // Before node admission existed, only members had node ids.
     let mut older = state;
     older.table.set_members(node_infos(&membership()));
     for (begin, sessions) in [
@@ -272,7 +273,7 @@ async fn snapshot_format_is_stable() {
     }
 }
 
-/// A snapshot of this table has these bytes, and is read back as it was.
+/// Asserts that a snapshot of `table` has the golden bytes and round-trips.
 fn assert_snapshot_golden(table: Table, golden: &str) {
     let state = State {
         meta: SnapshotMeta::default(),

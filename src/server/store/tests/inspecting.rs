@@ -1,4 +1,4 @@
-//! What `inspect` tells is what a start finds, and it leaves no trace.
+//! Tests that `inspect` agrees with a real startup and does not modify the directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ use crate::server::store::{
     DataDir, InspectError, Inspection, Store, StoreError, Verdict, inspect,
 };
 
-/// Every name below a directory, and every byte.
+/// Returns every path under a directory, with the contents of each file.
 fn tree(path: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     let mut found = BTreeMap::new();
     let mut open = vec![path.to_path_buf()];
@@ -37,7 +37,8 @@ fn tree(path: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     found
 }
 
-/// Inspects, and asserts that nothing has changed, and that a start agrees.
+/// Inspects a directory, and asserts that it is unchanged and that a real startup agrees with the
+/// verdict.
 async fn inspect_and_verify(path: &Path, damage: &str) -> Inspection {
     let before = tree(path);
     let inspection = inspect(path).unwrap();
@@ -104,12 +105,12 @@ async fn reports_every_part_of_intact_directory() {
     let [mark] = &inspection.sequences[..] else {
         panic!("one sequence: {:?}", inspection.sequences)
     };
-    // Created at index 0, and three values at each index up to 99.
+    // The sequence is created at index 0, and each entry up to index 99 grants 3 values.
     assert_eq!((mark.name.as_str(), mark.high), ("s", Some(297)));
     assert_eq!((mark.next, mark.retired), (Some(298), false));
 }
 
-/// What is unreadable, part by part.
+/// Returns the names of the unreadable parts.
 fn unreadable(inspection: &Inspection) -> Vec<&'static str> {
     inspection
         .unreadable
@@ -141,7 +142,7 @@ async fn reports_intact_parts_of_corrupt_directory() {
         assert_eq!(found.superblock.is_some(), !parts.contains(&"superblock"));
         assert_eq!(found.sequences.is_empty(), parts.contains(&"snapshot"));
         assert_eq!(found.log.is_some(), !parts.contains(&"log"));
-        // The superblock has it as well.
+        // The vote is in both the database and the superblock.
         assert!(found.vote.is_some());
         let name = snapshot.file_name().unwrap().to_str().unwrap();
         assert_eq!(found.snapshot.unwrap().file, name, "{file:?}");
@@ -275,7 +276,7 @@ async fn directory_without_store_would_start() {
     drop(DataDir::open(unformed.path()).unwrap());
     let (formed, dir) = formed;
     drop(dir);
-    // A crash before the superblock.
+    // Simulate a crash before the superblock was created.
     let (torn, dir) = new_directory();
     drop(dir);
     let (made, _store) = new_store();
@@ -366,7 +367,8 @@ fn fails_if_node_starts_during_inspection() {
     let file = guard.path().join("identity");
     let (identity, original) = (fs::read(&file).unwrap(), guard.path().join("whole"));
     fs::rename(&file, &original).unwrap();
-    // A pipe: who opens it waits for the other end, so both know how far the other is.
+    // Replace the identity file with a FIFO. Opening it blocks until the other end is opened, which
+    // synchronizes the two threads.
     let mode = Mode::RUSR | Mode::WUSR;
     mknodat(CWD, &file, FileType::Fifo, mode, 0).unwrap();
     let path = guard.path().to_path_buf();

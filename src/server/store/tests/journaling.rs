@@ -1,4 +1,5 @@
-//! What a start finds in the journal: every group that was acknowledged, none that a slot has made needless, and never a gap.
+//! Tests of journal recovery: acknowledged groups are replayed, obsolete groups are ignored, and a
+//! gap is an error.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +13,7 @@ use crate::server::store::frame;
 
 const SLOT_BYTES: usize = 4096;
 const HALF_BYTES: usize = 1024 * 1024;
-/// Where the two copies of a small group are, in bytes.
+/// Returns the file offsets of the two copies of a one-page group.
 fn copies(group: usize) -> [usize; 2] {
     let first = 2 * SLOT_BYTES + group * 4096;
     [first, first + HALF_BYTES]
@@ -22,7 +23,7 @@ fn corrupt_at(directory: &Path, at: usize) {
     flip(&directory.join("superblock"), at as u64 * 8 + 100);
 }
 
-/// A store with entries 0 to 4, each a group of its own, as a killed process leaves it.
+/// Returns a killed process's directory with entries 0 to 4, each in its own group.
 async fn five_groups() -> tempfile::TempDir {
     let (guard, mut store) = new_store();
     for index in 0..5 {
@@ -59,7 +60,7 @@ async fn gap_is_rejected_and_lost_last_group_is_treated_as_torn() {
         let opened = open(copy.path());
 
         if group == 4 {
-            // A write that the power cut off looks the same, and was not acknowledged.
+            // This is indistinguishable from an unacknowledged write torn by a power cut.
             assert_eq!(entries(&mut opened.unwrap()).await.len(), 4);
             continue;
         }
@@ -89,13 +90,14 @@ async fn groups_after_corrupt_slot_are_recovered() {
                 bytes[at..at + SLOT_BYTES].to_vec()
             };
             let intact = other(copy.path());
-            // Killed: the whole slot is there until the spoiled one is written over.
+            // Startup must overwrite the corrupt slot, so that the intact one survives a kill at
+            // this point.
             let started = open(copy.path()).unwrap();
             assert!(other(copy.path()) == intact, "slot {slot}");
             close(started).await;
             let found = entries_in(copy.path()).await as u64;
             assert_eq!(found, 1 + groups_after_slot, "slot {slot}");
-            // And what is written then is behind the new slot, not between old groups.
+            // Later writes must follow the new slot and not mix with the old groups.
             let mut reopened = open(copy.path()).unwrap();
             append(&mut reopened, [grant(1, found)]).await;
             let killed = copy_of(copy.path());

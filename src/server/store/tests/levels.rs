@@ -1,4 +1,4 @@
-//! Feature levels: what a node does not know never becomes its state.
+//! Tests that a node never adopts state at a feature level that it does not support.
 
 use std::fs;
 
@@ -23,12 +23,12 @@ fn raise(index: u64, to: u32) -> Entry {
     entry_of(1, index, vec![Command::RaiseLevel { to }])
 }
 
-/// A store that knows levels up to this one.
+/// Opens a store that supports feature levels up to `level_max`.
 fn open_at_level(dir: &DataDir, level_max: u32) -> Result<Store, StoreError> {
     Store::open_with(dir, level(level_max), IoHook::default())
 }
 
-/// What the store reported.
+/// Waits for the store to report an unsupported feature level.
 async fn level_failure(store: &mut Store) -> UnsupportedLevel {
     let failed = std::mem::replace(&mut store.failed, new_store().1.failed);
     match failed.wait().await {
@@ -37,7 +37,7 @@ async fn level_failure(store: &mut Store) -> UnsupportedLevel {
     }
 }
 
-/// A directory with a snapshot at level 2.
+/// Returns a store with a snapshot at feature level 2.
 async fn at_level_2() -> (tempfile::TempDir, Store) {
     let (guard, dir) = new_directory();
     let mut store = open_at_level(&dir, 2).unwrap();
@@ -83,7 +83,7 @@ async fn incoming_snapshot_at_unsupported_level_is_fatal() {
     let (guard, store) = at_level_2().await;
     let snapshot = fs::read_dir(guard.path().join("snapshots")).unwrap();
     let bytes = fs::read(snapshot.map(Result::unwrap).next().unwrap().path()).unwrap();
-    // A version that is not known says its level in the same place.
+    // An unknown format version stores its feature level at the same offset.
     let mut unknown = bytes.clone();
     unknown[7] = u8::MAX;
     unknown.truncate(40);

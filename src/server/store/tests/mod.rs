@@ -1,4 +1,4 @@
-//! Tests of the store as a whole, on real files.
+//! Tests of the whole store on real files.
 
 mod damage;
 mod fixture;

@@ -1,4 +1,5 @@
-//! Rates are those of the last minutes, and of nothing before the node was itself again.
+//! Tests that usage rates cover only the last few minutes, and nothing from before recovery
+//! completed.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::server::store::Store;
 use crate::server::store::backup::MarkGrowth;
 use crate::server::store::pace::{INTERVAL, RateTracker};
 
-/// Applies an advance, and lets whoever waits for the clock run.
+/// Applies an advance of sequence `s`.
 async fn advance(store: &mut Store, index: u64, to: u64) {
     let sequence = name("s");
     let command = Command::Advance { sequence, to };
@@ -30,7 +31,7 @@ async fn create(store: &mut Store, index: u64, text: &str, start: u64) {
     apply(store, [entry_of(1, index, vec![command])]).await;
 }
 
-/// Of a node that has recovered.
+/// Starts a rate tracker for a node that has completed recovery.
 fn tracking(store: &Store) -> (RateTracker, tokio::task::JoinSet<()>) {
     let tracker = RateTracker::new(store.tables.clone());
     let (_recovered, recovery) = watch::channel(true);
@@ -78,7 +79,7 @@ async fn growth_covers_last_5_to_10_minutes() {
     let expected = [(name("s"), 300), (name("new"), 2)];
     assert_eq!(growth.by_name, expected.into());
 
-    // At the third look the first is forgotten.
+    // The third sample evicts the first.
     tokio::time::sleep(INTERVAL * 2).await;
     lease(&mut store, 7, "s", 1).await;
     let growth = tracker.growth(&store.tables.table());
@@ -86,7 +87,8 @@ async fn growth_covers_last_5_to_10_minutes() {
     assert_eq!(growth.by_name, [(name("s"), 1)].into());
 }
 
-// An operator who takes over a counter would be told that the sequence ends within seconds.
+// Otherwise an operator who migrates a counter would be warned that the sequence will be exhausted
+// within seconds.
 #[tokio::test(start_paused = true)]
 async fn advances_and_imports_do_not_count_as_usage() {
     let (_guard, mut store) = new_store();

@@ -1,4 +1,4 @@
-//! One of each refusal, for the page that explains them.
+//! A sample of every `StoreError`, for checking the runbook that explains them.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,11 +13,11 @@ use crate::server::store::frame::FrameError;
 use crate::server::store::snapshot_format::SnapshotError;
 use crate::server::types::{Leadership, LogId, NodeId};
 
-/// The variants, each with its samples. A new variant does not compile before it has one.
+/// Lists samples by variant. A new variant does not compile until it has a sample.
 macro_rules! samples {
     ($($variant:pat => [$($sample:expr),+]),+ $(,)?) => {
         pub(crate) fn samples() -> Vec<StoreError> {
-            // Only so that every variant is named.
+            // This match exists only for the compiler's exhaustiveness check.
             fn has_samples(error: &StoreError) -> bool {
                 match error { $($variant)|+ => true }
             }

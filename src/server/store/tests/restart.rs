@@ -1,4 +1,5 @@
-//! What a store keeps when it is opened again: closed in good order, or as a killed process leaves it (I3, I7).
+//! Tests of what survives a clean shutdown or a kill (I3, durability; I7, vote, log and snapshot
+//! never regress).
 
 use openraft::storage::{LogState, RaftLogStorage, RaftStateMachine};
 
@@ -62,7 +63,7 @@ async fn truncation_survives_kill() {
 
 #[tokio::test]
 async fn purge_marker_survives_later_truncation() {
-    // sebadob/hiqlite CHANGELOG v0.12.0: a log store that forgets where it was purged to does not start.
+    // A log store that loses its purge marker cannot restart.
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..50).await;
     apply(&mut store, (0..40).map(|index| grant(1, index))).await;
@@ -108,7 +109,7 @@ async fn log_truncated_to_purge_marker_reopens() {
 
 #[tokio::test]
 async fn append_after_purge_beyond_log_end_survives_kill() {
-    // What an installed snapshot does to a log that ends far before it.
+    // This happens when a snapshot is installed over a log that ends well before it.
     let (source_guard, mut source) = new_store();
     apply(&mut source, (0..500).map(|index| grant(1, index))).await;
     let sent = build(&mut source).await;
@@ -147,7 +148,7 @@ async fn committed_index_is_clamped_to_log_end() {
         Some(log_id(1, 8))
     );
 
-    // openraft may commit what this node has not made durable yet.
+    // openraft may commit entries that are not yet durable on this node.
     store.log.save_committed(Some(log_id(1, 12))).await.unwrap();
     assert_eq!(
         store.log.read_committed().await.unwrap(),
@@ -214,7 +215,8 @@ async fn page_of_existing_entries_is_non_empty_and_within_limits() {
             .unwrap()
             .is_empty()
     );
-    // Truncated while a replication to a peer computed its range: no damage, and no reason to end.
+    // The log can be truncated after replication has computed its range. That is neither corruption
+    // nor fatal.
     assert!(
         reader
             .limited_get_log_entries(140, 141)

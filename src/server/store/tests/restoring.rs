@@ -1,4 +1,5 @@
-//! A directory made of a backup is one that a start accepts, or none; a backup of a directory has all that its log has.
+//! Tests of restore and salvage. A restore produces a valid store or one that fails to open. A
+//! salvaged backup includes the whole log.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +15,7 @@ use crate::server::store::{
 };
 use crate::server::types::{Address, ClusterId, NodeId};
 
-/// Of a sequence that granted up to 27, in an entry of term 2.
+/// Returns a backup with one sequence at mark 27, whose last entry is in term 2.
 async fn backup() -> Backup {
     let (_guard, mut store) = new_store();
     let origin = Origin { node: 1, nonce: 2 };
@@ -49,7 +50,7 @@ fn restore_with_advance(
         by: Some(by),
         ..RaisePolicy::default()
     };
-    // As a thread of its own would: it waits for the database to close.
+    // `restore` blocks until the database is closed, so it must run outside the async context.
     tokio::task::block_in_place(|| restore(path, backup, &raise, addresses()))
 }
 
@@ -75,7 +76,7 @@ async fn restore_creates_single_node_cluster_with_raised_marks() {
     assert_eq!((table.sessions().len(), table.keys().len()), (0, 0));
     let epoch = table.header().epoch;
     assert!(1_700_000_000 < epoch, "the seconds since 1970: {epoch}");
-    // As if node 1 had led once more, and committed its membership.
+    // The state looks as if node 1 had won one more term and committed its membership.
     assert_eq!(last, Some(log_id(3, 11)));
     assert_eq!(stored_vote(&mut store).await, Some(vote(3)));
     let state = store.log.get_log_state().await.unwrap();
@@ -104,7 +105,7 @@ async fn interrupted_restore_is_rejected_by_startup_and_restore() {
     let backup = backup().await;
     restore_with_advance(guard.path(), &backup, 0).unwrap();
 
-    // In the order of their making: each is durable before the next is begun.
+    // The parts in creation order. Each is durable before the next is started.
     let parts = ["snapshots", "sled", "superblock"];
     for made in 1..=parts.len() {
         let left = tempfile::tempdir().unwrap();
@@ -167,7 +168,7 @@ async fn failed_raise_creates_no_directory() {
     assert!(!path.exists());
 }
 
-// The entries after the snapshot were appended here and nowhere known to be committed.
+// The entries after the snapshot are in the local log but are not known to be committed.
 #[tokio::test]
 async fn salvage_applies_uncommitted_entries() {
     let (guard, mut store) = new_store();

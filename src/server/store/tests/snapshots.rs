@@ -1,4 +1,4 @@
-//! Snapshots: built, sent, installed, and found again after a restart.
+//! Tests of building, receiving, installing and recovering snapshots.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use crate::server::store::Store;
 use crate::server::store::snapshot_format::SNAPSHOT_BYTES_MAX;
 use crate::server::types::{Membership, StoredMembership};
 
-/// Creates this many sequences in entries of 200.
+/// Returns entries that create `count` sequences, 200 per entry.
 fn many_sequences(count: u64) -> Vec<crate::server::types::Entry> {
     let numbers: Vec<_> = (0..count).collect();
     let create = |number: &u64| Command::Create {
@@ -66,7 +66,7 @@ async fn installed_snapshot_survives_restart() {
 
 #[tokio::test]
 async fn entries_are_applied_once_across_restarts() {
-    // shaj13/raft#27: what was in the snapshot is not granted a second time.
+    // Entries that the snapshot includes must not be applied again.
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..20).await;
     apply(&mut store, (0..10).map(|index| grant(1, index))).await;
@@ -92,7 +92,7 @@ async fn entries_are_applied_once_across_restarts() {
 
 #[tokio::test]
 async fn slow_build_does_not_replace_newer_installed_snapshot() {
-    // rqlite/rqlite#2759: a snapshot is being built while a newer one is installed.
+    // Start a build, then install a newer snapshot before the build finishes.
     let (_source_guard, mut source) = new_store();
     apply(&mut source, (0..50).map(|index| grant(1, index))).await;
     let sent = build(&mut source).await;
@@ -118,7 +118,7 @@ async fn slow_build_does_not_replace_newer_installed_snapshot() {
 
 #[tokio::test]
 async fn concurrent_build_and_install_keep_newest_state() {
-    // rqlite/rqlite#2759, in many rounds and in any order.
+    // Race a build against an installation repeatedly, so that either may finish first.
     let (_source_guard, mut source) = new_store();
     let (guard, mut store) = new_store();
     for round in 0..40_u64 {
@@ -164,7 +164,7 @@ async fn replaced_snapshot_is_deleted_after_last_handle_drops() {
     second.open().await.unwrap();
 }
 
-// openraft#1706: the log above a snapshot is what whoever is sent it needs next.
+// The receiver of a snapshot needs the entries that follow it next (databendlabs/openraft#1706).
 #[tokio::test]
 async fn transfer_postpones_builds_until_log_limit() {
     let (_guard, mut store) = new_store();
@@ -248,7 +248,7 @@ async fn invalid_incoming_snapshot_is_rejected_and_removed() {
         not_sent
     );
     receive_error(&store, &bytes[1..], sent.checksum()).await;
-    // Whole, but of a format that this version does not know.
+    // An intact file in an unsupported format version.
     let mut later = bytes.clone();
     later[7] = u8::MAX;
     let checksum = blake3::hash(&later).into();
@@ -256,7 +256,7 @@ async fn invalid_incoming_snapshot_is_rejected_and_removed() {
         receive_error(&store, &later, checksum).await,
         "unknown format"
     );
-    // Given up midway.
+    // A transfer that is abandoned midway.
     let mut incoming = store.snapshots.begin().await.unwrap();
     incoming.write(bytes[..100].to_vec().into()).await.unwrap();
     drop(incoming);

@@ -1,4 +1,4 @@
-//! openraft's own tests of a store.
+//! Runs openraft's storage conformance suite.
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};

@@ -1,4 +1,4 @@
-//! The newest bytes of the database, cut off at every one of them, as a torn write or a short file leaves it.
+//! Tests of torn writes and short files, which cut the latest write at every byte offset.
 
 use std::fs;
 use std::ops::Range;
@@ -11,10 +11,10 @@ use super::fixture::*;
 use crate::server::store::{StoreError, superblock};
 use crate::server::types::Entry;
 
-/// How many entries were acknowledged before the last record.
+/// The number of entries acknowledged before the last record.
 const BEFORE: u64 = 10;
 
-/// Where the database's bytes are others than before.
+/// Returns the byte range in which two copies of the database differ.
 fn changed_range(before: &Path, after: &Path) -> Range<usize> {
     let read = |path: &Path| fs::read(path.join("sled/db")).unwrap();
     let (before, after) = (read(before), read(after));
@@ -24,14 +24,14 @@ fn changed_range(before: &Path, after: &Path) -> Range<usize> {
     first..last + 1
 }
 
-/// What follows the cut is gone: from the file, or from its bytes.
+/// The way to discard the bytes from an offset on: truncate the file, or zero them.
 #[derive(Debug, Clone, Copy)]
 enum Cut {
     Short(usize),
     Zeroed(usize),
 }
 
-/// A copy of a directory with its database cut.
+/// Copies a directory and cuts its database.
 fn cut(path: &Path, cut: Cut) -> TempDir {
     let database = fs::read(path.join("sled/db")).unwrap();
     let length = database.len();
@@ -80,7 +80,7 @@ fn grants(count: u64) -> Vec<Entry> {
     (0..count).map(|index| grant(1, index)).collect()
 }
 
-// rabbitmq/ra#170, canonical/dqlite#190: refuses when acknowledged data is missing.
+// Startup must fail if acknowledged data is missing.
 #[tokio::test]
 async fn loss_of_last_acknowledged_record_is_detected() {
     let (guard, mut store) = new_store();
@@ -97,7 +97,7 @@ async fn loss_of_last_acknowledged_record_is_detected() {
     for place in cuts(places.clone()) {
         let copy = cut(after.path(), place);
         match read_entries(copy.path()).await {
-            // What is cut there was not needed.
+            // The cut removed only bytes that were not needed.
             Ok(found) => assert_eq!(found, grants(BEFORE + 1), "{place:?} of {places:?}"),
             Err(StoreError::LogBehind { found, promised }) => {
                 assert_eq!(promised, log_id(1, BEFORE), "{place:?}");
@@ -117,7 +117,7 @@ async fn torn_checkpoint_is_recovered_from_journal() {
     let (guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..BEFORE).await;
     let before = copy_of(guard.path());
-    // It is on its way from the journal to the database, and the superblock does not promise yet that it is there.
+    // Pause in the middle of a checkpoint, after the database is written and before the slot is.
     disk.hold_after(1);
     let truncating = store.log.truncate_after(Some(log_id(1, 0)));
     let mut truncating = std::pin::pin!(truncating);
@@ -139,7 +139,7 @@ async fn torn_checkpoint_is_recovered_from_journal() {
     }
 }
 
-// rabbitmq/ra#170, canonical/dqlite#190: starts when only an unacknowledged tail is cut.
+// Startup must succeed if only an unacknowledged tail is cut.
 #[tokio::test]
 async fn torn_unacknowledged_group_is_tolerated() {
     let (guard, mut store) = new_store();

@@ -1,4 +1,4 @@
-//! When the writer syncs, in which order, and what it does when a sync fails.
+//! Tests of the writer: when it fsyncs, in which order, and how it handles a failed fsync.
 
 use futures::StreamExt;
 use openraft::RaftLogReader;
@@ -10,7 +10,7 @@ use crate::server::store::StoreFailure;
 use crate::server::store::database::{CHANGES_BYTES_MAX, CHANGES_OPERATIONS_MAX};
 use crate::server::store::probe::IoStep;
 
-/// The database's syncs among the steps, as (operations, bytes).
+/// Returns `(operations, bytes)` for each database fsync in `steps`.
 fn syncs(steps: &[IoStep]) -> Vec<(usize, usize)> {
     let database = |step: &IoStep| match *step {
         IoStep::Database { operations, cost } => Some((operations, cost)),
@@ -19,7 +19,7 @@ fn syncs(steps: &[IoStep]) -> Vec<(usize, usize)> {
     steps.iter().filter_map(database).collect()
 }
 
-/// The groups among the steps, as how many keys each touches.
+/// Returns the number of keys in each journal group in `steps`.
 fn groups(steps: &[IoStep]) -> Vec<usize> {
     let group = |step: &IoStep| match *step {
         IoStep::Group { operations } => Some(operations),
@@ -59,7 +59,7 @@ async fn append_is_acknowledged_only_when_durable() {
     let mut flushed = start_append(&mut store, [grant(1, 0)]).await;
     wait_until("the group is about to be written", || disk.is_blocked()).await;
 
-    // Readable at once, but not acknowledged.
+    // The entry is readable immediately, but not yet acknowledged.
     assert_eq!(entries(&mut store).await, [grant(1, 0)]);
     assert!(futures::poll!(&mut flushed).is_pending());
 
@@ -170,7 +170,7 @@ async fn purge_does_not_wait_for_disk() {
     let flushed = start_append(&mut store, [grant(1, 1000)]).await;
     wait_until("an append is at its sync", || disk.is_blocked()).await;
 
-    // The writer stands still, and this returns.
+    // The purge returns although the writer is blocked.
     store.log.purge(log_id(1, 899)).await.unwrap();
     let found = entries(&mut store).await;
     let next = start_append(&mut store, [grant(1, 1001)]).await;
@@ -196,7 +196,7 @@ async fn appends_interleave_with_purge_removals() {
     append_grants(&mut store, 1, 0..3000).await;
     disk.steps();
 
-    // The marker is in a group, in the database, and in a slot; the first part of the removal waits.
+    // Allow the purge marker's group, database and slot writes. Block the first batch of removals.
     disk.hold_after(3);
     store.log.purge(log_id(1, 2999)).await.unwrap();
     wait_until("the first removals are at their sync", || disk.is_blocked()).await;
@@ -241,7 +241,8 @@ async fn purge_does_not_block_on_full_queue() {
 
 #[tokio::test]
 async fn failed_fsync_fails_all_later_writes_without_retry() {
-    // redis/redis#8111: after an EIO the kernel has dropped the pages; a second sync that succeeds means nothing.
+    // After an EIO the kernel may have dropped the dirty pages, so a successful retry would prove
+    // nothing.
     let disk = Disk::default();
     let (guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..3).await;
@@ -285,7 +286,7 @@ async fn failed_fsync_fails_all_later_writes_without_retry() {
         panic!("the disk fails");
     };
     assert_eq!(error.raw_os_error(), Some(5));
-    // What was acknowledged before is there.
+    // Everything acknowledged before the failure survives.
     let copy = copy_of(guard.path());
     let mut reopened = open(copy.path()).unwrap();
     assert_eq!(
@@ -414,7 +415,7 @@ async fn append_blocks_at_queue_byte_limit() {
             .map(|index| large(1, index, 60_000))
             .collect::<Vec<_>>()
     };
-    // Eleven parts are 66 MB; ten of them fit into 64 MiB, beside what the writer took already.
+    // Eleven parts total 66 MB and fit into the queue's 64 MiB. The twelfth must wait.
     let mut pending = Vec::new();
     for number in 0..11 {
         pending.push(start_append(&mut store, part(number)).await);
@@ -424,7 +425,7 @@ async fn append_blocks_at_queue_byte_limit() {
     wait_until("the writer waits for the disk", || disk.is_blocked()).await;
     assert!(futures::poll!(&mut further).is_pending());
 
-    // Rather than write all that: a failed disk lets everybody go.
+    // Fail the disk to release all waiters without writing that much data.
     disk.fail_next(1, is_group);
     disk.release();
     let flushed = further.await;
@@ -449,7 +450,7 @@ async fn applied_entry_is_visible_before_next_is_read() {
     assert_eq!(applied_before, [None, Some(0), Some(1)]);
 }
 
-// What somebody reads is a copy only as long as he does.
+// Applying an entry copies table data only while a reader holds a clone of the table.
 #[tokio::test]
 async fn apply_updates_sequence_in_place() {
     let (_guard, mut store) = new_store();

@@ -1,4 +1,5 @@
-//! What goes from the database: what was purged or truncated, a part at a time.
+//! The writer's handling of purges, truncations and snapshot changes. Records are removed from the
+//! database in batches that each fit one fsync.
 
 use std::io;
 use std::ops::RangeBounds;
@@ -13,7 +14,7 @@ use crate::server::formats::LogIdFormat;
 use crate::server::types::LogId;
 
 impl Writer {
-    /// The marker rises first; the records below it go later, a part at a time.
+    /// Durably advances the purge marker. The records below it are removed afterwards, in batches.
     pub(super) fn purge(&mut self, upto: LogId) -> io::Result<()> {
         if Some(upto) <= self.hard_state.purged {
             return Ok(());
@@ -30,13 +31,14 @@ impl Writer {
         }
         self.checkpoint()?;
         if is_beyond {
-            // The next record appended would leave a hole behind those below the marker.
+            // Remove the old records now. Otherwise the next append would leave a hole after them.
             self.remove_all_purged()?;
         }
         Ok(())
     }
 
-    /// The promise falls first; then the records go from the end backward, so no part of it leaves a hole.
+    /// Truncates the log. Lowers the hard state first, then removes records from the end backward,
+    /// so that a crash at any point leaves no hole.
     pub(super) fn truncate(&mut self, after: Option<LogId>) -> io::Result<()> {
         let last = after.max(self.hard_state.purged);
         if self.hard_state.last <= last {
@@ -58,8 +60,9 @@ impl Writer {
         self.write_both_slots()
     }
 
-    /// What the older slot means is about to be removed. Should the newer one be damaged later, the older one
-    /// must not promise what is gone on purpose.
+    /// Writes the hard state to both slots, before the caller removes data that the older slot
+    /// references. If the newer slot is corrupted later, the other must not require data that was
+    /// removed deliberately.
     fn write_both_slots(&mut self) -> io::Result<()> {
         self.journaled.hard_state = self.hard_state;
         self.superblock.write(&self.hard_state)?;

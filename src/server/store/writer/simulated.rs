@@ -1,12 +1,12 @@
-//! The writer of a simulated machine, which has no threads.
+//! The writer for the simulation, which has no threads.
 
 use tokio::sync::mpsc;
 
 use super::{Command, Writer};
 
 impl Writer {
-    /// The thread as a task of a simulated machine. A group takes as long as its disk's sync, and is written at the end of
-    /// that: where the power is cut before, none of it is there.
+    /// Runs the writer as a task on a simulated machine. Each group is written after the disk's
+    /// fsync delay, so a power cut during the delay loses the whole group.
     pub(super) async fn run_simulated(mut self, mut queue: mpsc::Receiver<Command>) {
         let written = async {
             if self.hard_state.last == self.hard_state.purged {
@@ -19,7 +19,7 @@ impl Writer {
             self.close()
         };
         if let Err(error) = written.await {
-            // Whoever waits never hears of it: the power is gone.
+            // The error simulates a power cut, so waiters are never notified.
             self.failures.send(&error);
             std::future::pending::<()>().await;
         }

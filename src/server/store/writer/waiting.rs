@@ -1,4 +1,4 @@
-//! Those who wait until what they asked for is durable.
+//! Waiters, which are notified when their command is durable or has failed.
 
 use std::io;
 
@@ -8,14 +8,14 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{Command, Done};
 use crate::server::types::TypeConfig;
 
-/// Who is told when a part is durable.
+/// The callback or channel to notify when a command is durable.
 pub(super) enum Waiter {
     Append(IOFlushed<TypeConfig>, OwnedSemaphorePermit),
     Done(Done),
 }
 
 impl Command {
-    /// Who waits for it.
+    /// Returns the command's waiter, if it has one.
     pub(super) fn into_waiter(self) -> Option<Waiter> {
         match self {
             Self::Append {
@@ -36,7 +36,7 @@ impl Waiter {
                 drop(permit);
                 flushed.io_completed(result);
             }
-            // Who stopped waiting needs no answer.
+            // The caller may have stopped waiting.
             Self::Done(done) => {
                 done.send(result).ok();
             }

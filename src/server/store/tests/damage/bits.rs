@@ -1,4 +1,4 @@
-//! Flipped bits and shortened files.
+//! Tests of startup with flipped bits and truncated files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ pub(in super::super) fn flip(file: &Path, bit: u64) {
     fs::write(file, bytes).unwrap();
 }
 
-/// Places spread over a file, mostly where there is something.
+/// Returns `count` bit positions spread over a file, mostly in non-zero bytes.
 pub(in super::super) fn sample_bits(file: &Path, count: usize) -> Vec<u64> {
     let bytes = fs::read(file).unwrap();
     let used: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
@@ -31,7 +31,8 @@ pub(in super::super) fn sample_bits(file: &Path, count: usize) -> Vec<u64> {
         .collect()
 }
 
-/// Flips one bit after another, each in a copy of its own, and returns what was refused.
+/// Flips each chosen bit in a separate copy of the directory, opens it, and returns the startup
+/// errors.
 async fn flip_all(file: impl Fn(&Path) -> PathBuf, count: usize) -> Vec<StoreError> {
     let (template, acknowledged) = template().await;
     let mut refused = Vec::new();
@@ -159,11 +160,12 @@ async fn truncated_database_causes_no_silent_loss() {
     assert!(10 < refused, "{refused}");
 }
 
-// sled opens what is left of it by its own snapshot, and meets the damage where it writes what the journal has.
+// sled opens the truncated file from its own snapshot, and detects the corruption only when the
+// journal is replayed.
 #[tokio::test]
 async fn truncation_found_during_journal_replay_is_corruption() {
     let (guard, mut store) = new_store();
-    // More than one of sled's segments.
+    // Write more than one sled segment.
     for index in 0..160 {
         append(&mut store, [large(1, index, 60_000)]).await;
     }

@@ -1,4 +1,4 @@
-//! What is missing, and what never was there.
+//! Tests of startup with files that were deleted or never created.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -78,7 +78,8 @@ async fn deleted_store_is_not_recreated() {
 
 #[tokio::test]
 async fn unfinished_store_is_recreated() {
-    // A crash before the superblock: nothing was promised, whatever is there of the database.
+    // Simulate a crash before the superblock was created. Nothing was acknowledged, so the partial
+    // database can be discarded.
     for torn in ["sled/db", "sled/conf"] {
         let (guard, dir) = new_directory();
         drop(dir);
@@ -125,7 +126,7 @@ async fn store_opens_only_after_joining_cluster() {
 
 #[tokio::test]
 async fn file_or_dangling_symlink_is_rejected_as_data_directory() {
-    // spacejam/sled#823: an operator's mistake is told, and is no panic.
+    // An operator's mistake must produce an error, not a panic (spacejam/sled#823).
     let guard = tempfile::tempdir().unwrap();
     let file = guard.path().join("file");
     fs::write(&file, "").unwrap();
@@ -170,7 +171,7 @@ async fn startup_tolerates_missing_blob_directory_and_removes_stale_snapshot() {
 
 #[tokio::test]
 async fn missing_sled_snapshot_causes_no_silent_loss() {
-    // sled writes one at every open, and goes on from it at the next.
+    // sled writes its own snapshot at every open and recovers from it at the next.
     let (killed, acknowledged) = template().await;
     close(open(killed.path()).unwrap()).await;
     for entry in fs::read_dir(killed.path().join("sled")).unwrap() {

@@ -1,6 +1,7 @@
-//! Random damage to the files of a directory, the same for the same seed.
+//! Seeded random corruption of the files in a data directory.
 //!
-//! Both tallies include this file: the store's own, and `tests/it/damage.rs` around the built binary.
+//! Both the store's own random corruption test and the integration test of the binary include this
+//! file.
 
 use std::fs;
 use std::ops::Range;
@@ -12,16 +13,18 @@ use rand::{Rng, SeedableRng};
 
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;
-/// Where most of the bytes are that a node cannot lose.
+/// The file that holds most of the data that a node must not lose.
 const DATABASE: &str = "sled/db";
 
-/// How many damages; `HIGHWATER_TEST_DAMAGES` asks for more.
+/// Returns the number of corruptions to test: `HIGHWATER_TEST_DAMAGES` if it is set, or else
+/// `otherwise`.
 pub(crate) fn corruption_count(otherwise: usize) -> usize {
     let configured = std::env::var("HIGHWATER_TEST_DAMAGES");
     configured.map_or(otherwise, |text| text.parse().unwrap())
 }
 
-/// Another choice each time, which `HIGHWATER_TEST_SEED` repeats.
+/// Returns a generator with a random seed, and prints the seed. Set `HIGHWATER_TEST_SEED` to
+/// reproduce a run.
 pub(crate) fn seeded_rng() -> StdRng {
     let seed = std::env::var("HIGHWATER_TEST_SEED");
     let seed = seed.map_or_else(|_unset| rand::random(), |text| text.parse().unwrap());
@@ -29,7 +32,7 @@ pub(crate) fn seeded_rng() -> StdRng {
     StdRng::seed_from_u64(seed)
 }
 
-/// A kind of damage.
+/// A kind of corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CorruptionKind {
     FlippedBit,
@@ -49,20 +52,20 @@ impl CorruptionKind {
     ];
 }
 
-/// One damage to one file.
+/// One corruption of one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Corruption {
     pub(crate) kind: CorruptionKind,
-    /// Below the directory.
+    /// The path relative to the data directory.
     pub(crate) file: PathBuf,
-    /// The byte that is hit, or the new length.
+    /// The offset of the affected byte, or the new length for a truncation.
     pub(crate) at: usize,
-    /// Which bit of it.
+    /// The bit to flip in that byte.
     pub(crate) bit: u8,
 }
 
 impl Corruption {
-    /// Any damage; bytes are hit where there is something other than zeros.
+    /// Picks a random corruption that targets a non-zero byte if there is one.
     pub(crate) fn random(directory: &Path, random: &mut StdRng) -> Self {
         let kind = *CorruptionKind::ALL.choose(random).unwrap();
         let file = random_file(directory, kind, random);
@@ -79,7 +82,7 @@ impl Corruption {
         }
     }
 
-    /// Damages the file.
+    /// Corrupts the file.
     pub(crate) fn apply(&self, directory: &Path) {
         let path = directory.join(&self.file);
         let zero = |size: usize| {
@@ -110,7 +113,8 @@ fn change(path: &Path, range: Range<usize>, change: impl FnMut(&mut u8)) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Half of the time the database; else any. What is deleted is any file or directory.
+/// Picks the database half of the time, and otherwise any non-empty file. For a deletion, picks any
+/// file or directory.
 fn random_file(directory: &Path, kind: CorruptionKind, random: &mut StdRng) -> PathBuf {
     if kind != CorruptionKind::Deleted && random.random_bool(0.5) {
         return DATABASE.into();
@@ -129,12 +133,13 @@ fn random_file(directory: &Path, kind: CorruptionKind, random: &mut StdRng) -> P
             }
         }
     }
-    // The order in which a directory is read is not the seed's.
+    // Sort, because the order of directory entries does not depend on the seed.
     found.sort();
     found.choose(random).unwrap().clone()
 }
 
-/// A byte that is not zero, in a page of any that have one; the first where all are.
+/// Picks a page that has a non-zero byte, then a non-zero byte in it. Returns 0 if all bytes are
+/// zero.
 fn random_nonzero_byte(bytes: &[u8], random: &mut StdRng) -> usize {
     let is_used = |page: &&[u8]| page.iter().any(|byte| *byte != 0);
     let pages = bytes.chunks(PAGE).enumerate();

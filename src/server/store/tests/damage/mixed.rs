@@ -1,4 +1,4 @@
-//! Files of another node, of another version, or of another time than those beside them.
+//! Tests of startup with files from another node, another version or another point in time.
 
 use std::fs;
 
@@ -33,7 +33,8 @@ async fn store_of_another_node_is_rejected() {
 
 #[tokio::test]
 async fn database_older_than_superblock_is_rejected() {
-    // A directory put together from two backups: the log goes less far than what was acknowledged.
+    // Combine files from two points in time, so that the log ends before the last acknowledged
+    // entry.
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
     let older = checkpointed_copy(guard.path()).await;
@@ -119,7 +120,7 @@ async fn lost_vote_is_recovered_from_superblock() {
     assert_eq!(stored_vote(&mut reopened).await, Some(vote(200)));
 }
 
-/// A frame of the version after its own, whole.
+/// Returns an intact copy of `frame` with its format version incremented.
 pub(in super::super) fn with_next_version(frame: &[u8], magic_length: usize) -> Vec<u8> {
     use crate::server::store::frame;
     let (magic, rest) = frame.split_at(magic_length);
@@ -183,7 +184,7 @@ async fn newer_version_snapshot_is_not_corruption() {
     );
     fs::write(&snapshot, &bytes).unwrap();
 
-    // With the checksum of another file it is damage.
+    // While the superblock still has the original checksum, the change counts as corruption.
     let error = open(template.path()).unwrap_err();
     assert!(
         matches!(error, StoreError::SnapshotCorrupt { .. }),

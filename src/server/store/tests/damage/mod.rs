@@ -1,5 +1,7 @@
-//! Damaged and missing files: refused with the right line, or the data is right. Never is acknowledged data
-//! silently gone (I7).
+//! Tests of startup with corrupt and missing files.
+//!
+//! The store must either fail to open with the right error, or open with all its data. Acknowledged
+//! data is never lost silently (I7, vote, log and snapshot never regress).
 
 mod bits;
 mod gone;
@@ -23,7 +25,7 @@ use crate::server::store::error::RECOVERY_ADVICE;
 use crate::server::store::{Store, StoreError};
 use crate::server::types::{Entry, Vote};
 
-/// What was acknowledged.
+/// The acknowledged state of a store.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct AcknowledgedState {
     vote: Option<Vote>,
@@ -43,13 +45,14 @@ impl AcknowledgedState {
     }
 }
 
-/// A directory with a vote, a purged and truncated log and a snapshot, as a killed process leaves it.
+/// Returns a directory as a killed process leaves it, with a vote, a snapshot, and a log that was
+/// purged and truncated.
 pub(super) async fn template() -> (TempDir, AcknowledgedState) {
     let (guard, store) = populated_store().await;
     acknowledged(guard, store).await
 }
 
-/// The same, and the journal has nothing of the log.
+/// Returns a directory like `template`, but with all log records checkpointed into the database.
 async fn template_in_database() -> (TempDir, AcknowledgedState) {
     let (guard, mut store) = populated_store().await;
     store.log.purge(log_id(8, 70)).await.unwrap();
@@ -82,14 +85,15 @@ async fn acknowledged(guard: TempDir, mut store: Store) -> (TempDir, Acknowledge
     (copy_of(guard.path()), acknowledged)
 }
 
-/// What became of a damaged directory.
+/// The result of opening a corrupted directory.
 #[derive(Debug)]
 enum OpenOutcome {
     Rejected(StoreError),
     Intact,
 }
 
-/// What became of a damaged copy. Whatever opens has to be right.
+/// Classifies the result of opening a corrupted copy. Panics if the store opened with different
+/// data.
 async fn check_outcome(
     opened: Result<Store, StoreError>,
     acknowledged: &AcknowledgedState,

@@ -1,4 +1,4 @@
-//! Records that the database forgot, brought back or exchanged.
+//! Tests of startup with records that the database has lost, resurrected or misplaced.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::super::fixture::*;
 use super::{AcknowledgedState, RECOVERY_ADVICE, template};
 use crate::server::store::StoreError;
 
-/// Changes the log behind the store's back.
+/// Modifies the log directly in sled, bypassing the store.
 fn with_log(path: &Path, change: impl FnOnce(&sled::Tree)) {
     with_tree(path, "log", change);
 }
@@ -83,7 +83,7 @@ async fn resurrected_record_breaks_chain() {
 
     let mut old = None;
     with_log(before.path(), |log| old = log.get(key(7)).unwrap());
-    // Of a greater term, so that the order of log ids alone does not show it.
+    // Use a greater term, so that the order of log ids alone does not reveal the stray record.
     let forged = crate::server::store::record::encode(&grant(3, 7), Some(log_id(1, 6))).unwrap();
     for resurrected in [old.unwrap().to_vec(), forged] {
         let copy = copy_of(after.path());

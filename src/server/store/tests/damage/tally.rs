@@ -1,5 +1,8 @@
-//! Random damage, many times: what was acknowledged is there, or the store is refused. The tally with the superblock
-//! unheard shows that it would not be so without it.
+//! Applies many random corruptions. After each, the store must have all acknowledged data or fail
+//! to open.
+//!
+//! A control run with the superblock check disabled shows that data would be lost silently without
+//! it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,19 +16,21 @@ use super::{AcknowledgedState, OpenOutcome, check_outcome, template, template_in
 use crate::server::store::error::RECOVERY_ADVICE;
 use crate::server::store::probe::{IoHook, SuperblockCheck};
 
-/// How many damages where nobody asks for more.
+/// The default number of corruptions.
 const CORRUPTIONS: usize = 60;
 
-/// What came of some damages.
+/// The outcomes of a series of corruptions.
 #[derive(Debug, Default)]
 struct Tally {
-    /// By kind and by what became of the store.
+    /// The counts by kind of corruption and outcome.
     counts: BTreeMap<(CorruptionKind, String), usize>,
     losses: Vec<String>,
 }
 
-/// A directory as a killed process leaves it, and one as a process that ended leaves it. What the journal has the database
-/// can lose without harm, so that the superblock is heard or not makes a difference where it has nothing.
+/// Returns one directory as left by a killed process and one as left by a clean shutdown.
+///
+/// The control run needs a journal without log records. Replay restores any journaled record that
+/// the database loses, which would hide the effect of the superblock check.
 async fn templates(superblock_check: SuperblockCheck) -> [(TempDir, AcknowledgedState); 2] {
     let (killed, acknowledged) = match superblock_check {
         SuperblockCheck::Enabled => template().await,
@@ -35,7 +40,7 @@ async fn templates(superblock_check: SuperblockCheck) -> [(TempDir, Acknowledged
     [(killed, acknowledged.clone()), (closed, acknowledged)]
 }
 
-/// Opens the store after each of so many damages.
+/// Corrupts and opens a series of copies, and counts the outcomes.
 async fn tally(superblock_check: SuperblockCheck) -> Tally {
     let mut random = seeded_rng();
     let templates = templates(superblock_check).await;
@@ -57,7 +62,7 @@ async fn tally(superblock_check: SuperblockCheck) -> Tally {
     tally
 }
 
-/// Right, refused and by what, or lost.
+/// Opens a corrupted copy and returns "right", "refused" with the error variant, or "lost".
 async fn outcome(
     path: &Path,
     acknowledged: &AcknowledgedState,
@@ -66,7 +71,7 @@ async fn outcome(
 ) -> String {
     let (path, acknowledged) = (path.to_owned(), acknowledged.clone());
     let damage = format!("{corruption:?}");
-    // On a task of its own: what is not right is a panic.
+    // Run in a separate task, because wrong data causes a panic.
     let mut opening = JoinSet::new();
     opening.spawn(async move {
         let opened = open_with(&path, IoHook::with_superblock_check(superblock_check));
@@ -85,8 +90,8 @@ async fn outcome(
     }
 }
 
-// spacejam/sled#1387, spacejam/sled#1189, spacejam/sled#1039, spacejam/sled#1211, spacejam/sled#954: damaged files
-// made sled panic, hang, or forget.
+// Corrupt files can make sled panic, hang or lose data silently: spacejam/sled#1387,
+// spacejam/sled#1189, spacejam/sled#1039, spacejam/sled#1211, spacejam/sled#954.
 #[tokio::test]
 async fn random_corruption_causes_no_silent_loss() {
     let tally = tally(SuperblockCheck::Enabled).await;
