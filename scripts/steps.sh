@@ -90,7 +90,7 @@ install_bench_packages() {
     fi
     install_debian "${wanted[@]}"
     if [[ $tsoracle == missing ]]; then
-        cargo install tsoracle --version 2.3.3 --locked --no-default-features --features openraft --root "$peers"
+        cargo install tsoracle --version 2.3.3 --locked -p highwater --no-default-features --features openraft --root "$peers"
     fi
 }
 
@@ -178,7 +178,7 @@ check_docs() {
 # The worker library stands alone: whoever embeds it must not build Raft, the store or the HTTP server.
 check_client_tree() {
     local tree found
-    tree=$(cargo tree --locked --no-default-features --edges normal,build --prefix none --format '{p}')
+    tree=$(cargo tree --locked -p highwater --no-default-features --edges normal,build --prefix none --format '{p}')
     if found=$(grep -E '^(openraft|sled|axum) ' <<<"$tree"); then
         printf 'without default features the crate still depends on:\n%s\n' "$found" >&2
         return 1
@@ -232,8 +232,8 @@ checks() {
     step "python, lints" python_tool ruff check --no-cache
     step "python, types" check_python_types
     step "clippy" cargo clippy --locked --all-targets -- -D warnings
-    step "clippy, client only" cargo clippy --locked --no-default-features -- -D warnings
-    step "clippy, client and cluster" cargo clippy --locked --no-default-features --features testing -- -D warnings
+    step "clippy, client only" cargo clippy --locked -p highwater --no-default-features -- -D warnings
+    step "clippy, client and cluster" cargo clippy --locked -p highwater --no-default-features --features testing -- -D warnings
     step "dependencies, client only" check_client_tree
     step "licences and sources" check_supplies
     step "docs" check_docs

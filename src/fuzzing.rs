@@ -12,13 +12,11 @@
 use std::fmt::Debug;
 use std::str::FromStr;
 
-use crate::history::Line;
-use crate::sequence::{NAME_LENGTH_MAX, SequenceName};
-pub use crate::server::api::fuzzing::bodies;
-pub use crate::server::consensus::fuzzing::{frames, handshakes};
-pub use crate::server::protection::fuzzing::strangers;
-pub use crate::server::store::fuzzing::{backups, records, snapshots};
-use crate::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey};
+use highwater_common::sequence::{NAME_LENGTH_MAX, SequenceName};
+use highwater_common::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey};
+use highwater_history::Line;
+#[cfg(fuzzing)]
+pub use highwater_server::fuzzing::*;
 
 /// Fuzzes the parsers of sequence names and idempotency keys.
 pub fn names(bytes: &[u8]) {
@@ -63,17 +61,7 @@ mod tests {
 
     type Target = fn(&[u8]);
 
-    const TARGETS: [(&str, Target); 9] = [
-        ("records", records),
-        ("frames", frames),
-        ("handshakes", handshakes),
-        ("strangers", strangers),
-        ("snapshots", snapshots),
-        ("backups", backups),
-        ("names", names),
-        ("bodies", bodies),
-        ("history_lines", history_lines),
-    ];
+    const TARGETS: [(&str, Target); 2] = [("names", names), ("history_lines", history_lines)];
 
     #[test]
     fn every_target_passes_on_its_corpus() {
@@ -96,7 +84,8 @@ mod tests {
     fn every_target_has_a_fuzz_binary() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let manifest = fs::read_to_string(root.join("fuzz/Cargo.toml")).unwrap();
-        for (name, _) in TARGETS {
+        for entry in fs::read_dir(root.join("fuzz/corpus")).unwrap() {
+            let name = entry.unwrap().file_name().into_string().unwrap();
             assert!(manifest.contains(&format!("name = \"{name}\"")), "{name}");
             let file = root.join(format!("fuzz/fuzz_targets/{name}.rs"));
             let call = format!("highwater::fuzzing::{name}(bytes)");

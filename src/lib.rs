@@ -7,12 +7,13 @@
 //! - [`wire`] defines the request and response bodies of the HTTP API.
 //! - [`history`] defines the format of recorded operations and checks them against the guarantees.
 
+// The public modules list their items one by one. A glob would also export items that are `pub`
+// only because another crate of the workspace uses them.
+
 #[cfg(feature = "cli")]
 mod agent;
 #[cfg(feature = "cli")]
 mod bench;
-#[cfg(feature = "server")]
-mod browsers;
 #[cfg(feature = "testing")]
 pub mod chaos;
 #[cfg(feature = "cli")]
@@ -21,19 +22,10 @@ pub mod client;
 #[cfg(all(feature = "cli", any(fuzzing, test)))]
 pub mod fuzzing;
 pub mod history;
-#[cfg(feature = "server")]
-mod panic_guard;
-#[cfg(test)]
-mod planted;
-mod secrets;
-mod sequence;
-#[cfg(feature = "server")]
-mod server;
-mod trust;
 pub mod wire;
 
-pub use secrets::{SecretError, TokenSecret, TokenSecretError};
-pub use sequence::{
+pub use highwater_common::secrets::{SecretError, TokenSecret, TokenSecretError};
+pub use highwater_common::sequence::{
     IMPORT_PARTS_MAX, IdForm, NAME_LENGTH_MAX, NUMBER_SAFE_MAX, NameError, Range, RangeCount,
     RangeError, Scope, ScopeError, Scopes, ScopesError, SequenceName, Settings, SettingsError,
     TokenLimits, TokenName, TokenNameError,

@@ -15,7 +15,7 @@
 mod atomics {
     pub(super) use loom::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 }
-#[path = "../src/client/sequence/buffer.rs"]
+#[path = "../crates/client/src/sequence/buffer.rs"]
 #[expect(dead_code, reason = "each model uses what it is about")]
 mod buffer;
 

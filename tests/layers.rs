@@ -11,7 +11,7 @@ mod source;
 
 use std::collections::BTreeMap;
 
-use source::reading::References;
+use source::references::References;
 
 /// One row per layer: its name, its modules, and the layers it may import, which must be in earlier
 /// rows. A module includes its submodules, except those that have their own row (`server`,

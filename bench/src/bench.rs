@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::checker::{Marks, Received};
 use crate::error::BenchError;
 use crate::load::{Observations, Workers};
-use crate::measured::Window;
+use crate::measurement::Window;
 use crate::peers::Offer;
 use crate::process::Server;
 use crate::report::data::{Load, Sample, Work};

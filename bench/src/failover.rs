@@ -11,7 +11,7 @@ use crate::bench::{Bench, log_progress};
 use crate::checker::Received;
 use crate::error::BenchError;
 use crate::load::Workers;
-use crate::measured::rounded;
+use crate::measurement::rounded;
 use crate::peers::{self, Offer, Peer};
 use crate::process::{POLL_INTERVAL, Server, WAIT_TIMEOUT};
 use crate::report::data::{Ending, Failover, Sample};

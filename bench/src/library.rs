@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use crate::bench::{Bench, log_progress};
 use crate::error::BenchError;
 use crate::load::Fault;
-use crate::measured::rounded;
+use crate::measurement::rounded;
 use crate::peers::{self, Highwater};
 use crate::plan::Plan;
 use crate::report::data::{Library, Sample, Subject};

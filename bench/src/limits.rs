@@ -14,7 +14,7 @@ use axum::routing::post;
 use serde_json::json;
 
 use crate::error::BenchError;
-use crate::measured::Latencies;
+use crate::measurement::Latencies;
 use crate::report::data::{Limit, LimitKind};
 
 /// The size of each append or overwrite.

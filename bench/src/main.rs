@@ -17,7 +17,7 @@ mod library;
 mod limits;
 mod load;
 mod machine;
-mod measured;
+mod measurement;
 mod peers;
 mod plan;
 mod process;

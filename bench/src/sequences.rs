@@ -13,7 +13,7 @@ use crate::error::BenchError;
 use crate::http::{HttpConnection, request};
 use crate::leases::{HttpSource, RequestKind, spread_name};
 use crate::load::Fault;
-use crate::measured::{mebibytes, rounded};
+use crate::measurement::{mebibytes, rounded};
 use crate::peers::{self, Highwater, Offer};
 use crate::plan::Plan;
 use crate::process::Server;

@@ -12,14 +12,14 @@ use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
+use highwater_client::{ClientError, IdempotencyKey, NextError};
+use highwater_common::sequence::{Range, RangeCount, SequenceName};
+use highwater_common::wire::{KEY_HEADER, LeaseBody, NextBody, Number};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, timeout};
 
 use super::error::{RequestError, count_too_large};
 use super::handles::Handles;
-use crate::client::{ClientError, IdempotencyKey, NextError};
-use crate::sequence::{Range, RangeCount, SequenceName};
-use crate::wire::{KEY_HEADER, LeaseBody, NextBody, Number};
 
 /// Maximum ids per response: about 1 MB.
 pub(super) const IDS_MAX: u32 = 100_000;

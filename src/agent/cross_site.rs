@@ -5,9 +5,9 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::map_request_with_state;
+use highwater_server::cross_site::{BrowserPolicy, WebOrigin};
 
 use super::error::RequestError;
-use crate::browsers::{BrowserPolicy, WebOrigin};
 
 /// Wraps `routes` in the cross-site check. Non-browser clients and pages from `origins` pass.
 pub(super) fn with_cross_site_check(routes: Router, origins: Vec<WebOrigin>) -> Router {

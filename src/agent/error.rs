@@ -5,13 +5,13 @@ use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use highwater_client::{ClientError, NextError};
+use highwater_common::sequence::NameError;
+use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome};
+use highwater_server::cross_site::{CROSS_SITE_HINT, CrossSite};
 
 use super::api::IDS_MAX;
 use super::handles::HANDLES_MAX;
-use crate::browsers::{CROSS_SITE_HINT, CrossSite};
-use crate::client::{ClientError, NextError};
-use crate::sequence::NameError;
-use crate::wire::{Problem, ProblemCode, ProblemOutcome};
 
 /// The reason why the agent did not serve a request.
 #[derive(Debug, thiserror::Error)]

@@ -8,11 +8,11 @@ use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use highwater_client::{Client, OpenError, Sequence};
+use highwater_common::sequence::{Range, SequenceName};
 use tokio::task::JoinSet;
 
 use super::error::RequestError;
-use crate::client::{Client, OpenError, Sequence};
-use crate::sequence::{Range, SequenceName};
 
 /// Maximum open sequences, each of which buffers two ranges. Opening another evicts the least
 /// recently used idle sequence.
@@ -120,11 +120,11 @@ impl Handles {
 mod tests {
     use std::time::Duration;
 
+    use highwater_client::{FakeCluster, FakeFault, NextError};
+    use highwater_common::wire::CreateBody;
     use tokio::time::{sleep, timeout};
 
     use super::*;
-    use crate::client::{FakeCluster, FakeFault, NextError};
-    use crate::wire::CreateBody;
 
     fn name(number: usize) -> SequenceName {
         format!("s{number}").parse().unwrap()

@@ -18,12 +18,12 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_client::Client;
+use highwater_common::sequence::SequenceName;
+use highwater_server::cross_site::WebOrigin;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::browsers::WebOrigin;
-use crate::client::Client;
-use crate::sequence::SequenceName;
 use handles::Handles;
 use listener::Listener;
 

@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use highwater_client::ClientError;
+use highwater_common::sequence::{RangeCount, SequenceName};
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, consume_budget};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::arrivals::{ArrivalKind, Arrivals, Rate};
-use super::figures::{LoadReport, Verdict, rounded};
+use super::report::{LoadReport, Verdict, rounded};
 use super::source::Source;
 use super::tally::{Progress, Request, Tally};
-use crate::client::ClientError;
-use crate::sequence::{RangeCount, SequenceName};
 
 /// The interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);

@@ -9,14 +9,14 @@
 //!   not only those in flight. This avoids coordinated omission.
 
 mod arrivals;
-mod figures;
 mod load;
+mod report;
 mod source;
 mod tally;
 mod verifier;
 
 pub(crate) use arrivals::{ArrivalKind, Rate};
-pub(crate) use figures::{Comparison, LoadReport, Verdict};
 pub(crate) use load::{LoadMode, LoadPlan, LoadResult, run_load};
+pub(crate) use report::{Comparison, LoadReport, Verdict};
 pub(crate) use source::Source;
 pub(crate) use tally::Progress;

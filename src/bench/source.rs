@@ -3,9 +3,10 @@
 
 use std::num::NonZeroU64;
 
+use highwater_client::{Client, ClientError, NextError, OpenError, Sequence};
+use highwater_common::sequence::{Range, RangeCount, SequenceName};
+
 use super::verifier::{OrderFloor, Verifier};
-use crate::client::{Client, ClientError, NextError, OpenError, Sequence};
-use crate::sequence::{Range, RangeCount, SequenceName};
 
 /// One load client.
 #[derive(Debug)]

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use highwater_client::ClientError;
+use highwater_common::sequence::Range;
+use highwater_common::wire::ProblemOutcome;
 use tokio::time::Instant;
 
-use super::figures::Latency;
+use super::report::Latency;
 use super::verifier::{OrderFloor, Verifier};
-use crate::client::ClientError;
-use crate::sequence::Range;
-use crate::wire::ProblemOutcome;
 
 /// The highest latency that the histogram records. The lowest is 1 µs, and the precision is 0.1%.
 const LATENCY_MAX_US: u64 = 3_600_000_000;

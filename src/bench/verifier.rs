@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::sequence::Range;
+use highwater_common::sequence::Range;
 
 /// An online checker that remembers all values granted so far.
 #[derive(Debug, Default)]

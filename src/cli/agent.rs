@@ -3,15 +3,15 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use highwater_harness::interrupted;
+use highwater_server::cross_site::WebOrigin;
+use highwater_server::types::ClusterId;
 use serde_json::json;
 
 use super::args::{Connect, block_on};
 use super::error::{CliError, Exit};
 use super::output::Output;
 use crate::agent::{Agent, Listen};
-use crate::browsers::WebOrigin;
-use crate::chaos::interrupted;
-use crate::server::types::ClusterId;
 
 const EXAMPLES: &str = "\
 Examples:

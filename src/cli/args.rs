@@ -4,9 +4,10 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use highwater_client::{Client, ClientBuilder};
+use highwater_common::sequence::{RangeCount, RangeError};
+
 use super::error::CliError;
-use crate::client::{Client, ClientBuilder};
-use crate::sequence::{RangeCount, RangeError};
 
 /// Which nodes to call.
 #[derive(Debug, Clone, clap::Args)]

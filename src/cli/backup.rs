@@ -7,14 +7,14 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
+use highwater_client::Client;
+use highwater_server::offline::{Backup, salvage};
 use serde::Serialize;
 use tempfile::NamedTempFile;
 
 use super::args::{Connect, block_on};
 use super::error::{CliError, Exit};
 use super::output::{Output, or_dash};
-use crate::client::Client;
-use crate::server::offline::{Backup, salvage};
 
 const EXAMPLES: &str = "\
 Examples:

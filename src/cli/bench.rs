@@ -7,6 +7,10 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use highwater_client::{Client, ClientError, OpenError};
+use highwater_common::sequence::{RangeCount, SequenceName};
+use highwater_common::wire::CreateBody;
+
 use super::args::{Connect, parse_count, parse_duration};
 use super::error::{CliError, Exit};
 use super::output::{Output, Table};
@@ -14,9 +18,6 @@ use crate::bench::{
     ArrivalKind, Comparison, LoadMode, LoadPlan, LoadReport, LoadResult, Progress, Rate, Source,
     Verdict, run_load,
 };
-use crate::client::{Client, ClientError, OpenError};
-use crate::sequence::{RangeCount, SequenceName};
-use crate::wire::CreateBody;
 
 const EXAMPLES: &str = "\
 Examples:

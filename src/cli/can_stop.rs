@@ -1,10 +1,10 @@
 //! `highwater cluster status --can-stop N`: decides whether the cluster keeps a healthy quorum
 //! without node N.
 
+use highwater_common::wire::{ClusterBody, MemberBody, MemberRole};
 use serde::Serialize;
 
 use super::error::Exit;
-use crate::wire::{ClusterBody, MemberBody, MemberRole};
 
 /// A voter that lags by more entries than this is still catching up. Grants would wait for it if
 /// another voter stopped.

@@ -6,6 +6,10 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
+use highwater_common::trust;
+use highwater_server::config::CertificateFiles;
+use highwater_server::node::ServerError;
+use highwater_server::security::SecurityError;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -15,10 +19,6 @@ use time::{Duration, OffsetDateTime};
 
 use super::error::{CliError, Exit};
 use super::output::Output;
-use crate::server::ServerError;
-use crate::server::config::CertificateFiles;
-use crate::server::protection::SecurityError;
-use crate::trust;
 
 const EXAMPLES: &str = "\
 Examples:

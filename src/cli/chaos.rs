@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use highwater_common::sequence::SequenceName;
+use highwater_harness::{
+    ChaosInjection, ChaosPlan, ChaosSummary, ClusterSize, HarnessError, Kind, Need, RunPaths,
+    RunResult, Schedule, SkippedKind, TargetPlan, run_chaos, run_target,
+};
 
 use super::args::{ClientSecurityArgs, parse_duration};
 use super::demo::{parse_size, report_result};
 use super::error::{CliError, Exit};
 use super::output::{Output, Table};
-use crate::chaos::{
-    ChaosInjection, ChaosPlan, ChaosSummary, ClusterSize, HarnessError, Kind, Need, RunPaths,
-    RunResult, Schedule, SkippedKind, TargetPlan, run_chaos, run_target,
-};
-use crate::sequence::SequenceName;
 
 const EXAMPLES: &str = "\
 Examples:

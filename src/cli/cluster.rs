@@ -1,13 +1,15 @@
 //! `highwater cluster`: shows the cluster's status, transfers leadership, and finishes a restore.
 
 use clap::Subcommand;
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::{
+    ClusterBody, FinishedRestoreBody, MemberBody, MemberRole, RestoreBody,
+};
 
 use super::args::{Connect, block_on};
 use super::can_stop::CanStop;
 use super::error::{CliError, Exit};
 use super::output::{Output, Table, or_dash};
-use crate::sequence::SequenceName;
-use crate::wire::{ClusterBody, FinishedRestoreBody, MemberBody, MemberRole, RestoreBody};
 
 const STATUS_EXAMPLES: &str = "\
 Examples:

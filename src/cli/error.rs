@@ -6,17 +6,18 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use highwater_client::{BuildError, ClientError, Setback};
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::{Problem, ProblemOutcome};
+use highwater_harness::HarnessError;
+use highwater_history::CheckError;
+use highwater_server::config::ConfigError;
+use highwater_server::node::ServerError;
+use highwater_server::offline::{BackupError, InitError, InspectError, RestoreError};
+
+use super::diagnostic::Diagnostic;
 use super::sequence::marks::{LineError, Location};
-use super::told::Diagnostic;
 use crate::agent::AgentError;
-use crate::chaos::HarnessError;
-use crate::client::{BuildError, ClientError, Setback};
-use crate::history::CheckError;
-use crate::sequence::SequenceName;
-use crate::server::ServerError;
-use crate::server::config::ConfigError;
-use crate::server::offline::{BackupError, InitError, InspectError, RestoreError};
-use crate::wire::{Problem, ProblemOutcome};
 
 /// Process exit codes. They are a stable part of the interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -88,8 +88,9 @@ impl fmt::Display for ErrorDoc {
 
 #[cfg(test)]
 mod tests {
+    use highwater_common::wire::ProblemCode;
+
     use super::*;
-    use crate::wire::ProblemCode;
 
     #[test]
     fn every_code_is_documented_with_status_and_outcome() {

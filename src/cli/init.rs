@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
+use highwater_server::offline::init;
 use serde_json::json;
 
 use super::error::{CliError, Exit};
 use super::output::Output;
-use crate::server::offline::init;
 
 const EXAMPLES: &str = "\
 Examples:

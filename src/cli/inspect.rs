@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::Number;
+use highwater_server::offline::{EntryView, Inspection, Verdict, VoteView, inspect};
 use serde::Serialize;
 
 use super::error::{CliError, Exit};
 use super::output::{Output, Table, or_dash};
-use crate::sequence::SequenceName;
-use crate::server::offline::{EntryView, Inspection, Verdict, VoteView, inspect};
-use crate::wire::Number;
 
 /// Maximum number of sequences in text output. JSON output lists all of them.
 const MARKS_SHOWN_MAX: usize = 50;

@@ -1,11 +1,12 @@
 //! `highwater lease`: leases a range and prints its first and last value, in a form that a shell
 //! can read.
 
+use highwater_client::{Grant, IdempotencyKey};
+use highwater_common::sequence::{RangeCount, SequenceName};
+
 use super::args::{Connect, block_on, parse_count};
 use super::error::{CliError, Exit};
 use super::output::Output;
-use crate::client::{Grant, IdempotencyKey};
-use crate::sequence::{RangeCount, SequenceName};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -6,16 +6,16 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use highwater_client::{Client, ClientError};
+use highwater_common::wire::{MemberRole, MembersBody};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::args::{NodeUrls, block_on, parse_duration};
 use super::cluster::members_table;
+use super::diagnostic::one_line;
 use super::error::{CliError, Exit};
 use super::output::Output;
-use super::told::one_line;
-use crate::client::{Client, ClientError};
-use crate::wire::{MemberRole, MembersBody};
 
 /// Deadline for one attempt. After a failed attempt, the subcommand prints what it is waiting for.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -13,11 +13,14 @@ mod chaos;
 mod cluster;
 mod completions;
 mod demo;
+mod diagnostic;
 mod error;
 mod errors;
 mod init;
 mod inspect;
 mod lease;
+#[cfg(feature = "cli")]
+mod logging;
 mod member;
 mod next;
 mod openapi;
@@ -27,7 +30,6 @@ mod screen;
 mod sequence;
 mod serve;
 mod token;
-mod told;
 mod top;
 mod verify;
 mod wait;
@@ -36,8 +38,8 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Parser, Subcommand};
+use highwater_server::panic_guard;
 
-use crate::panic_guard;
 use error::{CliError, Exit};
 use output::{ErrorStyle, Format, Output};
 

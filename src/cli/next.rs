@@ -2,13 +2,13 @@
 
 use std::fmt;
 
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::{GrantBody, Number};
 use serde::Serialize;
 
 use super::error::{CliError, Exit};
 use super::lease::LeaseArgs;
 use super::output::Output;
-use crate::sequence::SequenceName;
-use crate::wire::{GrantBody, Number};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -1,10 +1,10 @@
 //! `highwater openapi`: prints the OpenAPI document that every node serves at `/openapi.json`.
 
+use highwater_server::offline::OPENAPI;
 use serde_json::value::RawValue;
 
 use super::error::{CliError, Exit};
 use super::output::Output;
-use crate::server::offline::OPENAPI;
 
 const EXAMPLES: &str = "\
 Examples:

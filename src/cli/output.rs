@@ -8,8 +8,8 @@ use clap::ColorChoice;
 use serde::Serialize;
 use serde_json::json;
 
+use super::diagnostic::{Diagnostic, one_line};
 use super::error::CliError;
-use super::told::{Diagnostic, one_line};
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

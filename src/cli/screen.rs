@@ -144,8 +144,9 @@ mod tests {
     use std::process::{Command, Stdio};
     use std::thread;
 
+    use highwater_server::panic_guard;
+
     use super::*;
-    use crate::panic_guard;
 
     // A terminal left in raw mode is unusable.
     #[test]

@@ -7,16 +7,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Subcommand;
+use highwater_client::{BuildError, Client};
+use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
+use highwater_common::sequence::{Scope, Scopes, TokenLimits, TokenName};
+use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
+use highwater_server::table::TokenHash;
 use serde::Serialize;
 use serde_json::json;
 
 use super::args::{Connect, block_on, parse_duration};
 use super::error::{CliError, Exit};
 use super::output::{Output, Table, format_duration, or_dash};
-use crate::client::{BuildError, Client};
-use crate::secrets::{SecretError, StagedSecret, TokenSecret};
-use crate::sequence::{Scope, Scopes, TokenLimits, TokenName};
-use crate::wire::{PutTokenBody, TokenBody, TokensBody};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -293,7 +294,7 @@ fn issue_secret(
         .map(|path| StagedSecret::write(path, secret.reveal()));
     let draft = draft.transpose().map_err(BuildError::Token)?;
     let request = PutTokenBody {
-        hash: blake3::Hash::from_bytes(secret.hash()).to_string(),
+        hash: blake3::Hash::from_bytes(TokenHash::of(secret.reveal()).0).to_string(),
         expires_in_seconds: args.expires_in.map(|time| time.as_secs()),
         ..request
     };

@@ -4,11 +4,11 @@ use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use highwater_history::{Checker, GapRule, Report, Source, Verdict, Violation};
 use serde_json::{Value, json};
 
 use super::error::{CliError, Exit};
 use super::output::{Output, Table};
-use crate::history::{Checker, GapRule, Report, Source, Verdict, Violation};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use highwater_client::{Client, ClientError, SetbackReason};
+use highwater_common::wire::{ClusterBody, MemberBody, MemberRole};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
 use super::args::{NodeUrls, block_on, parse_duration};
 use super::error::{CliError, Exit};
 use super::output::{Output, or_dash};
-use crate::client::{Client, ClientError, SetbackReason};
-use crate::wire::{ClusterBody, MemberBody, MemberRole};
 
 const EXAMPLES: &str = "\
 Examples:

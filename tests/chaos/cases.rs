@@ -8,10 +8,10 @@ use highwater::chaos::{ClusterSize, Connection, Flow, FlowFault, HarnessError, N
 use highwater::wire::GrantBody;
 use tokio::time::sleep;
 
-use crate::crowd::{self, LeaseLoad};
 use crate::identity::copy;
+use crate::lease_load::{self, LeaseLoad};
 use crate::settings::setting;
-use crate::world::{
+use crate::test_cluster::{
     POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, start_proxy, wait_until_not_ready,
 };
 
@@ -26,12 +26,12 @@ async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
     world.cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
     let elsewhere = LeaseLoad::start(&world.cluster.urls_without(leader), 4);
     elsewhere.wait_until_granted(500).await;
-    let mut values = crowd::values(&elsewhere.stop().await);
+    let mut values = lease_load::values(&elsewhere.stop().await);
 
     // The old leader's clients have requests in flight. Either the old leader or another node
     // responds before the shutdown.
     world.cluster.thaw(leader).unwrap();
-    values.extend(crowd::values(&at_it.stop().await));
+    values.extend(lease_load::values(&at_it.stop().await));
     world
         .cluster
         .terminate(&[leader], WAIT_TIMEOUT)
@@ -42,7 +42,7 @@ async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
 
     let after = LeaseLoad::start(&world.cluster.urls(), 1);
     after.wait_until_granted(10).await;
-    values.extend(crowd::values(&after.stop().await));
+    values.extend(lease_load::values(&after.stop().await));
     world.check(values).await;
 }
 
@@ -66,7 +66,7 @@ async fn node_that_leads_right_after_restart_grants_no_duplicates() {
 
     let taken = crowd.stop().await;
     world.all_ready().await;
-    world.check(crowd::values(&taken)).await;
+    world.check(lease_load::values(&taken)).await;
 }
 
 // A node loses and regains leadership while it receives requests.
@@ -87,7 +87,7 @@ async fn values_increase_when_leadership_moves_away_and_back() {
     }
 
     let taken = crowd.stop().await;
-    world.check(crowd::values(&taken)).await;
+    world.check(lease_load::values(&taken)).await;
 }
 
 /// Sleeps between two transfers. The delay is part of the scenario, not a wait for a condition.
@@ -148,7 +148,7 @@ async fn follower_rejoins_after_repeated_restarts() {
         let shown = world.client().cluster().await.unwrap();
         assert_eq!((shown.leader, shown.term), (Some(leader), term));
     }
-    world.check(crowd::values(&taken)).await;
+    world.check(lease_load::values(&taken)).await;
 }
 
 // Retrying without an idempotency key after a lost response may leave a gap, but never returns a
@@ -228,7 +228,7 @@ async fn dropped_peer_connections_cause_no_errors_or_gaps() {
     crowd.wait_until_granted(100).await;
 
     let taken = crowd.stop().await;
-    world.check(crowd::values(&taken)).await;
+    world.check(lease_load::values(&taken)).await;
 }
 
 /// Waits until a node exits on its own and returns its last line of output.
@@ -254,14 +254,14 @@ async fn rolled_back_node_is_rejected_without_crashing_others() {
     let kept = tempfile::tempdir().unwrap();
     let crowd = LeaseLoad::start(&[world.url(rolled_back)], 4);
     crowd.wait_until_granted(200).await;
-    let mut values = crowd::values(&crowd.stop().await);
+    let mut values = lease_load::values(&crowd.stop().await);
     let down = [rolled_back];
     world.cluster.terminate(&down, WAIT_TIMEOUT).await.unwrap();
     copy(&data, &kept.path().join("old"));
     world.restart().await;
     let crowd = LeaseLoad::start(&world.cluster.urls(), 4);
     crowd.wait_until_granted(500).await;
-    values.extend(crowd::values(&crowd.stop().await));
+    values.extend(lease_load::values(&crowd.stop().await));
 
     world.cluster.kill(&down).await.unwrap();
     std::fs::remove_dir_all(&data).unwrap();
@@ -275,7 +275,7 @@ async fn rolled_back_node_is_rejected_without_crashing_others() {
     assert!(told.contains(&expected), "{told}");
     others.wait_until_granted(500).await;
 
-    values.extend(crowd::values(&others.stop().await));
+    values.extend(lease_load::values(&others.stop().await));
     world.cluster.check_alive().unwrap();
     world.check_values(values).await;
 }

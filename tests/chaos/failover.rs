@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::crowd::{self, LeaseLoad, TimedGrant};
+use crate::lease_load::{self, LeaseLoad, TimedGrant};
 use crate::pauses::{Pauses, report};
 use crate::settings::setting;
-use crate::world::{TestCluster, WAIT_TIMEOUT, start_proxy};
+use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, start_proxy};
 
 /// Connections per surviving node and sequence.
 const CONNECTIONS_PER_NODE: usize = 16;
@@ -84,9 +84,9 @@ impl Observations {
     /// values are skipped.
     async fn check(&mut self, world: &TestCluster) {
         let [plain, cached] = std::mem::take(&mut self.taken);
-        world.check(crowd::values(&plain)).await;
-        crowd::check_order(plain);
-        crowd::check_order(cached);
+        world.check(lease_load::values(&plain)).await;
+        lease_load::check_order(plain);
+        lease_load::check_order(cached);
     }
 
     fn report(&self, what: &str, variable: &str) {
@@ -366,7 +366,7 @@ async fn paused_follower_does_not_disrupt_other_nodes() {
             crowd.wait_until_granted(grants).await;
             let taken = crowd.stop().await;
             latencies.0.extend(taken.iter().map(|taken| taken.latency));
-            values.extend(crowd::values(&taken));
+            values.extend(lease_load::values(&taken));
             world.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();
         }
         world.cluster.thaw(stopped).unwrap();

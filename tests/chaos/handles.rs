@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::settings::setting;
-use crate::world::{TestCluster, WAIT_TIMEOUT};
+use crate::test_cluster::{TestCluster, WAIT_TIMEOUT};
 
 const WORKERS: usize = 64;
 /// The interval at which each worker takes a value.

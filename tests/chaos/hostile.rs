@@ -11,10 +11,10 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
-use crate::crowd::{LeaseLoad, TimedGrant, check_order};
+use crate::lease_load::{LeaseLoad, TimedGrant, check_order};
 use crate::pauses::report;
 use crate::settings::setting;
-use crate::world::{TestCluster, WAIT_TIMEOUT};
+use crate::test_cluster::{TestCluster, WAIT_TIMEOUT};
 
 /// Well-behaved workers per node.
 const WORKERS: usize = 21;
@@ -185,7 +185,7 @@ async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
 
     assert!(growth < MEMORY_MAX, "a node has grown by {growth} bytes");
     check_order(all.clone());
-    world.check(crate::crowd::values(&all)).await;
+    world.check(crate::lease_load::values(&all)).await;
     ratios.sort_by(f64::total_cmp);
     let ratio = ratios[ratios.len() / 2];
     let text = format!(

@@ -9,9 +9,9 @@ use highwater::chaos::{ClaimedPort, Connection};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use crate::crowd::{self, LeaseLoad};
+use crate::lease_load::{self, LeaseLoad};
 use crate::settings::program;
-use crate::world::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_until_ready};
+use crate::test_cluster::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_until_ready};
 
 /// Copies a data directory recursively.
 pub(crate) fn copy(from: &Path, to: &Path) {
@@ -82,7 +82,7 @@ async fn clone_of_running_node_is_rejected_and_exits() {
     let original = world.leader().await % 3 + 1;
     let crowd = LeaseLoad::start(&world.cluster.urls(), 2);
     crowd.wait_until_granted(50).await;
-    let mut values = crowd::values(&crowd.stop().await);
+    let mut values = lease_load::values(&crowd.stop().await);
     world.wait_for_convergence().await;
 
     wait_until_clone_is_detected(&mut world, original).await;
@@ -90,7 +90,7 @@ async fn clone_of_running_node_is_rejected_and_exits() {
     let crowd = LeaseLoad::start(&world.cluster.urls(), 2);
     crowd.wait_until_granted(50).await;
     world.cluster.check_alive().unwrap();
-    values.extend(crowd::values(&crowd.stop().await));
+    values.extend(lease_load::values(&crowd.stop().await));
     world.check(values).await;
 }
 
@@ -113,7 +113,7 @@ async fn empty_directory_with_id_of_running_node_is_rejected() {
     world.cluster.check_alive().unwrap();
 
     let taken = crowd.stop().await;
-    world.check(crowd::values(&taken)).await;
+    world.check(lease_load::values(&taken)).await;
 }
 
 /// Waits until the node exits on its own and returns its log.
@@ -137,7 +137,7 @@ async fn wiped_node_forms_no_majority_with_lagging_node() {
     world.cluster.kill(&[lagging]).await.unwrap();
     let crowd = LeaseLoad::start(&world.cluster.urls_without(lagging), 2);
     crowd.wait_until_granted(50).await;
-    let mut values = crowd::values(&crowd.stop().await);
+    let mut values = lease_load::values(&crowd.stop().await);
     world.cluster.kill(&[forgets, away]).await.unwrap();
     std::fs::remove_dir_all(world.cluster.data_dir(forgets).unwrap()).unwrap();
 
@@ -161,6 +161,6 @@ async fn wiped_node_forms_no_majority_with_lagging_node() {
     }
     let crowd = LeaseLoad::start(&[world.url(away), world.url(lagging)], 1);
     crowd.wait_until_granted(50).await;
-    values.extend(crowd::values(&crowd.stop().await));
+    values.extend(lease_load::values(&crowd.stop().await));
     world.check_values(values).await;
 }

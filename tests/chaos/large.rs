@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use highwater::chaos::{ClusterSize, ProcessUse};
 use tokio::time::sleep;
 
-use crate::crowd::{self, LeaseLoad};
+use crate::lease_load::{self, LeaseLoad};
 use crate::settings::setting;
 use crate::snapshots::{SnapshotFiles, create_sequences};
-use crate::world::{TestCluster, WAIT_TIMEOUT, wait_until_ready};
+use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, wait_until_ready};
 
 /// The default number of sequences. `HIGHWATER_TEST_LARGE_SEQUENCES` overrides it, up to the
 /// table's limit minus 1.
@@ -106,5 +106,5 @@ async fn large_table_is_snapshotted_under_load_and_survives_restart() {
     if let Some(seconds) = setting("LARGE_RESTART_SECONDS_MAX") {
         assert!(restart <= Duration::from_secs(seconds));
     }
-    world.check(crowd::values(&taken)).await;
+    world.check(lease_load::values(&taken)).await;
 }

@@ -13,7 +13,7 @@ use crate::large::print_memory;
 use crate::members::wait_until_done;
 use crate::settings::setting;
 use crate::snapshots::{create_sequences, wait_until_member};
-use crate::world::{RecordedLoad, TestCluster, wait_until_ready};
+use crate::test_cluster::{RecordedLoad, TestCluster, wait_until_ready};
 
 /// The default number of sequences. An override may be at most the table's limit minus 1.
 const SEQUENCES: usize = 20_000;

@@ -3,15 +3,11 @@
 #[cfg(test)]
 mod cases;
 #[cfg(test)]
-mod crowd;
-#[cfg(test)]
 mod demo;
 #[cfg(test)]
 mod demo_screen;
 #[cfg(test)]
 mod failover;
-#[cfg(test)]
-mod hand_over;
 #[cfg(test)]
 mod handles;
 #[cfg(test)]
@@ -22,6 +18,10 @@ mod identity;
 mod large;
 #[cfg(test)]
 mod large_join;
+#[cfg(test)]
+mod leader_transfer;
+#[cfg(test)]
+mod lease_load;
 #[cfg(test)]
 mod member_faults;
 #[cfg(test)]
@@ -43,6 +43,6 @@ mod soak;
 #[cfg(test)]
 mod terminal;
 #[cfg(test)]
-mod upgrade;
+mod test_cluster;
 #[cfg(test)]
-mod world;
+mod upgrade;

@@ -14,7 +14,7 @@ use tokio::process::Command;
 
 use crate::members::{wait_a_moment, wait_until_done, wait_until_moved};
 use crate::settings::{program, setting};
-use crate::world::{RecordedLoad, TestCluster, WAIT_TIMEOUT, wait_until_not_ready};
+use crate::test_cluster::{RecordedLoad, TestCluster, WAIT_TIMEOUT, wait_until_not_ready};
 
 const SEED: u64 = 7;
 const ROUNDS: u64 = 4;

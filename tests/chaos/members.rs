@@ -14,7 +14,7 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use crate::settings::setting;
-use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, p};
+use crate::test_cluster::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, p};
 
 const SEED: u64 = 5;
 const ROUNDS: u64 = 1;

@@ -7,7 +7,7 @@ use highwater::chaos::{ClusterSize, FlowFault, Network, monotonic_ns};
 
 use crate::pauses::Pauses;
 use crate::settings::setting;
-use crate::world::{RecordedLoad, TestCluster, wait_until_not_ready};
+use crate::test_cluster::{RecordedLoad, TestCluster, wait_until_not_ready};
 
 /// Grants to wait for between two steps.
 const GRANTS: u64 = 50;

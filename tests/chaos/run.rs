@@ -11,7 +11,7 @@ use highwater::client::ListQuery;
 use serde_json::Value;
 
 use crate::settings::{program, setting};
-use crate::world::TestCluster;
+use crate::test_cluster::TestCluster;
 
 /// Regression seeds, each with the scenario it exercises. A seed does not control process timing,
 /// so a run may not reproduce its scenario.

@@ -10,9 +10,9 @@ use highwater::wire::MemberBody;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::crowd::{self, LeaseLoad};
+use crate::lease_load::{self, LeaseLoad};
 use crate::settings::setting;
-use crate::world::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT};
+use crate::test_cluster::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT};
 
 /// Uses the shortest allowed snapshot interval, so that snapshots are built continuously.
 const SETTINGS: [&str; 3] = ["--snapshot-entries", "100", "--auto-create"];
@@ -107,7 +107,7 @@ async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     crowd.wait_until_granted(100).await;
 
     let taken = crowd.stop().await;
-    world.check(crowd::values(&taken)).await;
+    world.check(lease_load::values(&taken)).await;
 }
 
 // The follower sends no response while a large append arrives, and idle connections are closed. The

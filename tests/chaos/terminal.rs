@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use crate::world::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// A program on a terminal of 80 columns and 24 rows.
 pub(crate) struct Terminal {

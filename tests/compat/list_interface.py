@@ -1,4 +1,4 @@
-"""Prints the interface of a build, one fact per line. tests/it/compat.rs compares it with the list of a release.
+"""Prints the interface of a build, one fact per line. tests/it/storage/compat.rs compares it with the list of a release.
 
     python3 tests/compat/list_interface.py BINARY clients/python > tests/compat/VERSION/interface.txt
 
@@ -174,7 +174,7 @@ def schema(subject: str, value: dict[str, Any]) -> Facts:
 
 
 def openapi(highwater: Highwater) -> Facts:
-    """Lists the routes and bodies. tests/it/openapi.rs checks the document against what nodes do."""
+    """Lists the routes and bodies. tests/it/http/openapi.rs checks the document against what nodes do."""
     document = json.loads(highwater.run("openapi").stdout)
     components = document["components"]
     for name, value in components["schemas"].items():

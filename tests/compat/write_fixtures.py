@@ -1,4 +1,4 @@
-"""Writes the stored-data fixtures of a release. tests/it/compat.rs opens them with the current build.
+"""Writes the stored-data fixtures of a release. tests/it/storage/compat.rs opens them with the current build.
 
     unshare --user --map-root-user --net python3 tests/compat/write_fixtures.py BINARY tests/compat/VERSION
 

@@ -1,9 +1,9 @@
 //! A single-node cluster for tests that start many nodes. Runs the built binary on a given data
 //! directory and on free ports.
 
-mod owed;
+mod expected_state;
 
-pub(crate) use owed::ExpectedState;
+pub(crate) use expected_state::ExpectedState;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -24,14 +24,14 @@ mod history;
 #[cfg(test)]
 mod image;
 #[cfg(test)]
-mod judge;
-#[cfg(test)]
 #[path = "../lone/mod.rs"]
 mod lone;
 #[cfg(test)]
 mod node;
 #[cfg(test)]
 mod omission;
+#[cfg(test)]
+mod recovery_check;
 #[cfg(test)]
 mod replay;
 #[cfg(test)]

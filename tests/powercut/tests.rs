@@ -9,9 +9,9 @@ use crate::cuts::cuts;
 use crate::disk::{Disk, FileSystem};
 use crate::history::History;
 use crate::image::{Image, Loss};
-use crate::judge::check_recovery;
 use crate::node::{NodeRun, Recording, StopMode};
 use crate::omission::Omission;
+use crate::recovery_check::check_recovery;
 use crate::replay::{Replay, Tally, Verdict, scratch};
 use crate::sled_only::{self, BrokenRule, SledRecording};
 

@@ -3,8 +3,8 @@
 mod benchmarks;
 mod bounds;
 mod guarantees;
-mod planted;
-pub(crate) mod reading;
+mod layer_violations;
+pub(crate) mod references;
 mod shape;
 
 use std::collections::BTreeMap;

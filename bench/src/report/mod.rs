@@ -5,9 +5,9 @@
 
 pub(crate) mod data;
 mod figures;
-mod plot;
-mod scale;
-mod tables;
+pub(crate) mod plot;
+pub(crate) mod scale;
+pub(crate) mod tables;
 mod targets;
 
 pub(crate) use plot::plot;

@@ -1,8 +1,7 @@
 //! Key bindings of the demo screen.
 
+use highwater_harness::demo_view::{Command, NodeAction};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-
-use crate::chaos::demo_view::{Command, NodeAction};
 
 /// The state that key presses have set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

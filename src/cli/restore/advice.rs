@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use highwater_common::sequence::{SequenceName, Settings};
+use highwater_server::offline::Backup;
+use highwater_server::table::{Sequence, Skip};
 use serde::Serialize;
 
 use super::{HEADING, Row, SHOWN_MAX, more};
 use crate::cli::output::{Table, or_dash};
-use crate::sequence::{Sequence, SequenceName, Settings, Skip};
-use crate::server::offline::Backup;
 
 /// Safety factor on rate × age. Rates change, and skipped values cost nothing.
 const SAFETY_FACTOR: u128 = 10;
@@ -158,10 +159,12 @@ fn format_age(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use highwater_common::sequence::RangeCount;
+    use highwater_server::offline::MarkGrowth;
+    use highwater_server::table::Table as Sequences;
+    use highwater_server::types::ClusterId;
+
     use super::*;
-    use crate::sequence::{RangeCount, Table as Sequences};
-    use crate::server::offline::MarkGrowth;
-    use crate::server::types::ClusterId;
 
     const HOUR: Duration = Duration::from_secs(60 * 60);
 

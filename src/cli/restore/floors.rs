@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::str::FromStr;
 
+use highwater_common::sequence::{NameError, SequenceName};
+
 use crate::cli::error::CliError;
-use crate::sequence::{NameError, SequenceName};
 
 /// The minimum high-water mark of a sequence after the restore.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,11 +1,12 @@
 //! Warnings about the results of a restore that need the operator's attention. Each warning lists
 //! every affected sequence.
 
+use highwater_common::sequence::SequenceName;
+use highwater_server::offline::RaisePolicy;
+use highwater_server::table::{Sequence, Table};
 use serde::Serialize;
 
 use crate::cli::output::{Format, Output};
-use crate::sequence::{Sequence, SequenceName, Table};
-use crate::server::offline::RaisePolicy;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Warnings {

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use highwater_client::{Client, ClientError, Run};
+use highwater_common::sequence::{IMPORT_PARTS_MAX, SequenceName};
+use highwater_common::wire::{ImportBody, ImportResult, Number, SequenceBody};
 use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
 use super::super::error::{CliError, Exit};
 use super::super::output::{Output, Table, or_dash};
 use super::marks::{FORMATS, Mark, read};
-use crate::client::{Client, ClientError, Run};
-use crate::sequence::{IMPORT_PARTS_MAX, SequenceName};
-use crate::wire::{ImportBody, ImportResult, Number, SequenceBody};
 
 const EXAMPLES: &str = "\
 Examples:

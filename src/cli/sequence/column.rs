@@ -1,8 +1,9 @@
 //! The `--column` option of `sequence create` and `sequence alter`.
 
+use highwater_common::wire::{Column, ColumnType, Number};
+
 use super::super::error::CliError;
-use super::super::told::Diagnostic;
-use crate::wire::{Column, ColumnType, Number};
+use crate::cli::diagnostic::Diagnostic;
 
 /// Converts `--max-value` and `--column` to fields that a 0.1.0 node accepts. Such a node knows
 /// only the types of [`Column`].

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use highwater_client::{Changes, ClientError, Run};
+use highwater_common::sequence::IMPORT_PARTS_MAX;
+use highwater_common::wire::{ImportBody, ImportResult, ImportedBody};
 use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
 use super::super::error::{CliError, Exit, problem_exit};
 use super::super::output::Output;
 use super::marks::{FORMATS, Mark, read};
-use crate::client::{Changes, ClientError, Run};
-use crate::sequence::IMPORT_PARTS_MAX;
-use crate::wire::{ImportBody, ImportResult, ImportedBody};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -10,12 +10,12 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use highwater_common::sequence::{NameError, RangeCount, SequenceName, Settings, SettingsError};
+use highwater_common::wire::{ColumnOverflow, ImportBody, Number, WithColumn};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::super::error::CliError;
-use crate::sequence::{NameError, RangeCount, SequenceName, Settings, SettingsError};
-use crate::wire::{ColumnOverflow, ImportBody, Number, WithColumn};
 
 /// Help text that describes the list formats.
 pub(super) const FORMATS: &str = "\
@@ -53,7 +53,7 @@ pub(super) struct Mark {
 
 /// A file name and line number, such as `marks.csv:7`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cli) struct Location {
+pub(crate) struct Location {
     pub(super) file: Arc<str>,
     pub(super) line: usize,
 }
@@ -66,7 +66,7 @@ impl fmt::Display for Location {
 
 /// The reason why a line is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::cli) enum LineError {
+pub(crate) enum LineError {
     /// The CSV header lacks a required column.
     #[error(
         "no column is called {missing}: the first line names the columns, as in sequence,at_least"
@@ -371,8 +371,8 @@ fn cell(text: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::told::one_line;
     use super::*;
+    use crate::cli::diagnostic::one_line;
 
     const INTEGER: &str =
         "expected an integer from 0 to 2^64 - 1, as a number or a string of digits";
@@ -436,7 +436,10 @@ mod tests {
             [p.start, p.increment, p.max_value, p.cache, p.max_lease],
             ["1", "2", "100", "0", "5"].map(number)
         );
-        assert_eq!(q.body.settings(), crate::wire::CreateBody::default());
+        assert_eq!(
+            q.body.settings(),
+            highwater_common::wire::CreateBody::default()
+        );
     }
 
     #[test]

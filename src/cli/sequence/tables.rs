@@ -1,8 +1,9 @@
 //! Text output for the `sequence` subcommands.
 
+use highwater_client::Run;
+use highwater_common::wire::{AdvancedBody, SequenceBody, SequencesBody};
+
 use super::super::output::{Table, format_duration, or_dash};
-use crate::client::Run;
-use crate::wire::{AdvancedBody, SequenceBody, SequencesBody};
 
 /// Formats a list of sequences, one per row.
 pub(super) fn list_table(listed: &SequencesBody) -> Table {

@@ -1,11 +1,11 @@
 //! The options that keep a node with a lost data directory from bootstrapping a new cluster.
 
 use clap::builder::BoolishValueParser;
+use highwater_server::config::BootstrapGuard;
+use highwater_server::types::ClusterId;
 
 use super::ConfigFile;
 use crate::cli::error::CliError;
-use crate::server::config::BootstrapGuard;
-use crate::server::types::ClusterId;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct BootstrapArgs {

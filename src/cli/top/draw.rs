@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceBody};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -11,7 +12,6 @@ use ratatui::widgets::{Block, Borders, Cell, Paragraph, RenderDirection, Row, Sp
 use super::{Dashboard, Load, Sample};
 use crate::cli::output::or_dash;
 use crate::cli::screen::Colours;
-use crate::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceBody};
 
 /// An fsync that takes at least this long is shown as slow, as on the status page.
 const SYNC_SLOW_MS: f64 = 100.0;

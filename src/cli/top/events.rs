@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use highwater_client::{Client, Download};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::watch::Sender;
@@ -11,7 +12,6 @@ use tokio::time::sleep;
 use tokio_util::codec::{Decoder, LinesCodec};
 
 use super::Dashboard;
-use crate::client::{Client, Download};
 
 /// Number of events that fit on a 24-line screen.
 const EVENTS_MAX: usize = 4;

@@ -1,9 +1,9 @@
+use highwater_common::wire::{MemberBody, MemberDisk, MemberRole, Number};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
 use super::*;
 use crate::cli::screen::Colours;
-use crate::wire::{MemberBody, MemberDisk, MemberRole, Number};
 
 fn member(id: u64, role: MemberRole) -> MemberBody {
     MemberBody {

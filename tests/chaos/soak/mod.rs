@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use self::load::Load;
 use self::samples::{NodeSample, Sample, levels_off, series, snapshots, table};
 use crate::settings::{program, setting};
-use crate::world::wait_for_convergence;
+use crate::test_cluster::wait_for_convergence;
 
 /// A timeout longer than any single step takes on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);

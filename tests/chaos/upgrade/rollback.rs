@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::load::{CACHED, Load, PLAIN, lease};
 use super::older;
 use crate::settings::program;
-use crate::world::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_for_convergence};
+use crate::test_cluster::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_for_convergence};
 
 /// The highest feature level of 0.1.0. Using its features must not raise the cluster above it.
 const LEVEL: u32 = 2;

@@ -1,10 +1,9 @@
 //! The help overlay of the demo screen.
 
+use highwater_harness::demo_view::DemoView;
 use ratatui::Frame;
 use ratatui::layout::Rect;
 use ratatui::widgets::{Block, Clear, Paragraph, Wrap};
-
-use crate::chaos::demo_view::DemoView;
 
 const WIDTH: u16 = 78;
 

@@ -1,12 +1,13 @@
 //! The node table of the demo screen.
 
+use highwater_harness::demo_view::{DemoView, NodeState, NodeView};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
 
 use super::super::keys::InputState;
-use super::{Colours, has_quorum, truncate};
-use crate::chaos::demo_view::{DemoView, NodeState, NodeView};
+use super::{has_quorum, truncate};
 use crate::cli::output::or_dash;
+use crate::cli::screen::Colours;
 
 /// Returns the heading and one row per node.
 pub(super) fn rows(view: &DemoView, input: InputState, colours: Colours) -> Vec<Line<'static>> {

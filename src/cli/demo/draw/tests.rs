@@ -1,11 +1,13 @@
 use std::time::Duration;
 
+use highwater_harness::demo_view::{
+    LastGrant, Latency, NodeState, NodeStatus, NodeView, WorkerView,
+};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::buffer::Buffer;
 
 use super::*;
-use crate::chaos::demo_view::{LastGrant, Latency, NodeState, NodeStatus, NodeView, WorkerView};
 
 /// Builds a view 12.7 seconds into a run: node 2 is the leader, and node 3 is down.
 fn view() -> DemoView {

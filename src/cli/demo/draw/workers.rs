@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use highwater_harness::demo_view::WorkerView;
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
 
-use super::{Colours, truncate};
-use crate::chaos::demo_view::WorkerView;
+use super::truncate;
+use crate::cli::screen::Colours;
 
 const COLUMN_WIDTH: u16 = 40;
 /// A grant at least this old is highlighted with its age. A leader change takes less time, so the

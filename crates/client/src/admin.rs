@@ -1,0 +1,43 @@
+//! Requests that only the CLI sends.
+
+use highwater_common::sequence::TokenName;
+use highwater_common::wire::{
+    ClusterStatusBody, FinishedRestoreBody, SequenceLimitBody, SetSequenceLimitBody,
+};
+use reqwest::Method;
+
+use crate::call::{Effect, Request};
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Returns the result of [`Client::cluster`] together with the state of a pending restore.
+    #[doc(hidden)]
+    pub async fn cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
+        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
+        self.call(request).await?.parse_body(Some)
+    }
+
+    /// Declares that every sequence of the old cluster is accounted for.
+    #[doc(hidden)]
+    pub async fn finish_restore(&self) -> Result<FinishedRestoreBody, ClientError> {
+        let path = "/v1/cluster/finish-restore".to_owned();
+        let request = Request::new(Method::POST, path, Effect::Idempotent);
+        self.call(request).await?.parse_body(Some)
+    }
+
+    /// Returns a token's sequence limit, after setting it if `limit` is given.
+    #[doc(hidden)]
+    pub async fn sequence_limit(
+        &self,
+        token: &TokenName,
+        limit: Option<u64>,
+    ) -> Result<SequenceLimitBody, ClientError> {
+        let path = format!("/v1/tokens/{token}/sequence-limit");
+        let request = match limit {
+            None => Request::new(Method::GET, path, Effect::None),
+            Some(limit) => Request::new(Method::PUT, path, Effect::Idempotent)
+                .with_body(&SetSequenceLimitBody { limit }),
+        };
+        self.call(request).await?.parse_body(Some)
+    }
+}

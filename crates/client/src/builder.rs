@@ -1,0 +1,230 @@
+//! Client configuration and its validation.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_common::secrets::{SecretError, TokenSecret};
+use highwater_common::trust::TrustError;
+
+use crate::cluster_check::ClusterCheck;
+use crate::connections::Security;
+use crate::credentials::Credentials;
+use crate::fence::Fence;
+use crate::nodes::{NodeUrl, NodeUrlError, Nodes};
+use crate::per_process::PerProcess;
+use crate::retries::RetryLimiter;
+use crate::sequence::Registry;
+use crate::state::{Shared, State};
+use crate::transport::{SendFn, Transport};
+use crate::{Client, FakeCluster};
+
+/// The maximum number of node addresses in one client. A cluster typically has 3 or 5 nodes.
+pub const NODES_MAX: usize = 64;
+/// The shortest allowed deadline. A call needs time for a quorum round trip and a disk write.
+pub const DEADLINE_MIN: Duration = Duration::from_millis(50);
+/// The longest allowed deadline, which equals the server's limit.
+pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
+
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
+
+/// The policy for choosing the node that a call tries first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Spread {
+    /// Start with the node that responded last.
+    #[default]
+    Sticky,
+    /// Start each call at the next node in the list.
+    RoundRobin,
+}
+
+/// A builder for a [`Client`], created by [`Client::builder`].
+#[derive(Debug, Clone, Default)]
+pub struct ClientBuilder {
+    nodes: Vec<String>,
+    deadline: Option<Duration>,
+    spread: Spread,
+    token: Option<Token>,
+    ca_certificate: Option<PathBuf>,
+    cluster_id: Option<String>,
+    transport: Transport,
+}
+
+/// The source of the client's token.
+#[derive(Debug, Clone)]
+enum Token {
+    Text(TokenSecret),
+    File(PathBuf),
+}
+
+impl ClientBuilder {
+    /// Adds node API addresses: `https://host:port`, `http://host:port`, or `host:port`, which
+    /// means HTTP. Calls start at the first address.
+    #[must_use]
+    pub fn nodes(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.nodes.extend(nodes.into_iter().map(Into::into));
+        self
+    }
+
+    /// Sets the total time limit of each call, including all retries. The default is 5 seconds, and
+    /// the allowed range is [`DEADLINE_MIN`] to [`DEADLINE_MAX`].
+    #[must_use]
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.deadline = Some(deadline);
+        self
+    }
+
+    /// Sets how calls are distributed over the nodes. The default is [`Spread::Sticky`].
+    #[must_use]
+    pub fn spread(mut self, spread: Spread) -> Self {
+        self.spread = spread;
+        self
+    }
+
+    /// Sets the bearer token for a cluster that requires authentication. Prefer
+    /// [`ClientBuilder::token_file`], which allows the token to be rotated while the client is in
+    /// use.
+    #[must_use]
+    pub fn token(mut self, token: TokenSecret) -> Self {
+        self.token = Some(Token::Text(token));
+        self
+    }
+
+    /// Reads the bearer token from a file that other users cannot access. The client reads the file
+    /// again whenever a node rejects the token.
+    #[must_use]
+    pub fn token_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.token = Some(Token::File(file.into()));
+        self
+    }
+
+    /// Sets a PEM file of CA certificates for verifying `https://` nodes. The default is the system
+    /// trust store.
+    ///
+    /// The client reloads the file when it changes, so the CA can be rotated without a restart.
+    #[must_use]
+    pub fn ca_certificate(mut self, file: impl Into<PathBuf>) -> Self {
+        self.ca_certificate = Some(file.into());
+        self
+    }
+
+    /// Pins the client to the cluster with this id, which `highwater cluster status` prints. The
+    /// client skips nodes of any other cluster and rejects their grants. A restored cluster has a
+    /// new id.
+    #[must_use]
+    pub fn cluster_id(mut self, id: impl Into<String>) -> Self {
+        self.cluster_id = Some(id.into().to_ascii_lowercase());
+        self
+    }
+
+    /// Routes all requests to an in-memory cluster instead of real nodes.
+    pub(crate) fn fake(mut self, cluster: FakeCluster) -> Self {
+        self.nodes = vec!["in-memory".to_owned()];
+        self.transport = Transport::Fake(cluster);
+        self
+    }
+
+    /// Sends all requests through `send` and disables the cluster check. The server's simulation
+    /// uses this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn transport(mut self, send: SendFn) -> Self {
+        self.transport = Transport::Custom(send);
+        self
+    }
+
+    /// Builds the client, which connects on its first call.
+    ///
+    /// # Errors
+    /// [`BuildError`] if the configuration is invalid, the token or CA file is unusable, or the
+    /// HTTP client cannot be initialized.
+    pub fn build(self) -> Result<Client, BuildError> {
+        let deadline = self.deadline.unwrap_or(DEADLINE_DEFAULT);
+        if !(DEADLINE_MIN..=DEADLINE_MAX).contains(&deadline) {
+            return Err(BuildError::Deadline { deadline });
+        }
+        let count = self.nodes.len();
+        if NODES_MAX < count {
+            return Err(BuildError::TooManyNodes { count });
+        }
+        let urls = self
+            .nodes
+            .iter()
+            .map(|text| text.parse())
+            .collect::<Result<Vec<NodeUrl>, _>>()?;
+        let security = match &self.ca_certificate {
+            None if !urls.iter().any(NodeUrl::is_secure) => Security::Plain,
+            ca_file => Security::tls(ca_file.as_deref())?,
+        };
+        let uses_network = matches!(self.transport, Transport::Network);
+        let check = if uses_network && (1 < count || self.cluster_id.is_some()) {
+            ClusterCheck::enabled()
+        } else {
+            ClusterCheck::disabled()
+        };
+        let nodes = Nodes::new(urls, self.spread).ok_or(BuildError::NoNodes)?;
+        let credentials = match &self.token {
+            None => Credentials::default(),
+            Some(Token::Text(token)) => Credentials::from_token(token),
+            Some(Token::File(file)) => Credentials::from_file(file)?,
+        };
+        let shared = Shared {
+            security,
+            ca_certificate: self.ca_certificate,
+            nodes,
+            credentials,
+            fence: Fence::new(self.cluster_id),
+            check,
+            retries: RetryLimiter::default(),
+            handles: Registry::default(),
+        };
+        Ok(Client {
+            state: Arc::new(PerProcess::new(State::new(Arc::new(shared), deadline)?)),
+            deadline,
+            transport: self.transport,
+        })
+    }
+}
+
+/// An error from [`ClientBuilder::build`].
+#[derive(Debug, thiserror::Error)]
+pub enum BuildError {
+    /// No node address was given.
+    #[error("no node is named: give at least one address, for example http://127.0.0.1:7101")]
+    NoNodes,
+    /// More than [`NODES_MAX`] addresses were given.
+    #[error("{count} nodes are too many: name at most {NODES_MAX}")]
+    TooManyNodes {
+        /// The number of addresses given.
+        count: usize,
+    },
+    /// A node address is invalid.
+    #[error(transparent)]
+    Node(#[from] NodeUrlError),
+    /// The deadline is below [`DEADLINE_MIN`] or above [`DEADLINE_MAX`].
+    #[error(
+        "a deadline of {deadline:?} is out of bounds: use {DEADLINE_MIN:?} to {DEADLINE_MAX:?}"
+    )]
+    Deadline {
+        /// The rejected deadline.
+        deadline: Duration,
+    },
+    /// The token file is unreadable, is accessible to other users, or contains no valid token.
+    #[error(transparent)]
+    Token(#[from] SecretError),
+    /// The CA file is unreadable or contains no valid certificate.
+    #[error(transparent)]
+    Authorities(#[from] TrustError),
+    /// The TLS library could not be initialized.
+    #[error("TLS cannot be set up")]
+    Tls {
+        /// The underlying error.
+        source: rustls::Error,
+    },
+    /// The HTTP client could not be initialized.
+    #[error("the HTTP client cannot be set up")]
+    Http {
+        /// The underlying error.
+        source: reqwest::Error,
+    },
+}

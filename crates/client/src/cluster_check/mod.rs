@@ -1,0 +1,206 @@
+//! Checks that a client's nodes belong to one cluster before the client sends them a request.
+//!
+//! The fence alone cannot do this, because it accepts the first grant that it sees. That grant may
+//! come from a node that lost its disk and bootstrapped a new cluster.
+//!
+//! Two reachable clusters are an error, unless the client already knows which one is right: its
+//! cluster id is pinned, or it has accepted grants from the cluster with the higher epoch. It then
+//! skips the nodes of the other cluster.
+
+mod probe;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use highwater_common::wire::ProblemCode;
+use tokio::time::{Instant, timeout_at};
+
+use crate::call::NODE_TIMEOUT_MIN;
+use crate::fence::{Fence, ReportedBy};
+use crate::{Client, ClientError, NodeUrl};
+use probe::{Identity, Report};
+
+/// Lets concurrent calls share one check. Holds the last failure and its time.
+pub(crate) type CheckLock = tokio::sync::Mutex<Option<(Instant, ClientError)>>;
+
+/// Tracks whether the node list needs a check.
+#[derive(Debug)]
+pub(crate) struct ClusterCheck {
+    /// `None` if there is nothing to compare.
+    status: Option<Mutex<Status>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Status {
+    /// The next call runs the check.
+    Due,
+    /// The check passed without a majority of the nodes, or it excluded nodes.
+    Provisional,
+    /// A majority of the nodes reported one cluster, and no node reported another.
+    Confirmed,
+}
+
+impl ClusterCheck {
+    pub(crate) fn enabled() -> Self {
+        let status = Some(Mutex::new(Status::Due));
+        Self { status }
+    }
+
+    pub(crate) fn disabled() -> Self {
+        Self { status: None }
+    }
+
+    /// Returns the check of a forked child, which runs its own.
+    pub(crate) fn after_fork(&self) -> Self {
+        let status = self.status.as_ref().map(|_| Mutex::new(Status::Due));
+        Self { status }
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.status().is_some_and(|status| *status == Status::Due)
+    }
+
+    /// Makes the next call run the check.
+    pub(crate) fn repeat(&self) {
+        self.set(Status::Due);
+    }
+
+    /// Makes the next call run the check if the last result was provisional.
+    pub(crate) fn repeat_if_provisional(&self) {
+        let status = self.status();
+        if let Some(mut status) = status.filter(|status| **status == Status::Provisional) {
+            *status = Status::Due;
+        }
+    }
+
+    fn set(&self, new: Status) {
+        if let Some(mut status) = self.status() {
+            *status = new;
+        }
+    }
+
+    fn status(&self) -> Option<MutexGuard<'_, Status>> {
+        let status = self.status.as_ref()?.lock();
+        Some(status.unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Client {
+    /// Runs the check, or waits for the one that a concurrent call is running.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the nodes disagree or reject the token.
+    /// [`ClientError::Unavailable`] if none responds.
+    pub(crate) async fn check_cluster(&self, deadline: Instant) -> Result<(), ClientError> {
+        let started = Instant::now();
+        let state = self.state();
+        let Ok(mut failure) = timeout_at(deadline, state.check_lock.lock()).await else {
+            return Err(self.unavailable(0, None));
+        };
+        if !state.shared.check.is_due() {
+            return Ok(());
+        }
+        // The call itself needs time for one attempt.
+        let latest = deadline - NODE_TIMEOUT_MIN * 2;
+        if let Some((failed, error)) = &*failure
+            && started < *failed
+            && (matches!(error, ClientError::Refused { .. }) || latest <= Instant::now())
+        {
+            return Err(error.clone());
+        }
+        let reports = self.probe_nodes(latest).await;
+        let checked = reports.and_then(|reports| self.adopt(&reports));
+        *failure = checked.clone().err().map(|error| (Instant::now(), error));
+        checked
+    }
+
+    /// Selects the cluster and restricts the client to it.
+    fn adopt(&self, reports: &[(NodeUrl, Report)]) -> Result<(), ClientError> {
+        let shared = self.shared();
+        let members: Vec<(&NodeUrl, &Identity)> = reports
+            .iter()
+            .filter_map(|(node, report)| Some((node, report.identity()?)))
+            .collect();
+        // Another cluster may reuse a learned address. The user cannot remove that address, so it
+        // is skipped without an error.
+        let mut candidates = members.clone();
+        candidates.retain(|(node, found)| {
+            shared.nodes.is_configured(node)
+                || !shared.fence.is_foreign(found.epoch, &found.cluster)
+        });
+        let Some((node, selected)) = select(&candidates, &shared.fence)? else {
+            for (_, report) in reports {
+                if let Report::Unauthenticated(problem) = report {
+                    let problem = problem.clone();
+                    return Err(ClientError::Refused { problem });
+                }
+            }
+            // A proxy may forward only leases. The fence still checks each grant.
+            shared.check.set(Status::Provisional);
+            return Ok(());
+        };
+        let mut excluded = Vec::new();
+        for &(node, Identity { cluster, .. }) in &members {
+            if *cluster != selected.cluster {
+                let expected = &selected.cluster;
+                tracing::warn!(target: crate::LOG_TARGET, %node, cluster, expected, "skipping a node of another cluster");
+                excluded.push(node.clone());
+            }
+        }
+        let by = if reports.len() / 2 < members.len() - excluded.len() {
+            ReportedBy::Majority
+        } else {
+            ReportedBy::Minority
+        };
+        let status = if excluded.is_empty() && by == ReportedBy::Majority {
+            Status::Confirmed
+        } else {
+            Status::Provisional
+        };
+        shared
+            .fence
+            .expect_cluster(selected.epoch, &selected.cluster, by);
+        shared.nodes.exclude(excluded);
+        shared.nodes.prefer(node);
+        shared.check.set(status);
+        Ok(())
+    }
+}
+
+/// Returns the first node of the cluster to use, or `None` if no node reported a cluster.
+fn select<'a>(
+    members: &[(&'a NodeUrl, &'a Identity)],
+    fence: &Fence,
+) -> Result<Option<(&'a NodeUrl, &'a Identity)>, ClientError> {
+    let mut members = members.iter().copied();
+    // Reversed, because `max_by_key` returns the last of equal elements.
+    let newest = members.clone().rev().max_by_key(|(_, found)| found.epoch);
+    let Some((node, newest)) = newest else {
+        return Ok(None);
+    };
+    let cluster = &newest.cluster;
+    if let Some(pinned) = fence.pinned() {
+        let member = members.find(|(_, found)| found.cluster == pinned);
+        return member.map(Some).ok_or_else(|| {
+            mismatch(
+                format!("no reachable node belongs to cluster {pinned}: {node} belongs to cluster {cluster}"),
+                "check the node list and the pinned cluster id; a restored cluster has a new id",
+            )
+        });
+    }
+    let is_in_use = fence.has_grants_from(cluster);
+    let is_superseded = |found: &Identity| is_in_use && found.epoch < newest.epoch;
+    match members.find(|(_, found)| found.cluster != *cluster && !is_superseded(found)) {
+        None => Ok(Some((node, newest))),
+        Some((other_node, Identity { cluster: other, .. })) => Err(mismatch(
+            format!(
+                "the nodes belong to different clusters: {node} to {cluster}, and {other_node} to {other}"
+            ),
+            "stop the node that does not belong to your cluster, or remove it from the node list",
+        )),
+    }
+}
+
+fn mismatch(detail: String, hint: &str) -> ClientError {
+    let problem = Box::new(ProblemCode::ClusterMismatch.problem(detail, hint));
+    ClientError::Refused { problem }
+}

@@ -1,0 +1,178 @@
+//! Queries all nodes concurrently for their cluster, and decides how long to wait for slow ones.
+
+use std::time::Duration;
+
+use highwater_common::wire::Problem;
+use reqwest::Method;
+use serde::Deserialize;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::call::{Effect, FIRST_ATTEMPT_BUDGET, NODE_TIMEOUT_MIN, Request, UNAUTHENTICATED};
+use crate::nodes::backoff;
+use crate::response::AttemptOutcome;
+use crate::{Client, ClientError, NodeUrl, Setback, SetbackReason};
+
+/// How long the client waits for the other nodes after the first response. It is shorter than the
+/// agent's readiness check.
+const WAIT_MAX: Duration = Duration::from_millis(800);
+/// How long the client waits for the other nodes if a majority reports the same cluster.
+const WAIT_WITH_MAJORITY_MAX: Duration = Duration::from_millis(250);
+
+/// The part of `GET /v1/cluster` that identifies a cluster.
+#[derive(Debug, Deserialize)]
+pub(super) struct Identity {
+    pub(super) cluster: String,
+    pub(super) epoch: u64,
+}
+
+/// The latest result from one node.
+#[derive(Debug)]
+pub(super) enum Report {
+    /// The first request is in flight.
+    Pending,
+    /// The node is reachable but returned a temporary error.
+    Busy(SetbackReason),
+    /// The node is unreachable.
+    Down(SetbackReason),
+    /// The node rejected the token.
+    Unauthenticated(Box<Problem>),
+    /// The address responds but does not serve `GET /v1/cluster`.
+    Anonymous,
+    /// The node reported its cluster.
+    Member(Identity),
+}
+
+impl Report {
+    pub(super) fn identity(&self) -> Option<&Identity> {
+        match self {
+            Self::Member(identity) => Some(identity),
+            _ => None,
+        }
+    }
+
+    fn is_awaited(&self) -> bool {
+        matches!(self, Self::Pending | Self::Busy(_))
+    }
+
+    fn from_failure(reason: SetbackReason) -> Self {
+        match reason {
+            SetbackReason::Problem(_) => Self::Busy(reason),
+            SetbackReason::Foreign { status } if status < 500 => Self::Anonymous,
+            _ => Self::Down(reason),
+        }
+    }
+}
+
+impl Client {
+    /// Returns one report per known node, once at least one node has responded and the wait for the
+    /// others is over.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] if that has not happened by `latest`.
+    pub(super) async fn probe_nodes(
+        &self,
+        latest: Instant,
+    ) -> Result<Vec<(NodeUrl, Report)>, ClientError> {
+        let mut probes = JoinSet::new();
+        let start = |probes: &mut JoinSet<_>, index: usize, node: &NodeUrl, failures: u32| {
+            let (client, node) = (self.clone(), node.clone());
+            probes.spawn(async move {
+                let report = client.probe(&node, failures, latest).await;
+                (index, failures, report)
+            });
+        };
+        let mut reports = Vec::new();
+        for (index, node) in self.nodes().into_iter().enumerate() {
+            start(&mut probes, index, &node, 0);
+            reports.push((node, Report::Pending));
+        }
+        let (mut attempts, mut last) = (0, None);
+        let mut first_response: Option<Instant> = None;
+        loop {
+            let wait_end = first_response.map(|first| first + self.straggler_wait(&reports));
+            let until = wait_end.map_or(latest, |wait_end| wait_end.min(latest));
+            let Ok(Some(Ok((index, failures, new)))) = timeout_at(until, probes.join_next()).await
+            else {
+                return match wait_end {
+                    Some(wait_end) if wait_end <= Instant::now() => Ok(reports),
+                    _ => Err(self.unavailable(attempts, last)),
+                };
+            };
+            attempts += 1;
+            if let Some((node, report)) = reports.get_mut(index) {
+                if let Report::Busy(reason) | Report::Down(reason) = &new {
+                    start(&mut probes, index, node, failures + 1);
+                    let (node, reason) = (node.clone(), reason.clone());
+                    last = Some(Setback { node, reason });
+                } else {
+                    first_response.get_or_insert_with(Instant::now);
+                }
+                *report = new;
+            }
+            if first_response.is_some() && !reports.iter().any(|(_, report)| report.is_awaited()) {
+                return Ok(reports);
+            }
+        }
+    }
+
+    /// Returns how long to wait after the first response. Leaves most of the deadline for the call
+    /// itself.
+    fn straggler_wait(&self, reports: &[(NodeUrl, Report)]) -> Duration {
+        let identities = || reports.iter().filter_map(|(_, report)| report.identity());
+        let has_majority = identities().any(|one| {
+            let agreeing = identities().filter(|other| other.cluster == one.cluster);
+            reports.len() / 2 < agreeing.count()
+        });
+        let wait = if has_majority {
+            WAIT_WITH_MAJORITY_MAX
+        } else {
+            WAIT_MAX
+        };
+        wait.min(self.deadline / 3)
+    }
+
+    async fn probe(&self, node: &NodeUrl, failures: u32, latest: Instant) -> Report {
+        if let Some(earlier) = failures.checked_sub(1) {
+            sleep(backoff(earlier)).await;
+        }
+        // Any token may read this route. The node reports its own cluster id even if its peers do
+        // not respond in time.
+        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
+            .with_node_timeout(NODE_TIMEOUT_MIN);
+        let attempt_budget = FIRST_ATTEMPT_BUDGET.saturating_mul(1 << failures.min(2));
+        let credentials = &self.shared().credentials;
+        let authorization = credentials.authorization();
+        match self
+            .attempt((&request, &authorization), attempt_budget, node, latest)
+            .await
+        {
+            AttemptOutcome::Success(response) => {
+                let identity = response.parse_body(Some);
+                identity.map_or(Report::Anonymous, Report::Member)
+            }
+            AttemptOutcome::Rejected(problem) if problem.status != UNAUTHENTICATED => {
+                Report::Anonymous
+            }
+            AttemptOutcome::Rejected(problem) if credentials.reload(authorization.as_ref()) => {
+                Report::Busy(SetbackReason::Problem(problem))
+            }
+            AttemptOutcome::Rejected(problem) => Report::Unauthenticated(problem),
+            AttemptOutcome::NotApplied { reason, .. } | AttemptOutcome::Unknown { reason, .. } => {
+                Report::from_failure(reason)
+            }
+        }
+    }
+
+    pub(super) fn unavailable(&self, attempts: u32, last: Option<Setback>) -> ClientError {
+        let last = last.unwrap_or_else(|| Setback {
+            node: self.first_node(),
+            reason: SetbackReason::Elapsed,
+        });
+        ClientError::Unavailable {
+            deadline: self.deadline,
+            attempts: attempts.max(1),
+            last: Box::new(last),
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Client errors. Each one reports whether the failed request may still have been applied.
+
+use std::fmt;
+use std::time::Duration;
+
+use highwater_common::wire::{Problem, ProblemOutcome};
+
+use crate::{FenceReason, Grant, NodeUrl};
+
+/// The error of a failed call.
+///
+/// Use [`ClientError::outcome`] to find out whether the request may have been applied. The
+/// `Display` text is a single line. [`ClientError::what`], [`ClientError::why`] and
+/// [`ClientError::way_out`] return the summary, the cause and the suggested fix separately.
+#[derive(Debug, Clone)]
+pub enum ClientError {
+    /// The cluster rejected the request. Nothing changed.
+    Refused {
+        /// The cluster's error response.
+        problem: Box<Problem>,
+    },
+    /// No node executed the request before the deadline. Nothing changed.
+    Unavailable {
+        /// How long the client tried.
+        deadline: Duration,
+        /// The number of attempts.
+        attempts: u32,
+        /// The last failure.
+        last: Box<Setback>,
+    },
+    /// The request may have been applied, or may still be applied. Ids that were granted but never
+    /// received become a gap and are never granted again.
+    Unknown {
+        /// The failure that left the outcome unknown.
+        last: Box<Setback>,
+        /// The suggested next step.
+        way_out: &'static str,
+    },
+    /// The client rejected a grant, because it came from a cluster that has lost earlier grants or
+    /// from a different cluster. Other workers may hold the same ids. See [`FenceReason`].
+    Fenced {
+        /// The rejected grant. Do not use its ids.
+        grant: Box<Grant>,
+        /// The reason for the rejection.
+        reason: FenceReason,
+    },
+}
+
+impl std::error::Error for ClientError {}
+
+impl fmt::Display for ClientError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            // The node's `detail` is already a complete message.
+            Self::Refused { problem } => f.write_str(&problem.detail),
+            _ => write!(f, "{}: {}; {}", self.what(), self.why(), self.way_out()),
+        }
+    }
+}
+
+impl ClientError {
+    /// Returns whether the request was certainly not applied or may have been applied.
+    #[must_use]
+    pub fn outcome(&self) -> ProblemOutcome {
+        match self {
+            Self::Refused { .. } | Self::Unavailable { .. } => ProblemOutcome::NotApplied,
+            Self::Unknown { .. } | Self::Fenced { .. } => ProblemOutcome::Unknown,
+        }
+    }
+
+    /// Returns a summary of the failure, including whether anything changed.
+    #[must_use]
+    pub fn what(&self) -> String {
+        match self {
+            Self::Refused { .. } => "the cluster refused this, nothing was changed".to_owned(),
+            Self::Unavailable {
+                deadline, attempts, ..
+            } => format!(
+                "no node served this within {deadline:?} ({attempts} attempts), nothing was changed"
+            ),
+            Self::Unknown { .. } => {
+                "the outcome is unknown, the request may have been applied".to_owned()
+            }
+            Self::Fenced { grant, .. } => {
+                let (first, last, epoch) = (grant.first(), grant.last(), grant.epoch());
+                let sequence = &grant.body().sequence;
+                format!(
+                    "the cluster granted {first} to {last} of {sequence} in epoch {epoch}, which must not be used"
+                )
+            }
+        }
+    }
+
+    /// Returns the cause of the failure.
+    #[must_use]
+    pub fn why(&self) -> String {
+        match self {
+            Self::Refused { problem } => problem.detail.clone(),
+            Self::Unavailable { last, .. } | Self::Unknown { last, .. } => last.to_string(),
+            Self::Fenced { reason, .. } => reason.to_string(),
+        }
+    }
+
+    /// Returns the suggested next step.
+    #[must_use]
+    pub fn way_out(&self) -> &str {
+        match self {
+            Self::Refused { problem } => &problem.hint,
+            Self::Unavailable { .. } => {
+                "check that a majority of the nodes runs and that the addresses are right"
+            }
+            Self::Unknown { way_out, .. } => way_out,
+            Self::Fenced { reason, .. } => reason.advice(),
+        }
+    }
+
+    /// Returns the node's error response, if the error carries one.
+    #[must_use]
+    pub fn problem(&self) -> Option<&Problem> {
+        match self {
+            Self::Refused { problem } => Some(problem),
+            Self::Fenced { .. } => None,
+            Self::Unavailable { last, .. } | Self::Unknown { last, .. } => match &last.reason {
+                SetbackReason::Problem(problem) => Some(problem),
+                _ => None,
+            },
+        }
+    }
+
+    /// Returns the zero-based index of the rejected entry in a request that lists several leases or
+    /// sequences.
+    #[must_use]
+    pub fn position(&self) -> Option<usize> {
+        self.problem()?.position?.try_into().ok()
+    }
+
+    /// Returns the node of the failure in an [`Unavailable`](Self::Unavailable) or
+    /// [`Unknown`](Self::Unknown) error, and `None` for other errors.
+    #[must_use]
+    pub fn node(&self) -> Option<&NodeUrl> {
+        match self {
+            Self::Refused { .. } | Self::Fenced { .. } => None,
+            Self::Unavailable { last, .. } | Self::Unknown { last, .. } => Some(&last.node),
+        }
+    }
+}
+
+/// A failed attempt at one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Setback {
+    /// The node's address.
+    pub node: NodeUrl,
+    /// The cause of the failure.
+    pub reason: SetbackReason,
+}
+
+/// The cause of a failed attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SetbackReason {
+    /// The client could not connect, so nothing was sent.
+    NotConnected {
+        /// The underlying network or TLS error.
+        cause: String,
+    },
+    /// The connection broke after the client started sending the request.
+    Lost {
+        /// The underlying network or TLS error.
+        cause: String,
+    },
+    /// The node did not respond in time.
+    Elapsed,
+    /// The node returned an error response.
+    Problem(Box<Problem>),
+    /// The response is not a valid Highwater response. It may come from a proxy or another service.
+    Foreign {
+        /// The HTTP status of the response.
+        status: u16,
+    },
+}
+
+impl fmt::Display for Setback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ", self.node)?;
+        match &self.reason {
+            SetbackReason::NotConnected { cause } => write!(f, "could not be reached ({cause})"),
+            SetbackReason::Lost { cause } => write!(f, "lost the connection ({cause})"),
+            SetbackReason::Elapsed => f.write_str("gave no answer in time"),
+            SetbackReason::Problem(problem) => {
+                write!(f, "answered {}: {}", problem.code, problem.detail)
+            }
+            SetbackReason::Foreign { status } => {
+                write!(f, "answered {status} in a way that no Highwater node does")
+            }
+        }
+    }
+}

@@ -1,0 +1,381 @@
+//! The fence: rejects grants that contradict what this client has already been granted.
+//!
+//! Such grants come from a cluster that was restored with too small an advance, or from an old
+//! cluster that still runs alongside its restored successor. The fence remembers the highest id of
+//! each sequence, the latest epoch and the cluster id.
+//!
+//! Ordering (I2) follows real time, so a grant is compared with the highest id known when its
+//! request was sent. Responses to concurrent leases may arrive in any order.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::GrantBody;
+
+use crate::{ClientError, Grant};
+
+/// The most sequences that the fence remembers. It forgets the less recently leased half when it is
+/// full.
+const REMEMBERED_MAX: usize = 100_000;
+
+/// The reason that a client rejected a grant with [`ClientError::Fenced`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FenceReason {
+    /// The grant is not above the ids that this client had received before it sent the request.
+    #[error(
+        "it is not above {highest}, which this client was granted before: the cluster was restored with too small an \
+         advance"
+    )]
+    NotAbove {
+        /// The highest id received before the request.
+        highest: u64,
+    },
+    /// The grant has a lower epoch than one that this client has already seen.
+    #[error("this client has seen epoch {seen}: an old cluster runs on beside the restored one")]
+    OldEpoch {
+        /// The highest epoch that the client has seen.
+        seen: u64,
+    },
+    /// The grant comes from a different cluster than the one that this client is pinned to, or has
+    /// seen in the same epoch.
+    #[error("this client belongs to cluster {seen}")]
+    OtherCluster {
+        /// The id of the expected cluster.
+        seen: String,
+    },
+}
+
+impl FenceReason {
+    /// Returns the suggested fix.
+    pub(crate) fn advice(&self) -> &'static str {
+        match self {
+            Self::NotAbove { .. } => {
+                "raise the sequence above all that was ever granted (highwater sequence advance)"
+            }
+            Self::OldEpoch { .. } => "stop the old cluster",
+            Self::OtherCluster { .. } => "give it the addresses of one cluster only",
+        }
+    }
+}
+
+/// How many of the client's nodes reported a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReportedBy {
+    Majority,
+    Minority,
+}
+
+/// A client's record of its grants.
+#[derive(Debug, Default)]
+pub(crate) struct Fence {
+    /// The only cluster whose grants are accepted, if the user named one.
+    pinned: Option<String>,
+    seen: Mutex<FenceState>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct FenceState {
+    /// The highest epoch seen, and the id of the cluster that reported it.
+    current_cluster: Option<(u64, String)>,
+    /// Whether a majority of the nodes has ever reported one cluster.
+    confirmed: bool,
+    /// The most recently leased sequences.
+    recent: BTreeMap<SequenceName, SequenceState>,
+    /// The previous contents of `recent`.
+    older: BTreeMap<SequenceName, SequenceState>,
+}
+
+/// What earlier grants have shown about a sequence.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SequenceState {
+    /// The highest id granted so far. Every later request must get higher ids.
+    pub(crate) highest: Option<u64>,
+    /// Whether the latest grant came from a cached sequence.
+    pub(crate) cached: bool,
+}
+
+impl Fence {
+    pub(crate) fn new(pinned: Option<String>) -> Self {
+        let seen = Mutex::default();
+        Self { pinned, seen }
+    }
+
+    /// Returns a copy for a forked child. Never blocks: the copy is empty if another thread held
+    /// the lock at the fork.
+    pub(crate) fn after_fork(&self) -> Self {
+        let seen = self.seen.try_lock().map(|seen| seen.clone());
+        Self {
+            pinned: self.pinned.clone(),
+            seen: Mutex::new(seen.unwrap_or_default()),
+        }
+    }
+
+    pub(crate) fn pinned(&self) -> Option<&str> {
+        self.pinned.as_deref()
+    }
+
+    /// Returns whether this is the client's current cluster and the client has accepted grants.
+    pub(crate) fn has_grants_from(&self, cluster: &str) -> bool {
+        let seen = self.lock();
+        let current = seen.current_cluster.as_ref();
+        !seen.recent.is_empty() && current.is_some_and(|(_, current)| current == cluster)
+    }
+
+    /// Returns whether this cluster differs from the client's current one and has no higher epoch.
+    pub(crate) fn is_foreign(&self, epoch: u64, cluster: &str) -> bool {
+        let seen = self.lock();
+        let current = seen.current_cluster.as_ref();
+        current.is_some_and(|(highest, current)| epoch <= *highest && current != cluster)
+    }
+
+    /// Records the cluster that the nodes reported. Unless its epoch is higher, it does not replace
+    /// a cluster that has granted ids, and a minority's report does not replace a majority's.
+    pub(crate) fn expect_cluster(&self, epoch: u64, cluster: &str, by: ReportedBy) {
+        let has_majority = by == ReportedBy::Majority;
+        let mut seen = self.lock();
+        if seen.recent.is_empty() && (has_majority || !seen.confirmed) {
+            seen.current_cluster = None;
+        }
+        seen.confirmed |= has_majority;
+        seen.remember_cluster(epoch, cluster);
+    }
+
+    /// Returns what earlier grants have shown about a sequence.
+    pub(crate) fn sequence_state(&self, sequence: &SequenceName) -> SequenceState {
+        let seen = self.lock();
+        let known = seen.recent.get(sequence);
+        let known = known.or_else(|| seen.older.get(sequence));
+        known.copied().unwrap_or_default()
+    }
+
+    /// Forgets that a sequence is cached, because its settings have changed.
+    pub(crate) fn forget_settings(&self, sequence: &SequenceName) {
+        let FenceState { recent, older, .. } = &mut *self.lock();
+        if let Some(known) = recent.get_mut(sequence).or_else(|| older.get_mut(sequence)) {
+            known.cached = false;
+        }
+    }
+
+    /// Accepts and records a grant if it is above `previous_highest`, the highest id known when the
+    /// request was sent.
+    ///
+    /// # Errors
+    /// [`ClientError::Fenced`] if the grant is not above that id, or comes from an older epoch or
+    /// another cluster.
+    pub(crate) fn admit(
+        &self,
+        grant: Grant,
+        previous_highest: Option<u64>,
+    ) -> Result<Grant, ClientError> {
+        let mut seen = self.lock();
+        let pinned = self.pinned().filter(|pinned| *pinned != grant.cluster());
+        let other = pinned.map(|pinned| FenceReason::OtherCluster {
+            seen: pinned.to_owned(),
+        });
+        if let Some(reason) = other.or_else(|| seen.violation(&grant, previous_highest)) {
+            let grant = Box::new(grant);
+            return Err(ClientError::Fenced { grant, reason });
+        }
+        seen.remember(&grant);
+        Ok(grant)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, FenceState> {
+        // Poisoning is harmless, because no update can panic halfway.
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl FenceState {
+    fn violation(&self, grant: &Grant, previous_highest: Option<u64>) -> Option<FenceReason> {
+        match &self.current_cluster {
+            // Epochs never decrease, so even a delayed response from an older epoch is rejected.
+            Some((epoch, _)) if grant.epoch() < *epoch => {
+                return Some(FenceReason::OldEpoch { seen: *epoch });
+            }
+            Some((epoch, cluster)) if grant.epoch() == *epoch && grant.cluster() != cluster => {
+                let seen = cluster.clone();
+                return Some(FenceReason::OtherCluster { seen });
+            }
+            _ => {}
+        }
+        previous_highest
+            .filter(|highest| grant.first() <= *highest)
+            .map(|highest| FenceReason::NotAbove { highest })
+    }
+
+    fn remember_cluster(&mut self, epoch: u64, cluster: &str) {
+        if self.current_cluster.as_ref().map(|(epoch, _)| *epoch) < Some(epoch) {
+            self.current_cluster = Some((epoch, cluster.to_owned()));
+        }
+    }
+
+    fn remember(&mut self, grant: &Grant) {
+        self.remember_cluster(grant.epoch(), grant.cluster());
+        let GrantBody {
+            sequence, cached, ..
+        } = grant.body();
+        let known = match self.recent.get_mut(sequence) {
+            Some(known) => known,
+            None => {
+                let known = self.older.remove(sequence).unwrap_or_default();
+                if REMEMBERED_MAX / 2 <= self.recent.len() {
+                    self.older = mem::take(&mut self.recent);
+                }
+                self.recent.entry(sequence.clone()).or_insert(known)
+            }
+        };
+        known.highest = known.highest.max(Some(grant.last()));
+        known.cached = *cached;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_common::sequence::RangeCount;
+    use highwater_common::wire::Number;
+
+    use super::*;
+
+    fn name() -> SequenceName {
+        "photos".parse().unwrap()
+    }
+
+    /// Returns a grant of 10 ids that starts at `first`.
+    fn grant(first: u64, epoch: u64, cluster: &str) -> Grant {
+        grant_of(&name(), first, epoch, cluster)
+    }
+
+    fn grant_of(name: &SequenceName, first: u64, epoch: u64, cluster: &str) -> Grant {
+        let body = GrantBody {
+            sequence: name.clone(),
+            first: Number::from(first),
+            last: Number::from(first + 9),
+            count: 10,
+            increment: Number::from(1),
+            epoch,
+            cluster: cluster.to_owned(),
+            term: 1,
+            index: 1,
+            cached: false,
+        };
+        Grant::from_response(body, None, name, RangeCount::constant(10)).unwrap()
+    }
+
+    fn reason(passed: Result<Grant, ClientError>) -> FenceReason {
+        match passed.unwrap_err() {
+            ClientError::Fenced { reason, .. } => reason,
+            other => panic!("{other}"),
+        }
+    }
+
+    #[test]
+    fn grant_must_be_above_earlier_grants() {
+        let fence = Fence::default();
+        let previous_highest = fence.sequence_state(&name()).highest;
+        fence.admit(grant(11, 1, "a"), previous_highest).unwrap();
+
+        let previous_highest = fence.sequence_state(&name()).highest;
+
+        assert_eq!(previous_highest, Some(20));
+        let repeated = fence.admit(grant(11, 1, "a"), previous_highest);
+        assert_eq!(reason(repeated), FenceReason::NotAbove { highest: 20 });
+        let overlapping = fence
+            .admit(grant(20, 2, "b"), previous_highest)
+            .unwrap_err();
+        assert_eq!(
+            overlapping.to_string(),
+            "the cluster granted 20 to 29 of photos in epoch 2, which must not be used: it is not above 20, which this \
+             client was granted before: the cluster was restored with too small an advance; raise the sequence above all \
+             that was ever granted (highwater sequence advance)"
+        );
+        fence.admit(grant(21, 1, "a"), previous_highest).unwrap();
+    }
+
+    #[test]
+    fn concurrent_grants_may_arrive_in_any_order() {
+        let fence = Fence::default();
+        let previous_highest = [
+            fence.sequence_state(&name()).highest,
+            fence.sequence_state(&name()).highest,
+        ];
+
+        fence.admit(grant(11, 1, "a"), previous_highest[0]).unwrap();
+        fence.admit(grant(1, 1, "a"), previous_highest[1]).unwrap();
+
+        assert_eq!(fence.sequence_state(&name()).highest, Some(20));
+    }
+
+    #[test]
+    fn grant_from_older_epoch_is_rejected() {
+        let fence = Fence::default();
+        let previous_highest = fence.sequence_state(&name()).highest;
+        fence.admit(grant(1, 7, "b"), previous_highest).unwrap();
+
+        let late = fence.admit(grant(100, 6, "a"), previous_highest);
+
+        assert_eq!(reason(late), FenceReason::OldEpoch { seen: 7 });
+        // A restore produces a higher epoch, which is accepted.
+        fence.admit(grant(11, 8, "c"), Some(10)).unwrap();
+    }
+
+    #[test]
+    fn full_fence_forgets_idle_sequences_and_keeps_active_ones() {
+        let fence = Fence::default();
+        let idle = |number: usize| format!("s{number}").parse::<SequenceName>().unwrap();
+        fence.admit(grant(101, 1, "a"), None).unwrap();
+
+        for number in 0..=REMEMBERED_MAX {
+            let granted = grant_of(&idle(number), 1, 1, "a");
+            fence.admit(granted, None).unwrap();
+            if number % 10_000 == 0 {
+                fence.admit(grant(1, 1, "a"), None).unwrap();
+            }
+        }
+
+        assert_eq!(fence.sequence_state(&idle(0)).highest, None);
+        assert_eq!(fence.sequence_state(&name()).highest, Some(110));
+        let seen = fence.lock();
+        assert!(seen.recent.len() + seen.older.len() <= REMEMBERED_MAX);
+    }
+
+    #[test]
+    fn pinned_fence_rejects_another_cluster_of_any_epoch() {
+        let fence = Fence::new(Some("a".to_owned()));
+
+        let restored = fence.admit(grant(1, 7, "b"), None);
+
+        let seen = "a".to_owned();
+        assert_eq!(reason(restored), FenceReason::OtherCluster { seen });
+        fence.admit(grant(1, 1, "a"), None).unwrap();
+    }
+
+    #[test]
+    fn child_inherits_the_fence_and_does_not_block_on_its_lock() {
+        let fence = Fence::default();
+        fence.admit(grant(1, 1, "a"), None).unwrap();
+        assert_eq!(fence.after_fork().sequence_state(&name()).highest, Some(10));
+
+        let _held = fence.lock();
+
+        assert_eq!(fence.after_fork().sequence_state(&name()).highest, None);
+    }
+
+    #[test]
+    fn grant_from_other_cluster_in_same_epoch_is_rejected() {
+        let fence = Fence::default();
+        fence.admit(grant(1, 1, "a"), None).unwrap();
+
+        let other = fence.admit(grant(100, 1, "b"), None);
+
+        let seen = "a".to_owned();
+        assert_eq!(reason(other), FenceReason::OtherCluster { seen });
+        assert_eq!(
+            fence.sequence_state(&name()).highest,
+            Some(10),
+            "what is refused counts for nothing"
+        );
+    }
+}

@@ -1,0 +1,169 @@
+//! Lease requests.
+//!
+//! This module chooses the idempotency key and hands the request to the retry loop in `call`. It
+//! checks that the response matches the request, and passes every grant through the fence before
+//! the caller sees it.
+
+use highwater_common::sequence::{RangeCount, SequenceName};
+use highwater_common::wire::{GrantsBody, LeaseBody, LeasePartBody, ProblemCode};
+use reqwest::Method;
+
+use crate::call::{Effect, Request};
+use crate::{Client, ClientError, FenceReason, Grant, IdempotencyKey};
+
+/// What a lease is for.
+#[derive(Debug, Clone, Copy)]
+enum Purpose<'a> {
+    /// A new range for the caller.
+    Range,
+    /// The range of the caller's idempotency key.
+    Keyed(&'a IdempotencyKey),
+    /// A range for a handle's buffer, with the highest id that the handle has been granted.
+    Refill(Option<u64>),
+}
+
+impl Client {
+    /// Leases the next `count` ids of a sequence.
+    ///
+    /// The client attaches a random idempotency key, so a retry after a lost response returns the
+    /// same range and wastes no ids. Once a grant shows that the sequence is cached, the client
+    /// omits the key, because a keyed lease needs a commit. A lost response then leaves a gap.
+    ///
+    /// # Errors
+    /// - [`ClientError::Unknown`] if the range may have been granted but was not received. Those
+    ///   ids become a gap, and a new lease returns different ones.
+    /// - [`ClientError::Fenced`] if a restored or different cluster granted ids that must not be
+    ///   used.
+    /// - [`ClientError::Refused`] or [`ClientError::Unavailable`] if nothing was granted.
+    pub async fn lease(
+        &self,
+        sequence: &SequenceName,
+        count: RangeCount,
+    ) -> Result<Grant, ClientError> {
+        self.send_lease(sequence, count, Purpose::Range).await
+    }
+
+    /// Leases the next `count` ids with the caller's idempotency key. A retry with the same key
+    /// returns the same range, even from another process. See [`IdempotencyKey`] for how long a key
+    /// is valid.
+    ///
+    /// # Errors
+    /// As for [`Client::lease`], except that after [`ClientError::Unknown`] a retry with the same
+    /// key returns the range that may have been granted. The cluster rejects the request with
+    /// `key_reused` if the key was used with a different count.
+    pub async fn lease_keyed(
+        &self,
+        sequence: &SequenceName,
+        count: RangeCount,
+        key: &IdempotencyKey,
+    ) -> Result<Grant, ClientError> {
+        self.send_lease(sequence, count, Purpose::Keyed(key)).await
+    }
+
+    /// Leases a range above `highest` for a handle. Returns a rate quota as
+    /// [`ClientError::Refused`] if a smaller lease would help.
+    pub(crate) async fn lease_for_refill(
+        &self,
+        sequence: &SequenceName,
+        count: RangeCount,
+        highest: Option<u64>,
+    ) -> Result<Grant, ClientError> {
+        self.send_lease(sequence, count, Purpose::Refill(highest))
+            .await
+    }
+
+    async fn send_lease(
+        &self,
+        sequence: &SequenceName,
+        count: RangeCount,
+        purpose: Purpose<'_>,
+    ) -> Result<Grant, ClientError> {
+        let body = LeaseBody {
+            count: Some(u64::from(count.get()).into()),
+        };
+        let path = format!("/v1/sequences/{sequence}/leases");
+        let known = self.shared().fence.sequence_state(sequence);
+        let post = |effect| Request::new(Method::POST, path, effect).with_body(&body);
+        let request = match purpose {
+            Purpose::Keyed(key) => post(Effect::Idempotent).with_key(key.clone()),
+            // An idempotency key would force a commit. A plain cached lease writes nothing to the
+            // log.
+            _ if known.cached => post(Effect::Cached),
+            _ => post(Effect::Keyed).with_key(IdempotencyKey::random()),
+        };
+        let (request, previous_highest) = match purpose {
+            // The fence may have forgotten the sequence of an idle handle.
+            Purpose::Refill(highest) => (request.shrinkable(count), known.highest.max(highest)),
+            Purpose::Range | Purpose::Keyed(_) => (request, known.highest),
+        };
+        let response = self.call(request).await.inspect_err(|error| {
+            // A cluster never forgets a name, so this response comes from another cluster.
+            let code = error.problem().map(|problem| problem.code.as_str());
+            if previous_highest.is_some() && code == Some(ProblemCode::UnknownSequence.name()) {
+                self.shared().check.repeat();
+            }
+        })?;
+        let node = response.node_id();
+        // A replay of the caller's key returns the original range, which may be below later grants.
+        let is_replay = matches!(purpose, Purpose::Keyed(_)) && response.is_replay();
+        let previous_highest = previous_highest.filter(|_| !is_replay);
+        let grant =
+            response.parse_body(|body| Grant::from_response(body, node, sequence, count))?;
+        self.accept(grant, previous_highest)
+    }
+
+    /// Leases from several sequences atomically: either all leases are granted in one commit, or
+    /// none is. A sequence may appear more than once. The grants are in request order.
+    ///
+    /// # Errors
+    /// As for [`Client::lease`]. If the cluster rejects one of the leases,
+    /// [`ClientError::position`] returns its index.
+    pub async fn lease_all(
+        &self,
+        leases: &[(SequenceName, RangeCount)],
+    ) -> Result<Vec<Grant>, ClientError> {
+        let part = |(sequence, count): &(SequenceName, RangeCount)| LeasePartBody {
+            sequence: sequence.to_string(),
+            count: Some(u64::from(count.get()).into()),
+        };
+        let body: Vec<LeasePartBody> = leases.iter().map(part).collect();
+        let path = "/v1/leases".to_owned();
+        let request = Request::new(Method::POST, path, Effect::Keyed)
+            .with_key(IdempotencyKey::random())
+            .with_body(&body);
+        let previous_highest = leases
+            .iter()
+            .map(|(sequence, _)| self.shared().fence.sequence_state(sequence).highest);
+        let previous_highest: Vec<Option<u64>> = previous_highest.collect();
+        let response = self.call(request).await?;
+        let node = response.node_id();
+        let grants: Vec<Grant> = response.parse_body(|body: GrantsBody| {
+            if body.grants.len() != leases.len() {
+                return None;
+            }
+            let pairs = body.grants.into_iter().zip(leases);
+            pairs
+                .map(|(grant, (sequence, count))| {
+                    Grant::from_response(grant, node, sequence, *count)
+                })
+                .collect()
+        })?;
+        let grants = grants.into_iter().zip(previous_highest);
+        grants
+            .map(|(grant, previous_highest)| self.accept(grant, previous_highest))
+            .collect()
+    }
+
+    /// Passes a grant through the fence. A grant from another cluster triggers a new check of the
+    /// node list.
+    fn accept(&self, grant: Grant, previous_highest: Option<u64>) -> Result<Grant, ClientError> {
+        let shared = self.shared();
+        let passed = shared.fence.admit(grant, previous_highest);
+        if let Err(ClientError::Fenced { reason, .. }) = &passed
+            && !matches!(reason, FenceReason::NotAbove { .. })
+        {
+            shared.check.repeat();
+        }
+        passed
+    }
+}

@@ -1,0 +1,294 @@
+//! The Highwater client. Applications use it as `highwater::client`, which has the user guide.
+//!
+//! [`Client`] sends requests. It selects a node, retries, and checks that every response comes from
+//! the same cluster and epoch. [`Sequence`] buffers leased ranges and refills them in the background.
+
+mod admin;
+mod backup;
+mod builder;
+mod call;
+mod changes;
+mod cluster_check;
+pub mod connections;
+mod credentials;
+mod error;
+mod fake;
+mod fence;
+mod grant;
+mod leases;
+mod members;
+mod nodes;
+mod per_process;
+mod quota;
+mod reads;
+mod response;
+mod retries;
+mod sequence;
+mod state;
+#[cfg(test)]
+mod tests;
+mod tokens;
+mod transport;
+
+pub use transport::SendError;
+
+pub use backup::Download;
+pub use builder::{BuildError, ClientBuilder, DEADLINE_MAX, DEADLINE_MIN, NODES_MAX, Spread};
+pub use changes::{Changes, Run};
+pub use error::{ClientError, Setback, SetbackReason};
+pub use fake::{FakeCluster, FakeFault};
+pub use fence::FenceReason;
+pub use grant::{Created, Grant};
+pub use highwater_common::trust::TrustError;
+pub use highwater_common::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError};
+pub use members::Members;
+pub use nodes::NodeUrl;
+pub use reads::{Consistency, ListQuery, Reads};
+pub use sequence::{BlockingSequence, Ids, NextError, OpenError, Sequence};
+pub use tokens::Tokens;
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_common::sequence::{Range, SequenceName};
+use highwater_common::wire::{
+    AdvancedBody, AlterBody, ClusterBody, CreateBody, ImportBody, ImportedBody, SequenceBody,
+    SequencesBody, TransferBody, TransferredBody,
+};
+use reqwest::Method;
+use serde::Serialize;
+
+use call::{Effect, Request};
+use per_process::PerProcess;
+use state::State;
+
+/// The target of log events: the path under which applications know this crate.
+const LOG_TARGET: &str = "highwater::client";
+
+/// The default limits on a handle's range size. The upper limit equals a sequence's default
+/// `max_lease`.
+const RANGE_SIZES: RangeInclusive<u32> = 10..=1_000_000;
+
+/// A client for one cluster.
+///
+/// One client is enough for a process. Clones are cheap and share connections and all other state.
+#[derive(Debug, Clone)]
+pub struct Client {
+    state: Arc<PerProcess<State>>,
+    deadline: Duration,
+    transport: transport::Transport,
+}
+
+impl Client {
+    /// Returns a builder for configuring a client.
+    #[must_use]
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder::default()
+    }
+
+    /// Returns the known node addresses: the configured ones first, then those learned from the
+    /// cluster.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<NodeUrl> {
+        self.shared().nodes.known().iter().cloned().collect()
+    }
+
+    /// Opens a handle that serves a sequence's ids from memory and leases more in the background.
+    ///
+    /// The handle sizes each range to last about 10 seconds, between 10 and 1,000,000 ids. The
+    /// sequence must already exist, unless the nodes create sequences on their first lease.
+    ///
+    /// If the process crashes, at most two ranges are lost, which leaves a gap. A forked child can
+    /// keep using the client and its handles: it ignores the parent's buffered ids and leases its
+    /// own.
+    ///
+    /// # Errors
+    /// [`OpenError`] if the name is invalid or the background thread cannot be started. A sequence
+    /// that does not exist is reported by the first request for an id, not here.
+    pub fn sequence(&self, name: &str) -> Result<Sequence, OpenError> {
+        self.sequence_sized(name, RANGE_SIZES)
+    }
+
+    /// Opens a handle like [`Client::sequence`], with `sizes` as the limits on the number of ids
+    /// per range.
+    ///
+    /// # Errors
+    /// As for [`Client::sequence`], and [`OpenError::Sizes`] if `sizes` is empty or includes 0.
+    pub fn sequence_sized(
+        &self,
+        name: &str,
+        sizes: RangeInclusive<u32>,
+    ) -> Result<Sequence, OpenError> {
+        Sequence::open(self, name.parse()?, sizes)
+    }
+
+    /// Calls [`Sequence::discard`] on each of this client's handles to the sequence, and returns
+    /// the dropped ids.
+    pub fn discard(&self, sequence: &SequenceName) -> Vec<Range> {
+        self.shared().handles.discard(sequence)
+    }
+
+    /// Fetches the cluster's members and uses their addresses in addition to the configured ones.
+    /// After its first [`Sequence`] handle is opened, a client does this automatically once a
+    /// minute.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] if no node responds.
+    pub async fn learn_members(&self) -> Result<(), ClientError> {
+        let members = self.cluster().await?.members;
+        let first = self.first_node();
+        self.shared().nodes.learn(
+            members
+                .iter()
+                .filter_map(|member| first.with_address(&member.api)),
+        );
+        Ok(())
+    }
+
+    fn deadline(&self) -> Duration {
+        self.deadline
+    }
+
+    fn first_node(&self) -> NodeUrl {
+        self.shared().nodes.known().first().clone()
+    }
+
+    /// Returns the operations that create or modify sequences. With [`Run::Dry`], they only report
+    /// what they would do.
+    #[must_use]
+    pub fn changes(&self, run: Run) -> Changes<'_> {
+        Changes::new(self, run)
+    }
+
+    /// Returns the operations that read sequences with the given consistency.
+    #[must_use]
+    pub fn reads(&self, consistency: Consistency) -> Reads<'_> {
+        Reads::new(self, consistency)
+    }
+
+    /// Creates a sequence, or succeeds if it exists with the same settings. Safe to retry. See
+    /// [`Changes::create_sequence`].
+    ///
+    /// # Errors
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
+    pub async fn create_sequence(
+        &self,
+        sequence: &SequenceName,
+        settings: &CreateBody,
+    ) -> Result<Created, ClientError> {
+        self.changes(Run::Real)
+            .create_sequence(sequence, settings)
+            .await
+    }
+
+    /// Changes a sequence's settings. Safe to retry. See [`Changes::alter_sequence`].
+    ///
+    /// # Errors
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
+    pub async fn alter_sequence(
+        &self,
+        sequence: &SequenceName,
+        changes: &AlterBody,
+    ) -> Result<SequenceBody, ClientError> {
+        self.changes(Run::Real)
+            .alter_sequence(sequence, changes)
+            .await
+    }
+
+    /// Retires a sequence. Safe to retry. See [`Changes::retire_sequence`].
+    ///
+    /// # Errors
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
+    pub async fn retire_sequence(
+        &self,
+        sequence: &SequenceName,
+    ) -> Result<SequenceBody, ClientError> {
+        self.changes(Run::Real).retire_sequence(sequence).await
+    }
+
+    /// Raises a sequence's high-water mark to at least `to`. Safe to retry. See
+    /// [`Changes::advance`].
+    ///
+    /// # Errors
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
+    pub async fn advance(
+        &self,
+        sequence: &SequenceName,
+        to: u64,
+    ) -> Result<AdvancedBody, ClientError> {
+        self.changes(Run::Real).advance(sequence, to).await
+    }
+
+    /// Creates or advances several sequences in one commit. Safe to retry. See [`Changes::import`].
+    ///
+    /// # Errors
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the import may have been
+    /// applied.
+    pub async fn import(&self, sequences: &[ImportBody]) -> Result<Vec<ImportedBody>, ClientError> {
+        self.changes(Run::Real).import(sequences).await
+    }
+
+    /// Returns a sequence's settings and state, using a linearizable read. See [`Reads::sequence`].
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the sequence does not exist. [`ClientError::Unavailable`] if no
+    /// node serves the read.
+    pub async fn show_sequence(
+        &self,
+        sequence: &SequenceName,
+    ) -> Result<SequenceBody, ClientError> {
+        self.reads(Consistency::Linearizable)
+            .sequence(sequence)
+            .await
+    }
+
+    /// Returns one page of sequences, using a linearizable read. See [`Reads::list_sequences`].
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] if no node serves the read.
+    pub async fn list_sequences(&self, query: &ListQuery) -> Result<SequencesBody, ClientError> {
+        self.reads(Consistency::Linearizable)
+            .list_sequences(query)
+            .await
+    }
+
+    /// Transfers leadership to the voter `to`, or to any healthy voter if `to` is `None`. Returns
+    /// the new leader. Safe to retry.
+    ///
+    /// # Errors
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the transfer may still take
+    /// place.
+    pub async fn transfer_leader(&self, to: Option<u64>) -> Result<TransferredBody, ClientError> {
+        let path = "/v1/cluster/transfer-leader".to_owned();
+        let request = Request::new(Method::POST, path, Effect::Idempotent);
+        let answer = self.call(request.with_body(&TransferBody { to })).await?;
+        answer.parse_body(Some)
+    }
+
+    /// Returns the operations that list and change the cluster's members.
+    #[must_use]
+    pub fn members(&self) -> Members<'_> {
+        Members::new(self)
+    }
+
+    /// Returns the cluster's status: its id, leader and members.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] if no node responds.
+    pub async fn cluster(&self) -> Result<ClusterBody, ClientError> {
+        let path = "/v1/cluster".to_owned();
+        let request = Request::new(Method::GET, path, Effect::None);
+        self.call(request).await?.parse_body(Some)
+    }
+}
+
+/// Serializes a body as JSON.
+fn to_json(body: &impl Serialize) -> Vec<u8> {
+    // Serialization cannot fail: the bodies contain only strings and integers.
+    serde_json::to_vec(body).unwrap_or_default()
+}

@@ -1,0 +1,318 @@
+//! The refill task. Each handle has one, which leases one range at a time, ahead of demand.
+//!
+//! The task wakes when the buffer runs low, leases a range through the client and puts it into the
+//! buffer. Callers do not see failures while ids remain. A waiting caller receives a transient
+//! error once it has waited for the client's deadline, and receives a rejection or a fencing error
+//! immediately.
+
+use std::future::{Future, pending};
+use std::mem;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use highwater_common::sequence::RangeCount;
+use highwater_common::wire::Problem;
+use rand::Rng as _;
+use tokio::sync::oneshot;
+use tokio::time::sleep_until;
+
+use super::buffer::Piece;
+use super::size::Sizer;
+use super::supply::Supply;
+use super::telemetry;
+use crate::{ClientError, Grant, Setback, SetbackReason, quota};
+
+/// The backoff after the first failure. It is short because the failed call has already retried
+/// every node for its whole deadline.
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+/// The longest backoff, used only while no caller is waiting. A new waiter interrupts it.
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// How often a lease may shrink to fit a limit, a quota or the rest of a sequence. The last attempt
+/// requests one id.
+const SMALLER_LEASES_MAX: u32 = 5;
+/// The divisor for a lease that competes with other workers for a rate quota.
+const CONTENDED_DIVISOR: u32 = 4;
+
+/// The state of one handle's refill task.
+#[derive(Debug)]
+pub(super) struct Refill {
+    supply: Arc<Supply>,
+    sizer: Sizer,
+    /// The highest id granted so far.
+    highest: Option<u64>,
+    /// How many changes to the sequence the last lease accounted for.
+    changes: u64,
+    /// The last error and the number of consecutive failures.
+    failures: Option<(ClientError, u32)>,
+}
+
+/// The next step after a failed lease.
+#[derive(Debug, PartialEq, Eq)]
+enum NextStep {
+    /// Lease again.
+    Retry,
+    /// Stop until a caller requests ids again.
+    Idle,
+}
+
+impl Refill {
+    pub(super) fn new(supply: Arc<Supply>, sizer: Sizer) -> Self {
+        Self {
+            supply,
+            sizer,
+            highest: None,
+            changes: 0,
+            failures: None,
+        }
+    }
+
+    /// Refills the buffer on demand until the handle is closed. Returns a range that arrived after
+    /// the close, if any.
+    pub(super) async fn run(mut self, mut closing: oneshot::Receiver<()>) -> Option<Piece> {
+        let supply = Arc::clone(&self.supply);
+        loop {
+            tokio::select! {
+                _ = &mut closing => return None,
+                () = supply.wait_for_demand() => {}
+            }
+            while supply.is_low() || supply.finish_refill() {
+                // Finish a lease in flight even if the handle closes, so that `close` can report
+                // its ids as unused.
+                match self.fetch().await {
+                    Ok(None) => {}
+                    Ok(unused) => return unused,
+                    Err(error) => {
+                        let next_step = tokio::select! {
+                            _ = &mut closing => return None,
+                            next_step = self.back_off(error) => next_step,
+                        };
+                        if next_step == NextStep::Idle {
+                            supply.finish_refill();
+                            break;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Leases a range and puts it into the buffer. Returns the range instead if the handle was
+    /// closed in the meantime.
+    async fn fetch(&mut self) -> Result<Option<Piece>, ClientError> {
+        let supply = Arc::clone(&self.supply);
+        let started = Instant::now();
+        let version = supply.version();
+        if mem::replace(&mut self.changes, version.changes) != version.changes {
+            self.sizer.forget_limit();
+        }
+        let failure = self.failures.as_ref().map(|(error, _)| error.clone());
+        let count = match &failure {
+            // Keep the previous size: the usage rate during an outage does not reflect demand.
+            Some(_) => self.sizer.current(),
+            None => self.sizer.next(started, supply.used()),
+        };
+        let grant = match run_with_waiter_timeouts(&supply, failure, self.lease(count)).await {
+            Ok(grant) => grant,
+            // The error may predate the change, so try again.
+            Err(ClientError::Refused { .. }) if supply.version() != version => return Ok(None),
+            Err(error) => {
+                if error
+                    .problem()
+                    .is_some_and(|problem| problem.code == "retired")
+                {
+                    supply.discard();
+                }
+                return Err(error);
+            }
+        };
+        telemetry::record_lease(supply.sequence(), grant.count(), started.elapsed());
+        if self.failures.take().is_some() {
+            self.sizer
+                .restart_measurement(Instant::now(), supply.used());
+        }
+        self.highest = Some(grant.last());
+        let range = Piece {
+            first: grant.first(),
+            increment: grant.increment(),
+            count: grant.count(),
+        };
+        let low_at = self.sizer.low_at(range.count);
+        Ok(supply.put(range, grant.id_form(), low_at, version).err())
+    }
+
+    /// Leases `count` ids, or fewer if a limit, a quota or the end of the sequence requires it.
+    async fn lease(&mut self, mut count: RangeCount) -> Result<Grant, ClientError> {
+        let (client, sequence) = (self.supply.client().clone(), self.supply.sequence().clone());
+        let mut tries_left = SMALLER_LEASES_MAX;
+        loop {
+            let problem = match client
+                .lease_for_refill(&sequence, count, self.highest)
+                .await
+            {
+                Err(ClientError::Refused { problem }) if 0 < tries_left => problem,
+                done => return done,
+            };
+            let max_count = match problem.code.as_str() {
+                "quota" => self.fit_quota(&problem, count.get()),
+                "invalid_count" | "exhausted" => self.fit_sequence(count.get()).await?,
+                _ => 0,
+            };
+            let max_count = if tries_left == 1 {
+                max_count.min(1)
+            } else {
+                max_count
+            };
+            let Ok(smaller) = RangeCount::try_from(u64::from(max_count)) else {
+                return Err(ClientError::Refused { problem });
+            };
+            count = smaller;
+            tries_left -= 1;
+        }
+    }
+
+    /// Returns the count to request after a quota rejected `count`, or 0 if no lease can succeed.
+    fn fit_quota(&mut self, problem: &Problem, count: u32) -> u32 {
+        let limit = match quota::ids_per_second(problem) {
+            Some(rate) if count <= rate => return count.div_ceil(CONTENDED_DIVISOR),
+            // One second's quota keeps each wait well within the default deadline.
+            Some(rate) => rate,
+            None => {
+                let reported = quota::lease_max(problem).filter(|max_count| *max_count < count);
+                reported.unwrap_or(count / 2)
+            }
+        };
+        self.sizer.limit(Instant::now(), limit);
+        limit
+    }
+
+    /// Returns the count to request after the sequence rejected `count`, or 0 if it is exhausted.
+    async fn fit_sequence(&mut self, count: u32) -> Result<u32, ClientError> {
+        let state = self.supply.client().show_sequence(self.supply.sequence());
+        let state = state.await?;
+        if state.max_lease < count {
+            self.sizer.limit(Instant::now(), state.max_lease);
+        }
+        let left = match state.remaining.get().unwrap_or(u64::MAX) {
+            // The last ids of a cached sequence are reserved, and do not count as remaining.
+            0 if 0 < state.cache => count / 2,
+            left => u32::try_from(left).unwrap_or(u32::MAX),
+        };
+        Ok(left.min(state.max_lease).min(count))
+    }
+
+    /// Fails all waiters after a permanent error, or the expired waiters after a transient one.
+    /// Then waits until the next attempt is due.
+    async fn back_off(&mut self, error: ClientError) -> NextStep {
+        telemetry::record_failure(self.supply.sequence(), &error);
+        let failed_before = self.failures.take().map_or(0, |(_, times)| times);
+        let is_permanent = matches!(
+            error,
+            ClientError::Refused { .. } | ClientError::Fenced { .. }
+        );
+        if is_permanent {
+            self.supply
+                .wake_waiters(|_| Some(Err(error.clone().into())));
+        } else {
+            self.supply.wake_waiters(|waiter| {
+                let is_due = waiter.until <= Instant::now();
+                is_due.then(|| Err(error.clone().into()))
+            });
+            self.failures = Some((error, failed_before + 1));
+        }
+        let delay = if is_permanent {
+            BACKOFF_MAX
+        } else if self.supply.has_waiters() {
+            BACKOFF_FIRST
+        } else {
+            let delay = BACKOFF_FIRST.saturating_mul(1 << failed_before.min(10));
+            delay.min(BACKOFF_MAX)
+        };
+        // Add jitter, so that workers that failed together do not retry together.
+        let until = Instant::now() + delay.mul_f64(rand::rng().random_range(1.0..1.25));
+        // Wake by the earliest waiter's deadline, so that the next attempt can fail that waiter on
+        // time.
+        let until = self
+            .supply
+            .earliest_deadline()
+            .map_or(until, |due| until.min(due));
+        tokio::select! {
+            () = sleep_until(until.into()) => {}
+            () = self.supply.wait_for_demand() => {}
+            () = self.supply.changed() => {}
+        }
+        if is_permanent && !self.supply.has_waiters() {
+            NextStep::Idle
+        } else {
+            NextStep::Retry
+        }
+    }
+}
+
+/// Runs `work`, and meanwhile fails each waiter whose deadline passes.
+pub(super) async fn run_with_waiter_timeouts<T>(
+    supply: &Supply,
+    failure: Option<ClientError>,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = pin!(work);
+    loop {
+        let due = supply.earliest_deadline();
+        let first_due = async {
+            match due {
+                Some(due) => sleep_until(due.into()).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            done = &mut work => return done,
+            // A new waiter has arrived, so recompute the earliest deadline.
+            () = supply.wait_for_demand() => {}
+            () = first_due => supply.wake_waiters(|waiter| {
+                let is_due = waiter.until <= Instant::now();
+                is_due.then(|| Err(elapsed(supply, failure.as_ref()).into()))
+            }),
+        }
+    }
+}
+
+/// Returns the error for a waiter whose deadline passes while a lease is in flight.
+fn elapsed(supply: &Supply, failure: Option<&ClientError>) -> ClientError {
+    let client = supply.client();
+    failure
+        .cloned()
+        .unwrap_or_else(|| ClientError::Unavailable {
+            deadline: client.deadline(),
+            attempts: 1,
+            last: Box::new(Setback {
+                node: client.first_node(),
+                reason: SetbackReason::Elapsed,
+            }),
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::FakeCluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn backoff_is_short_while_a_caller_waits() {
+        let client = FakeCluster::new().client_builder().build().unwrap();
+        let supply = Supply::new(client, "photos".parse().unwrap());
+        let (sender, _receiver) = oneshot::channel();
+        supply.add_waiter_for_test(Instant::now() + BACKOFF_MAX * 10, sender);
+        let error = elapsed(&supply, None);
+        let mut refill = Refill::new(Arc::new(supply), Sizer::new(1..=10));
+        refill.failures = Some((error.clone(), 10));
+        let started = tokio::time::Instant::now();
+
+        assert_eq!(refill.back_off(error).await, NextStep::Retry);
+
+        assert!(
+            started.elapsed() < BACKOFF_FIRST * 2,
+            "{:?}",
+            started.elapsed()
+        );
+    }
+}

@@ -1,0 +1,76 @@
+//! A client's open handles by sequence name, so that a change to a sequence reaches their buffers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use highwater_common::sequence::{Range, SequenceName};
+
+use super::supply::Supply;
+
+type Supplies = BTreeMap<SequenceName, Vec<Weak<Supply>>>;
+
+/// The open handles of a client. A handle removes itself when it is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct Registry(Mutex<Supplies>);
+
+impl Registry {
+    pub(super) fn add(&self, supply: &Arc<Supply>) {
+        let mut open = self.lock();
+        let supplies = open.entry(supply.sequence().clone()).or_default();
+        supplies.push(Arc::downgrade(supply));
+    }
+
+    pub(super) fn remove(&self, supply: &Arc<Supply>) {
+        let mut open = self.lock();
+        if let Some(supplies) = open.get_mut(supply.sequence()) {
+            supplies.retain(|other| other.as_ptr() != Arc::as_ptr(supply));
+            if supplies.is_empty() {
+                open.remove(supply.sequence());
+            }
+        }
+    }
+
+    /// Drops the buffered ids of all handles to the sequence, and returns them.
+    pub(crate) fn discard(&self, sequence: &SequenceName) -> Vec<Range> {
+        let supplies = self.supplies(sequence);
+        supplies
+            .iter()
+            .flat_map(|supply| supply.discard())
+            .collect()
+    }
+
+    /// Notifies all handles to the sequence that its settings have changed.
+    pub(crate) fn note_change(&self, sequence: &SequenceName) {
+        for supply in self.supplies(sequence) {
+            supply.note_change();
+        }
+    }
+
+    fn supplies(&self, sequence: &SequenceName) -> Vec<Arc<Supply>> {
+        let open = self.lock();
+        let supplies = open.get(sequence).into_iter().flatten();
+        supplies.filter_map(Weak::upgrade).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Supplies> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::FakeCluster;
+
+    #[test]
+    fn dropped_handles_leave_the_registry() {
+        let client = FakeCluster::new().client_builder().build().unwrap();
+        let [first, second] = [(); 2].map(|()| client.sequence("photos").unwrap());
+        let registry = &client.shared().handles;
+
+        drop(first);
+        assert_eq!(registry.supplies(second.name()).len(), 1);
+        drop(second);
+
+        assert!(registry.lock().is_empty());
+    }
+}

@@ -1,0 +1,299 @@
+//! The state shared by a handle's callers and its refill task: the buffer and the list of waiters.
+//!
+//! Callers take ids without a lock. A caller that finds the buffer empty registers as a waiter, and
+//! the refill task wakes it when ids arrive or sends it an error.
+
+use std::mem;
+use std::num::NonZeroU64;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
+use tokio::sync::{Notify, oneshot};
+
+use super::buffer::{Allocation, Buffer, Cursor, Empty, Piece};
+use super::{NextError, telemetry};
+use crate::Client;
+
+/// The buffered ids and waiters of one handle.
+#[derive(Debug)]
+pub(super) struct Supply {
+    client: Client,
+    sequence: SequenceName,
+    buffer: Buffer,
+    /// Held while a range is put or the buffer is drained, so that no stale range enters the buffer
+    /// after a discard.
+    ledger: Mutex<Ledger>,
+    waiters: Mutex<Vec<Waiter>>,
+    /// Wakes the refill task when a caller starts waiting or the buffer runs low.
+    wake: Notify,
+    /// Wakes the refill task when the client has changed the sequence.
+    changed: Notify,
+}
+
+#[derive(Debug)]
+struct Ledger {
+    version: Version,
+    /// The JSON form of the latest range's ids.
+    form: IdForm,
+    /// How many ids were put into the buffer and not discarded.
+    supplied: u64,
+}
+
+/// Counts the events that make the result of an earlier lease request stale.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Version {
+    /// The number of changes to the sequence. A change invalidates errors and size limits.
+    pub(super) changes: u64,
+    /// The number of discards. A discard invalidates granted ranges.
+    discards: u64,
+}
+
+/// A caller that is waiting for ids.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    /// The caller's deadline.
+    pub(super) until: Instant,
+    reply: oneshot::Sender<Result<(), NextError>>,
+}
+
+impl Supply {
+    pub(super) fn new(client: Client, sequence: SequenceName) -> Self {
+        Self {
+            client,
+            sequence,
+            buffer: Buffer::new(),
+            ledger: Mutex::new(Ledger {
+                version: Version::default(),
+                form: IdForm::Number,
+                supplied: 0,
+            }),
+            waiters: Mutex::default(),
+            wake: Notify::new(),
+            changed: Notify::new(),
+        }
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(super) fn sequence(&self) -> &SequenceName {
+        &self.sequence
+    }
+
+    pub(super) fn form(&self) -> IdForm {
+        self.ledger().form
+    }
+
+    pub(super) fn version(&self) -> Version {
+        self.ledger().version
+    }
+
+    /// Returns how many ids callers have taken in total.
+    pub(super) fn used(&self) -> u64 {
+        let ledger = self.ledger();
+        ledger.supplied.saturating_sub(self.remaining())
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.buffer.is_closed()
+    }
+
+    pub(super) fn remaining(&self) -> u64 {
+        self.buffer.remaining()
+    }
+
+    /// Takes up to `max_count` consecutive ids without waiting. Requests a refill if the buffer is
+    /// low or empty.
+    #[inline]
+    pub(super) fn take(&self, max_count: u32) -> Option<Piece> {
+        match self.take_buffered(max_count) {
+            Ok(piece) => Some(piece),
+            Err(_empty) => {
+                self.request_refill();
+                None
+            }
+        }
+    }
+
+    /// Takes ids from the buffer, and requests a refill if that leaves it low.
+    #[inline]
+    fn take_buffered(&self, max_count: u32) -> Result<Piece, Empty> {
+        let Allocation { piece, is_low } = self.buffer.take(max_count)?;
+        if is_low {
+            self.request_refill();
+        }
+        Ok(piece)
+    }
+
+    /// Waits for up to `max_count` consecutive ids, for at most the client's deadline.
+    pub(super) async fn wait(&self, max_count: u32) -> Result<Piece, NextError> {
+        let until = Instant::now() + self.client.deadline();
+        telemetry::record_wait(&self.sequence);
+        loop {
+            let (reply, replies) = oneshot::channel();
+            self.waiters().push(Waiter { until, reply });
+            self.wake.notify_one();
+            // Check again after registering: a range that arrived just before would not have woken
+            // this caller.
+            match self.take_buffered(max_count) {
+                Ok(piece) => return Ok(piece),
+                Err(Empty::Closed) => return Err(NextError::Closed),
+                Err(Empty::Drained) => {}
+            }
+            match replies.await {
+                Ok(reply) => reply?,
+                Err(_gone) => return Err(NextError::Closed),
+            }
+        }
+    }
+
+    /// Wakes the refill task, unless a refill is already claimed.
+    #[cold]
+    fn request_refill(&self) {
+        if self.buffer.claim_refill() {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Empties the buffer and invalidates the range of a lease in flight. Returns the dropped ids.
+    pub(super) fn discard(&self) -> Vec<Range> {
+        let mut ledger = self.ledger();
+        ledger.version.discards += 1;
+        let pieces = self.buffer.drain();
+        let count = pieces.iter().map(|piece| u64::from(piece.count)).sum();
+        ledger.supplied = ledger.supplied.saturating_sub(count);
+        drop(ledger);
+        self.count_unused(pieces)
+    }
+
+    /// Records that the client has changed the sequence.
+    pub(super) fn note_change(&self) {
+        self.ledger().version.changes += 1;
+        self.changed.notify_waiters();
+    }
+
+    /// Waits for the next [`Supply::note_change`].
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Counts the pieces as unused in the metrics, and returns them as ranges.
+    pub(super) fn count_unused(&self, pieces: impl IntoIterator<Item = Piece>) -> Vec<Range> {
+        let unused: Vec<Range> = pieces.into_iter().filter_map(to_range).collect();
+        telemetry::record_unused(&self.sequence, &unused);
+        unused
+    }
+
+    /// Returns whether any caller is still waiting.
+    pub(super) fn has_waiters(&self) -> bool {
+        let waiting = self.waiters();
+        waiting.iter().any(|waiting| !waiting.reply.is_closed())
+    }
+
+    /// Returns whether the buffer needs a refill. An empty buffer is always low, so this also
+    /// covers waiters.
+    pub(super) fn is_low(&self) -> bool {
+        self.buffer.is_low()
+    }
+
+    /// Waits until a caller starts waiting or requests a refill.
+    pub(super) async fn wait_for_demand(&self) {
+        self.wake.notified().await;
+    }
+
+    /// Releases the refill claim, whether or not the refill succeeded. Returns whether another
+    /// refill is needed.
+    pub(super) fn finish_refill(&self) -> bool {
+        self.buffer.finish_refill();
+        self.buffer.is_low()
+    }
+
+    /// Stores the next range and wakes the waiters. Drops the range if there was a discard since it
+    /// was `requested`.
+    ///
+    /// # Errors
+    /// Returns the range if the handle was closed in the meantime.
+    pub(super) fn put(
+        &self,
+        range: Piece,
+        form: IdForm,
+        low_at: u32,
+        requested: Version,
+    ) -> Result<(), Piece> {
+        let mut ledger = self.ledger();
+        if ledger.version.discards != requested.discards {
+            drop(ledger);
+            self.count_unused([range]);
+            return Ok(());
+        }
+        ledger.form = form;
+        self.buffer.put(range, low_at)?;
+        ledger.supplied = ledger.supplied.saturating_add(range.count.into());
+        drop(ledger);
+        self.wake_waiters(|_| Some(Ok(())));
+        Ok(())
+    }
+
+    /// Wakes each waiter for which the callback returns a result. The others keep waiting.
+    pub(super) fn wake_waiters(&self, reply: impl Fn(&Waiter) -> Option<Result<(), NextError>>) {
+        let mut waiting = self.waiters();
+        let (replies, others) = mem::take(&mut *waiting)
+            .into_iter()
+            .map(|waiting| (reply(&waiting), waiting))
+            .partition::<Vec<_>, _>(|(reply, _)| reply.is_some());
+        waiting.extend(others.into_iter().map(|(_, waiting)| waiting));
+        drop(waiting);
+        for (reply, waiting) in replies {
+            // A send fails only if the waiter was cancelled.
+            drop(reply.map(|reply| waiting.reply.send(reply)));
+        }
+    }
+
+    /// Returns the earliest deadline among the waiters.
+    pub(super) fn earliest_deadline(&self) -> Option<Instant> {
+        self.waiters().iter().map(|waiting| waiting.until).min()
+    }
+
+    /// Closes the buffer and fails all waiters. Returns the final cursor to the first caller only.
+    pub(super) fn close(&self) -> Option<Cursor> {
+        let final_cursor = self.buffer.close();
+        self.wake_waiters(|_| Some(Err(NextError::Closed)));
+        final_cursor
+    }
+
+    /// Returns the unused ids. Call it only after the refill task has exited.
+    pub(super) fn unused(&self, final_cursor: Cursor) -> Vec<Piece> {
+        self.buffer.unused(final_cursor)
+    }
+
+    /// Registers a waiter with the deadline `until`.
+    #[cfg(test)]
+    pub(super) fn add_waiter_for_test(
+        &self,
+        until: Instant,
+        reply: oneshot::Sender<Result<(), NextError>>,
+    ) {
+        self.waiters().push(Waiter { until, reply });
+    }
+
+    /// Claims the next refill. Returns `false` if it was already claimed.
+    #[cfg(test)]
+    pub(super) fn claim_refill_for_test(&self) -> bool {
+        self.buffer.claim_refill()
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn to_range(piece: Piece) -> Option<Range> {
+    let count = RangeCount::try_from(u64::from(piece.count)).ok()?;
+    Range::starting_at(piece.first, count, NonZeroU64::new(piece.increment)?)
+}

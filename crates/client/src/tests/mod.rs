@@ -1,0 +1,990 @@
+//! Tests of retries, failover and error classification against stub nodes with scripted responses.
+
+mod node_list;
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use highwater_common::sequence::RangeCount;
+use highwater_common::wire::{MemberBody, MemberRole, Number, Problem, ProblemOutcome};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use super::*;
+
+/// A stub's reaction to one request.
+#[derive(Clone)]
+enum Reply {
+    /// Sends a complete response.
+    Http {
+        status: u16,
+        headers: String,
+        body: String,
+    },
+    /// Reads the request and closes the connection.
+    Close,
+    /// Starts a response with this status, then closes the connection.
+    Truncated(u16),
+    /// Reads the request and never responds.
+    Hang,
+    /// Sends this part of the body, then stalls.
+    Stall(&'static str),
+}
+
+/// A request that a stub received.
+#[derive(Clone)]
+struct RecordedRequest {
+    /// The request line.
+    line: String,
+    key: Option<String>,
+}
+
+/// A fake node that responds from a script and repeats the last entry.
+struct Stub {
+    address: SocketAddr,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
+    probes: Arc<Mutex<Probes>>,
+    _task: JoinSet<()>,
+}
+
+/// The replies to the cluster check's requests, and how many there were. These requests are not
+/// recorded as a `RecordedRequest`.
+struct Probes {
+    replies: VecDeque<Reply>,
+    count: usize,
+}
+
+fn member_of(cluster: &str, epoch: u64) -> Reply {
+    http_reply(
+        200,
+        &format!("{{\"cluster\":\"{cluster}\",\"epoch\":{epoch}}}"),
+    )
+}
+
+/// Takes the next reply. The last one repeats.
+fn next_reply(replies: &mut VecDeque<Reply>) -> Reply {
+    if 1 < replies.len() {
+        replies.pop_front().unwrap()
+    } else {
+        replies[0].clone()
+    }
+}
+
+impl Stub {
+    async fn start(replies: impl IntoIterator<Item = Reply>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let replies = Arc::new(Mutex::new(replies.into_iter().collect::<VecDeque<_>>()));
+        let mut task = JoinSet::new();
+        let seen = Arc::clone(&requests);
+        let probes = Arc::new(Mutex::new(Probes {
+            replies: [member_of("c", 1)].into(),
+            count: 0,
+        }));
+        let probed = Arc::clone(&probes);
+        task.spawn(async move {
+            let mut connections = JoinSet::new();
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                let (replies, seen) = (Arc::clone(&replies), Arc::clone(&seen));
+                connections.spawn(serve(stream, replies, seen, Arc::clone(&probed)));
+            }
+        });
+        Self {
+            address,
+            requests,
+            probes,
+            _task: task,
+        }
+    }
+
+    fn reply_to_probes(&self, replies: impl IntoIterator<Item = Reply>) {
+        self.probes.lock().unwrap().replies = replies.into_iter().collect();
+    }
+
+    fn probes(&self) -> usize {
+        self.probes.lock().unwrap().count
+    }
+
+    fn requests(&self) -> Vec<String> {
+        let requests = self.requests.lock().unwrap();
+        requests
+            .iter()
+            .map(|requests| requests.line.clone())
+            .collect()
+    }
+
+    /// Returns the idempotency keys of the requests that had one.
+    fn keys(&self) -> Vec<String> {
+        let requests = self.requests.lock().unwrap();
+        requests
+            .iter()
+            .filter_map(|requests| requests.key.clone())
+            .collect()
+    }
+}
+
+async fn serve(
+    mut stream: TcpStream,
+    replies: Arc<Mutex<VecDeque<Reply>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
+    probes: Arc<Mutex<Probes>>,
+) {
+    while let Some(request) = read_request(&mut stream).await {
+        let reply = if request.line.starts_with("GET /v1/cluster?timeout=10ms ") {
+            let mut probes = probes.lock().unwrap();
+            probes.count += 1;
+            next_reply(&mut probes.replies)
+        } else {
+            requests.lock().unwrap().push(request);
+            next_reply(&mut replies.lock().unwrap())
+        };
+        match reply {
+            Reply::Http {
+                status,
+                headers,
+                body,
+            } => {
+                let text = format!(
+                    "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n{headers}\r\n{body}",
+                    body.len()
+                );
+                if stream.write_all(text.as_bytes()).await.is_err() {
+                    return;
+                }
+            }
+            Reply::Close => return,
+            Reply::Truncated(status) => {
+                let text = format!("HTTP/1.1 {status} X\r\ncontent-length: 100\r\n\r\n{{");
+                drop(stream.write_all(text.as_bytes()).await);
+                return;
+            }
+            Reply::Hang => std::future::pending().await,
+            Reply::Stall(body) => {
+                let text = format!("HTTP/1.1 200 X\r\ncontent-length: 100\r\n\r\n{body}");
+                stream.write_all(text.as_bytes()).await.unwrap();
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+}
+
+/// Reads one complete request.
+async fn read_request(stream: &mut TcpStream) -> Option<RecordedRequest> {
+    let mut bytes = Vec::new();
+    loop {
+        let text = String::from_utf8_lossy(&bytes).into_owned();
+        if let Some((head, body)) = text.split_once("\r\n\r\n") {
+            let header = |wanted: &str| {
+                let mut headers = head.lines().filter_map(|line| line.split_once(": "));
+                let found = headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted));
+                found.map(|(_, value)| value.to_owned())
+            };
+            let length = header("content-length").map_or(0, |value| value.parse().unwrap());
+            if length <= body.len() {
+                return Some(RecordedRequest {
+                    line: head.lines().next().unwrap().to_owned(),
+                    key: header("idempotency-key"),
+                });
+            }
+        }
+        match stream.read_buf(&mut bytes).await {
+            Ok(0) | Err(_) => return None,
+            Ok(_) => {}
+        }
+    }
+}
+
+fn granted() -> Reply {
+    Reply::Http {
+        status: 201,
+        headers: "Highwater-Node: 3\r\n".to_owned(),
+        body: "{\"sequence\":\"photos\",\"first\":1,\"last\":3,\"count\":3,\"increment\":1,\"epoch\":1,\
+               \"cluster\":\"c\",\"term\":2,\"index\":17}"
+            .to_owned(),
+    }
+}
+
+/// Returns a grant of 3 ids that starts at `first`.
+fn granted_from(first: u64, headers: &str) -> Reply {
+    Reply::Http {
+        status: 201,
+        headers: headers.to_owned(),
+        body: grant_of("photos", first, 3),
+    }
+}
+
+fn problem(status: u16, code: &str, outcome: ProblemOutcome) -> Problem {
+    Problem {
+        kind: format!("/errors/{code}"),
+        title: code.to_owned(),
+        status,
+        detail: format!("the detail of {code}"),
+        position: None,
+        code: code.to_owned(),
+        outcome,
+        retryable: status == 503,
+        request_id: "r".to_owned(),
+        hint: String::new(),
+    }
+}
+
+fn rejected(status: u16, code: &str) -> Reply {
+    problem_reply(problem(status, code, ProblemOutcome::NotApplied), "")
+}
+
+fn problem_reply(problem: Problem, headers: &str) -> Reply {
+    Reply::Http {
+        status: problem.status,
+        headers: headers.to_owned(),
+        body: serde_json::to_string(&problem).unwrap(),
+    }
+}
+
+fn unknown(status: u16) -> Reply {
+    problem_reply(problem(status, "timed_out", ProblemOutcome::Unknown), "")
+}
+
+/// Returns an address that was free a moment ago, so that nothing listens on it.
+async fn unused_address() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    listener.local_addr().unwrap().to_string()
+}
+
+fn client(nodes: impl IntoIterator<Item = String>) -> Client {
+    Client::builder().nodes(nodes).build().unwrap()
+}
+
+fn client_for(stubs: &[&Stub]) -> Client {
+    client(stubs.iter().map(|stub| stub.address.to_string()))
+}
+
+async fn lease(client: &Client) -> Result<Grant, ClientError> {
+    client
+        .lease(&"photos".parse().unwrap(), RangeCount::constant(3))
+        .await
+}
+
+#[tokio::test]
+async fn grant_exposes_response_fields() {
+    let stub = Stub::start([granted()]).await;
+
+    let grant = lease(&client_for(&[&stub])).await.unwrap();
+
+    assert_eq!((grant.first(), grant.last(), grant.increment()), (1, 3, 1));
+    assert_eq!((grant.epoch(), grant.cluster()), (1, "c"));
+    assert_eq!((grant.term(), grant.index()), (2, 17));
+    assert_eq!((grant.count(), grant.node()), (3, Some(3)));
+}
+
+#[tokio::test]
+async fn node_timeout_is_shorter_than_client_deadline() {
+    let stub = Stub::start([granted()]).await;
+    let client = Client::builder()
+        .nodes([stub.address.to_string()])
+        .deadline(Duration::from_secs(2))
+        .build()
+        .unwrap();
+
+    lease(&client).await.unwrap();
+
+    let millis = timeout_ms(&stub.requests()[0]);
+    assert!((500..2_000).contains(&millis), "{millis}");
+}
+
+/// Returns the `timeout` parameter of a request line, in milliseconds.
+fn timeout_ms(requests: &str) -> u64 {
+    let millis = requests
+        .strip_prefix("POST /v1/sequences/photos/leases?timeout=")
+        .and_then(|rest| rest.strip_suffix("ms HTTP/1.1"));
+    millis.unwrap().parse().unwrap()
+}
+
+// However long the deadline is, the client must move on quickly from an unresponsive node.
+#[tokio::test]
+async fn attempt_budget_doubles_with_each_node() {
+    let busy = [
+        Stub::start([rejected(503, "overloaded")]).await,
+        Stub::start([rejected(503, "overloaded")]).await,
+    ];
+    let good = Stub::start([granted()]).await;
+    let nodes = [&busy[0], &busy[1], &good];
+    let client = Client::builder()
+        .nodes(nodes.map(|stub| stub.address.to_string()))
+        .deadline(Duration::from_secs(60))
+        .build()
+        .unwrap();
+
+    lease(&client).await.unwrap();
+
+    let given = nodes.map(|stub| timeout_ms(&stub.requests()[0]));
+    assert_eq!(
+        given,
+        [800, 1_750, 3_750],
+        "a second, two, four, less the margin"
+    );
+}
+
+#[tokio::test]
+async fn unreachable_node_fails_over() {
+    let stub = Stub::start([granted(), granted_from(4, "")]).await;
+    let client = client([unused_address().await, stub.address.to_string()]);
+
+    lease(&client).await.unwrap();
+    lease(&client).await.unwrap();
+
+    assert_eq!(stub.requests().len(), 2);
+}
+
+#[tokio::test]
+async fn calls_stick_to_the_responding_node() {
+    let busy = Stub::start([rejected(503, "overloaded")]).await;
+    let good = Stub::start([granted(), granted_from(4, "")]).await;
+    let client = client_for(&[&busy, &good]);
+
+    lease(&client).await.unwrap();
+    lease(&client).await.unwrap();
+
+    assert_eq!((busy.requests().len(), good.requests().len()), (1, 2));
+}
+
+#[tokio::test]
+async fn round_robin_starts_each_call_at_the_next_node() {
+    let stubs = [
+        Stub::start([granted(), granted_from(7, "")]).await,
+        Stub::start([granted_from(4, ""), granted_from(10, "")]).await,
+    ];
+    let client = Client::builder()
+        .nodes(stubs.iter().map(|stub| stub.address.to_string()))
+        .spread(Spread::RoundRobin)
+        .build()
+        .unwrap();
+
+    for _ in 0..4 {
+        lease(&client).await.unwrap();
+    }
+
+    assert_eq!(stubs[0].requests().len(), 2);
+    assert_eq!(stubs[1].requests().len(), 2);
+}
+
+#[tokio::test]
+async fn single_node_is_retried_after_not_applied() {
+    let stub = Stub::start([
+        rejected(503, "no_leader"),
+        rejected(503, "no_leader"),
+        granted(),
+    ])
+    .await;
+
+    lease(&client_for(&[&stub])).await.unwrap();
+
+    assert_eq!(stub.requests().len(), 3);
+}
+
+/// Returns the replies that leave the outcome of a request unknown.
+fn ambiguous_replies() -> [Reply; 6] {
+    [
+        Reply::Close,
+        // The missing part of the body would have contained the outcome.
+        Reply::Truncated(503),
+        Reply::Truncated(201),
+        unknown(504),
+        unknown(500),
+        Reply::Http {
+            status: 502,
+            headers: String::new(),
+            body: "a proxy's page".to_owned(),
+        },
+    ]
+}
+
+#[tokio::test]
+async fn lost_lease_is_retried_on_another_node_with_same_key() {
+    for reply in ambiguous_replies() {
+        let stub = Stub::start([reply]).await;
+        let other = Stub::start([granted(), granted_from(4, "")]).await;
+        let client = client_for(&[&stub, &other]);
+
+        let first = lease(&client).await.unwrap();
+        let second = lease(&client).await.unwrap();
+
+        assert_eq!((first.first(), second.first()), (1, 4));
+        assert_eq!((stub.requests().len(), other.requests().len()), (1, 2));
+        let keys = [&stub, &other].map(|stub| stub.keys());
+        assert_eq!(keys[0][0], keys[1][0], "one request, one key");
+        assert_ne!(keys[1][0], keys[1][1], "another request, another key");
+        assert_eq!(keys[0][0].len(), 32);
+    }
+}
+
+#[tokio::test]
+async fn keyed_lease_sends_the_callers_key() {
+    let stub = Stub::start([Reply::Close, granted()]).await;
+    let key = "order 17".parse().unwrap();
+
+    let leased = client_for(&[&stub])
+        .lease_keyed(&"photos".parse().unwrap(), RangeCount::constant(3), &key)
+        .await;
+
+    leased.unwrap();
+    assert_eq!(stub.keys(), ["order 17", "order 17"]);
+}
+
+// Workers keep the ids that they leased before a restore, so a second grant of those ids must be
+// rejected.
+#[tokio::test]
+async fn duplicate_range_is_fenced_without_retry() {
+    let stub = Stub::start([granted_from(4, ""), granted_from(4, "")]).await;
+    let client = client_for(&[&stub]);
+
+    lease(&client).await.unwrap();
+    let rejected = lease(&client).await.unwrap_err();
+
+    let ClientError::Fenced { grant, reason } = rejected else {
+        panic!("{rejected}")
+    };
+    assert_eq!((grant.first(), grant.last()), (4, 6));
+    assert_eq!(reason, FenceReason::NotAbove { highest: 6 });
+    assert_eq!(stub.requests().len(), 2);
+}
+
+#[tokio::test]
+async fn repeated_range_is_fenced_unless_marked_as_replay() {
+    let photos = "photos".parse().unwrap();
+    let key = "order 17".parse().unwrap();
+    let three = RangeCount::constant(3);
+    let replayed = granted_from(4, "idempotency-replayed: true\r\n");
+    let stub = Stub::start([granted_from(4, ""), replayed, granted_from(4, "")]).await;
+    let client = client_for(&[&stub]);
+
+    for _ in 0..2 {
+        let leased = client.lease_keyed(&photos, three, &key).await;
+        assert_eq!(leased.unwrap().first(), 4);
+    }
+    let rejected = client.lease_keyed(&photos, three, &key).await;
+
+    assert!(
+        matches!(rejected, Err(ClientError::Fenced { .. })),
+        "{rejected:?}"
+    );
+}
+
+#[tokio::test]
+async fn lease_all_fences_each_grant() {
+    let both = |a, b| {
+        let grants = [grant_of("a", a, 3), grant_of("b", b, 1)];
+        http_reply(201, &format!("{{\"grants\":[{}]}}", grants.join(",")))
+    };
+    let stub = Stub::start([both(1, 1), both(4, 2), both(7, 2)]).await;
+    let client = client_for(&[&stub]);
+
+    for _ in 0..2 {
+        client.lease_all(&two_leases()).await.unwrap();
+    }
+    let rejected = client.lease_all(&two_leases()).await.unwrap_err();
+
+    let ClientError::Fenced { grant, .. } = rejected else {
+        panic!("{rejected}")
+    };
+    assert_eq!(grant.body().sequence.as_str(), "b");
+}
+
+#[tokio::test]
+async fn malformed_success_is_unknown_without_retry() {
+    for body in [
+        "{}",
+        // This range differs from the requested one.
+        "{\"sequence\":\"photos\",\"first\":1,\"last\":4,\"count\":4,\"increment\":1,\"epoch\":1,\
+          \"cluster\":\"c\",\"term\":2,\"index\":17}",
+    ] {
+        let stub = Stub::start([http_reply(201, body), granted()]).await;
+        let other = Stub::start([granted()]).await;
+
+        let leased = lease(&client_for(&[&stub, &other])).await;
+
+        let error = leased.expect_err("another answer would be no better");
+        assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
+        assert_eq!(error.outcome(), ProblemOutcome::Unknown);
+        assert_eq!((stub.requests().len(), other.requests().len()), (1, 0));
+    }
+}
+
+// The earlier attempt may still be in flight and may find the sequence, so the client must not
+// report "not applied" (I5, a rejected request changes nothing).
+#[tokio::test]
+async fn rejection_after_lost_response_is_unknown() {
+    let stub = Stub::start([Reply::Close]).await;
+    let other = Stub::start([rejected(404, "unknown_sequence")]).await;
+
+    let error = lease(&client_for(&[&stub, &other])).await.unwrap_err();
+
+    assert_eq!(error.outcome(), ProblemOutcome::Unknown);
+    assert_eq!(error.problem().unwrap().code, "unknown_sequence");
+
+    // This also holds for a key that the caller chose.
+    let (name, key) = ("photos".parse().unwrap(), "order 17".parse().unwrap());
+    let client = client_for(&[&stub, &other]);
+    let keyed = client.lease_keyed(&name, RangeCount::constant(3), &key);
+    let error = keyed.await.unwrap_err();
+
+    assert_eq!(error.outcome(), ProblemOutcome::Unknown);
+    assert!(
+        error
+            .to_string()
+            .ends_with("; send it again, which is safe")
+    );
+}
+
+#[tokio::test]
+async fn unanswered_lease_is_unknown_at_the_deadline() {
+    let stubs = [
+        Stub::start([Reply::Hang]).await,
+        Stub::start([Reply::Hang]).await,
+    ];
+    let client = Client::builder()
+        .nodes(stubs.iter().map(|stub| stub.address.to_string()))
+        .deadline(Duration::from_millis(400))
+        .build()
+        .unwrap();
+
+    let error = lease(&client).await.unwrap_err();
+
+    assert_eq!(error.outcome(), ProblemOutcome::Unknown);
+    let text = error.to_string();
+    assert!(
+        text.starts_with("the outcome is unknown, the request may have been applied: http://"),
+        "{text}"
+    );
+    assert!(
+        text.ends_with(
+            " gave no answer in time; lease again, which gives other values and leaves at the worst a gap"
+        ),
+        "{text}"
+    );
+    assert!(stubs.iter().all(|stub| !stub.requests().is_empty()));
+}
+
+#[tokio::test]
+async fn rejection_is_returned_with_its_problem_without_retry() {
+    let stub = Stub::start([rejected(404, "unknown_sequence"), granted()]).await;
+
+    let error = lease(&client_for(&[&stub])).await.unwrap_err();
+
+    assert_eq!(error.to_string(), "the detail of unknown_sequence");
+    assert_eq!(
+        error.what(),
+        "the cluster refused this, nothing was changed"
+    );
+    assert_eq!(error.why(), "the detail of unknown_sequence");
+    assert_eq!(error.way_out(), error.problem().unwrap().hint);
+    assert_eq!(error.problem().unwrap().code, "unknown_sequence");
+    assert_eq!(error.outcome(), ProblemOutcome::NotApplied);
+    assert_eq!(stub.requests().len(), 1);
+}
+
+#[tokio::test]
+async fn refused_connection_is_reported_as_unavailable() {
+    let address = unused_address().await;
+    let client = Client::builder()
+        .nodes([address.clone()])
+        .deadline(Duration::from_secs(1))
+        .build()
+        .unwrap();
+
+    let error = lease(&client).await.unwrap_err();
+
+    assert_eq!(error.outcome(), ProblemOutcome::NotApplied);
+    let ClientError::Unavailable { attempts, .. } = &error else {
+        panic!("{error:?}");
+    };
+    assert_eq!(
+        error.to_string(),
+        format!(
+            "no node served this within 1s ({attempts} attempts), nothing was changed: http://{address} could not \
+             be reached (Connection refused (os error 111)); check that a majority of the nodes runs and that the \
+             addresses are right"
+        )
+    );
+}
+
+#[tokio::test]
+async fn retry_after_is_honored() {
+    let wait = problem_reply(
+        problem(503, "overloaded", ProblemOutcome::NotApplied),
+        "Retry-After: 1\r\n",
+    );
+    let stub = Stub::start([wait, granted()]).await;
+    let patient = client_for(&[&stub]);
+    let hurried = Client::builder()
+        .nodes([stub.address.to_string()])
+        .deadline(Duration::from_millis(500))
+        .build()
+        .unwrap();
+
+    let error = lease(&hurried).await.unwrap_err();
+
+    // `Retry-After` ends after the deadline, so the call fails without waiting or retrying.
+    assert!(matches!(
+        error,
+        ClientError::Unavailable { attempts: 1, .. }
+    ));
+    assert_eq!(error.problem().unwrap().code, "overloaded");
+    assert_eq!(stub.requests().len(), 1);
+    lease(&patient).await.unwrap();
+}
+
+#[tokio::test]
+async fn redirect_is_not_followed() {
+    let stub = Stub::start([granted()]).await;
+    let elsewhere = Stub::start([Reply::Http {
+        status: 307,
+        headers: format!("Location: http://{}/elsewhere\r\n", stub.address),
+        body: String::new(),
+    }])
+    .await;
+
+    lease(&client_for(&[&elsewhere, &stub])).await.unwrap();
+
+    let requests = stub.requests();
+    assert_eq!((elsewhere.requests().len(), requests.len()), (1, 1));
+    assert!(requests[0].starts_with("POST /v1/sequences/photos/leases?"));
+}
+
+#[tokio::test]
+async fn idempotent_request_is_retried_on_another_node() {
+    let cut = Stub::start([Reply::Close]).await;
+    let good = Stub::start([Reply::Http {
+        status: 200,
+        headers: String::new(),
+        body: "{\"sequence\":\"photos\",\"previous\":null,\"high\":9,\"changed\":true}".to_owned(),
+    }])
+    .await;
+
+    let advanced = client_for(&[&cut, &good])
+        .advance(&"photos".parse().unwrap(), 9)
+        .await
+        .unwrap();
+
+    assert_eq!(advanced.high.and_then(Number::get), Some(9));
+    assert_eq!((cut.requests().len(), good.requests().len()), (1, 1));
+}
+
+#[tokio::test]
+async fn lost_write_is_unknown_and_lost_read_is_not_applied() {
+    let stub = Stub::start([Reply::Close]).await;
+    let client = Client::builder()
+        .nodes([stub.address.to_string()])
+        .deadline(Duration::from_millis(100))
+        .build()
+        .unwrap();
+    let name = "photos".parse().unwrap();
+
+    let change = client.advance(&name, 9).await.unwrap_err();
+    let read = client.show_sequence(&name).await.unwrap_err();
+
+    assert_eq!(change.outcome(), ProblemOutcome::Unknown);
+    assert_eq!(read.outcome(), ProblemOutcome::NotApplied);
+}
+
+#[tokio::test]
+async fn oversized_response_is_rejected() {
+    let stub = Stub::start([Reply::Http {
+        status: 200,
+        headers: String::new(),
+        body: " ".repeat(2 * 1024 * 1024),
+    }])
+    .await;
+    let client = Client::builder()
+        .nodes([stub.address.to_string()])
+        .deadline(Duration::from_millis(300))
+        .build()
+        .unwrap();
+
+    let error = client.cluster().await.unwrap_err();
+
+    assert!(matches!(
+        error,
+        ClientError::Unavailable { last, .. } if last.reason == SetbackReason::Foreign { status: 200 }
+    ));
+}
+
+#[tokio::test]
+async fn client_fails_over_to_a_learned_node() {
+    let other = Stub::start([granted()]).await;
+    let mut member = MemberBody::unknown(2, MemberRole::Follower);
+    member.api = other.address.to_string();
+    let body = ClusterBody {
+        cluster: "c".to_owned(),
+        epoch: 1,
+        node: 1,
+        leader: Some(1),
+        term: 1,
+        members: vec![member],
+        tolerates_loss_of: Some(1),
+        feature_level: 1,
+    };
+    let body = serde_json::to_string(&body).unwrap();
+    let given = Stub::start([http_reply(200, &body), Reply::Close]).await;
+    let client = client([given.address.to_string()]);
+
+    client.learn_members().await.unwrap();
+
+    lease(&client).await.unwrap();
+    assert_eq!((given.requests().len(), other.requests().len()), (2, 1));
+    assert_eq!(client.nodes().len(), 2);
+}
+
+#[test]
+fn builder_rejects_invalid_node_count_and_deadline() {
+    let none = Client::builder().build().unwrap_err();
+    let many = Client::builder()
+        .nodes((1..=65).map(|port| format!("127.0.0.1:{port}")))
+        .build()
+        .unwrap_err();
+    let long = Client::builder()
+        .nodes(["127.0.0.1:1"])
+        .deadline(Duration::from_secs(61))
+        .build()
+        .unwrap_err();
+
+    assert_eq!(
+        none.to_string(),
+        "no node is named: give at least one address, for example http://127.0.0.1:7101"
+    );
+    assert_eq!(many.to_string(), "65 nodes are too many: name at most 64");
+    assert_eq!(
+        long.to_string(),
+        "a deadline of 61s is out of bounds: use 50ms to 60s"
+    );
+}
+
+/// Returns a response with this status and body.
+fn http_reply(status: u16, body: &str) -> Reply {
+    Reply::Http {
+        status,
+        headers: String::new(),
+        body: body.to_owned(),
+    }
+}
+
+fn grant_of(sequence: &str, first: u64, count: u64) -> String {
+    let last = first + count - 1;
+    format!(
+        "{{\"sequence\":\"{sequence}\",\"first\":{first},\"last\":{last},\"count\":{count},\"increment\":1,\
+         \"epoch\":1,\"cluster\":\"c\",\"term\":2,\"index\":17}}"
+    )
+}
+
+fn two_leases() -> [(SequenceName, RangeCount); 2] {
+    [("a", 3), ("b", 1)].map(|(name, count)| (name.parse().unwrap(), RangeCount::constant(count)))
+}
+
+#[tokio::test]
+async fn lease_all_sends_one_request_and_keeps_order() {
+    let grants = [grant_of("a", 1, 3), grant_of("b", 7, 1)].join(",");
+    let stub = Stub::start([http_reply(201, &format!("{{\"grants\":[{grants}]}}"))]).await;
+
+    let granted = client_for(&[&stub]).lease_all(&two_leases()).await.unwrap();
+
+    let ranges: Vec<_> = granted
+        .iter()
+        .map(|grant| (grant.first(), grant.last()))
+        .collect();
+    assert_eq!(ranges, [(1, 3), (7, 7)]);
+    let requests = stub.requests();
+    assert_eq!(requests.len(), 1);
+    assert!(
+        requests[0].starts_with("POST /v1/leases?timeout="),
+        "{}",
+        requests[0]
+    );
+}
+
+#[tokio::test]
+async fn lease_all_is_retried_with_same_key() {
+    let grants = [grant_of("a", 1, 3), grant_of("b", 7, 1)].join(",");
+    let stub = Stub::start([Reply::Close]).await;
+    let other = Stub::start([http_reply(201, &format!("{{\"grants\":[{grants}]}}"))]).await;
+
+    let leased = client_for(&[&stub, &other])
+        .lease_all(&two_leases())
+        .await
+        .unwrap();
+
+    assert_eq!(leased.len(), 2);
+    assert_eq!(stub.keys(), other.keys());
+}
+
+#[tokio::test]
+async fn lease_all_with_mismatched_grants_is_unknown_without_retry() {
+    let one = grant_of("a", 1, 3);
+    let swapped = [grant_of("b", 7, 1), grant_of("a", 1, 3)].join(",");
+    for reply in [
+        http_reply(201, &format!("{{\"grants\":[{one}]}}")),
+        http_reply(201, &format!("{{\"grants\":[{swapped}]}}")),
+    ] {
+        let stub = Stub::start([reply, granted()]).await;
+        let other = Stub::start([granted()]).await;
+
+        let error = client_for(&[&stub, &other])
+            .lease_all(&two_leases())
+            .await
+            .unwrap_err();
+
+        assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
+        assert_eq!((stub.requests().len(), other.requests().len()), (1, 0));
+    }
+}
+
+#[tokio::test]
+async fn lease_all_rejection_reports_position() {
+    let mut refusal = problem(404, "unknown_sequence", ProblemOutcome::NotApplied);
+    refusal.position = Some(1);
+    let stub = Stub::start([problem_reply(refusal, "")]).await;
+
+    let error = client_for(&[&stub])
+        .lease_all(&two_leases())
+        .await
+        .unwrap_err();
+
+    assert!(matches!(error, ClientError::Refused { .. }), "{error:?}");
+    assert_eq!(error.position(), Some(1));
+}
+
+#[tokio::test]
+async fn list_sends_prefix_page_and_consistency() {
+    let stub = Stub::start([http_reply(200, "{\"sequences\":[],\"next\":\"p:2\"}")]).await;
+    let client = client_for(&[&stub]);
+    let query = ListQuery {
+        prefix: Some("p:".parse().unwrap()),
+        after: Some("p:1".parse().unwrap()),
+        limit: std::num::NonZeroU32::new(2),
+        near_end: false,
+    };
+
+    let page = client.list_sequences(&query).await.unwrap();
+    let local = client.reads(Consistency::Local);
+    local.list_sequences(&ListQuery::default()).await.unwrap();
+
+    assert_eq!(page.next, Some("p:2".parse().unwrap()));
+    let requests = stub.requests();
+    let first = "GET /v1/sequences?prefix=p%3A&after=p%3A1&limit=2&timeout=";
+    assert!(requests[0].starts_with(first), "{}", requests[0]);
+    let second = "GET /v1/sequences?consistency=local&timeout=";
+    assert!(requests[1].starts_with(second), "{}", requests[1]);
+}
+
+#[tokio::test]
+async fn dry_run_sets_its_flag_and_is_treated_as_a_read() {
+    let stub = Stub::start([Reply::Close]).await;
+    let client = Client::builder()
+        .nodes([stub.address.to_string()])
+        .deadline(Duration::from_millis(100))
+        .build()
+        .unwrap();
+    let name = "photos".parse().unwrap();
+
+    let error = client
+        .changes(Run::Dry)
+        .retire_sequence(&name)
+        .await
+        .unwrap_err();
+
+    assert_eq!(error.outcome(), ProblemOutcome::NotApplied);
+    let requests = stub.requests();
+    let begin = "DELETE /v1/sequences/photos?dry_run=true&timeout=";
+    assert!(requests[0].starts_with(begin), "{}", requests[0]);
+}
+
+#[tokio::test]
+async fn stalled_backup_times_out() {
+    let busy = Stub::start([rejected(503, "overloaded")]).await;
+    let stalls = Stub::start([Reply::Stall("HWbkup")]).await;
+    let mut backup = client_for(&[&busy, &stalls]).backup().await.unwrap();
+    assert_eq!(backup.piece().await.unwrap().unwrap(), "HWbkup");
+    assert!(
+        backup
+            .node()
+            .to_string()
+            .ends_with(&stalls.address.to_string())
+    );
+    tokio::time::pause();
+    let begun = tokio::time::Instant::now();
+
+    let error = backup.piece().await.unwrap_err();
+
+    assert_eq!(begun.elapsed().as_secs(), 30);
+    let text = error.to_string();
+    assert!(text.contains("gave no answer in time"), "{text}");
+}
+
+#[tokio::test]
+async fn truncated_backup_reports_lost_connection() {
+    let stub = Stub::start([Reply::Truncated(200)]).await;
+    let mut backup = client_for(&[&stub]).backup().await.unwrap();
+
+    let mut pieces = Vec::new();
+    let error = loop {
+        match backup.piece().await {
+            Ok(piece) => pieces.extend(piece),
+            Err(error) => break error,
+        }
+    };
+
+    assert_eq!(pieces, ["{"]);
+    assert!(error.to_string().contains("lost the connection"), "{error}");
+}
+
+/// The node responds only after the whole burst has arrived, so each call opens its own connection.
+/// The test then counts the connections that the client closes.
+#[tokio::test]
+async fn idle_connections_are_limited_after_a_burst() {
+    const BURST: usize = 20;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = Arc::new(client([listener.local_addr().unwrap().to_string()]));
+    let node = async {
+        let mut streams = Vec::new();
+        for _ in 0..BURST {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            read_request(&mut stream).await.unwrap();
+            streams.push(stream);
+        }
+        let Reply::Http { body, .. } = granted() else {
+            panic!("an answer")
+        };
+        let answer = format!(
+            "HTTP/1.1 201 X\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        for stream in &mut streams {
+            stream.write_all(answer.as_bytes()).await.unwrap();
+        }
+        streams
+    };
+    let burst = async {
+        let mut calls = JoinSet::new();
+        for _ in 0..BURST {
+            let client = Arc::clone(&client);
+            calls.spawn(async move { lease(&client).await.unwrap() });
+        }
+        calls.join_all().await;
+    };
+
+    let (mut streams, ()) = tokio::join!(node, burst);
+
+    let closed = async {
+        let mut closed = JoinSet::new();
+        for mut stream in streams.drain(..) {
+            closed.spawn(async move { stream.read(&mut [0]).await });
+        }
+        for _ in 0..BURST - connections::IDLE_CONNECTIONS_MAX {
+            closed.join_next().await;
+        }
+    };
+    let within = tokio::time::timeout(Duration::from_secs(4), closed).await;
+    within.expect("more connections are kept than the bound");
+}

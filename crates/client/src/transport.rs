@@ -1,0 +1,75 @@
+//! Delivers a request over a real connection, to a `FakeCluster`, or over the simulated network in
+//! tests.
+
+use futures_core::future::BoxFuture;
+use hyper_util::client::legacy::Error as HttpsError;
+use reqwest::{Request, RequestBuilder, Response};
+
+use crate::FakeCluster;
+use crate::connections::Connections;
+use crate::response::root_cause;
+
+/// The reason that a request got no response.
+#[derive(Debug)]
+pub enum SendError {
+    /// The connection failed, so nothing was sent.
+    NotConnected {
+        /// The error text.
+        cause: String,
+    },
+    /// The request may have been sent.
+    Lost {
+        /// The error text.
+        cause: String,
+    },
+}
+
+impl From<reqwest::Error> for SendError {
+    fn from(error: reqwest::Error) -> Self {
+        let cause = root_cause(&error);
+        if error.is_connect() {
+            Self::NotConnected { cause }
+        } else {
+            Self::Lost { cause }
+        }
+    }
+}
+
+impl From<HttpsError> for SendError {
+    fn from(error: HttpsError) -> Self {
+        let cause = root_cause(&error);
+        if error.is_connect() {
+            Self::NotConnected { cause }
+        } else {
+            Self::Lost { cause }
+        }
+    }
+}
+
+/// A function that sends a request in place of the network.
+pub(crate) type SendFn = fn(Request) -> BoxFuture<'static, Result<Response, SendError>>;
+
+/// The route that a client's requests take.
+#[derive(Debug, Clone, Default)]
+pub(crate) enum Transport {
+    #[default]
+    Network,
+    Fake(FakeCluster),
+    Custom(SendFn),
+}
+
+impl Transport {
+    /// Sends a request and waits for the response headers.
+    pub(crate) async fn send(
+        &self,
+        request: RequestBuilder,
+        connections: &Connections,
+    ) -> Result<Response, SendError> {
+        let request = request.build()?;
+        match self {
+            Self::Network => connections.send(request).await,
+            Self::Fake(cluster) => cluster.handle(&request).await,
+            Self::Custom(send) => send(request).await,
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Value types, HTTP bodies, secret files and certificate trust, shared by the Highwater crates.
+//!
+//! This crate is internal. The `highwater` crate re-exports its public part.
+
+pub mod secrets;
+pub mod sequence;
+pub mod trust;
+pub mod wire;

@@ -1,0 +1,241 @@
+//! Reads and writes secret files.
+//!
+//! A secret file must not be accessible to other users. Nothing in this module prints a secret, not
+//! even in `Debug` output or errors.
+
+mod token;
+
+pub use token::PREFIX as TOKEN_PREFIX;
+pub use token::{TokenSecret, TokenSecretError};
+
+use std::fs::OpenOptions;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+/// The maximum number of bytes read from a secret file. Keys and certificate chains are smaller.
+const SECRET_BYTES_MAX: u64 = 64 * 1024;
+
+/// Returns the contents of a secret file without surrounding whitespace. Fails if other users can
+/// access the file.
+pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
+    let unreadable = |source| SecretError::Unreadable {
+        path: path.to_path_buf(),
+        source,
+    };
+    let file = File::open(path).map_err(unreadable)?;
+    // Check the open file rather than the path, so that the file cannot be swapped after the check.
+    if let Some(mode) = insecure_mode(&file.metadata().map_err(unreadable)?) {
+        let path = path.to_path_buf();
+        return Err(SecretError::Open { path, mode });
+    }
+    let mut text = String::new();
+    let mut file = file.take(SECRET_BYTES_MAX);
+    file.read_to_string(&mut text).map_err(unreadable)?;
+    Ok(text.trim().to_owned())
+}
+
+/// Reads a secret file and parses it as a token.
+pub fn read_token(path: &Path) -> Result<TokenSecret, SecretError> {
+    let text = read(path)?;
+    text.parse().map_err(|source| SecretError::NoToken {
+        path: path.to_path_buf(),
+        source,
+    })
+}
+
+/// Returns the token in a file. If the file does not exist, creates it with a new token and
+/// owner-only permissions.
+pub fn read_or_create_token(path: &Path) -> Result<TokenSecret, SecretError> {
+    match read_token(path) {
+        Err(SecretError::Unreadable { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+        }
+        read => return read,
+    }
+    match StagedSecret::write(path, TokenSecret::generate().reveal())?.install() {
+        // Another node created the file first.
+        Err(SecretError::Unwritable { source, .. })
+            if source.kind() == io::ErrorKind::AlreadyExists => {}
+        installed => installed?,
+    }
+    read_token(path)
+}
+
+/// A secret written to an owner-only temporary file next to its destination. Dropping this value
+/// removes the temporary file.
+#[derive(Debug)]
+pub struct StagedSecret {
+    temp_path: PathBuf,
+    path: PathBuf,
+}
+
+impl StagedSecret {
+    /// Writes the secret to a temporary file and fsyncs it.
+    pub fn write(path: &Path, secret: &str) -> Result<Self, SecretError> {
+        let mut name = path.file_name().unwrap_or_default().to_owned();
+        name.push(format!(".{:016x}", rand::random::<u64>()));
+        let staged = Self {
+            temp_path: path.with_file_name(name),
+            path: path.to_path_buf(),
+        };
+        let written = create_private(&staged.temp_path).and_then(|mut file| {
+            file.write_all(format!("{secret}\n").as_bytes())?;
+            file.sync_all()
+        });
+        written.map_err(|source| staged.unwritable(source))?;
+        Ok(staged)
+    }
+
+    /// Installs the secret at its destination. Fails if the destination exists, and leaves that
+    /// file unchanged.
+    pub fn install(self) -> Result<(), SecretError> {
+        // Unlike a rename, a hard link never replaces an existing file.
+        fs::hard_link(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
+    }
+
+    /// Atomically replaces the destination, so that a reader sees either the old or the new secret.
+    pub fn replace(self) -> Result<(), SecretError> {
+        fs::rename(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
+    }
+
+    fn unwritable(&self, source: io::Error) -> SecretError {
+        SecretError::Unwritable {
+            path: self.path.clone(),
+            source,
+        }
+    }
+}
+
+impl Drop for StagedSecret {
+    fn drop(&mut self) {
+        // Ignore errors: the file is gone after a rename, and a leftover file is still owner-only.
+        drop(fs::remove_file(&self.temp_path));
+    }
+}
+
+/// Creates a new file with owner-only permissions.
+fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.open(path)
+}
+
+/// Returns the file's mode if users other than the owner can access it, and `None` otherwise. A
+/// file owned by root may be group-readable, so that a service can read a secret that it cannot
+/// modify.
+#[cfg(unix)]
+pub fn insecure_mode(metadata: &fs::Metadata) -> Option<u32> {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let others = if metadata.uid() == 0 { 0o037 } else { 0o077 };
+    (metadata.mode() & others != 0).then(|| metadata.mode() & 0o777)
+}
+
+#[cfg(not(unix))]
+pub(crate) fn insecure_mode(_metadata: &fs::Metadata) -> Option<u32> {
+    None
+}
+
+/// An error from reading or writing a secret file.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretError {
+    /// The file does not exist or cannot be read.
+    #[error("{} cannot be read", path.display())]
+    Unreadable {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// The file cannot be created or written.
+    #[error("{} cannot be written", path.display())]
+    Unwritable {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// The file is accessible to other users, so the secret may have leaked.
+    #[error(
+        "{} is a secret that others can read (its mode is {mode:o}): chmod 600 it, and replace the secret if others may have seen it",
+        path.display()
+    )]
+    Open {
+        /// The path of the file.
+        path: PathBuf,
+        /// The file's permission bits.
+        mode: u32,
+    },
+    /// The file does not contain a valid token.
+    #[error("{} holds no token", path.display())]
+    NoToken {
+        /// The path of the file.
+        path: PathBuf,
+        /// The parse error, which does not include the file's contents.
+        source: TokenSecretError,
+    },
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+    use super::*;
+
+    #[test]
+    fn token_file_is_created_once_with_owner_only_mode() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("admin.token");
+
+        let created = read_or_create_token(&path).unwrap();
+        let another = StagedSecret::write(&path, "another").unwrap().install();
+        let again = read_or_create_token(&path).unwrap();
+
+        assert!(another.is_err(), "nothing is written over");
+        assert_eq!(created.reveal(), again.reveal());
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+        let nowhere = directory.path().join("none/admin.token");
+        let error = read_or_create_token(&nowhere).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            format!("{} cannot be written", nowhere.display())
+        );
+    }
+
+    #[test]
+    fn secret_accessible_to_others_is_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("secret");
+        fs::write(&path, " text\n").unwrap();
+        let owner = fs::metadata(&path).unwrap().uid();
+
+        for (mode, others) in [
+            (0o600, false),
+            (0o400, false),
+            // Group read access is allowed only if root owns the file.
+            (0o640, owner != 0),
+            (0o660, true),
+            (0o604, true),
+            (0o644, true),
+        ] {
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+
+            let read = read(&path);
+
+            if others {
+                let shown = path.display();
+                let expected = format!(
+                    "{shown} is a secret that others can read (its mode is {mode:o}): chmod 600 it, and replace the secret if \
+                     others may have seen it"
+                );
+                assert_eq!(read.unwrap_err().to_string(), expected);
+            } else {
+                assert_eq!(read.unwrap(), "text", "{mode:o}");
+            }
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! The names, scopes and limits of API tokens. This module never handles a token's secret.
+
+use std::fmt;
+use std::num::{NonZeroU32, NonZeroU64};
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
+
+use super::{NameError, SequenceName};
+
+/// The maximum length of a token name, in bytes.
+const TOKEN_NAME_LENGTH_MAX: usize = 64;
+/// The maximum number of scopes per token, enough for the sequences of one application.
+const SCOPES_MAX: usize = 16;
+
+/// A valid token name: `[A-Za-z0-9][A-Za-z0-9._-]{0,63}`. The name is not secret.
+///
+/// ```
+/// # mod highwater { pub use highwater_common::{secrets::*, sequence::*, wire}; }
+/// use highwater::TokenName;
+///
+/// let name: TokenName = "worker-7".parse()?;
+/// assert_eq!(name.as_str(), "worker-7");
+/// assert!("worker 7".parse::<TokenName>().is_err());
+/// # Ok::<(), highwater::TokenNameError>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct TokenName(SmolStr);
+
+impl TokenName {
+    /// Returns the name as a string slice.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for TokenName {
+    type Err = TokenNameError;
+
+    fn from_str(text: &str) -> Result<Self, TokenNameError> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let has_valid_start = text
+            .bytes()
+            .next()
+            .is_some_and(|b| b.is_ascii_alphanumeric());
+        if has_valid_start && text.len() <= TOKEN_NAME_LENGTH_MAX && text.bytes().all(is_allowed) {
+            Ok(Self(text.into()))
+        } else {
+            Err(TokenNameError {
+                text: text.to_owned(),
+            })
+        }
+    }
+}
+
+impl TryFrom<String> for TokenName {
+    type Error = TokenNameError;
+
+    fn try_from(text: String) -> Result<Self, TokenNameError> {
+        text.parse()
+    }
+}
+
+impl From<TokenName> for String {
+    fn from(name: TokenName) -> Self {
+        name.as_str().to_owned()
+    }
+}
+
+impl fmt::Display for TokenName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The error for a string that is not a valid token name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{text:?} is no name of a token: use 1 to {TOKEN_NAME_LENGTH_MAX} letters, digits, '.', '_' or '-', and begin with a letter \
+     or digit"
+)]
+pub struct TokenNameError {
+    text: String,
+}
+
+/// A permission of a token, written as `read`, `lease:photos`, `lease:photos*` or `admin`.
+///
+/// ```
+/// # mod highwater { pub use highwater_common::{secrets::*, sequence::*, wire}; }
+/// use highwater::Scope;
+///
+/// let scope: Scope = "lease:photos*".parse()?;
+/// assert!(scope.leases(&"photos.2026".parse().unwrap()));
+/// assert!(!scope.leases(&"albums".parse().unwrap()));
+/// # Ok::<(), highwater::ScopeError>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum Scope {
+    /// Allows reading everything except backups and tokens.
+    Read,
+    /// Allows leasing from and reading this sequence.
+    Lease(SequenceName),
+    /// Allows leasing from and reading every sequence whose name has this prefix. `None` matches
+    /// all sequences.
+    LeasePrefix(Option<SequenceName>),
+    /// Allows everything.
+    Admin,
+}
+
+impl Scope {
+    /// Returns whether this scope allows leasing from `sequence`.
+    #[must_use]
+    pub fn leases(&self, sequence: &SequenceName) -> bool {
+        match self {
+            Self::Read => false,
+            Self::Lease(name) => name == sequence,
+            Self::LeasePrefix(None) | Self::Admin => true,
+            Self::LeasePrefix(Some(prefix)) => sequence.as_str().starts_with(prefix.as_str()),
+        }
+    }
+}
+
+impl FromStr for Scope {
+    type Err = ScopeError;
+
+    fn from_str(text: &str) -> Result<Self, ScopeError> {
+        match text {
+            "read" => return Ok(Self::Read),
+            "admin" => return Ok(Self::Admin),
+            "lease:*" => return Ok(Self::LeasePrefix(None)),
+            _ => {}
+        }
+        let Some(names) = text.strip_prefix("lease:") else {
+            return Err(ScopeError::Unknown {
+                text: text.to_owned(),
+            });
+        };
+        match names.strip_suffix('*') {
+            Some(prefix) => Ok(Self::LeasePrefix(Some(prefix.parse()?))),
+            None => Ok(Self::Lease(names.parse()?)),
+        }
+    }
+}
+
+impl TryFrom<String> for Scope {
+    type Error = ScopeError;
+
+    fn try_from(text: String) -> Result<Self, ScopeError> {
+        text.parse()
+    }
+}
+
+impl From<Scope> for String {
+    fn from(scope: Scope) -> Self {
+        scope.to_string()
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Read => f.write_str("read"),
+            Self::Lease(name) => write!(f, "lease:{name}"),
+            Self::LeasePrefix(None) => f.write_str("lease:*"),
+            Self::LeasePrefix(Some(prefix)) => write!(f, "lease:{prefix}*"),
+            Self::Admin => f.write_str("admin"),
+        }
+    }
+}
+
+/// The error for a string that is not a valid scope.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ScopeError {
+    /// The string is not one of the known forms.
+    #[error("{text:?} is no scope: use read, lease:NAME, lease:PREFIX* or admin")]
+    Unknown {
+        /// The rejected string.
+        text: String,
+    },
+    /// The sequence name or prefix is invalid.
+    #[error("a scope names no sequence, because {0}")]
+    Name(#[from] NameError),
+}
+
+/// The 1 to 16 scopes of a token. An operation is allowed if any of them allows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Vec<Scope>", into = "Vec<Scope>")]
+pub struct Scopes(Vec<Scope>);
+
+impl Scopes {
+    /// Iterates over the scopes in the order in which they were given.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Scope> {
+        self.0.iter()
+    }
+
+    /// Returns whether the scopes allow everything.
+    #[must_use]
+    pub fn administer(&self) -> bool {
+        self.0.contains(&Scope::Admin)
+    }
+
+    /// Returns whether the scopes allow reading everything except backups and tokens.
+    #[must_use]
+    pub fn read(&self) -> bool {
+        self.administer() || self.0.contains(&Scope::Read)
+    }
+
+    /// Returns whether the scopes allow leasing from `sequence`.
+    #[must_use]
+    pub fn lease(&self, sequence: &SequenceName) -> bool {
+        self.0.iter().any(|scope| scope.leases(sequence))
+    }
+}
+
+impl From<Scope> for Scopes {
+    fn from(scope: Scope) -> Self {
+        Self(vec![scope])
+    }
+}
+
+impl TryFrom<Vec<Scope>> for Scopes {
+    type Error = ScopesError;
+
+    fn try_from(scopes: Vec<Scope>) -> Result<Self, ScopesError> {
+        if (1..=SCOPES_MAX).contains(&scopes.len()) {
+            Ok(Self(scopes))
+        } else {
+            Err(ScopesError {
+                found: scopes.len(),
+            })
+        }
+    }
+}
+
+impl From<Scopes> for Vec<Scope> {
+    fn from(scopes: Scopes) -> Self {
+        scopes.0
+    }
+}
+
+impl fmt::Display for Scopes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scopes: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        f.write_str(&scopes.join(" "))
+    }
+}
+
+/// The error for an empty list of scopes, or one that is too long.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{found} scopes are not 1 to {SCOPES_MAX}: use a prefix, such as lease:photos*, or several tokens"
+)]
+pub struct ScopesError {
+    found: usize,
+}
+
+/// The limits that each node applies to the clients of a token. An omitted limit means unlimited.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "an object")]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+pub struct TokenLimits {
+    /// Maximum requests per second.
+    pub requests_per_second: Option<NonZeroU32>,
+    /// Maximum ids leased per second.
+    pub ids_per_second: Option<NonZeroU64>,
+    /// Maximum ids per lease.
+    pub lease_max: Option<NonZeroU32>,
+    /// Maximum concurrent connections.
+    pub connections: Option<NonZeroU32>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn scopes(texts: &[&str]) -> Scopes {
+        let scopes: Vec<Scope> = texts.iter().map(|text| text.parse().unwrap()).collect();
+        scopes.try_into().unwrap()
+    }
+
+    #[test]
+    fn scopes_round_trip_and_invalid_ones_are_rejected() {
+        for text in ["read", "admin", "lease:*", "lease:photos", "lease:photos.*"] {
+            assert_eq!(text.parse::<Scope>().unwrap().to_string(), text);
+        }
+        for (text, error) in [
+            (
+                "write",
+                "\"write\" is no scope: use read, lease:NAME, lease:PREFIX* or admin",
+            ),
+            (
+                "lease:a/b",
+                "a scope names no sequence, because a sequence name has '/' at byte 1: use letters and digits, and after the first \
+                 also '.', '_', ':' and '-'",
+            ),
+            (
+                "lease:",
+                "a scope names no sequence, because a sequence name is empty: use 1 to 128 letters, digits, '.', '_', ':' or '-'",
+            ),
+        ] {
+            assert_eq!(text.parse::<Scope>().unwrap_err().to_string(), error);
+        }
+        for text in [
+            "",
+            "Read",
+            "lease",
+            "lease:a**",
+            "lease:**",
+            "lease:*a",
+            "admin ",
+        ] {
+            assert!(text.parse::<Scope>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn permissions_are_union_of_scopes() {
+        let name = |text: &str| text.parse::<SequenceName>().unwrap();
+        let (photos, photos_2, albums) = (name("photos"), name("photos2"), name("albums"));
+        // Each row has the scopes, then whether they allow admin, read, and a lease from each of
+        // the three sequences.
+        for (given, allowed) in [
+            (&["read"][..], [false, true, false, false, false]),
+            (&["admin"], [true; 5]),
+            (&["lease:photos"], [false, false, true, false, false]),
+            (&["lease:photos*"], [false, false, true, true, false]),
+            (&["lease:*"], [false, false, true, true, true]),
+            (&["lease:albums", "read"], [false, true, false, false, true]),
+        ] {
+            let scopes = scopes(given);
+
+            let actual = [
+                scopes.administer(),
+                scopes.read(),
+                scopes.lease(&photos),
+                scopes.lease(&photos_2),
+                scopes.lease(&albums),
+            ];
+            assert_eq!(actual, allowed, "{scopes}");
+        }
+    }
+
+    #[test]
+    fn token_has_1_to_16_scopes() {
+        for length in [0, SCOPES_MAX + 1] {
+            let error = Scopes::try_from(vec![Scope::Read; length]).unwrap_err();
+            assert_eq!(
+                error.to_string(),
+                format!(
+                    "{length} scopes are not 1 to 16: use a prefix, such as lease:photos*, or several tokens"
+                )
+            );
+        }
+        assert_eq!(scopes(&["read"; SCOPES_MAX]).iter().len(), 16);
+    }
+
+    #[test]
+    fn token_name_has_1_to_64_allowed_characters() {
+        let longest = "a".repeat(TOKEN_NAME_LENGTH_MAX);
+        for text in ["w", "7", "worker-7", "A.b_c", &longest] {
+            assert_eq!(text.parse::<TokenName>().unwrap().as_str(), text);
+        }
+        for text in [
+            "",
+            "-w",
+            ".",
+            "a/b",
+            "a b",
+            "ä",
+            "a:b",
+            &format!("{longest}a"),
+        ] {
+            let error = text.parse::<TokenName>().unwrap_err();
+            assert!(
+                error.to_string().contains("is no name of a token"),
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Certificate trust: loads CA certificates, verifies servers and describes TLS errors.
+//!
+//! Clients and nodes share this module, so both read the same files by the same rules.
+
+use std::error::Error;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+use std::time::SystemTime;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{
+    AlertDescription, CertificateError, DigitallySignedStruct, Error as TlsError, RootCertStore,
+    SignatureScheme,
+};
+
+/// The maximum size of a certificate file. A full system CA bundle has a few hundred KiB.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// An error from loading a CA certificate file.
+#[derive(Debug, thiserror::Error)]
+pub enum TrustError {
+    /// The file cannot be read or is larger than 1 MiB.
+    #[error("{} cannot be read", path.display())]
+    Unreadable {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// The file contains no certificate, or contains an invalid one.
+    #[error("{} holds no certificate: name a file with BEGIN CERTIFICATE in it", path.display())]
+    NoCertificate {
+        /// The path of the file.
+        path: PathBuf,
+    },
+}
+
+/// Returns the shared crypto provider.
+#[expect(
+    deprecated,
+    reason = "what the library would rather have needs more than a C compiler to be built"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+        LazyLock::new(|| Arc::new(ring::default_provider()));
+    Arc::clone(&PROVIDER)
+}
+
+/// Reads a whole file. Fails if it is larger than `FILE_BYTES_MAX`.
+pub fn read_bounded(mut file: File) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.by_ref().take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    if file.read(&mut [0])? != 0 {
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            format!("it has more than {FILE_BYTES_MAX} bytes"),
+        ));
+    }
+    Ok(bytes)
+}
+
+/// Parses the certificates in PEM data. Returns an empty list if any of them is corrupt.
+pub fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    found.unwrap_or_default()
+}
+
+/// Builds a root store from PEM data. Returns `None` if there is no certificate, or if any
+/// certificate is not a valid trust anchor.
+pub fn root_store(pem: &[u8]) -> Option<Arc<RootCertStore>> {
+    let mut store = RootCertStore::empty();
+    for certificate in certificates(pem) {
+        store.add(certificate).ok()?;
+    }
+    (!store.is_empty()).then(|| Arc::new(store))
+}
+
+/// Returns a verifier that trusts server certificates issued by these CAs.
+pub fn verifier(root_store: Arc<RootCertStore>) -> Option<Arc<WebPkiServerVerifier>> {
+    let builder = WebPkiServerVerifier::builder_with_provider(root_store, provider());
+    builder.build().ok()
+}
+
+/// Returns whether the text is a valid certificate name: a host name, an IP address or a wildcard
+/// such as `*.example`.
+pub fn is_host(text: &str) -> bool {
+    ServerName::try_from(text.strip_prefix("*.").unwrap_or(text)).is_ok()
+}
+
+/// Returns whether the certificate is currently valid under these CAs, ignoring the names that it
+/// covers.
+pub fn is_trusted(certificate: &CertificateDer<'_>, ca_pem: &[u8]) -> bool {
+    let Some(verifier) = root_store(ca_pem).and_then(verifier) else {
+        return false;
+    };
+    // The verifier checks the name last, so a name mismatch means that all other checks passed.
+    let placeholder_name = ServerName::from(std::net::IpAddr::from([0; 16]));
+    let verified =
+        verifier.verify_server_cert(certificate, &[], &placeholder_name, &[], UnixTime::now());
+    matches!(
+        verified,
+        Ok(_)
+            | Err(TlsError::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
+            ))
+    )
+}
+
+/// Loads the system trust store.
+pub fn system_root_store() -> Arc<RootCertStore> {
+    let mut store = RootCertStore::empty();
+    // Some systems ship a few unparsable certificates. If none can be loaded, each connection fails
+    // with a certificate error.
+    store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Arc::new(store)
+}
+
+/// A verifier that trusts the CAs in a file. It reloads the file when it changes, so CAs can be
+/// rotated without a restart.
+#[derive(Debug)]
+pub struct CaFileVerifier {
+    path: PathBuf,
+    current: RwLock<LoadedCaFile>,
+}
+
+#[derive(Debug, Clone)]
+struct LoadedCaFile {
+    file_version: Option<FileVersion>,
+    verifier: Arc<WebPkiServerVerifier>,
+}
+
+impl CaFileVerifier {
+    /// Loads the file. Fails if it contains no valid CA certificate.
+    pub fn open(path: &Path) -> Result<Self, TrustError> {
+        Ok(Self {
+            path: path.to_owned(),
+            current: RwLock::new(LoadedCaFile::load(path)?),
+        })
+    }
+
+    fn verifier(&self) -> Arc<WebPkiServerVerifier> {
+        // Clone in one statement, so that the read lock is released before the write lock is taken.
+        let known = (self.current.read())
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        if known.file_version == file_version(&self.path) {
+            return known.verifier;
+        }
+        // If the file is missing or partly written, keep the old CAs and try again on the next
+        // connection.
+        let Ok(new) = LoadedCaFile::load(&self.path) else {
+            return known.verifier;
+        };
+        let verifier = Arc::clone(&new.verifier);
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = new;
+        verifier
+    }
+}
+
+impl LoadedCaFile {
+    fn load(path: &Path) -> Result<Self, TrustError> {
+        // Take the version before reading, so that a concurrent change triggers another reload.
+        let file_version = file_version(path);
+        let unreadable = |source| TrustError::Unreadable {
+            path: path.to_owned(),
+            source,
+        };
+        let pem = File::open(path)
+            .and_then(read_bounded)
+            .map_err(unreadable)?;
+        let verifier = root_store(&pem).and_then(verifier);
+        let verifier = verifier.ok_or_else(|| TrustError::NoCertificate {
+            path: path.to_owned(),
+        })?;
+        Ok(Self {
+            file_version,
+            verifier,
+        })
+    }
+}
+
+/// A file's modification time and inode. The inode detects a replacement that has the same
+/// modification time.
+type FileVersion = (SystemTime, u64);
+
+fn file_version(path: &Path) -> Option<FileVersion> {
+    let found = path.metadata().ok()?;
+    #[cfg(unix)]
+    let file_id = std::os::unix::fs::MetadataExt::ino(&found);
+    #[cfg(not(unix))]
+    let file_id = found.len();
+    Some((found.modified().ok()?, file_id))
+}
+
+impl ServerCertVerifier for CaFileVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, TlsError> {
+        self.verifier()
+            .verify_server_cert(end_entity, intermediates, name, ocsp, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, TlsError> {
+        self.verifier()
+            .verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, TlsError> {
+        self.verifier()
+            .verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.verifier().supported_verify_schemes()
+    }
+}
+
+/// Returns a readable description of the TLS error in an error chain, if there is one.
+pub fn describe_tls_failure(error: &(dyn Error + 'static)) -> Option<String> {
+    let mut next = Some(error);
+    while let Some(error) = next {
+        if let Some(error) = error.downcast_ref::<TlsError>() {
+            return Some(describe_tls_error(error));
+        }
+        // `io::Error::source` skips the wrapped error and returns that error's source, so use
+        // `get_ref`.
+        let inner = error
+            .downcast_ref::<io::Error>()
+            .and_then(io::Error::get_ref);
+        next = match inner {
+            Some(inner) => Some(inner),
+            None => error.source(),
+        };
+    }
+    None
+}
+
+fn describe_tls_error(error: &TlsError) -> String {
+    let text = match error {
+        TlsError::InvalidCertificate(fault) => match fault {
+            CertificateError::UnknownIssuer => "its certificate is from an unknown authority",
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+                "its certificate has expired"
+            }
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                "its certificate is not valid yet: compare the clocks"
+            }
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                "its certificate is for other names"
+            }
+            fault => return format!("its certificate is not valid: {fault}"),
+        },
+        TlsError::InvalidMessage(_) => "it does not speak TLS",
+        TlsError::NoCertificatesPresented => "it shows no certificate",
+        TlsError::AlertReceived(
+            AlertDescription::BadCertificate
+            | AlertDescription::CertificateExpired
+            | AlertDescription::CertificateRequired
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::UnknownCA
+            | AlertDescription::UnsupportedCertificate,
+        ) => "it does not believe the certificate that it was shown",
+        TlsError::AlertReceived(alert) => return format!("it refuses: {alert:?}"),
+        error => return error.to_string(),
+    };
+    text.to_owned()
+}

@@ -1,0 +1,73 @@
+//! Bodies that only the server and the CLI use: the pending restore and per-token sequence limits.
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterBody, Number};
+use crate::sequence::{SequenceName, TokenName};
+
+/// The response to `GET /v1/cluster`. Unknown values are null.
+// A new field in the public `ClusterBody` would break programs that construct or destructure it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(
+    feature = "test-util",
+    derive(schemars::JsonSchema),
+    schemars(rename = "ClusterBody")
+)]
+pub struct ClusterStatusBody {
+    /// The fields of release 0.1.0.
+    #[serde(flatten)]
+    pub cluster: ClusterBody,
+    /// Present if a restore affects sequences that are created from now on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreBody>,
+}
+
+/// The effect of a restore on sequences that were not in the backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+pub struct RestoreBody {
+    /// Whether the restore is pending. Until `POST /v1/cluster/finish-restore`, every new sequence
+    /// is advanced.
+    pub pending: bool,
+    /// The distance by which a new sequence is advanced.
+    pub advance_by: Number,
+    /// The percentage of its ids that a new sequence skips in addition.
+    pub advance_percent: u64,
+    /// The number of floors whose sequence has not been created yet.
+    pub unused_floors: u64,
+}
+
+/// The response to `POST /v1/cluster/finish-restore`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+pub struct FinishedRestoreBody {
+    /// Whether this request finished a restore. False if no restore was pending.
+    pub changed: bool,
+    /// The number of floors whose sequence has not been created yet. They stay in effect.
+    pub unused_floors: u64,
+    /// The names of the first 100 such sequences.
+    pub unused_floor_names: Vec<SequenceName>,
+}
+
+/// The request body of `PUT /v1/tokens/{name}/sequence-limit`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, expecting = "an object")]
+pub struct SetSequenceLimitBody {
+    /// The maximum number of sequences that the token may create through auto-create.
+    pub limit: u64,
+}
+
+/// A token's limit on creating sequences, and its usage. The limit does not apply to an admin
+/// token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+pub struct SequenceLimitBody {
+    /// The token's name.
+    pub name: TokenName,
+    /// The number of sequences that the token has created since the cluster reached feature level
+    /// 3.
+    pub created: u64,
+    /// The maximum number of sequences that the token may create.
+    pub limit: u64,
+}

@@ -1,0 +1,84 @@
+//! The `Idempotency-Key` header, which makes retries safe
+//! (draft-ietf-httpapi-idempotency-key-header).
+
+use std::fmt;
+use std::str::FromStr;
+
+use rand::rngs::OsRng;
+use rand::{Rng as _, TryRngCore as _};
+
+/// The name of the request header.
+pub const KEY_HEADER: &str = "idempotency-key";
+/// The response header that marks a replay of an earlier response to the same key.
+pub const REPLAYED_HEADER: &str = "idempotency-replayed";
+/// The maximum length of an idempotency key, in bytes.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+
+/// An idempotency key. For 10 minutes, the cluster treats requests with the same key as one
+/// request, whichever node receives them.
+///
+/// A key consists of 1 to [`IDEMPOTENCY_KEY_BYTES_MAX`] printable ASCII characters, without leading
+/// or trailing spaces.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct IdempotencyKey(String);
+
+impl IdempotencyKey {
+    /// Generates a unique key from 128 random bits.
+    #[must_use]
+    pub fn random() -> Self {
+        // A forked child would repeat the output of its parent's thread-local generator.
+        Self(format!("{:032x}", OsRng.unwrap_err().random::<u128>()))
+    }
+
+    /// Returns the key as a string.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for IdempotencyKey {
+    type Err = IdempotencyKeyError;
+
+    fn from_str(text: &str) -> Result<Self, IdempotencyKeyError> {
+        let visible = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
+        let fits = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len());
+        if fits && text.trim() == text && text.bytes().all(visible) {
+            Ok(Self(text.to_owned()))
+        } else {
+            Err(IdempotencyKeyError)
+        }
+    }
+}
+
+impl fmt::Display for IdempotencyKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// An error for a string that is not a valid idempotency key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a request key has 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters")]
+pub struct IdempotencyKeyError;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_must_be_1_to_255_printable_characters() {
+        let longest = "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX);
+        for text in ["k", "order 17/2", &longest] {
+            assert_eq!(text.parse::<IdempotencyKey>().unwrap().as_str(), text);
+        }
+        for text in ["", " k", "k ", "a\nb", "a\tb", "ä", &format!("{longest}k")] {
+            assert_eq!(
+                text.parse::<IdempotencyKey>(),
+                Err(IdempotencyKeyError),
+                "{text:?}"
+            );
+        }
+        assert_ne!(IdempotencyKey::random(), IdempotencyKey::random());
+    }
+}

@@ -1,0 +1,256 @@
+//! A cheap online check of one sequence's grants for uniqueness (I1) and ordering (I2).
+//!
+//! Every violation that it counts is real, but it can miss some: a line that is recorded late is
+//! not checked for ordering against every line recorded before it. The full checker runs at the
+//! end.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use highwater_history::{LeaseOutcome, Line, Operation};
+
+/// How long individual responses are kept for the ordering check. Longer than any request takes.
+const RETENTION_NS: u64 = 30_000_000_000;
+
+/// An incremental checker for one sequence with an increment of 1.
+#[derive(Debug, Default)]
+pub(super) struct OnlineChecker {
+    /// The granted values as contiguous ranges, mapping first value to last. The size grows only
+    /// with the number of gaps.
+    granted_ranges: BTreeMap<u64, u64>,
+    /// Recent responses, sorted by receive time.
+    responses: VecDeque<Response>,
+    /// Each worker's latest request with an idempotency key. A retry returns the same range.
+    keyed: BTreeMap<String, KeyedRequest>,
+    /// Number of grants, counting each idempotency key once.
+    pub(super) grants: u64,
+    /// Number of grants that overlap another grant.
+    pub(super) duplicates: u64,
+    /// Number of grants that are not above a grant received before their request was sent.
+    pub(super) order_violations: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Response {
+    received_ns: u64,
+    /// The highest value in all grants received up to this time.
+    high: u64,
+}
+
+#[derive(Debug)]
+struct KeyedRequest {
+    key: String,
+    /// Send time of the first attempt, because a retry may return the first attempt's grant.
+    sent_ns: u64,
+    granted: Option<(u64, u64)>,
+}
+
+impl OnlineChecker {
+    /// Checks one history line. Returns `true` if it holds a new grant and not a replay.
+    pub(super) fn observe(&mut self, line: &Line) -> bool {
+        let Operation::Lease { key, outcome, .. } = &line.operation else {
+            return false;
+        };
+        let range = match outcome {
+            LeaseOutcome::Granted { first, last, .. } => Some((*first, *last)),
+            LeaseOutcome::NotApplied | LeaseOutcome::Unknown => None,
+        };
+        let mut sent_ns = line.sent_ns;
+        if let Some(key) = key {
+            let keyed = self.keyed.get(&line.worker);
+            if let Some(keyed) = keyed.filter(|keyed| keyed.key == *key) {
+                if keyed.granted.is_some() && keyed.granted == range {
+                    return false;
+                }
+                sent_ns = keyed.sent_ns;
+            }
+            let keyed = KeyedRequest {
+                key: key.clone(),
+                sent_ns,
+                granted: range,
+            };
+            self.keyed.insert(line.worker.clone(), keyed);
+        }
+        if let Some(range) = range {
+            self.grant(range, (sent_ns, line.received_ns));
+        }
+        range.is_some()
+    }
+
+    fn grant(&mut self, (first, last): (u64, u64), (sent_ns, received_ns): (u64, u64)) {
+        let before = self
+            .responses
+            .partition_point(|one| one.received_ns < sent_ns);
+        let before = before.checked_sub(1).and_then(|at| self.responses.get(at));
+        if before.is_some_and(|before| first <= before.high) {
+            self.order_violations += 1;
+        }
+        self.grants += 1;
+        self.receive(received_ns, last);
+        if !self.insert_range(first, last) {
+            self.duplicates += 1;
+        }
+    }
+
+    /// Inserts a response in order of receive time, which is nearly always at the end.
+    fn receive(&mut self, received_ns: u64, last: u64) {
+        let at = self
+            .responses
+            .partition_point(|one| one.received_ns <= received_ns);
+        let before = at.checked_sub(1).and_then(|at| self.responses.get(at));
+        let high = before.map_or(last, |before| before.high.max(last));
+        self.responses.insert(at, Response { received_ns, high });
+        for later in self.responses.range_mut(at..) {
+            later.high = later.high.max(high);
+        }
+        // Keep the newest expired response, because its `high` summarizes all earlier ones.
+        let cutoff = received_ns.saturating_sub(RETENTION_NS);
+        while self
+            .responses
+            .get(1)
+            .is_some_and(|next| next.received_ns < cutoff)
+        {
+            self.responses.pop_front();
+        }
+    }
+
+    /// Marks the range as granted. Returns `false` if it overlaps an earlier grant.
+    fn insert_range(&mut self, first: u64, last: u64) -> bool {
+        let mut is_new = true;
+        let (mut from, mut to) = (first, last);
+        // Merge overlapping and adjacent ranges into this one.
+        while let Some((&low, &high)) = self
+            .granted_ranges
+            .range(..=to.saturating_add(1))
+            .next_back()
+        {
+            if high.saturating_add(1) < from {
+                break;
+            }
+            is_new &= high < first || last < low;
+            self.granted_ranges.remove(&low);
+            from = from.min(low);
+            to = to.max(high);
+        }
+        self.granted_ranges.insert(from, to);
+        is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_common::sequence::RangeCount;
+
+    use super::*;
+
+    /// Builds a lease line. `times` holds the send and receive times.
+    fn line(worker: &str, key: Option<&str>, times: (u64, u64), outcome: LeaseOutcome) -> Line {
+        Line {
+            worker: worker.to_owned(),
+            node: Some(1),
+            sequence: "s".parse().unwrap(),
+            sent_ns: times.0,
+            received_ns: times.1,
+            operation: Operation::Lease {
+                count: RangeCount::ONE,
+                key: key.map(str::to_owned),
+                outcome,
+            },
+        }
+    }
+
+    fn range(first: u64, last: u64) -> LeaseOutcome {
+        LeaseOutcome::Granted {
+            first,
+            last,
+            increment: 1,
+        }
+    }
+
+    /// Checks the lines and returns the counts of duplicates and order violations.
+    fn violations(lines: &[Line]) -> (u64, u64) {
+        let mut checker = OnlineChecker::default();
+        for line in lines {
+            checker.observe(line);
+        }
+        (checker.duplicates, checker.order_violations)
+    }
+
+    #[test]
+    fn detects_overlap_with_any_earlier_grant() {
+        let unshared = [(5, 8), (1, 2), (3, 4), (10, 12)];
+        let concurrent = |(first, last)| line("w1", None, (1, 9), range(first, last));
+        let with = |more| {
+            let ranges = unshared.into_iter().chain([more]);
+            violations(&ranges.map(concurrent).collect::<Vec<_>>())
+        };
+
+        assert_eq!(with((9, 9)), (0, 0));
+        assert_eq!(with((13, 20)), (0, 0));
+        for shared in [(1, 1), (4, 5), (9, 10), (8, 9), (11, 11), (1, 20), (12, 13)] {
+            assert_eq!(with(shared), (1, 0), "{shared:?}");
+        }
+    }
+
+    #[test]
+    fn merges_adjacent_ranges() {
+        let mut checker = OnlineChecker::default();
+        for first in [3, 1, 2, 5, 4, 9] {
+            checker.observe(&line("w1", None, (1, 9), range(first, first)));
+        }
+
+        assert_eq!(checker.granted_ranges, BTreeMap::from([(1, 5), (9, 9)]));
+    }
+
+    #[test]
+    fn detects_grant_below_earlier_response() {
+        let high = line("w1", None, (1, 5), range(10, 10));
+        let sent_at = |sent| line("w2", None, (sent, sent + 9), range(7, 7));
+
+        assert_eq!(violations(&[high.clone(), sent_at(6)]), (0, 1));
+        // The requests were concurrent, so either order is valid.
+        assert_eq!(violations(&[high.clone(), sent_at(5)]), (0, 0));
+        // A higher grant received later neither causes nor hides a violation.
+        let later = line("w3", None, (1, 20), range(50, 50));
+        assert_eq!(
+            violations(&[later.clone(), high.clone(), sent_at(6)]),
+            (0, 1)
+        );
+        assert_eq!(violations(&[high, later, sent_at(5)]), (0, 0));
+    }
+
+    #[test]
+    fn pruning_old_responses_keeps_highest_value() {
+        let mut checker = OnlineChecker::default();
+        checker.observe(&line("w1", None, (1, 2), range(10, 10)));
+        for at in 0..3 {
+            let now = RETENTION_NS * 2 + at;
+            checker.observe(&line("w1", None, (now, now), range(20 + at, 20 + at)));
+        }
+        assert_eq!(checker.responses.len(), 4);
+        let now = RETENTION_NS * 4;
+        checker.observe(&line("w1", None, (now, now), range(30, 30)));
+        assert_eq!(checker.responses.len(), 2);
+        assert_eq!(checker.order_violations, 0);
+
+        checker.observe(&line("w1", None, (now, now + 1), range(15, 15)));
+
+        assert_eq!((checker.duplicates, checker.order_violations), (0, 1));
+    }
+
+    #[test]
+    fn keyed_replay_is_not_a_violation() {
+        let key = Some("k1");
+        let first = line("w1", key, (1, 2), range(1, 3));
+        let between = line("w2", None, (3, 4), range(4, 4));
+        let again = line("w1", key, (5, 6), range(1, 3));
+        assert_eq!(violations(&[first.clone(), between.clone(), again]), (0, 0));
+
+        let other_key = line("w1", Some("k2"), (5, 6), range(1, 3));
+        assert_eq!(violations(&[first, between.clone(), other_key]), (1, 1));
+
+        // The first response was lost, so the grant is ordered by the first attempt's send time.
+        let lost = line("w1", key, (1, 2), LeaseOutcome::Unknown);
+        let again = line("w1", key, (5, 6), range(1, 3));
+        assert_eq!(violations(&[lost, between, again]), (0, 0));
+    }
+}

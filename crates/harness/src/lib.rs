@@ -1,0 +1,47 @@
+//! Runs local clusters of real node processes and injects faults into them.
+//!
+//! `highwater demo`, `highwater chaos` and the tests use this crate. Applications use its public part
+//! as `highwater::chaos`.
+
+mod clock;
+mod cluster;
+mod connection;
+#[expect(missing_docs, reason = "only the `highwater` command uses it")]
+mod demo;
+mod error;
+mod flow;
+mod network;
+mod node;
+mod ports;
+mod preload;
+mod process;
+mod proxy;
+mod recorder;
+#[expect(missing_docs, reason = "only the `highwater` command uses it")]
+mod run;
+mod signals;
+#[expect(missing_docs, reason = "only the `highwater` command uses it")]
+mod summary;
+mod worker;
+
+pub use clock::monotonic_ns;
+pub use cluster::{ClusterSize, LocalCluster};
+pub use connection::{Connection, RawAnswer};
+pub use error::HarnessError;
+pub use flow::{Flow, FlowFault};
+pub use network::Network;
+pub use node::Program;
+pub use ports::ClaimedPort;
+pub use preload::{DiskAction, DiskFault, FaultyDisk, compile_faults};
+pub use process::{ProcessUse, disk_use};
+pub use proxy::{Link, Proxy};
+pub use recorder::{Progress, Recorder};
+pub use worker::Worker;
+
+pub use demo::{DemoInjection, DemoPlan, run_demo, view as demo_view};
+pub use run::{
+    ChaosInjection, ChaosPlan, ChaosSummary, Kind, Need, RunPaths, Schedule, SkippedKind,
+    TargetPlan, run_chaos, run_target,
+};
+pub use signals::interrupted;
+pub use summary::{RunResult, RunVerdict, Summary};

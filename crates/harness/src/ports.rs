@@ -1,0 +1,122 @@
+//! Port allocation for nodes, which must know each other's ports before any of them listens.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+
+use rand::Rng;
+
+use crate::HarnessError;
+
+/// The range lies below the ephemeral ports (32768 and up on Linux), so an outgoing connection
+/// cannot take a claimed port before its node listens.
+const PORT_MIN: u16 = 20_000;
+const PORT_MAX: u16 = 32_000;
+/// Random attempts per port. Most ports are free, so this is ample.
+const TRIES_PER_PORT: usize = 100;
+
+/// A loopback TCP port that no other harness on this machine will choose while this value exists.
+///
+/// A node gets its ports before it listens on them and releases them while it is down, so the TCP
+/// port cannot act as the lock. The claim holds the UDP port with the same number instead.
+#[derive(Debug)]
+pub struct ClaimedPort {
+    address: SocketAddr,
+    _claim: UdpSocket,
+}
+
+impl ClaimedPort {
+    /// Claims `wanted` distinct unused ports.
+    ///
+    /// # Errors
+    /// Returns [`HarnessError::Ports`] if too few ports are free.
+    pub fn claim(wanted: usize) -> Result<Vec<Self>, HarnessError> {
+        let mut claimed = Vec::with_capacity(wanted);
+        let mut last_error = io::Error::from(io::ErrorKind::AddrInUse);
+        for _ in 0..wanted.saturating_mul(TRIES_PER_PORT) {
+            if claimed.len() == wanted {
+                break;
+            }
+            match Self::try_claim(rand::rng().random_range(PORT_MIN..=PORT_MAX)) {
+                Ok(port) => claimed.push(port),
+                Err(error) => last_error = error,
+            }
+        }
+        if claimed.len() < wanted {
+            return Err(HarnessError::Ports {
+                wanted,
+                from: PORT_MIN,
+                to: PORT_MAX,
+                source: last_error,
+            });
+        }
+        Ok(claimed)
+    }
+
+    /// Claims two ports: a node's API port and peer port.
+    pub(crate) fn claim_two() -> Result<(Self, Self), HarnessError> {
+        let mut claimed = Self::claim(2)?.into_iter();
+        #[expect(clippy::expect_used, reason = "fewer than asked for are an error")]
+        let mut next = || claimed.next().expect("two ports");
+        Ok((next(), next()))
+    }
+
+    fn try_claim(port: u16) -> io::Result<Self> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let claim = UdpSocket::bind(address)?;
+        // A process unrelated to any harness may be listening on the TCP port.
+        TcpListener::bind(address)?;
+        Ok(Self {
+            address,
+            _claim: claim,
+        })
+    }
+
+    /// Returns the loopback address with this port.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn claimed_ports_are_distinct_and_bindable() {
+        let claimed = ClaimedPort::claim(10).unwrap();
+
+        let addresses: BTreeSet<_> = claimed.iter().map(ClaimedPort::address).collect();
+        assert_eq!(addresses.len(), 10);
+        for address in addresses {
+            assert!((PORT_MIN..=PORT_MAX).contains(&address.port()));
+            TcpListener::bind(address).unwrap();
+        }
+    }
+
+    #[test]
+    fn idle_claimed_port_cannot_be_claimed_again() {
+        let [claimed] = <[_; 1]>::try_from(ClaimedPort::claim(1).unwrap()).unwrap();
+        let port = claimed.address().port();
+
+        let error = ClaimedPort::try_claim(port).unwrap_err();
+
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+        drop(claimed);
+        ClaimedPort::try_claim(port).unwrap();
+    }
+
+    #[test]
+    fn port_with_listener_cannot_be_claimed() {
+        let [claimed] = <[_; 1]>::try_from(ClaimedPort::claim(1).unwrap()).unwrap();
+        let address = claimed.address();
+        drop(claimed);
+        let _listener = TcpListener::bind(address).unwrap();
+
+        let error = ClaimedPort::try_claim(address.port()).unwrap_err();
+
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+    }
+}

@@ -1,0 +1,130 @@
+//! The backup step of a chaos run. It takes a backup with `highwater backup` while faults are
+//! active, and reads it back with `highwater restore`.
+
+use std::path::Path;
+use std::process::{Output, Stdio};
+
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::Number;
+use serde::Deserialize;
+use tokio::process::Command;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::context::{Claim, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome};
+use super::schedule::Victim;
+use crate::{HarnessError, Program};
+
+/// The backup's contents, as `restore --json` prints them when no advance is given.
+#[derive(Debug, Deserialize)]
+struct BackupContents {
+    sequences: Vec<BackupSequence>,
+}
+
+#[derive(Debug, Deserialize)]
+struct BackupSequence {
+    sequence: SequenceName,
+    high: Option<Number>,
+}
+
+impl BackupContents {
+    fn high(&self, sequence: &SequenceName) -> Option<u64> {
+        let mut all = self.sequences.iter();
+        let found = all.find(|contents| contents.sequence == *sequence)?;
+        found.high.and_then(Number::get)
+    }
+}
+
+impl RunContext<'_> {
+    /// Takes a backup from a node and checks that it covers every grant made before the request
+    /// (I6, linearizable reads).
+    pub(super) async fn backup(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
+        let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
+            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
+        };
+        let node = held.node;
+        self.log(format_args!("back up from node {node}"));
+        let (program, file) = {
+            let cluster = self.cluster.lock().await;
+            (cluster.program(), cluster.directory().join("backup"))
+        };
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while Instant::now() < deadline {
+            if let Some(before) = self.high_water_marks().await?
+                && self.run_backup((node, &program), &file).await?
+            {
+                let contents = contents(&program, &file).await?;
+                for (sequence, high) in before {
+                    let held = contents.high(&sequence);
+                    if held < high {
+                        let text = format!(
+                            "a backup that was asked for after {high:?} was granted of {sequence} holds {held:?}"
+                        );
+                        self.report_violation("I6", text);
+                    }
+                }
+                return Ok(StepOutcome::Happened);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        let text = format!("there was no backup from node {node} in {STEP_TIMEOUT:?}");
+        self.report_violation("I10", text.clone());
+        Ok(StepOutcome::NoEffect(text))
+    }
+
+    /// Returns the high-water mark of each sequence, or `None` if the cluster is unavailable.
+    async fn high_water_marks(
+        &self,
+    ) -> Result<Option<Vec<(SequenceName, Option<u64>)>>, HarnessError> {
+        let client = self.client().await?;
+        let mut high_water_marks = Vec::new();
+        for sequence in self.workload.sequences() {
+            let Ok(contents) = client.show_sequence(sequence).await else {
+                return Ok(None);
+            };
+            high_water_marks.push((sequence.clone(), contents.high.and_then(Number::get)));
+        }
+        Ok(Some(high_water_marks))
+    }
+
+    /// Runs `highwater backup` and returns whether it succeeded.
+    async fn run_backup(
+        &self,
+        (node, program): (u64, &Program),
+        file: &Path,
+    ) -> Result<bool, HarnessError> {
+        let url = self.cluster.lock().await.url(node).unwrap_or_default();
+        let arguments = ["backup", "--force", "--url", &url].map(str::as_ref);
+        let output = run(program, arguments.into_iter().chain([file.as_ref()])).await?;
+        Ok(output.is_some_and(|output| output.status.success()))
+    }
+}
+
+async fn contents(program: &Program, file: &Path) -> Result<BackupContents, HarnessError> {
+    let unused_dir = file.with_extension("nowhere");
+    let arguments = ["restore", "--json", "--data-dir"].map(str::as_ref);
+    let paths = [unused_dir.as_ref(), file.as_ref()];
+    let output = run(program, arguments.into_iter().chain(paths)).await?;
+    let contents = output.map(|output| serde_json::from_slice(&output.stdout));
+    let unreadable = std::io::ErrorKind::InvalidData;
+    let contents = contents.and_then(Result::ok).ok_or(unreadable.into());
+    contents.map_err(HarnessError::file(file, "shown by restore"))
+}
+
+/// Runs a subcommand to completion. Returns `None` on timeout.
+async fn run<'a>(
+    program: &Program,
+    arguments: impl Iterator<Item = &'a std::ffi::OsStr>,
+) -> Result<Option<Output>, HarnessError> {
+    let running = Command::new(&program.path)
+        .args(&program.arguments)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output();
+    let Ok(output) = timeout(STEP_TIMEOUT, running).await else {
+        return Ok(None);
+    };
+    output
+        .map(Some)
+        .map_err(HarnessError::file(&program.path, "run"))
+}

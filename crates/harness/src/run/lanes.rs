@@ -1,0 +1,99 @@
+//! Executes the fault schedule. The four lanes run concurrently, and each finishes one step before
+//! it starts the next.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::ChaosInjection;
+use super::context::{RunContext, StepOutcome};
+use super::kind::Lane;
+use super::schedule::{Fault, Step};
+use crate::{DiskAction, HarnessError};
+
+/// Maximum extra time for a lane in which a selected kind has not taken effect yet. A slow machine
+/// needs longer for a round.
+const OVERTIME_MAX: Duration = Duration::from_secs(120);
+
+impl RunContext<'_> {
+    /// Runs all lanes until the duration has passed and every selected kind has taken effect, or
+    /// until `OVERTIME_MAX` has passed too.
+    pub(super) async fn run_lanes(&self) -> Result<(), HarnessError> {
+        let [processes, links, surroundings, members] = Lane::ALL.map(|lane| self.run_lane(lane));
+        // Box the futures, which are large.
+        tokio::try_join!(
+            Box::pin(processes),
+            Box::pin(links),
+            Box::pin(surroundings),
+            Box::pin(members),
+        )?;
+        Ok(())
+    }
+
+    async fn run_lane(&self, lane: Lane) -> Result<(), HarnessError> {
+        for step in self.plan.schedule.lane(lane) {
+            if self.is_lane_finished(lane) {
+                break;
+            }
+            sleep(step.pause).await;
+            self.coverage.borrow_mut().record_attempt(step.kind);
+            let outcome = match self.plan.injection {
+                ChaosInjection::Idle => {
+                    StepOutcome::NoEffect("it was planted that nothing happens".to_owned())
+                }
+                _ => self.inject(step).await?,
+            };
+            match outcome {
+                StepOutcome::Happened => self.coverage.borrow_mut().record_effect(step.kind),
+                StepOutcome::NoEffect(reason) => {
+                    self.log(format_args!("{} did not happen: {reason}", step.kind))
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_lane_finished(&self, lane: Lane) -> bool {
+        let end = self.started + self.plan.schedule.duration;
+        let is_missing = self.missing().iter().any(|kind| kind.lane() == lane);
+        let overtime = if is_missing && self.plan.injection != ChaosInjection::Idle {
+            OVERTIME_MAX
+        } else {
+            Duration::ZERO
+        };
+        end + overtime <= Instant::now()
+    }
+
+    async fn inject(&self, Step { fault, lasts, .. }: Step) -> Result<StepOutcome, HarnessError> {
+        // This fault takes `step_lock` exclusively, so it must not hold the shared lock below.
+        if let Fault::OldDirectory(victim, recovery) = fault {
+            return self.old_directory(victim, recovery).await;
+        }
+        let _shared_guard = self.step_lock.read().await;
+        match fault {
+            Fault::Kill(victim) => self.kill(victim, lasts).await,
+            Fault::KillAll => self.kill_all(lasts).await,
+            Fault::Terminate(victim) => self.terminate(victim, lasts).await,
+            Fault::FailingSync(victim, call, nth) => {
+                self.failing_sync(victim, (call, nth), lasts).await
+            }
+            Fault::FullDisk(victim) => self.full_disk(victim, lasts).await,
+            Fault::OldDirectory(victim, recovery) => self.old_directory(victim, recovery).await,
+            Fault::Damage(victim, damage) => self.damage_directory(victim, damage).await,
+            Fault::Links(scope, fault) => self.fault_links((scope, fault), lasts).await,
+            Fault::LostReplies(every) => self.lost_replies(every, lasts).await,
+            Fault::Stop(victim) => self.stop(victim, lasts).await,
+            Fault::SlowSync(victim, delay_ms) => {
+                self.stall_syncs(victim, DiskAction::Slow(delay_ms), lasts)
+                    .await
+            }
+            Fault::HungSync(victim) => self.stall_syncs(victim, DiskAction::Hang, lasts).await,
+            Fault::Clock(victim, seconds) => self.skew_clock(victim, seconds, lasts).await,
+            Fault::MemberAdd => self.member_add().await,
+            Fault::MemberRemove(victim) => self.member_remove(victim).await,
+            Fault::MemberReplace(victim) => self.member_replace(victim).await,
+            Fault::Backup(victim) => self.backup(victim).await,
+            Fault::MoveLeader => self.move_leader().await,
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! The recovery check at the end of a chaos run.
+//!
+//! After all faults are lifted, every node must serve requests (I10, liveness) and all members must
+//! reach the same state (I8, determinism). Missing the deadline is a violation.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use highwater_client::{Client, ClientBuilder, Grant};
+use highwater_common::sequence::{RangeCount, SequenceName};
+use highwater_common::wire::MemberBody;
+use highwater_history::Line;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::ChaosInjection;
+use super::context::{Finding, POLL_INTERVAL, RunContext};
+use crate::HarnessError;
+use crate::demo::duplicate_of;
+use crate::worker::Worker;
+
+/// Time allowed for recovery. Covers restarts, elections and a snapshot transfer on a busy machine,
+/// yet is short enough for a user to wait.
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The result of a completed recovery check.
+#[derive(Debug)]
+pub(super) struct Recovery {
+    /// Time from lifting the faults to the end of the check.
+    pub(super) duration: Duration,
+}
+
+impl RunContext<'_> {
+    /// Lifts all faults, restarts all nodes, and checks that the cluster recovers.
+    pub(super) async fn check_recovery(
+        &self,
+        lines: &mpsc::Sender<Line>,
+    ) -> Result<Recovery, HarnessError> {
+        let started = Instant::now();
+        let deadline = started + RECOVERY_TIMEOUT;
+        let mut cluster = self.cluster.lock().await;
+        if let Some(network) = cluster.network() {
+            network.heal();
+        }
+        self.disks.lift_all(&cluster)?;
+        let ids = cluster.ids();
+        for node in &ids {
+            cluster.thaw(*node)?;
+        }
+        cluster.start(&ids)?;
+        let urls = ids.iter().copied().zip(cluster.urls());
+        let nodes = NodeEndpoints::new(urls.collect(), Client::builder());
+        drop(cluster);
+        self.log(format_args!(
+            "all faults end; nodes {ids:?} are to serve, and to agree"
+        ));
+        self.wait_until_ready(deadline).await;
+        self.workload.shutdown().await;
+        let sequences = self.workload.sequences();
+        let mut findings = Vec::new();
+        let grant = nodes
+            .final_leases(sequences, (lines, deadline), &mut findings)
+            .await?;
+        if let (ChaosInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, grant) {
+            self.log("planting a duplicate: the last grant is recorded a second time");
+            // The recorder runs as long as this sender exists.
+            drop(lines.send(duplicate_of(&grant, &sequence)).await);
+        }
+        let members = wait_for_convergence(&self.client().await?, deadline, &mut findings).await;
+        let members: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
+        if !members.is_empty() && members != ids.iter().copied().collect() {
+            let text = format!("nodes {ids:?} run, and the members are {members:?}");
+            findings.push(Finding::new("I12", text));
+        }
+        nodes.final_reads(sequences, lines, &mut findings).await?;
+        for finding in findings {
+            self.report_violation(finding.invariant, finding.text);
+        }
+        Ok(Recovery {
+            duration: started.elapsed(),
+        })
+    }
+
+    async fn wait_until_ready(&self, deadline: Instant) {
+        loop {
+            let status_client = self.cluster.lock().await.status_client();
+            let Some(unready) = status_client.first_unready().await else {
+                return;
+            };
+            if deadline < Instant::now() {
+                let line = self.cluster.lock().await.last_line(unready);
+                let line = line.unwrap_or_default();
+                let text = format!("node {unready} is not ready in {RECOVERY_TIMEOUT:?}: {line}");
+                self.report_violation("I10", text);
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The id and URL of each node.
+pub(super) struct NodeEndpoints {
+    pub(super) urls: Vec<(u64, String)>,
+    /// Client options for reaching the nodes, without their addresses.
+    client: ClientBuilder,
+}
+
+impl NodeEndpoints {
+    pub(super) fn new(urls: Vec<(u64, String)>, client: ClientBuilder) -> Self {
+        Self { urls, client }
+    }
+
+    /// Creates a worker that sends requests to this node only.
+    pub(super) fn worker(
+        &self,
+        name: String,
+        (node, url): &(u64, String),
+        sequence: &SequenceName,
+        lines: &mpsc::Sender<Line>,
+    ) -> Result<Worker, HarnessError> {
+        let client = self.client.clone().nodes([url]);
+        Worker::with_client(name, (*node, client), sequence, lines)
+    }
+
+    /// Leases from every sequence through every node, retrying until the deadline, and records the
+    /// results. Returns the last grant.
+    pub(super) async fn final_leases(
+        &self,
+        sequences: &[SequenceName],
+        (lines, deadline): (&mpsc::Sender<Line>, Instant),
+        findings: &mut Vec<Finding>,
+    ) -> Result<Option<(Grant, SequenceName)>, HarnessError> {
+        let mut last = None;
+        for (at, sequence) in self.node_sequence_pairs(sequences) {
+            let (node, _) = at;
+            let worker = self.worker(format!("last-{node}"), at, sequence, lines)?;
+            loop {
+                let error = match worker.lease(RangeCount::ONE).await {
+                    Ok(grant) => {
+                        last = Some((grant, sequence.clone()));
+                        break;
+                    }
+                    Err(error) => error,
+                };
+                if deadline < Instant::now() {
+                    let text = format!("node {node} does not serve {sequence}: {error}");
+                    findings.push(Finding::new("I10", text));
+                    break;
+                }
+            }
+        }
+        Ok(last)
+    }
+
+    /// Reads every high-water mark through every node, and records each as a final read.
+    pub(super) async fn final_reads(
+        &self,
+        sequences: &[SequenceName],
+        lines: &mpsc::Sender<Line>,
+        findings: &mut Vec<Finding>,
+    ) -> Result<(), HarnessError> {
+        for (at, sequence) in self.node_sequence_pairs(sequences) {
+            let (node, _) = at;
+            let worker = self.worker(format!("last-{node}"), at, sequence, lines)?;
+            if let Err(error) = worker.read_finally().await {
+                let text = format!("node {node} does not show {sequence}: {error}");
+                findings.push(Finding::new("I10", text));
+            }
+        }
+        Ok(())
+    }
+
+    fn node_sequence_pairs<'a>(
+        &'a self,
+        sequences: &'a [SequenceName],
+    ) -> impl Iterator<Item = (&'a (u64, String), &'a SequenceName)> {
+        let nodes = self.urls.iter();
+        nodes.flat_map(move |node| sequences.iter().map(move |sequence| (node, sequence)))
+    }
+}
+
+/// Waits until all members have applied the same index, then checks that their state hashes match
+/// (I8, determinism). Returns the members.
+pub(super) async fn wait_for_convergence(
+    client: &Client,
+    deadline: Instant,
+    findings: &mut Vec<Finding>,
+) -> Vec<MemberBody> {
+    loop {
+        let status = client.cluster().await;
+        let members = status.map(|status| status.members).unwrap_or_default();
+        let indexes: BTreeSet<_> = members.iter().map(|member| member.applied_index).collect();
+        if indexes.len() == 1 && !indexes.contains(&None) {
+            let hashes = members.iter().map(|member| &member.state_hash);
+            if 1 < hashes.collect::<BTreeSet<_>>().len() {
+                let text = format!("one log, and different states: {members:?}");
+                findings.push(Finding::new("I8", text));
+            }
+            return members;
+        }
+        if deadline < Instant::now() {
+            let text = format!("the members do not agree in {RECOVERY_TIMEOUT:?}: {members:?}");
+            findings.push(Finding::new("I10", text));
+            return members;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,183 @@
+//! Reads and parses a history line by line.
+
+use std::io::{self, BufRead, Read};
+
+use crate::{Line, LineError};
+
+/// The maximum length of a line in bytes. A typical line has about 250 bytes, and idempotency keys
+/// have a limited length.
+pub const LINE_BYTES_MAX: u64 = 64 * 1024;
+
+/// Returns an iterator over the lines of a history and their line numbers, starting at 1.
+///
+/// The iterator ends after the first error, because a partial history cannot be checked.
+pub fn read_history(source: impl BufRead) -> impl Iterator<Item = Result<(u64, Line), ReadError>> {
+    let mut reader = LineReader::new(source);
+    let mut ended = false;
+    std::iter::from_fn(move || {
+        if ended {
+            return None;
+        }
+        let line = reader.next_line();
+        ended = line.is_err();
+        line.transpose()
+    })
+}
+
+/// A line reader that counts lines and limits their length.
+pub(crate) struct LineReader<R> {
+    source: R,
+    text: String,
+    number: u64,
+}
+
+impl<R: BufRead> LineReader<R> {
+    pub(crate) fn new(source: R) -> Self {
+        Self {
+            source,
+            text: String::new(),
+            number: 0,
+        }
+    }
+
+    /// Reads and parses the next line.
+    pub(crate) fn next_line(&mut self) -> Result<Option<(u64, Line)>, ReadError> {
+        let Some((number, text)) = self.next_text()? else {
+            return Ok(None);
+        };
+        let line = Line::parse(text).map_err(|source| ReadError::Line { number, source })?;
+        Ok(Some((number, line)))
+    }
+
+    /// Skips to line `number` and parses it, without parsing the skipped lines. The line must have
+    /// existed in the first pass.
+    pub(crate) fn line(&mut self, number: u64) -> Result<Line, ReadError> {
+        while self.number + 1 < number && self.next_text()?.is_some() {}
+        match self.next_line()? {
+            Some((_, line)) => Ok(line),
+            None => Err(ReadError::Changed { number }),
+        }
+    }
+
+    /// Returns the next line's number and raw text, without the line break.
+    pub(super) fn next_text(&mut self) -> Result<Option<(u64, &str)>, ReadError> {
+        let number = self.number.saturating_add(1);
+        self.number = number;
+        self.text.clear();
+        let read = self
+            .source
+            .by_ref()
+            .take(LINE_BYTES_MAX + 1)
+            .read_line(&mut self.text)
+            .map_err(|source| ReadError::Io { number, source })?;
+        if read == 0 {
+            return Ok(None);
+        }
+        if LINE_BYTES_MAX < u64::try_from(read).unwrap_or(u64::MAX) {
+            return Err(ReadError::TooLong { number });
+        }
+        Ok(Some((number, self.text.trim_end_matches(['\n', '\r']))))
+    }
+}
+
+/// An error from reading a history.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// Reading failed, or the data is not valid UTF-8.
+    #[error("line {number} cannot be read")]
+    Io {
+        /// The line number.
+        number: u64,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// A line is longer than [`LINE_BYTES_MAX`].
+    #[error("line {number} is longer than {LINE_BYTES_MAX} bytes: this is not a history")]
+    TooLong {
+        /// The line number.
+        number: u64,
+    },
+    /// A line that existed in the first pass is missing in the second.
+    #[error("line {number} is gone: the history was changed while it was read")]
+    Changed {
+        /// The line number.
+        number: u64,
+    },
+    /// A line is not a valid history line.
+    #[error("line {number}")]
+    Line {
+        /// The line number.
+        number: u64,
+        /// The parse error.
+        source: LineError,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use std::error::Error as _;
+
+    use super::*;
+
+    const LINE: &str = "{\"v\":1,\"worker\":\"w\",\"node\":1,\"sequence\":\"s\",\"count\":1,\"key\":null,\"sent_ns\":1,\"received_ns\":2,\"outcome\":\"unknown\"}";
+
+    fn read(text: &str) -> Result<Vec<u64>, ReadError> {
+        read_history(text.as_bytes())
+            .map(|read| read.map(|(number, _)| number))
+            .collect()
+    }
+
+    #[test]
+    fn final_line_break_is_optional() {
+        assert_eq!(read("").unwrap(), [0; 0]);
+        assert_eq!(read(&format!("{LINE}\n{LINE}")).unwrap(), [1, 2]);
+        assert_eq!(read(&format!("{LINE}\r\n{LINE}\n")).unwrap(), [1, 2]);
+    }
+
+    #[test]
+    fn invalid_line_is_reported_with_its_number() {
+        let cut = LINE.get(..20).unwrap();
+
+        let error = read(&format!("{LINE}\n{cut}")).unwrap_err();
+
+        assert!(matches!(error, ReadError::Line { number: 2, .. }));
+        assert_eq!(error.to_string(), "line 2");
+        assert_eq!(
+            error.source().map(ToString::to_string).as_deref(),
+            Some("this is not a history line of version 1 or 2")
+        );
+        assert!(matches!(
+            read(&format!("{LINE}\n\n{LINE}")).unwrap_err(),
+            ReadError::Line { number: 2, .. }
+        ));
+    }
+
+    #[test]
+    fn overlong_line_is_rejected() {
+        let error = read_history(BufReaderOfSpaces).next().unwrap().unwrap_err();
+
+        assert!(matches!(error, ReadError::TooLong { number: 1 }));
+        assert_eq!(
+            error.to_string(),
+            "line 1 is longer than 65536 bytes: this is not a history"
+        );
+    }
+
+    /// An endless reader that never yields a line break.
+    struct BufReaderOfSpaces;
+
+    impl Read for BufReaderOfSpaces {
+        fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+            into.fill(b' ');
+            Ok(into.len())
+        }
+    }
+
+    impl BufRead for BufReaderOfSpaces {
+        fn fill_buf(&mut self) -> io::Result<&[u8]> {
+            Ok(&[b' '; 512])
+        }
+
+        fn consume(&mut self, _read: usize) {}
+    }
+}

@@ -1,0 +1,539 @@
+//! The batcher: combines this node's commands into batches and delivers them to the leader.
+//!
+//! The API calls [`Handle::submit`], which queues a command. The [`Batcher`] task takes the queued
+//! commands, numbers the batch and passes it to the `Forwarder`. That sends it to the leader's
+//! proposer, which appends it to the Raft log. The outcomes return the same way once the entry is
+//! committed and applied.
+//!
+//! Up to `BATCHES_IN_FLIGHT_MAX` batches are in flight. Commands that arrive meanwhile form the
+//! next batch, so there is no timer and no request waits for a batch to fill.
+//!
+//! Invariants:
+//! - A batch is applied at most once. It has a number in this node's session, so a batch with an
+//!   unknown outcome can safely be sent again, also to a new leader.
+//! - A request fails as not applied only if it was never sent, or if every send was rejected before
+//!   an append (I5). A request that was sent and has no response by its deadline fails with an
+//!   unknown outcome.
+//! - The queue is limited in length and in bytes (bounded resources, I9).
+
+mod cached;
+mod forwarder;
+mod queue;
+mod request;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout_at};
+
+pub(crate) use self::cached::{CachedHandle, Relay};
+
+use self::forwarder::{BatchHeader, Delivery, Forwarder, OpenSessionResult};
+use self::queue::{Queue, size};
+use self::request::{AbandonOnDrop, PendingRequest, SendState};
+use crate::consensus::{Consensus, ForwardedBatch};
+#[cfg(test)]
+use crate::injected_bugs::Bug;
+use crate::table::{Command, EntryId, Origin, Outcome, SessionId};
+use crate::tasks::yield_for_batch;
+use crate::telemetry::trace::Span;
+
+/// Maximum requests queued for a batch. At 1,024 per batch, this is tens of milliseconds of work.
+/// It is below the connection limit, so an overloaded node returns errors before it starts closing
+/// connections.
+const QUEUE_MAX: usize = 4_096;
+/// Maximum bytes of queued and in-flight commands.
+const QUEUE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum batches in flight. With only one, the first request after a response would be sent alone
+/// while all others waited for it. The leader merges concurrent batches into one entry anyway.
+const BATCHES_IN_FLIGHT_MAX: usize = 4;
+/// A command's outcome and the log entry that produced it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Committed {
+    /// The state machine's result.
+    pub(crate) outcome: Outcome,
+    /// The entry that applied the request.
+    pub(crate) entry: EntryId,
+}
+
+/// The reason why a request has no outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SubmitError {
+    /// Not applied: the node's queue is full.
+    #[error("{QUEUE_MAX} requests, or {QUEUE_BYTES_MAX} bytes of them, wait at this node already")]
+    Overloaded,
+    /// Not applied: no leader took the request before its deadline.
+    #[error("no leader took the request before its deadline")]
+    NoLeader,
+    /// Not applied: the request was still queued at its deadline.
+    #[error("the request waited behind others until its deadline")]
+    Crowded,
+    /// Not applied: the leader's disk is full.
+    #[error("the leader's disk is full, and no node with room can lead")]
+    DiskFull,
+    /// Not applied: this node's disk is stuck, so the node does not hear from its leader.
+    #[error("this node's disk does not answer")]
+    DiskStuck,
+    /// Not applied: the node is shutting down.
+    #[error("this node is going down")]
+    Stopping,
+    /// Unknown outcome: the request was sent, and the deadline passed without a response.
+    #[error("the request was sent, and its deadline passed without an answer")]
+    TimedOut,
+    /// Unknown outcome: the request was sent, and the leader was lost before it responded.
+    #[error("the request was sent, and the leader was lost before it answered")]
+    LeaderLost,
+}
+
+/// A handle for submitting commands to the batcher. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Handle {
+    consensus: Consensus,
+    queue: mpsc::Sender<PendingRequest>,
+    byte_budget: Arc<Semaphore>,
+    has_session: watch::Receiver<bool>,
+}
+
+impl Handle {
+    /// Returns true if the batcher has a session. Requests stay queued until it has one.
+    pub(crate) fn has_session(&self) -> bool {
+        *self.has_session.borrow()
+    }
+
+    /// Returns the number of queued requests.
+    pub(crate) fn waiting(&self) -> u64 {
+        let waiting = self.queue.max_capacity() - self.queue.capacity();
+        u64::try_from(waiting).unwrap_or(u64::MAX)
+    }
+
+    /// Queues a command and waits until it is applied or the deadline passes. An error states
+    /// whether the command may have been applied.
+    pub(crate) async fn submit(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Committed, SubmitError> {
+        let send_state = Arc::new(SendState::default());
+        let (reply, response) = oneshot::channel();
+        let bytes = u32::try_from(size(&command)).unwrap_or(u32::MAX);
+        let permit = Arc::clone(&self.byte_budget).try_acquire_many_owned(bytes);
+        let pending = PendingRequest {
+            command,
+            _permit: permit.map_err(|_full| SubmitError::Overloaded)?,
+            deadline,
+            send_state: Arc::clone(&send_state),
+            traced: Span::current(),
+            reply,
+        };
+        self.queue.try_send(pending).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => SubmitError::Overloaded,
+            mpsc::error::TrySendError::Closed(_) => SubmitError::Stopping,
+        })?;
+        // This future is dropped if the client disconnects. Abandon the request in that case too.
+        let _abandon_guard = AbandonOnDrop(&send_state);
+        match timeout_at(deadline, response).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_gone)) if send_state.abandon() => Err(SubmitError::Stopping),
+            Ok(Err(_gone)) => Err(SubmitError::LeaderLost),
+            Err(_elapsed) if !send_state.abandon() => Err(SubmitError::TimedOut),
+            Err(_elapsed) if !self.consensus.has_leader_contact() => Err(SubmitError::NoLeader),
+            Err(_elapsed) => Err(SubmitError::Crowded),
+        }
+    }
+}
+
+/// The task that forms batches and drives their delivery.
+#[derive(Debug)]
+pub(crate) struct Batcher {
+    queue: Queue,
+    forwarder: Forwarder,
+    origin: Origin,
+    has_session: watch::Sender<bool>,
+}
+
+impl Batcher {
+    /// Creates a batcher and its handle. While this node is the leader, batches go directly to
+    /// `proposals`.
+    pub(crate) fn new(
+        consensus: Consensus,
+        proposals: mpsc::Sender<ForwardedBatch>,
+    ) -> (Self, Handle) {
+        let capacity = QUEUE_MAX;
+        #[cfg(test)]
+        let capacity = capacity
+            * if Bug::QueueUnbounded.is_injected() {
+                2
+            } else {
+                1
+            };
+        let (sender, queue) = mpsc::channel(capacity);
+        let has_session = watch::Sender::new(false);
+        let handle = Handle {
+            consensus: consensus.clone(),
+            queue: sender,
+            byte_budget: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
+            has_session: has_session.subscribe(),
+        };
+        let batcher = Self {
+            queue: Queue::new(queue),
+            origin: Origin {
+                node: consensus.node().get(),
+                nonce: rand::random(),
+            },
+            forwarder: Forwarder {
+                consensus,
+                proposals,
+            },
+            has_session,
+        };
+        (batcher, handle)
+    }
+
+    /// Delivers batches until all handles are dropped. Opens a new session if the current one ends,
+    /// which is rare.
+    pub(crate) async fn run(mut self) {
+        loop {
+            let session = self.open_session().await;
+            self.has_session.send_replace(true);
+            if self.serve(session).await == ServeExit::QueueClosed {
+                return;
+            }
+            self.has_session.send_replace(false);
+            // Use a new nonce. The same origin would get the same session again, in which every
+            // batch is stale.
+            self.origin.nonce = rand::random();
+            tracing::warn!("the session of this node's batches is over: it opens another");
+        }
+    }
+
+    /// Opens a session, retrying indefinitely. Fails the queued requests whenever a full or stuck
+    /// disk prevents it.
+    async fn open_session(&mut self) -> SessionId {
+        let mut changes = self.forwarder.consensus.changes();
+        loop {
+            match self.forwarder.open_session(self.origin).await {
+                OpenSessionResult::Opened(session) => return session,
+                OpenSessionResult::Disk(error) => {
+                    while let Some(pending) = self.queue.try_next() {
+                        pending.respond(Err(error));
+                    }
+                }
+                OpenSessionResult::NotYet => {}
+            }
+            self.forwarder.consensus.wait_for_change(&mut changes).await;
+        }
+    }
+
+    async fn serve(&mut self, session: SessionId) -> ServeExit {
+        let mut numbers = BatchNumbers::new(session);
+        let mut in_flight = FuturesUnordered::new();
+        let mut is_session_over = false;
+        while !is_session_over || !in_flight.is_empty() {
+            tokio::select! {
+                Some((number, delivery)) = in_flight.next() => {
+                    numbers.complete(number);
+                    if let Delivery::SessionOver { not_applied } = delivery {
+                        self.queue.put_back(not_applied);
+                        is_session_over = true;
+                    }
+                }
+                first = self.queue.next(), if !is_session_over && in_flight.len() < BATCHES_IN_FLIGHT_MAX => {
+                    let Some(first) = first else { return ServeExit::QueueClosed };
+                    // Yield so that concurrent requests can join this batch instead of waiting
+                    // behind it. Once is enough, because the leader also merges batches.
+                    yield_for_batch(1).await;
+                    let (waiting, header) = (self.queue.fill(first), numbers.next());
+                    let forwarder = &self.forwarder;
+                    in_flight.push(async move {
+                        (header.number, forwarder.deliver(waiting, header).await)
+                    });
+                }
+            }
+        }
+        ServeExit::SessionOver
+    }
+}
+
+/// The reason why `Batcher::serve` returned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ServeExit {
+    /// All handles were dropped.
+    QueueClosed,
+    /// The session ended, and a new one is needed.
+    SessionOver,
+}
+
+/// The allocator of batch numbers within one session.
+#[derive(Debug)]
+struct BatchNumbers {
+    session: SessionId,
+    /// The number of the last batch formed.
+    last: u64,
+    /// The numbers of the batches still in flight.
+    in_flight: BTreeSet<u64>,
+}
+
+impl BatchNumbers {
+    fn new(session: SessionId) -> Self {
+        Self {
+            session,
+            last: 0,
+            in_flight: BTreeSet::new(),
+        }
+    }
+
+    /// Allocates the next batch number. The header acknowledges all batches before the oldest one
+    /// in flight.
+    fn next(&mut self) -> BatchHeader {
+        self.last += 1;
+        self.in_flight.insert(self.last);
+        let oldest = self.in_flight.first().copied().unwrap_or(self.last);
+        BatchHeader {
+            session: self.session,
+            number: self.last,
+            ack: oldest - 1,
+        }
+    }
+
+    fn complete(&mut self, number: u64) {
+        self.in_flight.remove(&number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use futures::FutureExt;
+    use futures::future::join_all;
+    use highwater_common::sequence::RangeCount;
+    use tokio::task::yield_now;
+
+    use super::*;
+    use crate::config::{Exposure, Timing};
+    use crate::consensus::{BootInfo, LocalNode, Peers, Proposer, Retention};
+    use crate::security::PeerAuth;
+    use crate::store::{DataDir, Disk, FormationRecord, Store};
+    use crate::table::FeatureLevel;
+    use crate::tasks::Tasks;
+    use crate::telemetry::metrics::Metrics;
+    use crate::types::{ClusterId, Member, NodeId};
+
+    /// Builds a single-node Raft that is not running yet.
+    pub(super) async fn consensus() -> (Consensus, tempfile::TempDir) {
+        let directory = tempfile::tempdir().unwrap();
+        let mut dir = DataDir::open(directory.path()).unwrap();
+        let node = NodeId::from(1);
+        let local = LocalNode {
+            cluster: ClusterId::generate(),
+            node,
+            incarnation: dir.identity().incarnation,
+            boot_info: BootInfo::default(),
+            exposure: Exposure::Secure,
+        };
+        let member = Member {
+            incarnation: local.incarnation,
+            ..Member::default()
+        };
+        dir.adopt(FormationRecord {
+            cluster: local.cluster,
+            node,
+            members: BTreeMap::from([(node, member)]),
+        })
+        .unwrap();
+        let store = Store::open(&dir, FeatureLevel::LATEST).unwrap();
+        let disk = Disk::default();
+        let parts = (store.log, store.machine, store.tables, store.log_size, disk);
+        let peers = Peers::new(
+            local,
+            Timing::default(),
+            Tasks::default(),
+            PeerAuth::default(),
+        );
+        let timing = Timing::default();
+        let (retention, metrics) = (Retention::default(), Metrics::default());
+        let built = Consensus::build(parts, peers, timing, retention, metrics);
+        (built.await.unwrap(), directory)
+    }
+
+    /// Builds a batcher whose task is not running, over a Raft that is not running.
+    async fn idle_batcher() -> (Batcher, Handle, tempfile::TempDir) {
+        let (consensus, directory) = consensus().await;
+        let (proposals, _) = Proposer::queue();
+        let (batcher, handle) = Batcher::new(consensus, proposals);
+        (batcher, handle, directory)
+    }
+
+    fn grant_command() -> Command {
+        Command::Grant {
+            sequence: "s".parse().unwrap(),
+            count: RangeCount::ONE,
+        }
+    }
+
+    #[tokio::test]
+    async fn wait_for_change_does_not_spin_after_raft_stops() {
+        let (consensus, _directory) = consensus().await;
+        let mut changes = consensus.changes();
+        consensus.shutdown().await;
+
+        let started = Instant::now();
+        consensus.wait_for_change(&mut changes).await;
+
+        assert!(consensus.timing().heartbeat() <= started.elapsed());
+    }
+
+    #[tokio::test]
+    async fn requests_stay_queued_at_the_in_flight_limit() {
+        let (mut batcher, handle, _directory) = idle_batcher().await;
+        let tasks = Tasks::default();
+        tasks.spawn(async move {
+            batcher.serve(SessionId::NONE).await;
+        });
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut waiting = Vec::new();
+        for _ in 0..BATCHES_IN_FLIGHT_MAX {
+            let mut request = Box::pin(handle.submit(grant_command(), deadline));
+            assert!(futures::poll!(&mut request).is_pending());
+            waiting.push(request);
+            // Let the batcher turn the request into a batch of its own, which no leader accepts.
+            while handle.queue.capacity() < QUEUE_MAX {
+                yield_now().await;
+            }
+            for _ in 0..3 {
+                yield_now().await;
+            }
+        }
+
+        for number in 1..=10 {
+            let mut request = Box::pin(handle.submit(grant_command(), deadline));
+            assert!(futures::poll!(&mut request).is_pending());
+            waiting.push(request);
+            yield_now().await;
+            assert_eq!(handle.queue.capacity(), QUEUE_MAX - number);
+        }
+
+        tasks.stop().await;
+        for response in join_all(waiting).await {
+            assert!(response.is_err());
+        }
+    }
+
+    /// Waits until the batcher has emptied the queue.
+    async fn wait_until_taken(handle: &Handle) {
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while handle.queue.capacity() < QUEUE_MAX {
+            assert!(Instant::now() < deadline, "no batch is formed");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn abandoned_request_frees_its_batch_slot() {
+        let (mut batcher, handle, _directory) = idle_batcher().await;
+        let tasks = Tasks::default();
+        tasks.spawn(async move {
+            batcher.serve(SessionId::NONE).await;
+        });
+        let deadline = Instant::now() + Duration::from_secs(60);
+        // Submit and drop more requests than there are batch slots, one at a time.
+        for _ in 0..3 * BATCHES_IN_FLIGHT_MAX {
+            let mut request = Box::pin(handle.submit(grant_command(), deadline));
+            assert!(futures::poll!(&mut request).is_pending());
+            wait_until_taken(&handle).await;
+            drop(request);
+        }
+        tasks.stop().await;
+    }
+
+    #[tokio::test]
+    async fn full_queue_rejects_a_request_immediately() {
+        let (_batcher, handle, _directory) = idle_batcher().await;
+        let (soon, late) = (Duration::from_millis(300), Duration::from_secs(60));
+        let deadline = Instant::now() + soon;
+        let waiting = join_all((0..QUEUE_MAX).map(|_| handle.submit(grant_command(), deadline)));
+        let mut waiting = std::pin::pin!(waiting);
+        assert!(futures::poll!(&mut waiting).is_pending());
+
+        let surplus = handle.submit(grant_command(), Instant::now() + late);
+
+        let surplus = surplus.now_or_never().expect("it waits beyond the bound");
+        let error = surplus.unwrap_err();
+        assert_eq!(error, SubmitError::Overloaded);
+        assert_eq!(
+            error.to_string(),
+            "4096 requests, or 8388608 bytes of them, wait at this node already"
+        );
+        // None of the queued requests was sent, so all fail as not applied.
+        for response in waiting.await {
+            assert_eq!(response, Err(SubmitError::NoLeader));
+        }
+    }
+
+    #[tokio::test]
+    async fn byte_budget_rejects_excess_and_is_released() {
+        let (batcher, handle, _directory) = idle_batcher().await;
+        // Leave enough budget for one more command, but not for two.
+        let left = size(&grant_command()) * 3 / 2;
+        let others = u32::try_from(QUEUE_BYTES_MAX - left).unwrap();
+        let others = handle.byte_budget.try_acquire_many(others).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut first = Box::pin(handle.submit(grant_command(), deadline));
+        assert!(futures::poll!(&mut first).is_pending());
+
+        let surplus = handle.submit(grant_command(), deadline).now_or_never();
+        assert_eq!(surplus, Some(Err(SubmitError::Overloaded)));
+
+        drop(others);
+        let mut second = Box::pin(handle.submit(grant_command(), deadline));
+        assert!(futures::poll!(&mut second).is_pending());
+        // Dropping the batcher drops its queued requests.
+        drop(batcher);
+        assert_eq!(first.await, Err(SubmitError::Stopping));
+        assert_eq!(second.await, Err(SubmitError::Stopping));
+        assert_eq!(handle.byte_budget.available_permits(), QUEUE_BYTES_MAX);
+    }
+
+    #[tokio::test]
+    async fn stale_session_is_replaced() {
+        let (consensus, _directory) = consensus().await;
+        let tasks = Tasks::default();
+        let (proposals, queue) = Proposer::queue();
+        tasks.spawn(Proposer::new(consensus.clone(), queue).run());
+        let (batcher, handle) = Batcher::new(consensus.clone(), proposals.clone());
+        let (forwarder, origin) = (batcher.forwarder.clone(), batcher.origin);
+        consensus.run();
+        let members = BTreeMap::from([(consensus.node(), Member::default())]);
+        consensus.raft().initialize(members).await.unwrap();
+        tasks.spawn(batcher.run());
+        let deadline = Instant::now() + Duration::from_secs(20);
+        handle.submit(grant_command(), deadline).await.unwrap();
+
+        let OpenSessionResult::Opened(session) = forwarder.open_session(origin).await else {
+            panic!("it leads");
+        };
+        let header = BatchHeader {
+            session,
+            number: u64::MAX,
+            ack: u64::MAX - 1,
+        };
+        let (reply, response) = oneshot::channel();
+        let batch = forwarder::encode(Vec::new(), header);
+        let forwarded = ForwardedBatch {
+            batch,
+            deadline,
+            required: None,
+            traced: Vec::new(),
+            reply,
+        };
+        proposals.send(forwarded).await.unwrap();
+        response.await.unwrap();
+
+        handle.submit(grant_command(), deadline).await.unwrap();
+        tasks.stop().await;
+    }
+}

@@ -1,0 +1,460 @@
+//! A node's configuration: addresses, data directory, timing, security and cluster file.
+//!
+//! The command line builds a [`Config`], and the node reads it at startup.
+
+mod bootstrap;
+mod cluster_file;
+mod numbers;
+mod quota;
+mod security;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub use self::bootstrap::BootstrapGuard;
+use self::cluster_file::NODES_MAX;
+pub use self::cluster_file::{ClusterFile, toml_reason};
+use self::numbers::{DISK_FREE_MIB_MAX, SNAPSHOT_ENTRIES, THREADS};
+pub use self::numbers::{FreeSpaceThreshold, SnapshotInterval, Threads};
+use self::quota::QUOTA_RULES_MAX;
+pub use self::quota::QuotaRule;
+pub(crate) use self::security::ListenerKind;
+pub use self::security::{CertificateFiles, Exposure, PeerAuthConfig, SecurityConfig};
+
+use highwater_common::secrets::SecretError;
+
+use crate::cross_site::WebOrigin;
+use crate::table::FeatureLevel;
+use crate::types::{Address, NodeId};
+
+/// The default API address.
+pub const API_LISTEN_DEFAULT: &str = "127.0.0.1:7101";
+/// The default peer address.
+pub const PEER_LISTEN_DEFAULT: &str = "127.0.0.1:7201";
+/// The allowed heartbeat intervals, in milliseconds.
+const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 10..=10_000;
+
+/// The configuration of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Config {
+    /// The directory that holds all durable state.
+    pub(crate) data_dir: PathBuf,
+    /// How the node becomes part of a cluster.
+    pub mode: ClusterMode,
+    /// Whether the node may start a new cluster.
+    pub bootstrap: BootstrapGuard,
+    /// The address to listen on for clients. The address that they connect to comes from the
+    /// cluster file.
+    pub api_listen: Address,
+    /// The address to listen on for operators. If `None`, they use the API address.
+    pub admin_listen: Option<Address>,
+    /// The address to listen on for peers.
+    pub peer_listen: Address,
+    /// TLS for clients, and authentication for peers.
+    pub security: SecurityConfig,
+    /// Whether the node may listen on a non-loopback address without being secured.
+    pub exposure: Exposure,
+    /// The Raft timeouts.
+    pub timing: Timing,
+    /// Whether a lease creates a missing sequence.
+    pub auto_create: AutoCreate,
+    /// The free space below which the node stops proposing writes.
+    pub disk_free_min: FreeSpaceThreshold,
+    /// The number of entries between snapshots.
+    pub snapshot_interval: SnapshotInterval,
+    /// The highest feature level that the node advertises.
+    pub level_max: FeatureLevel,
+    /// The number of runtime threads.
+    pub threads: Threads,
+    /// Limits on leases at this node, shared by all clients.
+    pub(crate) quotas: Vec<QuotaRule>,
+    /// The origins of web pages that may send requests.
+    pub allowed_origins: Vec<WebOrigin>,
+    /// The file that records who changed what, if any.
+    pub audit_log: Option<PathBuf>,
+    /// The file that records who was granted which values, if any.
+    pub grant_log: Option<PathBuf>,
+    /// The file with the initial admin token. If it is set, clients need a token.
+    pub admin_token_file: Option<PathBuf>,
+}
+
+/// How a node becomes part of a cluster, if its data directory does not belong to one yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClusterMode {
+    /// The node forms a single-node cluster.
+    Standalone,
+    /// The node forms a cluster with the other nodes in its cluster file.
+    Formation {
+        /// This node's id.
+        node: NodeId,
+        /// All initial members, including this node.
+        members: BTreeMap<NodeId, MemberConfig>,
+    },
+    /// The node joins an existing cluster.
+    Join(JoinConfig),
+}
+
+/// The cluster that a new node contacts to get its id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinConfig {
+    /// The API URLs of some of the cluster's nodes.
+    pub urls: Vec<String>,
+    /// The CA certificates for verifying those nodes. If `None`, the system trust store is used.
+    pub ca_file: Option<PathBuf>,
+}
+
+/// How this node handles a lease of a sequence that does not exist.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum AutoCreate {
+    /// Rejects the lease, so that a typo cannot start a second id space.
+    #[default]
+    Off,
+    /// Creates the sequence with the default settings.
+    On,
+}
+
+/// A member's addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberConfig {
+    /// The address for clients.
+    pub(crate) api: Address,
+    /// The address for peers.
+    pub(crate) peer: Address,
+}
+
+impl Config {
+    /// Returns the default configuration of a single-node cluster with this directory and these
+    /// addresses.
+    #[must_use]
+    pub fn new(data_dir: PathBuf, api_listen: Address, peer_listen: Address) -> Self {
+        Self {
+            data_dir,
+            mode: ClusterMode::Standalone,
+            bootstrap: BootstrapGuard::default(),
+            api_listen,
+            admin_listen: None,
+            peer_listen,
+            security: SecurityConfig::default(),
+            exposure: Exposure::Secure,
+            timing: Timing::default(),
+            auto_create: AutoCreate::Off,
+            disk_free_min: FreeSpaceThreshold::default(),
+            snapshot_interval: SnapshotInterval::default(),
+            level_max: FeatureLevel::LATEST,
+            threads: Threads::default(),
+            quotas: Vec::new(),
+            allowed_origins: Vec::new(),
+            audit_log: None,
+            grant_log: None,
+            admin_token_file: None,
+        }
+    }
+
+    /// Sets the quota rules. Fails if there are too many.
+    pub fn set_quotas(&mut self, quotas: Vec<QuotaRule>) -> Result<(), ConfigError> {
+        let found = quotas.len();
+        if QUOTA_RULES_MAX < found {
+            return Err(ConfigError::TooManyQuotas { found });
+        }
+        self.quotas = quotas;
+        Ok(())
+    }
+
+    /// Returns the configuration of one member of a cluster file, listening on the addresses in
+    /// that file. Fails if the file does not list the node.
+    pub fn member(
+        file: &ClusterFile,
+        node: NodeId,
+        data_dir: PathBuf,
+    ) -> Result<Self, ConfigError> {
+        let Some(own) = file.members.get(&node) else {
+            let known = file
+                .members
+                .keys()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(", ");
+            return Err(ConfigError::UnknownNode { node, known });
+        };
+        Ok(Self {
+            mode: ClusterMode::Formation {
+                node,
+                members: file.members.clone(),
+            },
+            ..Self::new(data_dir, own.api.clone(), own.peer.clone())
+        })
+    }
+
+    /// Resolves the address to bind for a listener. Also fails if the listener would be exposed and
+    /// `--insecure` is not set.
+    pub(crate) fn bind_address(&self, kind: ListenerKind) -> Result<SocketAddr, ConfigError> {
+        let listen = self.listen_address(kind);
+        let unresolved = |source| ConfigError::Unresolved {
+            address: listen.clone(),
+            source,
+        };
+        let mut found = listen.as_str().to_socket_addrs().map_err(unresolved)?;
+        let address = found
+            .next()
+            .ok_or_else(|| unresolved(io::ErrorKind::AddrNotAvailable.into()))?;
+        self.check_exposure(kind, address)?;
+        Ok(address)
+    }
+}
+
+/// An invalid configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The cluster file cannot be read.
+    #[error("{} cannot be read: name the cluster file with --cluster", path.display())]
+    Unreadable { path: PathBuf, source: io::Error },
+    /// The cluster file is readable but invalid.
+    #[error("{}", path.display())]
+    File { path: PathBuf, source: Box<Self> },
+    /// The file is not TOML of the expected shape.
+    #[error("{reason} (highwater serve --help shows a cluster file)")]
+    Syntax {
+        /// The parser's message.
+        reason: String,
+    },
+    /// The file lists too few or too many nodes.
+    #[error("{found} nodes are named: name 1 to {NODES_MAX}, best 3 or 5")]
+    NodeCount { found: usize },
+    /// A node has id 0.
+    #[error("node id 0 is no id: number the nodes from 1 on")]
+    ZeroId,
+    /// Two nodes have the same id.
+    #[error("node id {id} is given twice: every node needs its own")]
+    DuplicateId { id: NodeId },
+    /// Two listeners have the same address.
+    #[error("address {address} is given twice: every listener needs its own")]
+    DuplicateAddress { address: Address },
+    /// An address has port 0. The system would choose the port, and the other nodes could not know
+    /// it.
+    #[error("address {address} has port 0: the other nodes must know the port, so choose one")]
+    NoPort { address: Address },
+    /// The cluster file does not list this node.
+    #[error("the cluster file has no node {node}, only {known}: correct --node or the file")]
+    UnknownNode {
+        /// The requested id.
+        node: NodeId,
+        /// The ids in the file.
+        known: String,
+    },
+    /// The heartbeat interval is out of range.
+    #[error("a heartbeat of {millis} ms is out of bounds: use {} to {} ms", HEARTBEAT_MS.start(), HEARTBEAT_MS.end())]
+    Heartbeat { millis: u64 },
+    /// The free-space threshold is out of range.
+    #[error("a disk floor of {mib} MiB is out of bounds: use 0 (none) to {DISK_FREE_MIB_MAX} MiB")]
+    FreeSpaceThreshold { mib: u64 },
+    /// The snapshot interval is out of range.
+    #[error("a snapshot every {entries} entries is out of bounds: use {} to {}", SNAPSHOT_ENTRIES.start(), SNAPSHOT_ENTRIES.end())]
+    SnapshotInterval { entries: u64 },
+    /// The number of threads is out of range.
+    #[error("{threads} threads are out of bounds: use {} to {}", THREADS.start(), THREADS.end())]
+    Threads { threads: usize },
+    /// There are too many quota rules to check on every lease.
+    #[error("{found} quotas are too many: give at most {QUOTA_RULES_MAX}, with prefixes")]
+    TooManyQuotas { found: usize },
+    /// This binary does not support the feature level.
+    #[error(
+        "feature level {level} is out of bounds: use 1 to {}",
+        FeatureLevel::LATEST
+    )]
+    FeatureLevel { level: u32 },
+    /// A secret file is unusable.
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    /// The host of an address does not resolve.
+    #[error("address {address} does not resolve: correct its host, or make this machine know it")]
+    Unresolved { address: Address, source: io::Error },
+    /// The API or admin address is not loopback and is not secured with TLS and tokens.
+    #[error(
+        "address {address} is not loopback, and nothing protects it: give the node both a certificate, with \
+         --tls-cert and --tls-key, and an --admin-token-file, or accept the risk with --insecure"
+    )]
+    ApiExposed { address: Address },
+    /// The peer address is not loopback, and peers are not authenticated.
+    #[error(
+        "address {address} is not loopback, and nothing protects it: give all nodes one --cluster-secret-file, or \
+         certificates with --peer-tls-cert, or accept the risk with --insecure"
+    )]
+    PeersExposed { address: Address },
+}
+
+/// The Raft timeouts, all derived from the heartbeat interval.
+///
+/// The ratios are chosen to avoid needless elections. The election timeout is 3 to 6 heartbeats.
+/// The leader checks its quorum every 12, because openraft requires at least twice the longest
+/// election timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    heartbeat: Duration,
+}
+
+impl Timing {
+    /// The default heartbeat interval.
+    pub(crate) const HEARTBEAT_DEFAULT: Duration = Duration::from_millis(40);
+
+    /// Returns the timeouts for this heartbeat interval. Fails below 10 ms, which a busy machine
+    /// cannot sustain, and above 10 s.
+    pub fn from_heartbeat_ms(millis: u64) -> Result<Self, ConfigError> {
+        if !HEARTBEAT_MS.contains(&millis) {
+            return Err(ConfigError::Heartbeat { millis });
+        }
+        Ok(Self {
+            heartbeat: Duration::from_millis(millis),
+        })
+    }
+
+    /// Returns the interval between the leader's heartbeats.
+    #[must_use]
+    pub(crate) const fn heartbeat(self) -> Duration {
+        self.heartbeat
+    }
+
+    /// Returns the minimum election timeout.
+    #[must_use]
+    pub(crate) fn election_min(self) -> Duration {
+        self.heartbeat * 3
+    }
+
+    /// Returns the maximum election timeout.
+    #[must_use]
+    pub(crate) fn election_max(self) -> Duration {
+        self.heartbeat * 6
+    }
+
+    /// Returns how often the leader checks that it can still reach a quorum (CheckQuorum).
+    #[must_use]
+    pub(crate) fn quorum_check(self) -> Duration {
+        self.heartbeat * 12
+    }
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self {
+            heartbeat: Self::HEARTBEAT_DEFAULT,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TWO: &str = r#"
+        [cluster]
+        name = "local"
+        [[node]]
+        id = 1
+        api = "127.0.0.1:7101"
+        peer = "127.0.0.1:7201"
+        [[node]]
+        id = 2
+        api = "127.0.0.1:7102"
+        peer = "127.0.0.1:7202"
+    "#;
+
+    #[test]
+    fn member_config_comes_from_cluster_file() {
+        let file = ClusterFile::parse(TWO).unwrap();
+
+        let config = Config::member(&file, 2.into(), "d".into()).unwrap();
+
+        assert_eq!(file.name, "local");
+        assert_eq!(config.api_listen.as_str(), "127.0.0.1:7102");
+        assert!(
+            matches!(config.mode, ClusterMode::Formation { members, .. } if members.len() == 2)
+        );
+    }
+
+    #[test]
+    fn invalid_cluster_file_is_rejected_with_advice() {
+        let help = "(highwater serve --help shows a cluster file)";
+        let none = TWO.split("[[node]]").next().unwrap();
+        let ten: String = (1..=10)
+            .map(|id| format!("[[node]]\nid = {id}\napi = \"a{id}:1\"\npeer = \"a{id}:2\"\n"))
+            .collect();
+        let cases = [
+            (
+                TWO.replace("id = 2", "id = 1"),
+                "node id 1 is given twice: every node needs its own".to_owned(),
+            ),
+            (
+                TWO.replace("id = 2", "id = 0"),
+                "node id 0 is no id: number the nodes from 1 on".to_owned(),
+            ),
+            // An address repeated within a node, across nodes, and in a different spelling.
+            (
+                TWO.replace("7202", "7102"),
+                "address 127.0.0.1:7102 is given twice: every listener needs its own".to_owned(),
+            ),
+            (
+                TWO.replace("7202", "7101"),
+                "address 127.0.0.1:7101 is given twice: every listener needs its own".to_owned(),
+            ),
+            (
+                TWO.replace("127.0.0.1:7202", "LOCALHOST:07101")
+                    .replace("127.0.0.1:7101", "localhost:7101"),
+                "address LOCALHOST:07101 is given twice: every listener needs its own".to_owned(),
+            ),
+            (
+                TWO.replace("7202", "0"),
+                "address 127.0.0.1:0 has port 0: the other nodes must know the port, so choose one"
+                    .to_owned(),
+            ),
+            (
+                none.to_owned(),
+                "0 nodes are named: name 1 to 9, best 3 or 5".to_owned(),
+            ),
+            (
+                format!("{none}{ten}"),
+                "10 nodes are named: name 1 to 9, best 3 or 5".to_owned(),
+            ),
+            (
+                TWO.replace("name", "nmae"),
+                format!("line 3: unknown field `nmae`, expected `name` {help}"),
+            ),
+            (
+                TWO.replace("127.0.0.1:7202", "nowhere"),
+                format!(
+                    "line 11: \"nowhere\" is not an address: write host:port, for example 127.0.0.1:7101 {help}"
+                ),
+            ),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(ClusterFile::parse(&text).unwrap_err().to_string(), expected);
+        }
+        let file = ClusterFile::parse(TWO).unwrap();
+        assert_eq!(
+            Config::member(&file, 3.into(), "d".into())
+                .unwrap_err()
+                .to_string(),
+            "the cluster file has no node 3, only 1, 2: correct --node or the file"
+        );
+    }
+
+    #[test]
+    fn free_space_threshold_is_in_mib_and_limited() {
+        assert_eq!(
+            FreeSpaceThreshold::default(),
+            FreeSpaceThreshold::from_mib(64).unwrap()
+        );
+        assert_eq!(FreeSpaceThreshold::from_mib(0).unwrap().bytes(), 0);
+        assert_eq!(
+            FreeSpaceThreshold::from_mib(3).unwrap().bytes(),
+            3 * 1024 * 1024
+        );
+        assert_eq!(
+            FreeSpaceThreshold::from_mib(1_048_577)
+                .unwrap_err()
+                .to_string(),
+            "a disk floor of 1048577 MiB is out of bounds: use 0 (none) to 1048576 MiB"
+        );
+    }
+}

@@ -1,0 +1,525 @@
+//! Cluster bootstrap: nodes with the same cluster file form one cluster. They may start in any
+//! order and crash at any step.
+//!
+//! - Each node makes its incarnation durable before it sends any message.
+//! - Each node repeatedly probes all others for their identity and formation record.
+//! - The node with the lowest id creates the only record (cluster id, members and incarnations),
+//!   once every other node has replied without one.
+//! - Every other node adopts a reported record if it contains the node's own incarnation. It makes
+//!   the record durable before reporting it to others.
+//! - The node with the lowest id initializes Raft, but only after all nodes have the record.
+//!
+//! A node that lost its disk has a new incarnation, while every copy of the record contains the old
+//! one. Any node with the record therefore rejects it, so it can neither vote nor bootstrap again
+//! (no regression of vote or log, I7; peer identity, I12). No decision is ever based on an empty
+//! log.
+
+pub(super) mod cluster_id_check;
+pub(super) mod foreign_dials;
+pub(super) mod initial_members;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft::errors::{InitializeError, RaftError};
+use tokio::sync::watch;
+
+use self::cluster_id_check::ClusterIdCheck;
+use self::initial_members::InitialMembers;
+use super::Consensus;
+use super::peer::probe::{Probe, ProbeReply, probe};
+use crate::store::{DataDir, FormationRecord, Identity, StoreError};
+use crate::types::{ClusterId, Incarnation, Member, NodeId};
+
+/// Timeout of each probe. A member that does not reply in time is probed again.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between rounds of probes.
+const ROUND_PAUSE: Duration = Duration::from_millis(50);
+
+// Reasons that are logged while bootstrap waits for a member.
+const UNREACHABLE: &str = "does not answer";
+const OTHER_FILE: &str = "has another cluster file: give all nodes the same";
+/// A member that loses its directory after the record was created cannot return, and the cluster
+/// never starts without it.
+const UNREACHABLE_BEFORE_INIT: &str = "does not answer: start it; if it lost its directory and the cluster never served, \
+    empty the directories of all members and start them again";
+const NOT_ADOPTED: &str = "has not adopted the formation record";
+const OTHER_CLUSTER: &str = "belongs to another cluster: give it its own data directory";
+
+/// An error that prevents this node from being part of the cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum FormationError {
+    /// The directory belongs to a different node id than the configured one.
+    #[error(
+        "this directory belongs to node {found}, not to node {requested}: start it as before, with --node {found} or --join, or give node {requested} its own directory"
+    )]
+    OtherNode {
+        /// The configured node id.
+        requested: NodeId,
+        /// The node id in the directory's formation record.
+        found: NodeId,
+    },
+    /// The cluster has a different incarnation on record for this node id.
+    #[error(
+        "node {node} has lost its data: cluster {cluster}, as node {reported_by} shows it, knows it as incarnation {known}, this directory is incarnation {own}; bring back its directory, or replace the node by a new one"
+    )]
+    Wiped {
+        /// This node.
+        node: NodeId,
+        /// The node that reported the formation record.
+        reported_by: NodeId,
+        /// The cluster of that record.
+        cluster: ClusterId,
+        /// This node's incarnation according to that record.
+        known: Incarnation,
+        /// The incarnation of this directory.
+        own: Incarnation,
+    },
+    /// The cluster was formed without this node id.
+    #[error("cluster {cluster} was formed without node {node}: join it as a new node")]
+    NotInRecord {
+        /// This node.
+        node: NodeId,
+        /// The cluster of the reported record.
+        cluster: ClusterId,
+    },
+    /// Two members report different records.
+    #[error("cluster files name members of two clusters, {one} and {other}: separate them")]
+    TwoClusters {
+        /// The cluster reported first.
+        one: ClusterId,
+        /// The conflicting cluster.
+        other: ClusterId,
+    },
+    /// Too many of the nodes in the cluster file belong to a different cluster than the directory.
+    #[error(
+        "this directory belongs to cluster {own}, but the nodes in the cluster file to cluster {other}: give node {node} its own data directory, or its own cluster's file"
+    )]
+    OtherCluster {
+        /// This node.
+        node: NodeId,
+        /// The cluster of the directory.
+        own: ClusterId,
+        /// The cluster that the other nodes report.
+        other: ClusterId,
+    },
+    /// The record could not be stored.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// Raft rejected the initial membership.
+    #[error("raft refuses the first membership: {reason}")]
+    Initialize {
+        /// openraft's error message.
+        reason: String,
+    },
+}
+
+/// Ensures that the directory has a formation record, waiting indefinitely for the other members.
+/// On error this node must not start.
+///
+/// The listener replies to probes from `identity`, which is updated once the record is durable.
+pub(crate) async fn form(
+    dir: &mut DataDir,
+    initial: &InitialMembers,
+    identity: &watch::Sender<Identity>,
+) -> Result<FormationRecord, FormationError> {
+    if let Some(record) = &dir.identity().formation {
+        let record = own(record, initial.node)?;
+        return match cluster_id_check::check_at_startup(
+            initial,
+            dir.identity().incarnation,
+            &record,
+        )
+        .await
+        {
+            ClusterIdCheck::Mismatch(refused) => Err(refused),
+            ClusterIdCheck::Match | ClusterIdCheck::Unknown => Ok(record),
+        };
+    }
+    let mut wait_log = WaitLog::default();
+    loop {
+        let replies = probe_all(initial, dir.identity().incarnation, PROBE_TIMEOUT).await;
+        let own_incarnation = dir.identity().incarnation;
+        let reported = reported_record(initial, own_incarnation, &replies)?;
+        let record = match reported {
+            Some(record) => record,
+            None if may_form(initial, &replies) => first_record(initial, own_incarnation, &replies),
+            None => {
+                wait_log.log_changes(&missing(initial, &replies));
+                tokio::time::sleep(ROUND_PAUSE).await;
+                continue;
+            }
+        };
+        dir.adopt(record.clone())?;
+        identity.send_replace(dir.identity().clone());
+        tracing::info!(cluster = %record.cluster, node = %initial.node, "cluster formed");
+        warn_if_even(record.members.len());
+        return Ok(record);
+    }
+}
+
+/// Gives Raft its initial membership once every member has the record. Only the node with the
+/// lowest id does so. Repeating the call is harmless.
+pub(crate) async fn initialize(
+    consensus: &Consensus,
+    initial: &InitialMembers,
+    record: Option<&FormationRecord>,
+) -> Result<(), FormationError> {
+    let Some(record) = record else {
+        return Ok(());
+    };
+    let lowest = record.members.keys().next() == Some(&record.node);
+    let initialized = consensus.raft().is_initialized().await.unwrap_or(true);
+    if !lowest || initialized {
+        return Ok(());
+    }
+    let mut wait_log = WaitLog::default();
+    let Some(own) = record.members.get(&record.node) else {
+        return Ok(());
+    };
+    while !all_have_adopted(record, initial, own.incarnation, &mut wait_log).await {
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+    match consensus.raft().initialize(record.members.clone()).await {
+        // `NotAllowed` means that an earlier run of this node, or a leader's first append, has
+        // already initialized Raft.
+        Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+        Err(error) => Err(FormationError::Initialize {
+            reason: error.to_string(),
+        }),
+    }
+}
+
+fn own(record: &FormationRecord, requested: NodeId) -> Result<FormationRecord, FormationError> {
+    if record.node != requested {
+        return Err(FormationError::OtherNode {
+            requested,
+            found: record.node,
+        });
+    }
+    Ok(record.clone())
+}
+
+pub(super) type Replies = BTreeMap<NodeId, ProbeReply>;
+
+/// Probes all other members concurrently. Omits those that fail or do not reply in time.
+pub(super) async fn probe_all(
+    initial: &InitialMembers,
+    incarnation: Incarnation,
+    within: Duration,
+) -> Replies {
+    let file_hash = initial.file_hash();
+    let others = initial
+        .members
+        .iter()
+        .filter(|(id, _)| **id != initial.node);
+    let requested = others.map(|(id, member)| async move {
+        let request = Probe {
+            from: initial.node,
+            to: *id,
+            incarnation,
+            file_hash,
+        };
+        Some((
+            *id,
+            probe(&initial.peer_auth, &member.peer, request, within)
+                .await
+                .ok()?,
+        ))
+    });
+    join_all(requested).await.into_iter().flatten().collect()
+}
+
+/// Returns the record that the other members report, adapted for this node to adopt. Fails if the
+/// records conflict or do not contain this node's incarnation.
+fn reported_record(
+    initial: &InitialMembers,
+    own: Incarnation,
+    replies: &Replies,
+) -> Result<Option<FormationRecord>, FormationError> {
+    let mut reported: Option<(NodeId, &FormationRecord)> = None;
+    let records = replies
+        .iter()
+        .filter_map(|(id, reply)| Some((*id, reply.record.as_ref()?)));
+    for (id, record) in records {
+        match reported {
+            Some((_, first)) if first.cluster != record.cluster => {
+                return Err(FormationError::TwoClusters {
+                    one: first.cluster,
+                    other: record.cluster,
+                });
+            }
+            _ => reported = Some((id, record)),
+        }
+    }
+    let Some((reported_by, record)) = reported else {
+        return Ok(None);
+    };
+    let node = initial.node;
+    let Some(known) = record.members.get(&node) else {
+        return Err(FormationError::NotInRecord {
+            node,
+            cluster: record.cluster,
+        });
+    };
+    if known.incarnation != own {
+        let known = known.incarnation;
+        return Err(FormationError::Wiped {
+            node,
+            reported_by,
+            cluster: record.cluster,
+            known,
+            own,
+        });
+    }
+    Ok(Some(FormationRecord {
+        node,
+        ..record.clone()
+    }))
+}
+
+/// Returns whether this node may create the record: it has the lowest id, and all other members
+/// replied with the same cluster file hash.
+fn may_form(initial: &InitialMembers, replies: &Replies) -> bool {
+    initial.members.keys().next() == Some(&initial.node) && missing(initial, replies).is_empty()
+}
+
+fn first_record(initial: &InitialMembers, own: Incarnation, replies: &Replies) -> FormationRecord {
+    let members = initial.members.iter().map(|(id, member)| {
+        let incarnation = replies.get(id).map_or(own, |reply| reply.incarnation);
+        let (api, peer) = (member.api.clone(), member.peer.clone());
+        (
+            *id,
+            Member {
+                api,
+                peer,
+                incarnation,
+            },
+        )
+    });
+    FormationRecord {
+        cluster: ClusterId::generate(),
+        node: initial.node,
+        members: members.collect(),
+    }
+}
+
+/// Returns the members that bootstrap still waits for, each with the reason.
+fn missing(initial: &InitialMembers, replies: &Replies) -> BTreeMap<NodeId, &'static str> {
+    let file_hash = initial.file_hash();
+    let others = initial.members.keys().filter(|id| **id != initial.node);
+    let why = |id: &NodeId| match replies.get(id) {
+        None => Some((*id, UNREACHABLE)),
+        Some(reply) if reply.file_hash != file_hash => Some((*id, OTHER_FILE)),
+        Some(_) => None,
+    };
+    others.filter_map(why).collect()
+}
+
+async fn all_have_adopted(
+    record: &FormationRecord,
+    initial: &InitialMembers,
+    own: Incarnation,
+    wait_log: &mut WaitLog,
+) -> bool {
+    let replies = probe_all(initial, own, PROBE_TIMEOUT).await;
+    let others = record.members.keys().filter(|id| **id != record.node);
+    let lacking = others.filter_map(|id| match replies.get(id) {
+        None => Some((*id, UNREACHABLE_BEFORE_INIT)),
+        Some(reply) => match &reply.record {
+            Some(held) if held.cluster == record.cluster => None,
+            Some(_) => Some((*id, OTHER_CLUSTER)),
+            None => Some((*id, NOT_ADOPTED)),
+        },
+    });
+    let lacking: BTreeMap<NodeId, &'static str> = lacking.collect();
+    wait_log.log_changes(&lacking);
+    lacking.is_empty()
+}
+
+/// Warns about an even cluster size, which needs a larger majority than the next smaller odd size
+/// and tolerates no more failures.
+fn warn_if_even(nodes: usize) {
+    if !nodes.is_multiple_of(2) {
+        return;
+    }
+    let fewer = nodes.saturating_sub(1);
+    let tolerated = match fewer / 2 {
+        0 => "none".to_owned(),
+        losses => losses.to_string(),
+    };
+    let what = format!(
+        "{nodes} nodes tolerate the loss of {tolerated}, no more than {fewer} would: use an odd number"
+    );
+    tracing::warn!(count = nodes, error = what, "even number of nodes");
+}
+
+/// The wait reasons that were logged last, so that they are logged on change and not in every
+/// round.
+#[derive(Debug, Default)]
+struct WaitLog {
+    last: BTreeMap<NodeId, &'static str>,
+}
+
+impl WaitLog {
+    fn log_changes(&mut self, waiting: &BTreeMap<NodeId, &'static str>) {
+        if self.last == *waiting {
+            return;
+        }
+        for (node, reason) in waiting {
+            tracing::info!(%node, error = reason, "waiting for a member to form the cluster");
+        }
+        self.last.clone_from(waiting);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::cluster_id_check::testing::initial;
+    use super::*;
+
+    fn reply(node: u64, incarnation: Incarnation, record: Option<FormationRecord>) -> ProbeReply {
+        ProbeReply {
+            node: node.into(),
+            incarnation,
+            file_hash: initial(node).file_hash(),
+            record,
+        }
+    }
+
+    fn record_with(incarnations: [Incarnation; 3]) -> FormationRecord {
+        let replies = [(2, 1), (3, 2)]
+            .map(|(id, at)| (NodeId::from(id), reply(id, incarnations[at], None)))
+            .into();
+        first_record(&initial(1), incarnations[0], &replies)
+    }
+
+    fn three() -> [Incarnation; 3] {
+        [(); 3].map(|()| Incarnation::generate())
+    }
+
+    #[test]
+    fn only_the_lowest_id_creates_the_record_after_all_members_reply() {
+        let [_, two, three] = three();
+        let all: Replies = [
+            (2.into(), reply(2, two, None)),
+            (3.into(), reply(3, three, None)),
+        ]
+        .into();
+        let some: Replies = [(2.into(), reply(2, two, None))].into();
+
+        assert!(may_form(&initial(1), &all));
+        assert!(!may_form(&initial(1), &some));
+        let from_two: Replies = [
+            (1.into(), reply(1, two, None)),
+            (3.into(), reply(3, three, None)),
+        ]
+        .into();
+        assert!(!may_form(&initial(2), &from_two));
+    }
+
+    #[test]
+    fn bootstrap_waits_for_a_member_with_a_different_cluster_file() {
+        let [_, two, three] = three();
+        let mut other = reply(2, two, None);
+        other.file_hash = [0; 32];
+        let replies: Replies = [(2.into(), other), (3.into(), reply(3, three, None))].into();
+
+        assert!(!may_form(&initial(1), &replies));
+        assert_eq!(
+            missing(&initial(1), &replies),
+            [(2.into(), OTHER_FILE)].into()
+        );
+    }
+
+    #[test]
+    fn member_adopts_a_record_with_its_incarnation() {
+        let incarnations = three();
+        let record = record_with(incarnations);
+        let replies: Replies = [(1.into(), reply(1, incarnations[0], Some(record.clone())))].into();
+
+        let reported = reported_record(&initial(2), incarnations[1], &replies)
+            .unwrap()
+            .unwrap();
+
+        assert_eq!(
+            reported,
+            FormationRecord {
+                node: 2.into(),
+                ..record
+            }
+        );
+    }
+
+    // databendlabs/openraft#2002: the incarnation identifies a wiped node, even if that node has
+    // the lowest id.
+    #[test]
+    fn wiped_member_fails_on_a_record_with_its_old_incarnation() {
+        let incarnations = three();
+        let record = record_with(incarnations);
+        let own = Incarnation::generate();
+        for (node, known) in [(1, incarnations[0]), (3, incarnations[2])] {
+            let reported = FormationRecord {
+                node: 2.into(),
+                ..record.clone()
+            };
+            let replies: Replies = [(2.into(), reply(2, incarnations[1], Some(reported)))].into();
+
+            let error = reported_record(&initial(node), own, &replies).unwrap_err();
+
+            let cluster = record.cluster;
+            assert_eq!(
+                error.to_string(),
+                format!(
+                    "node {node} has lost its data: cluster {cluster}, as node 2 shows it, knows it as incarnation {known}, this directory is incarnation {own}; bring back its directory, or replace the node by a new one"
+                )
+            );
+        }
+    }
+
+    #[test]
+    fn conflicting_records_and_records_without_this_node_are_rejected() {
+        let incarnations = three();
+        let (one, other) = (record_with(incarnations), record_with(incarnations));
+        let replies: Replies = [
+            (2.into(), reply(2, incarnations[1], Some(one.clone()))),
+            (3.into(), reply(3, incarnations[2], Some(other.clone()))),
+        ]
+        .into();
+
+        let error = reported_record(&initial(1), incarnations[0], &replies).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            format!(
+                "cluster files name members of two clusters, {} and {}: separate them",
+                one.cluster, other.cluster
+            )
+        );
+
+        let mut without = one;
+        without.members.remove(&NodeId::from(3));
+        let replies: Replies =
+            [(2.into(), reply(2, incarnations[1], Some(without.clone())))].into();
+        let error = reported_record(&initial(3), incarnations[2], &replies).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            format!(
+                "cluster {} was formed without node 3: join it as a new node",
+                without.cluster
+            )
+        );
+    }
+
+    #[test]
+    fn directory_of_another_node_is_rejected() {
+        let record = record_with(three());
+
+        let error = own(&record, 2.into()).unwrap_err();
+
+        assert_eq!(
+            error.to_string(),
+            "this directory belongs to node 1, not to node 2: start it as before, with --node 1 or --join, or give node 2 its own directory"
+        );
+    }
+}

@@ -1,0 +1,438 @@
+//! Cached sequences: the leader reserves windows of values in the log and grants from them in
+//! memory.
+//!
+//! Leases arrive from the batcher, either locally or from a follower as `Call::LeaseCached`. The
+//! leader takes their values from a window, and its leadership is confirmed before the client gets
+//! a response. Such a lease writes nothing to disk. Only reservations go through the proposer and
+//! the log. Values taken for a command are returned unconfirmed, because the log checks them when
+//! it applies the command.
+//!
+//! Invariants:
+//!
+//! - A value that was taken is never taken again, even if no client receives it (uniqueness, I1).
+//! - A window belongs to the leadership that reserved it. Its values go into a response only if a
+//!   quorum confirms that same leadership after they were taken (ordering, I2; no grant without a
+//!   quorum, I11).
+//!
+//! The full argument is in `docs/cached-sequences.md`.
+
+mod pause;
+mod sequence_windows;
+mod windows;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout_at};
+
+pub(crate) use self::sequence_windows::ValueUse;
+
+use highwater_common::sequence::SequenceName;
+
+use self::sequence_windows::{ProposalOutcome, ReservationResult};
+use self::windows::{ReservationRequest, TakeResult, Windows};
+use super::{Consensus, ForwardReply, ForwardedBatch};
+use crate::codec;
+use crate::formats::LeadershipFormat;
+#[cfg(test)]
+use crate::injected_bugs::Bug;
+use crate::table::{
+    Batch, BatchHash, Command, EntryId, Grant, GrantPart, Refusal, SessionId, TokenId,
+};
+use crate::telemetry::metrics::{Loss, WindowMetrics};
+use crate::types::{Leadership, NodeId};
+
+/// Maximum number of reservations per batch. This many fit even with the longest sequence names.
+const RESERVATIONS_MAX: usize = 256;
+/// Maximum number of windows that may open for a command without serving it. Each of them can
+/// discard the previous one.
+const COMMAND_WINDOWS_MAX: usize = 4;
+
+/// A lease request for a cached sequence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CachedLease {
+    /// The sequence and the number of values.
+    pub(crate) part: GrantPart,
+    /// The purpose of the values.
+    pub(crate) value_use: ValueUse,
+    /// The token that the client presented, if tokens are required.
+    pub(crate) token: Option<TokenId>,
+}
+
+/// The result of a cached lease. Only `Granted` hands out values.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum CachedReply {
+    /// The values, and the entry that reserved their window.
+    Granted(Grant, EntryId),
+    /// The lease must be granted through the log: the sequence is not cached, or its windows are
+    /// too contended for a command.
+    NotCached,
+    /// The lease or its reservation was rejected.
+    Refused(Refusal),
+    /// This node is not the leader, or did not reserve a window in time.
+    NotTaken,
+    /// No window can be reserved because the disk is full.
+    DiskFull,
+    /// Values were taken, but the leadership was not confirmed. The values are lost.
+    Unconfirmed,
+}
+
+/// The leader's replies to leases that another node forwarded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CachedReplies {
+    /// One reply per lease, in request order.
+    pub(crate) per_lease: Vec<CachedReply>,
+    /// If set, values taken for a response are valid only if the forwarding node has seen no
+    /// leadership later than this one. It must check that after it receives the replies.
+    pub(crate) leadership_to_confirm: Option<LeadershipFormat>,
+}
+
+/// A handle to the leader's windows. Clones share them.
+#[derive(Debug, Clone)]
+pub(super) struct WindowCache {
+    windows: Arc<Mutex<Windows>>,
+    requested: Arc<Notify>,
+}
+
+impl WindowCache {
+    /// Creates an empty set of windows that reports to `metrics`.
+    pub(super) fn new(metrics: WindowMetrics) -> Self {
+        Self {
+            windows: Arc::new(Mutex::new(Windows::new(metrics))),
+            requested: Arc::default(),
+        }
+    }
+
+    fn windows(&self) -> MutexGuard<'_, Windows> {
+        // No code panics while holding this lock.
+        self.windows.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn next_requests(&self) -> (Leadership, Vec<ReservationRequest>) {
+        loop {
+            if let Some(requests) = self.windows().requests(RESERVATIONS_MAX) {
+                return requests;
+            }
+            self.requested.notified().await;
+        }
+    }
+}
+
+impl Consensus {
+    /// Returns whether the sequence is cached, according to this node's applied state.
+    pub(crate) fn is_cached(&self, sequence: &SequenceName) -> bool {
+        self.tables.is_cached(sequence)
+    }
+
+    /// Returns whether every value that this node's windows of the sequence can still grant is
+    /// above `floor`.
+    pub(crate) fn windows_are_above(&self, sequence: &SequenceName, floor: u64) -> bool {
+        self.cached.windows().is_above(sequence, floor)
+    }
+
+    /// Serves cached leases if this node is the leader. A lease that no window can serve waits for
+    /// a reservation until the deadline.
+    pub(crate) async fn lease_cached(
+        &self,
+        leases: &[CachedLease],
+        deadline: Instant,
+    ) -> Vec<CachedReply> {
+        let (mut replies, unconfirmed) = self.take_all(leases, deadline).await;
+        if let Some(owner) = unconfirmed {
+            self.confirm_or_discard(owner, leases, &mut replies, deadline)
+                .await;
+        }
+        replies
+    }
+
+    /// Serves cached leases that node `other` forwarded.
+    ///
+    /// If the two nodes form a quorum, no confirmation round is needed. This node checks its own
+    /// leadership after taking the values, and `other` completes the check in
+    /// [`Consensus::confirm_cached_replies`].
+    pub(super) async fn lease_cached_for_peer(
+        &self,
+        other: NodeId,
+        leases: &[CachedLease],
+        deadline: Instant,
+    ) -> CachedReplies {
+        let (mut per_lease, unconfirmed) = self.take_all(leases, deadline).await;
+        let mut leadership_to_confirm = None;
+        if let Some(owner) = unconfirmed {
+            if self.leads_in_quorum_with(other, owner).await {
+                leadership_to_confirm = Some(owner.into());
+            } else {
+                self.confirm_or_discard(owner, leases, &mut per_lease, deadline)
+                    .await;
+            }
+        }
+        CachedReplies {
+            per_lease,
+            leadership_to_confirm,
+        }
+    }
+
+    /// Completes the leadership check on the node that forwarded the leases. Discards the values if
+    /// this node has seen a leadership later than their owner, or if Raft has stopped.
+    pub(crate) async fn confirm_cached_replies(&self, replies: CachedReplies) -> Vec<CachedReply> {
+        let mut per_lease = replies.per_lease;
+        if let Some(owner) = replies.leadership_to_confirm
+            && !self.has_seen_no_later_leadership(owner.into()).await
+        {
+            self.discard(&mut per_lease);
+        }
+        per_lease
+    }
+
+    /// Confirms that this node still holds the leadership `owner`, and discards the values in
+    /// `replies` if that fails.
+    async fn confirm_or_discard(
+        &self,
+        owner: Leadership,
+        leases: &[CachedLease],
+        replies: &mut [CachedReply],
+        deadline: Instant,
+    ) {
+        if self.confirm_leadership(owner, deadline).await {
+            return;
+        }
+        tracing::debug!(
+            ?leases,
+            "leadership was not proved, and the values taken are lost"
+        );
+        #[cfg(test)]
+        if Bug::UnprovedGivenAgain.is_injected() {
+            self.cached.windows().reissue(leases, replies);
+        }
+        self.discard(replies);
+    }
+
+    /// Replaces every grant with `Unconfirmed` and counts its values as lost.
+    fn discard(&self, replies: &mut [CachedReply]) {
+        for reply in replies {
+            if let CachedReply::Granted(grant, _) = reply {
+                let values = grant.range.count();
+                self.metrics.windows.lost(Loss::Unproved, values);
+                *reply = CachedReply::Unconfirmed;
+            }
+        }
+    }
+
+    /// Closes the windows of a leadership that has ended. Without this call they would stay open,
+    /// and their loss uncounted, until this node leads again.
+    pub(crate) fn close_stale_windows(&self) {
+        let mut windows = self.cached.windows();
+        // Read the leadership while holding the lock, so that the windows cannot belong to a later
+        // leadership than the one read.
+        windows.close_stale(self.leadership());
+    }
+
+    /// Takes values for the leases from this node's windows. Also returns the owning leadership if
+    /// it must be confirmed before the response.
+    async fn take_all(
+        &self,
+        leases: &[CachedLease],
+        deadline: Instant,
+    ) -> (Vec<CachedReply>, Option<Leadership>) {
+        let Some(owner) = self.leadership().filter(|_| self.can_confirm_leadership()) else {
+            return (vec![CachedReply::NotTaken; leases.len()], None);
+        };
+        let attempts: Vec<TakeResult> = {
+            let mut windows = self.cached.windows();
+            let take = |lease| self.take(&mut windows, owner, lease);
+            leases.iter().map(take).collect()
+        };
+        let attempts = leases.iter().zip(attempts);
+        let completions = attempts.map(async |(lease, attempt)| {
+            self.complete_lease(owner, lease, attempt, deadline).await
+        });
+        let replies = join_all(completions).await;
+        let needs_confirmation = leases.iter().zip(&replies).any(|(lease, reply)| {
+            lease.value_use == ValueUse::Response && matches!(reply, CachedReply::Granted(..))
+        });
+        (replies, needs_confirmation.then_some(owner))
+    }
+
+    fn take(&self, windows: &mut Windows, owner: Leadership, lease: &CachedLease) -> TakeResult {
+        // If a window is open, this table has every revocation that was acknowledged before the
+        // lease arrived, or this node is no longer the leader: the window's entry follows the
+        // entries of all earlier leaderships.
+        let is_revoked = |token| !self.tables.accepts_token(token);
+        if lease.token.is_some_and(is_revoked) {
+            return TakeResult::Refused(Refusal::Revoked);
+        }
+        let reservable = || {
+            self.tables
+                .with_table(|table| table.reservable(&lease.part))
+        };
+        let attempt = windows.take(owner, &lease.part, lease.value_use, reservable);
+        if windows.has_requests() {
+            self.cached.requested.notify_one();
+        }
+        attempt
+    }
+
+    /// Returns whether the lease's sequence has at least `values` values left above its high-water
+    /// mark.
+    fn has_values_left(&self, lease: &CachedLease, values: u64) -> bool {
+        let found = self
+            .tables
+            .with_table(|table| table.get(&lease.part.sequence));
+        found.is_some_and(|found| u128::from(values) <= found.settings.remaining_above(found.high))
+    }
+
+    /// Drives one lease to its final reply, waiting for reservations and retrying until the
+    /// deadline.
+    async fn complete_lease(
+        &self,
+        owner: Leadership,
+        lease: &CachedLease,
+        mut attempt: TakeResult,
+        deadline: Instant,
+    ) -> CachedReply {
+        let (mut is_fresh, mut opened) = (false, 0);
+        let is_command = lease.value_use == ValueUse::Command;
+        loop {
+            match attempt {
+                TakeResult::Granted(grant, entry) => return CachedReply::Granted(grant, entry),
+                TakeResult::NotCached => return CachedReply::NotCached,
+                TakeResult::NotOwner => return CachedReply::NotTaken,
+                TakeResult::Refused(refusal) if is_fresh => return CachedReply::Refused(refusal),
+                // Only a table that has all committed entries may reject a lease.
+                TakeResult::Refused(_) => match Box::pin(self.linearize(deadline)).await {
+                    Ok(()) => is_fresh = true,
+                    Err(_) => return CachedReply::NotTaken,
+                },
+                TakeResult::Wait(_) if is_command && opened == COMMAND_WINDOWS_MAX => {
+                    return CachedReply::Refused(Refusal::WindowClosed);
+                }
+                TakeResult::Wait(mut result) => {
+                    match timeout_at(deadline, wait_for_result(&mut result)).await {
+                        Ok(ReservationResult::Refused(count, refusal))
+                            if count == lease.part.count =>
+                        {
+                            return CachedReply::Refused(refusal);
+                        }
+                        Ok(ReservationResult::DiskFull) => return CachedReply::DiskFull,
+                        // The next reservation would overtake the command, so grant through the log
+                        // instead. That closes this window, which is smaller than the demand.
+                        Ok(ReservationResult::Contended(demand))
+                            if is_command && self.has_values_left(lease, demand) =>
+                        {
+                            return CachedReply::NotCached;
+                        }
+                        Ok(ReservationResult::Opened | ReservationResult::Contended(_)) => {
+                            opened += 1
+                        }
+                        Ok(
+                            ReservationResult::Pending
+                            | ReservationResult::Refused(..)
+                            | ReservationResult::Resumed,
+                        ) => {}
+                        Err(_elapsed) => return CachedReply::NotTaken,
+                    }
+                }
+            }
+            if self.leadership() != Some(owner) {
+                return CachedReply::NotTaken;
+            }
+            attempt = self.take(&mut self.cached.windows(), owner, lease);
+        }
+    }
+
+    /// Returns whether a quorum has responded recently. If not, confirmation would likely fail and
+    /// any values taken would be lost.
+    fn can_confirm_leadership(&self) -> bool {
+        self.leader_check
+            .succeeded_within(self.timing().election_max())
+            || self.has_leader_contact()
+    }
+
+    /// Returns whether a round that starts after this call confirms that this node holds exactly
+    /// the leadership `owner`.
+    async fn confirm_leadership(&self, owner: Leadership, deadline: Instant) -> bool {
+        let confirmed = self.leader_check.confirm(deadline).await;
+        let confirmed_leadership = confirmed.map(|confirmed| confirmed.leadership);
+        #[cfg(test)]
+        if Bug::WindowsKept.is_injected() {
+            return confirmed_leadership.is_some();
+        }
+        // Compare the whole leadership. Between two leaderships of this node another node may have
+        // led, even in the same term.
+        confirmed_leadership == Some(owner)
+    }
+
+    /// Proposes the requested reservations. One batch is in flight at a time, and requests that
+    /// arrive meanwhile form the next batch.
+    pub(crate) async fn reserve_windows(self, proposals: mpsc::Sender<ForwardedBatch>) {
+        let mut changes = self.changes();
+        loop {
+            let (owner, requests) = self.cached.next_requests().await;
+            let replies = self.reserve(owner, &requests, &proposals).await;
+            if replies.is_none() {
+                // Pause before waking the waiters, because they retry immediately.
+                self.wait_for_change(&mut changes).await;
+            }
+            let replies = replies.unwrap_or_else(|| vec![ProposalOutcome::Lost; requests.len()]);
+            let mut windows = self.cached.windows();
+            for (request, reply) in requests.iter().zip(replies) {
+                windows.finish_reservation(owner, request, reply);
+            }
+        }
+    }
+
+    /// Proposes the reservations under the leadership `owner` and returns their outcomes. Returns
+    /// `None` if the batch was not applied or its outcome is unknown.
+    async fn reserve(
+        &self,
+        owner: Leadership,
+        requests: &[ReservationRequest],
+        proposals: &mpsc::Sender<ForwardedBatch>,
+    ) -> Option<Vec<ProposalOutcome>> {
+        let commands = requests.iter().map(|request| Command::Reserve {
+            sequence: request.sequence.clone(),
+            count: request.count,
+        });
+        // The batch needs no session because it is sent only once. An unknown outcome costs one
+        // window per reservation.
+        let batch = Batch {
+            session: SessionId::NONE,
+            number: 0,
+            ack: 0,
+            hash: BatchHash([0; 16]),
+            commands: commands.collect(),
+        };
+        let (reply, receiver) = oneshot::channel();
+        let forwarded = ForwardedBatch {
+            batch: codec::encode(&batch).into(),
+            deadline: Instant::now() + self.timing().election_max() * 4,
+            required: Some(owner),
+            traced: Vec::new(),
+            reply,
+        };
+        proposals.send(forwarded).await.ok()?;
+        match receiver.await.ok()? {
+            ForwardReply::Applied(answered) if answered.outcomes.len() == requests.len() => {
+                let outcomes = answered.outcomes.into_iter();
+                Some(
+                    outcomes
+                        .map(|outcome| ProposalOutcome::Applied(answered.entry, outcome))
+                        .collect(),
+                )
+            }
+            ForwardReply::DiskFull => Some(vec![ProposalOutcome::DiskFull; requests.len()]),
+            _ => None,
+        }
+    }
+}
+
+/// Waits for a reservation's result. Returns `Pending` if the sender was dropped, which means that
+/// the caller should retry.
+async fn wait_for_result(result: &mut watch::Receiver<ReservationResult>) -> ReservationResult {
+    match result.changed().await {
+        Ok(()) => result.borrow().clone(),
+        Err(_gone) => ReservationResult::Pending,
+    }
+}

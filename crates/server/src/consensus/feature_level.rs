@@ -1,0 +1,125 @@
+//! Checks that every node currently supports a feature level, before the log starts to use it.
+//!
+//! The leader queries the nodes, because only it can confirm the membership. The check changes
+//! nothing: if it succeeds, the caller raises the level with an ordinary command. A node that joins
+//! later, or is downgraded between the check and the command, stops when it applies that command if
+//! it lacks the level.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::forward::{LeaderError, LeaderReply};
+use super::{Call, Consensus, ReadIndexReply, Reply};
+use crate::table::FeatureLevel;
+use crate::types::{Member, NodeId};
+
+/// Maximum time for querying the nodes' feature levels.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reason why the feature level cannot be raised.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("feature level {level} is needed, and {}", describe_lacking(lacking))]
+pub(crate) struct LevelRefusal {
+    /// The required level.
+    pub(crate) level: FeatureLevel,
+    /// The nodes that lack the level, each with its highest supported level, or `None` if it did
+    /// not reply.
+    pub(crate) lacking: BTreeMap<NodeId, Option<FeatureLevel>>,
+}
+
+fn describe_lacking(lacking: &BTreeMap<NodeId, Option<FeatureLevel>>) -> String {
+    let lacking = lacking.iter().map(|(node, known)| match known {
+        Some(known) => format!("node {node} knows levels up to {known}"),
+        None => format!("node {node} does not answer"),
+    });
+    lacking.collect::<Vec<_>>().join(", ")
+}
+
+/// The leader's reply to a feature level check.
+pub(crate) type LevelReply = LeaderReply<(), LevelRefusal>;
+/// The failure of a feature level check.
+pub(crate) type LevelError = LeaderError<LevelRefusal>;
+
+impl Consensus {
+    /// Returns the feature level in use, according to this node's applied state.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.tables().level()
+    }
+
+    /// Checks that all nodes support `level`, including admitted nodes that are not members yet.
+    /// Changes nothing, whatever the result.
+    pub(crate) async fn check_level_supported(
+        &self,
+        level: FeatureLevel,
+        deadline: Instant,
+    ) -> Result<(), LevelError> {
+        let call = |left_ms| Call::CheckLevel { level, left_ms };
+        let reply_of = |reply| match reply {
+            Reply::CheckLevel(reply) => Some(reply),
+            _ => None,
+        };
+        let mut changes = self.changes();
+        loop {
+            match self.call_leader(deadline, call, reply_of).await {
+                // The check has no side effects, so it is safe to retry at the next leader.
+                Err(LevelError::Unknown { .. }) => self.wait_for_change(&mut changes).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Runs the feature level check if this node is the leader.
+    pub(super) async fn check_level_as_leader(
+        &self,
+        level: FeatureLevel,
+        left_ms: u32,
+    ) -> LevelReply {
+        let left = Duration::from_millis(left_ms.into());
+        // Use at most half of the remaining time. An unresponsive node consumes all of that, and
+        // the caller still has to act on the result.
+        let until = Instant::now() + (left / 2).min(STATUS_TIMEOUT);
+        let ReadIndexReply::Confirmed { .. } = self.read_index(until).await else {
+            return LeaderReply::NotLeader;
+        };
+        // A membership change is in progress. `NotLeader` makes the caller wait and retry.
+        let Some(membership) = self.applied_membership() else {
+            return LeaderReply::NotLeader;
+        };
+        // If a node is both admitted and a member, its addresses in the membership take precedence.
+        let mut nodes = self.admitted_nodes();
+        nodes.extend(membership.nodes().map(|(id, member)| (*id, member.clone())));
+        let queries = nodes.iter().map(async |(id, member)| {
+            let known = self.query_level_max(*id, member, until).await;
+            (*id, known)
+        });
+        let known = join_all(queries).await.into_iter();
+        let lacking: BTreeMap<_, _> = known.filter(|(_, known)| *known < Some(level)).collect();
+        if lacking.is_empty() {
+            return LeaderReply::Done(());
+        }
+        LeaderReply::Refused(LevelRefusal { level, lacking })
+    }
+
+    async fn query_level_max(
+        &self,
+        id: NodeId,
+        member: &Member,
+        deadline: Instant,
+    ) -> Option<FeatureLevel> {
+        if id == self.node() {
+            return Some(self.level_max);
+        }
+        // Retry, because a node that has just restarted reconnects shortly.
+        while Instant::now() < deadline {
+            if let Ok(Reply::Status(status)) = self.call(id, member, Call::Status, deadline).await {
+                return Some(status.level_max);
+            }
+            sleep(self.timing().heartbeat()).await;
+        }
+        None
+    }
+}

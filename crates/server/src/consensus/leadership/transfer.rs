@@ -1,0 +1,342 @@
+//! Leadership transfer: the leader asks another voter to start an election immediately (Raft
+//! dissertation §3.10).
+//!
+//! The request is sent directly over the peer connection, not through openraft's trigger. The
+//! trigger sets a flag that stops the leader's writes and heartbeats, and nothing ever clears it.
+//! If the successor does not take over and no third node can, the cluster would have no leader
+//! permanently. Here the leader remains fully functional until it sees the election. It only holds
+//! back its own proposals for the duration of the attempt.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout_at};
+
+use crate::consensus::forward::{LeaderError, LeaderReply};
+use crate::consensus::peer::messages::{LeaderTransferRefusal, TransferLeaderReply};
+use crate::consensus::{Call, Consensus, Leader, Reply};
+use crate::store::DiskState;
+use crate::types::{Leadership, LogId, Member, NodeId};
+
+/// The lock that excludes proposals during a leadership transfer. The proposer holds it while an
+/// entry is in flight, and a transfer holds it until it ends.
+#[derive(Debug)]
+pub(crate) struct ProposalLock(Semaphore);
+
+impl Default for ProposalLock {
+    fn default() -> Self {
+        Self(Semaphore::new(1))
+    }
+}
+
+impl ProposalLock {
+    /// Acquires the lock unless another task holds it or is waiting for it.
+    pub(crate) fn try_acquire(&self) -> Option<SemaphorePermit<'_>> {
+        self.0.try_acquire().ok()
+    }
+
+    async fn acquire(&self, deadline: Instant) -> Option<SemaphorePermit<'_>> {
+        timeout_at(deadline, self.0.acquire()).await.ok()?.ok()
+    }
+}
+
+/// The failure of a leadership transfer. This node remains the leader unless the variant states
+/// otherwise.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TransferError {
+    /// This node is not the leader.
+    #[error("this node does not lead")]
+    NotLeader,
+    /// The requested successor is not a voter.
+    #[error("node {to} is no voter of this cluster")]
+    NotVoter {
+        /// The requested successor.
+        to: NodeId,
+    },
+    /// No other voter is reachable and has a healthy disk.
+    #[error("no other voter is fit to lead: {why}")]
+    NoEligibleVoter {
+        /// The problem with each candidate.
+        why: String,
+    },
+    /// The entry in flight did not commit in time.
+    #[error("an entry is in flight: it was not committed within {within:?}")]
+    InFlight {
+        /// The timeout.
+        within: Duration,
+    },
+    /// No eligible voter caught up with the log in time.
+    #[error("no voter that is fit to lead has the last entry within {within:?}")]
+    Behind {
+        /// The timeout.
+        within: Duration,
+    },
+    /// The successor rejected the request or did not reply.
+    #[error("node {to} does not take over: {reason}")]
+    Refused {
+        /// The chosen successor.
+        to: NodeId,
+        reason: String,
+    },
+    /// The successor accepted, but no other node became the leader in time. One may still do so.
+    #[error("node {to} was asked to lead, and nobody else led within {within:?}")]
+    NoNewLeader {
+        /// The chosen successor.
+        to: NodeId,
+        /// The timeout.
+        within: Duration,
+    },
+}
+
+/// The leader's reply to a transfer request. On success it contains the new leader.
+pub(crate) type LeaderTransferReply = LeaderReply<NodeId, LeaderTransferRefusal>;
+/// The failure of a transfer request.
+pub(crate) type LeaderTransferError = LeaderError<LeaderTransferRefusal>;
+
+impl Consensus {
+    /// Transfers this node's leadership to `to`, or to any eligible voter, and returns the new
+    /// leader. A voter is eligible if its disk is healthy, it replies within one heartbeat and it
+    /// has the last entry.
+    ///
+    /// Each phase has a timeout, so the call returns within about 5 times the maximum election
+    /// timeout. A failure needs no cleanup: whichever node leads afterwards can propose.
+    pub(crate) async fn transfer_leader(
+        &self,
+        to: Option<NodeId>,
+    ) -> Result<NodeId, TransferError> {
+        let Leader::Local(leadership) = self.leader() else {
+            return Err(TransferError::NotLeader);
+        };
+        let within = self.timing().election_max();
+        let eligible = self.eligible_voters(to, Instant::now() + within).await?;
+
+        // Block new proposals from here on, so that the last entry stays the last.
+        let until = Instant::now() + within;
+        let Some(_permit) = self.proposal_lock.acquire(until).await else {
+            return Err(TransferError::InFlight { within });
+        };
+        let Some((successor, last)) = self.wait_for_caught_up_voter(&eligible, until).await else {
+            return Err(TransferError::Behind { within });
+        };
+        self.send_transfer_request(successor, &eligible, last)
+            .await?;
+        self.wait_for_successor(leadership, successor).await
+    }
+
+    /// Asks the leader to transfer its leadership to `to`, or to any eligible voter, and returns
+    /// the new leader. Does nothing if `to` already leads. The error states whether the leader may
+    /// still change.
+    pub(crate) async fn request_leader_transfer(
+        &self,
+        to: Option<NodeId>,
+        deadline: Instant,
+    ) -> Result<NodeId, LeaderTransferError> {
+        let reply_of = |reply| match reply {
+            Reply::RequestLeaderTransfer(reply) => Some(reply),
+            _ => None,
+        };
+        self.call_leader(
+            deadline,
+            |_left_ms| Call::RequestLeaderTransfer { to },
+            reply_of,
+        )
+        .await
+    }
+
+    /// Serves a transfer request if this node is the leader.
+    pub(crate) async fn serve_leader_transfer(&self, to: Option<NodeId>) -> LeaderTransferReply {
+        if to == Some(self.node()) && matches!(self.leader(), Leader::Local(_)) {
+            return LeaderTransferReply::Done(self.node());
+        }
+        match self.transfer_leader(to).await {
+            Ok(leader) => LeaderTransferReply::Done(leader),
+            Err(TransferError::NotLeader) => LeaderTransferReply::NotLeader,
+            Err(TransferError::NotVoter { to }) => {
+                LeaderTransferReply::Refused(LeaderTransferRefusal::NotVoter { to })
+            }
+            Err(error @ TransferError::NoNewLeader { .. }) => LeaderTransferReply::Unknown {
+                reason: error.to_string(),
+            },
+            Err(error) => LeaderTransferReply::Refused(LeaderTransferRefusal::NoEligibleVoter {
+                reason: error.to_string(),
+            }),
+        }
+    }
+
+    /// Transfers leadership before shutdown, if this node is the leader and not the only voter. The
+    /// other nodes then continue without waiting for an election timeout. If the transfer fails,
+    /// they elect a leader after this node exits.
+    pub(crate) async fn resign(&self) {
+        if self.raft().voter_ids().eq([self.node()]) {
+            return;
+        }
+        match self.transfer_leader(None).await {
+            Ok(peer) => {
+                tracing::info!(%peer, "leadership handed over before this node ends");
+            }
+            Err(TransferError::NotLeader) => {}
+            Err(error) => {
+                tracing::warn!(%error, "leadership not handed over before this node ends");
+            }
+        }
+    }
+
+    /// Returns the candidate voters that are reachable and have a healthy disk, with their
+    /// addresses.
+    async fn eligible_voters(
+        &self,
+        to: Option<NodeId>,
+        until: Instant,
+    ) -> Result<BTreeMap<NodeId, Member>, TransferError> {
+        let voters: BTreeMap<NodeId, Member> = {
+            let metrics = self.raft().server_metrics();
+            let metrics = metrics.borrow_watched();
+            let members = metrics.membership_config.membership();
+            let others = members.voter_ids().filter(|id| *id != self.node());
+            let wanted = others.filter(|id| to.is_none_or(|to| to == *id));
+            wanted
+                .filter_map(|id| Some((id, members.get_node(&id)?.clone())))
+                .collect()
+        };
+        if let Some(to) = to
+            && voters.is_empty()
+        {
+            return Err(TransferError::NotVoter { to });
+        }
+        loop {
+            let queries = voters.iter().map(async |(id, member)| {
+                let disk = self.query_disk_state(*id, member).await;
+                (*id, member, disk)
+            });
+            let disk_states = join_all(queries).await;
+            let is_healthy = |disk: &Option<DiskState>| *disk == Some(DiskState::Fit);
+            let eligible: BTreeMap<NodeId, Member> = disk_states
+                .iter()
+                .filter(|(_, _, disk)| is_healthy(disk))
+                .map(|(id, member, _)| (*id, (*member).clone()))
+                .collect();
+            if !eligible.is_empty() {
+                return Ok(eligible);
+            }
+            // Retry only if a voter did not reply, because it may be faster next time. A disk state
+            // does not change that quickly.
+            let silent = disk_states.iter().any(|(_, _, disk)| disk.is_none());
+            if !silent || until <= Instant::now() {
+                let why = disk_states
+                    .iter()
+                    .map(|(id, _, disk)| describe_ineligible(*id, *disk));
+                return Err(TransferError::NoEligibleVoter {
+                    why: join_reasons(why.collect()),
+                });
+            }
+        }
+    }
+
+    /// Returns a voter's disk state, or `None` if it does not reply within one heartbeat.
+    async fn query_disk_state(&self, id: NodeId, member: &Member) -> Option<DiskState> {
+        let deadline = Instant::now() + self.timing().heartbeat();
+        match self.call(id, member, Call::Status, deadline).await {
+            Ok(Reply::Status(status)) => Some(status.disk),
+            Ok(_) | Err(_) => {
+                // A call fails immediately if the connection is down. Wait, so that the caller does
+                // not spin.
+                tokio::time::sleep_until(deadline).await;
+                None
+            }
+        }
+    }
+
+    /// Waits until one of these voters has the last entry on its disk. Returns that voter and the
+    /// entry.
+    async fn wait_for_caught_up_voter(
+        &self,
+        eligible: &BTreeMap<NodeId, Member>,
+        until: Instant,
+    ) -> Option<(NodeId, Option<LogId>)> {
+        let mut changes = self.raft().data_metrics();
+        loop {
+            let found = {
+                let metrics = changes.borrow_watched();
+                let last = metrics.last_log;
+                let matched = metrics.replication.iter().flatten();
+                let mut ready =
+                    matched.filter(|(id, matched)| eligible.contains_key(id) && **matched == last);
+                ready.next().map(|(id, _)| (*id, last))
+            };
+            if found.is_some() {
+                return found;
+            }
+            timeout_at(until, changes.changed()).await.ok()?.ok()?;
+        }
+    }
+
+    async fn send_transfer_request(
+        &self,
+        to: NodeId,
+        eligible: &BTreeMap<NodeId, Member>,
+        last: Option<LogId>,
+    ) -> Result<(), TransferError> {
+        let refused = |reason: String| Err(TransferError::Refused { to, reason });
+        let Some(member) = eligible.get(&to) else {
+            return refused("it is not a member".to_owned());
+        };
+        let vote = self.raft().server_metrics().borrow_watched().vote;
+        let request = TransferLeaderRequest::new(vote, to, last);
+        // The successor may wait for its own disk before it replies.
+        let deadline = Instant::now() + self.timing().election_max();
+        let call = Call::TransferLeader(request.into());
+        match self.call(to, member, call, deadline).await {
+            // `VoteChanged` counts as success: there already is another leader, or there soon will
+            // be.
+            Ok(Reply::TransferLeader(
+                TransferLeaderReply::Accepted | TransferLeaderReply::VoteChanged { .. },
+            )) => Ok(()),
+            Ok(Reply::TransferLeader(TransferLeaderReply::LogNotFlushed { .. })) => {
+                refused("it lacks the last entry".to_owned())
+            }
+            Ok(Reply::Failed { reason }) => refused(reason),
+            Ok(_) => refused("it answered another question".to_owned()),
+            Err(error) => refused(error.to_string()),
+        }
+    }
+
+    /// Waits up to twice the maximum election timeout for another node to become the leader.
+    async fn wait_for_successor(
+        &self,
+        leadership: Leadership,
+        to: NodeId,
+    ) -> Result<NodeId, TransferError> {
+        let within = self.timing().election_max() * 2;
+        let until = Instant::now() + within;
+        let mut changes = self.changes();
+        while Instant::now() < until {
+            match self.leader() {
+                Leader::Remote(id, _) => return Ok(id),
+                // This node was deposed and then reelected.
+                Leader::Local(now) if now != leadership => break,
+                Leader::Local(_) | Leader::Unknown => self.wait_for_change(&mut changes).await,
+            }
+        }
+        Err(TransferError::NoNewLeader { to, within })
+    }
+}
+
+fn describe_ineligible(id: NodeId, disk: Option<DiskState>) -> String {
+    match disk {
+        None => format!("node {id} does not answer"),
+        Some(DiskState::Fit) => format!("node {id} is"),
+        Some(DiskState::Full) => format!("node {id} has a full disk"),
+        Some(DiskState::Stuck) => format!("node {id} has a disk that does not answer"),
+    }
+}
+
+fn join_reasons(why: Vec<String>) -> String {
+    if why.is_empty() {
+        return "there is none".to_owned();
+    }
+    why.join(", ")
+}

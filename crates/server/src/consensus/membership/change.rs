@@ -1,0 +1,108 @@
+//! Membership change requests, their outcomes and the reasons for rejecting them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{Member, NodeId};
+
+/// A membership change. Each variant describes a target state, so requests are idempotent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MemberChange {
+    /// Makes a learner a voter.
+    Promote { node: NodeId },
+    /// Makes a voter a learner.
+    Demote { node: NodeId },
+    /// Removes a member.
+    Remove { node: NodeId },
+    /// Promotes a learner and removes the member that it replaces.
+    Replace {
+        /// The member to remove.
+        old: NodeId,
+        /// The learner to promote.
+        new: NodeId,
+    },
+    /// Changes the addresses of a member, which keeps its id and data directory.
+    Move {
+        node: NodeId,
+        /// The new addresses, and the incarnation that identifies the node.
+        member: Member,
+    },
+}
+
+/// The outcome of a successful membership change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MemberChangeOutcome {
+    /// The membership was already in the target state.
+    Unchanged,
+    /// The membership was changed.
+    Changed,
+}
+
+/// The reason why a membership change was rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum MemberRefusal {
+    /// No member has this id.
+    #[error("node {node} is no member of this cluster")]
+    NotMember { node: NodeId },
+    /// The node has been removed, and its id is never reused.
+    #[error("node {node} has left this cluster, and its id is never used again")]
+    HasLeft { node: NodeId },
+    /// The node's incarnation differs from the one in the membership.
+    #[error("node {node} has another data directory than the one the cluster knows")]
+    OtherIncarnation { node: NodeId },
+    /// The learner is too far behind to become a voter.
+    #[error("node {node} is to vote, and {} yet", describe_lag(*lag))]
+    NotCaughtUp {
+        node: NodeId,
+        /// The number of entries that it lacks, or `None` if it is unreachable.
+        lag: Option<u64>,
+    },
+    /// The change would leave too few reachable voters for a quorum.
+    #[error("that would leave {}", describe_voters(voters, (*answering, *needed), silent))]
+    LosesQuorum {
+        /// The voters after the change.
+        voters: Vec<NodeId>,
+        /// The number of those voters that are reachable.
+        answering: u64,
+        /// The quorum size.
+        needed: u64,
+        /// The unreachable voters.
+        silent: Vec<NodeId>,
+    },
+    /// The change removes or demotes the leader, and the leadership transfer failed.
+    #[error("node {node} leads, and does not hand over: {reason}")]
+    LeaderTransferFailed {
+        /// The leader.
+        node: NodeId,
+        /// The reason why the transfer failed.
+        reason: String,
+    },
+    /// Another membership change is in progress.
+    #[error("another change of the members is under way")]
+    Busy,
+}
+
+fn describe_lag(lag: Option<u64>) -> String {
+    match lag {
+        Some(lag) => format!("lacks {lag} entries"),
+        None => "does not answer".to_owned(),
+    }
+}
+
+fn join_ids(nodes: &[NodeId]) -> String {
+    let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    ids.join(", ")
+}
+
+fn describe_voters(
+    voters: &[NodeId],
+    (answering, needed): (u64, u64),
+    silent: &[NodeId],
+) -> String {
+    if voters.is_empty() {
+        return "no voter, and a cluster has at least one".to_owned();
+    }
+    let (voters, silent) = (join_ids(voters), join_ids(silent));
+    format!(
+        "voters {voters}, of which {answering} answer now, and {needed} must: start {silent}, or replace it"
+    )
+}

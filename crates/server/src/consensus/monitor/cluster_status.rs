@@ -1,0 +1,181 @@
+//! Collects the status of all members for operators. It backs `/v1/cluster`.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use openraft::async_runtime::WatchReceiver;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::config::Exposure;
+use crate::consensus::peer::messages::LogStatus;
+use crate::consensus::{Call, Consensus, Leader, NodeStatus, ReadError, Reply, left_ms};
+use crate::store::LogSpan;
+use crate::types::{Member, NodeId};
+
+/// The cluster as seen by the leader, or by the queried node if no leader is available.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterView {
+    /// The leader.
+    pub(crate) leader: Option<NodeId>,
+    /// The term of the view.
+    pub(crate) term: u64,
+    /// All members.
+    pub(crate) members: BTreeMap<NodeId, MemberView>,
+}
+
+/// One node in a [`ClusterView`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberView {
+    /// The member's addresses and incarnation.
+    pub(crate) member: Member,
+    /// Whether the member is a voter.
+    pub(crate) votes: bool,
+    /// Whether the member replied to the leader's status query, or `None` without a leader.
+    pub(crate) reachable: Option<bool>,
+    /// The last index known to be durable on the member.
+    pub(crate) matched: Option<u64>,
+    /// The leader's last index.
+    pub(crate) leader_last: Option<u64>,
+    /// The status that the member reported.
+    pub(crate) status: Option<NodeStatus>,
+}
+
+impl MemberView {
+    /// Returns the number of the leader's entries that the member lacks.
+    pub(crate) fn lag(&self) -> Option<u64> {
+        let last = self.leader_last?;
+        Some(last.saturating_sub(self.matched?))
+    }
+}
+
+impl Consensus {
+    /// Returns the leader's view of the cluster, or this node's own if no leader replies before the
+    /// deadline. Fails with [`ReadError::Overloaded`] if too many queries are in flight.
+    pub(crate) async fn cluster(&self, deadline: Instant) -> Result<ClusterView, ReadError> {
+        let _permit = self.read_limiter.acquire_status_query(deadline).await?;
+        Ok(self.view(deadline).await)
+    }
+
+    async fn view(&self, deadline: Instant) -> ClusterView {
+        match self.leader() {
+            Leader::Local(_) => self.collect_status(deadline).await,
+            Leader::Remote(id, member) => {
+                match self
+                    .call(
+                        id,
+                        &member,
+                        Call::Cluster {
+                            left_ms: left_ms(deadline),
+                        },
+                        deadline,
+                    )
+                    .await
+                {
+                    Ok(Reply::Cluster(view)) => view,
+                    Ok(_) | Err(_) => self.local_view(),
+                }
+            }
+            Leader::Unknown => self.local_view(),
+        }
+    }
+
+    /// Returns this node's status.
+    pub(crate) fn status(&self) -> NodeStatus {
+        let metrics = self.raft().metrics();
+        let last_log_index = metrics.borrow_watched().last_log_index;
+        let (table, applied) = self.tables().table_at();
+        NodeStatus {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            applied: applied.map(Into::into),
+            last_log_index,
+            state_hash: table.state_hash(),
+            checkpoints: self.tables().state_hashes(),
+            disk: self.disk().state(),
+            log: self.log_status(),
+            level_max: self.level_max,
+            insecure: self.peers.exposure() == Exposure::Insecure,
+            load: self.recent().load(),
+        }
+    }
+
+    /// Returns the size of this node's log.
+    pub(crate) fn log_status(&self) -> LogStatus {
+        let LogSpan { entries, bytes } = self.log_size.above(None);
+        LogStatus {
+            entries,
+            bytes,
+            appended_bytes: self.log_size.appended_bytes(),
+            snapshot_index: self.log_size.snapshot().map(|last| last.index()),
+        }
+    }
+
+    /// Queries all members concurrently and adds their replication progress. Only the leader knows
+    /// that progress, so any other node returns its local view.
+    pub(crate) async fn collect_status(&self, deadline: Instant) -> ClusterView {
+        let mut view = self.local_view();
+        let (is_leader, last, matched) = {
+            let metrics = self.raft().metrics();
+            let metrics = metrics.borrow_watched();
+            let matched: BTreeMap<NodeId, u64> = metrics
+                .replication
+                .iter()
+                .flatten()
+                .filter_map(|(id, log_id)| Some((*id, log_id.as_ref()?.index())))
+                .collect();
+            (metrics.state.is_leader(), metrics.last_log_index, matched)
+        };
+        if !is_leader {
+            return view;
+        }
+        view.leader = Some(self.node());
+        for (id, member) in &mut view.members {
+            let own = *id == self.node();
+            member.leader_last = last;
+            member.matched = if own { last } else { matched.get(id).copied() };
+        }
+        join_all(
+            view.members
+                .iter_mut()
+                .map(|(id, member)| self.query_status(*id, member, deadline)),
+        )
+        .await;
+        view
+    }
+
+    /// Queries one member's status and stores it in `view`.
+    pub(super) async fn query_status(&self, id: NodeId, view: &mut MemberView, deadline: Instant) {
+        view.status = if id == self.node() {
+            Some(self.status())
+        } else {
+            match self.call(id, &view.member, Call::Status, deadline).await {
+                Ok(Reply::Status(status)) => Some(status),
+                Ok(_) | Err(_) => None,
+            }
+        };
+        view.reachable = Some(view.status.is_some());
+    }
+
+    pub(crate) fn local_view(&self) -> ClusterView {
+        let metrics = self.raft().server_metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = &metrics.membership_config;
+        let voters: Vec<NodeId> = membership.voter_ids().collect();
+        let view = |(id, member): (&NodeId, &Member)| {
+            let view = MemberView {
+                member: member.clone(),
+                votes: voters.contains(id),
+                reachable: None,
+                matched: None,
+                leader_last: None,
+                status: None,
+            };
+            (*id, view)
+        };
+        ClusterView {
+            leader: None,
+            term: metrics.vote.leader_id.term,
+            members: membership.nodes().map(view).collect(),
+        }
+    }
+}

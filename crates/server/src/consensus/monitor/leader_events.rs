@@ -1,0 +1,110 @@
+//! Records leader changes and membership changes as this node observes them. They are the first
+//! thing that an operator checks after an incident.
+
+use std::collections::BTreeMap;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+
+use crate::consensus::Consensus;
+use crate::telemetry::audit::{self, Audit};
+use crate::telemetry::events::{Event, Events};
+use crate::types::{LogId, Membership, NodeId};
+
+/// The members, each with whether it is a voter.
+type Members = BTreeMap<NodeId, bool>;
+
+impl Consensus {
+    /// Emits an event for each new leadership and each membership change that this node observes.
+    /// The leadership of `started_with`, the last log entry at startup, is not reported.
+    pub(crate) async fn emit_leader_events(
+        self,
+        (audit, events): (Audit, Events),
+        started_with: Option<LogId>,
+    ) {
+        let mut changes = self.changes();
+        let mut known = started_with.map(|last| *last.committed_leader_id());
+        // The time since which there has been no leader.
+        let mut leaderless = None;
+        let mut members = Members::new();
+        loop {
+            let (vote, members_now) = {
+                let now = changes.borrow_watched();
+                (now.vote, members_of(now.membership_config.membership()))
+            };
+            let leadership = vote.is_committed().then(|| *vote.leader_id());
+            if leadership.is_none() {
+                leaderless = leaderless.or_else(|| self.last_append.at());
+            }
+            if let Some(new) = leadership.filter(|new| known != Some(*new)) {
+                known = leadership;
+                let after = leaderless.take().map(|since| since.elapsed());
+                self.metrics().raft.elected(after);
+                let (leader, term) = (new.node_id.get(), new.term);
+                audit.record(|| audit::Event::Leader { leader, term });
+                events.publish(Event::Leader { leader, term });
+            }
+            // The first membership observed is the one at startup, not a change.
+            if !members.is_empty() {
+                for event in membership_events(&members, &members_now) {
+                    events.publish(event);
+                }
+            }
+            members = members_now;
+            if changes.changed().await.is_err() {
+                // Raft has stopped, so the process is about to exit.
+                return;
+            }
+        }
+    }
+}
+
+fn members_of(membership: &Membership) -> Members {
+    let voters: Vec<NodeId> = membership.voter_ids().collect();
+    let nodes = membership.nodes();
+    nodes.map(|(id, _)| (*id, voters.contains(id))).collect()
+}
+
+/// Returns an event for each member that left, joined or changed its role.
+fn membership_events(before: &Members, now: &Members) -> Vec<Event> {
+    let left = before.keys().filter(|id| !now.contains_key(id));
+    let left = left.map(|id| Event::MemberLeft { node: id.get() });
+    let new = now
+        .iter()
+        .filter(|(id, votes)| before.get(id) != Some(votes));
+    let new = new.map(|(id, votes)| Event::Member {
+        node: id.get(),
+        votes: *votes,
+    });
+    left.chain(new).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_joins_removals_and_role_changes_emit_events() {
+        let members = |list: &[(u64, bool)]| -> Members {
+            let members = list.iter().map(|(id, votes)| (NodeId::from(*id), *votes));
+            members.collect()
+        };
+        let before = members(&[(1, true), (2, true), (3, false)]);
+        let now = members(&[(1, true), (3, true), (4, false)]);
+
+        assert_eq!(membership_events(&before, &before), []);
+        assert_eq!(
+            membership_events(&before, &now),
+            [
+                Event::MemberLeft { node: 2 },
+                Event::Member {
+                    node: 3,
+                    votes: true
+                },
+                Event::Member {
+                    node: 4,
+                    votes: false
+                },
+            ]
+        );
+    }
+}

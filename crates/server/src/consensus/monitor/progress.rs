@@ -1,0 +1,85 @@
+//! This node's Raft progress, read from local state without contacting any peer.
+
+use std::collections::BTreeMap;
+
+use openraft::Instant as _;
+use openraft::async_runtime::WatchReceiver;
+
+use crate::consensus::Consensus;
+use crate::types::NodeId;
+
+/// A node's Raft progress and, on the leader, that of the other members.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// Whether this node is the leader.
+    pub(crate) is_leader: bool,
+    /// The current term.
+    pub(crate) term: u64,
+    /// The index of the last log entry.
+    pub(crate) last: u64,
+    /// The highest index known to be committed.
+    pub(crate) committed: u64,
+    /// The highest index applied to the table.
+    pub(crate) applied: u64,
+    /// The number of voters.
+    pub(crate) voters: u32,
+    /// The other members. Empty unless this node is the leader.
+    pub(crate) peers: BTreeMap<NodeId, PeerProgress>,
+}
+
+/// The leader's view of another member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PeerProgress {
+    /// The number of entries that the member lacks.
+    pub(crate) lag: u64,
+    /// Whether the member is a voter.
+    pub(crate) is_voter: bool,
+    /// Whether the member responded within the maximum election timeout.
+    pub(crate) is_responsive: bool,
+}
+
+impl Consensus {
+    /// Returns the snapshot's size in bytes and its creation time in Unix seconds.
+    pub(crate) fn snapshot(&self) -> (u64, Option<u64>) {
+        (
+            self.log_size.snapshot_bytes(),
+            self.log_size.snapshot_written_at(),
+        )
+    }
+
+    /// Returns this node's Raft progress.
+    pub(crate) fn progress(&self) -> Progress {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership();
+        let last = metrics.last_log_index.unwrap_or(0);
+        let is_responsive = |id: &NodeId| {
+            let last_ack = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
+            Some(last_ack.elapsed() < self.timing().election_max())
+        };
+        let matched = |id: &NodeId| {
+            let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
+            Some(matched.index())
+        };
+        let is_leader = metrics.state.is_leader();
+        let peers = members.nodes().map(|(id, _)| *id);
+        let peers = peers.filter(|id| is_leader && *id != self.node());
+        let peers = peers.map(|id| {
+            let peer = PeerProgress {
+                lag: last.saturating_sub(matched(&id).unwrap_or(0)),
+                is_voter: members.voter_ids().any(|voter| voter == id),
+                is_responsive: is_responsive(&id).unwrap_or(false),
+            };
+            (id, peer)
+        });
+        Progress {
+            is_leader,
+            term: metrics.current_term,
+            last,
+            committed: metrics.cluster_committed.map_or(0, |id| id.index()),
+            applied: metrics.last_applied.map_or(0, |id| id.index()),
+            voters: u32::try_from(members.voter_ids().count()).unwrap_or(u32::MAX),
+            peers: peers.collect(),
+        }
+    }
+}

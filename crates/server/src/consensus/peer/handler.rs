@@ -1,0 +1,128 @@
+//! The interface between the peer port and Raft: the operations that a node serves to its peers.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use openraft::errors::{Fatal, RaftError};
+use openraft::raft::{
+    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use super::handshake::{PeerIdentity, PeerRefusal};
+use super::messages::{Call, ForwardReply, NodeStatus, ReadIndexReply, Reply};
+use super::rollback_guard::{BootInfo, PeerProcessGuard};
+use crate::consensus::monitor::cluster_status::ClusterView;
+use crate::store::{SnapshotFile, SnapshotInbox};
+use crate::telemetry::trace::Span;
+use crate::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};
+
+/// openraft's snapshot type, with a snapshot file as its data.
+pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, Member, SnapshotFile>;
+
+/// A batch in the proposer's queue, from this node or a peer.
+#[derive(Debug)]
+pub(crate) struct ForwardedBatch {
+    /// The batch, exactly as its origin encoded it.
+    pub(crate) batch: Bytes,
+    /// The time after which the batch is dropped instead of proposed.
+    pub(crate) deadline: Instant,
+    /// The only leadership under which the batch may be proposed, or `None` for any leadership of
+    /// this node.
+    pub(crate) required: Option<Leadership>,
+    /// The spans of the batch's traced requests.
+    pub(crate) traced: Vec<Span>,
+    /// The channel for the result. If it is dropped unused, the origin receives `Unknown`.
+    pub(crate) reply: oneshot::Sender<ForwardReply>,
+}
+
+/// The operations that a running node serves to its peers. The listener identifies a peer before it
+/// passes on any request.
+pub(crate) trait PeerService: Clone + Send + Sync + 'static {
+    /// Returns a node's incarnation according to the membership in this node's log, or to the
+    /// formation record if there is no membership yet (peer identity, I12).
+    fn incarnation_of(&self, node: NodeId) -> Option<Incarnation>;
+
+    /// Returns whether the node is a former member, according to this node's applied state.
+    fn has_removed(&self, node: NodeId) -> bool;
+
+    /// Returns this process's id and its durable position at startup.
+    fn boot_info(&self) -> BootInfo;
+
+    /// Checks a peer that connects from the address `at`, and marks its process as connected. Fails
+    /// if the peer was rolled back or another of its processes is connected.
+    fn register_process(
+        &self,
+        peer: PeerIdentity,
+        boot_info: BootInfo,
+        at: SocketAddr,
+    ) -> Result<PeerProcessGuard, PeerRefusal>;
+
+    /// Handles Raft's RequestVote.
+    fn vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> impl Future<Output = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>> + Send;
+
+    /// Handles Raft's PreVote, which changes no state.
+    fn pre_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> impl Future<Output = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>> + Send;
+
+    /// Handles the leader's request to transfer its leadership.
+    fn transfer_leader(
+        &self,
+        request: TransferLeaderRequest<TypeConfig>,
+    ) -> impl Future<Output = Result<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>>> + Send;
+
+    /// Handles a stream of AppendEntries requests. Yields one result per request, in order, and
+    /// ends at the first rejection.
+    fn append(
+        &self,
+        requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
+    ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static;
+
+    /// Returns the inbox that stores incoming snapshots.
+    fn snapshots(&self) -> &SnapshotInbox;
+
+    /// Handles Raft's InstallSnapshot for a completely received snapshot.
+    fn install(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> impl Future<Output = Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>>> + Send;
+
+    /// Returns the proposer's queue for forwarded batches. If it is full, the origin receives
+    /// `Overloaded`.
+    fn forwards(&self) -> &mpsc::Sender<ForwardedBatch>;
+
+    /// Tries to confirm this node's leadership within the timeout, and returns the read index.
+    fn read_index(&self, within: Duration) -> impl Future<Output = ReadIndexReply> + Send;
+
+    /// Returns the latest leadership that this node has seen or voted for, or `None` if Raft has
+    /// stopped.
+    fn latest_leadership(&self) -> impl Future<Output = Option<Leadership>> + Send;
+
+    /// Returns this node's status.
+    fn status(&self) -> NodeStatus;
+
+    /// Serves a leader-only call from the peer `from`.
+    fn serve_as_leader(&self, from: NodeId, call: Call) -> impl Future<Output = Reply> + Send;
+
+    /// Passes a member's new addresses to the leader. Returns whether the leader recorded them
+    /// within the timeout.
+    fn announce(
+        &self,
+        node: NodeId,
+        member: Member,
+        within: Duration,
+    ) -> impl Future<Output = bool> + Send;
+
+    /// Collects the status of all members within the timeout.
+    fn cluster(&self, within: Duration) -> impl Future<Output = ClusterView> + Send;
+}

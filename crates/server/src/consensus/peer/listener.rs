@@ -1,0 +1,295 @@
+//! Accepts peer connections and runs one task for each.
+//!
+//! A connection is authenticated and must pass the handshake; until then only its first frame is
+//! decoded (peer identity, I12). Depending on its purpose, it then goes to the RPC server, the
+//! append receiver or the snapshot receiver.
+//!
+//! Untrusted clients may open thousands of connections, so unfinished handshakes have their own
+//! limit, and a new one evicts the oldest. A real peer finishes within a round trip, while an idle
+//! client soon becomes the oldest. Accepted peers have separate permits that unauthenticated
+//! clients cannot take.
+
+use std::fmt::Display;
+use std::io;
+use std::mem::discriminant;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, error, warn};
+
+use super::frame::{Connection, Limits};
+use super::handler::PeerService;
+use super::handshake::{
+    self, HELLO_BYTES_MAX, HandshakeError, Hello, HelloReply, PeerHello, PeerRefusal, Purpose,
+};
+use super::log_throttle::LogThrottle;
+use super::probe::{Probe, ProbeReply};
+use super::rollback_guard::PeerProcessGuard;
+use super::{append, rpc_server, snapshot_transfer};
+use crate::config::Timing;
+use crate::consensus::bootstrap::foreign_dials::ForeignDials;
+use crate::host::{Socket, SocketListener};
+use crate::security::{HandshakeLimiter, PeerAuth, PeerAuthError};
+use crate::store::Identity;
+use crate::tasks::Tasks;
+use crate::telemetry::audit::{Audit, Event};
+use crate::types::NodeId;
+
+/// Maximum number of accepted peer connections. Further ones are rejected. Each peer needs at most
+/// 4, plus any dead connections that have not been detected yet.
+pub(crate) const CONNECTIONS_MAX: usize = 128;
+/// Maximum number of unfinished handshakes. A new one evicts the oldest.
+pub(crate) const HANDSHAKES_MAX: usize = 64;
+/// Pause after a failed accept. Errors such as too many open files clear on their own, but not
+/// immediately.
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+
+/// The peer port of a node.
+#[derive(Debug, Clone)]
+pub(crate) struct Listener<S> {
+    /// The configured node id.
+    pub(crate) node: NodeId,
+    /// The hash of the member list in the cluster file, reported to bootstrap probes.
+    pub(crate) file_hash: [u8; 32],
+    /// This node's incarnation, and its formation record once it has adopted one.
+    pub(crate) identity: watch::Receiver<Identity>,
+    /// The request handler, or `None` until Raft is running.
+    pub(crate) service: watch::Receiver<Option<S>>,
+    /// The authentication that every connection must pass first.
+    pub(crate) peer_auth: PeerAuth,
+    /// The timing from which the connection timeouts are derived.
+    pub(crate) timing: Timing,
+    /// The task set that runs the connections.
+    pub(crate) tasks: Tasks,
+    /// The audit log, which records rejected peers.
+    pub(crate) audit: Audit,
+    /// The record of dials from other clusters.
+    pub(crate) foreign_dials: ForeignDials,
+}
+
+impl<S: PeerService> Listener<S> {
+    /// Accepts connections until the future is dropped.
+    pub(crate) async fn serve(self, mut port: impl SocketListener) {
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let log_throttle = Arc::default();
+        let mut handshakes = HandshakeLimiter::new(HANDSHAKES_MAX);
+        loop {
+            match port.next().await {
+                Ok(socket) => {
+                    let acceptor = PeerAcceptor {
+                        listener: self.clone(),
+                        limits: self.timing.into(),
+                        permits: Arc::clone(&permits),
+                        log_throttle: Arc::clone(&log_throttle),
+                    };
+                    self.tasks.spawn(acceptor.admit(socket, handshakes.begin()));
+                }
+                Err(error) => {
+                    error!(%error, "peer connection not accepted");
+                    sleep(ACCEPT_RETRY).await;
+                }
+            }
+        }
+    }
+}
+
+/// The state needed to authenticate and serve one incoming connection.
+struct PeerAcceptor<S> {
+    listener: Listener<S>,
+    limits: Limits,
+    /// Permits for accepted connections.
+    permits: Arc<Semaphore>,
+    /// The throttle for logged rejections, shared by all connections.
+    log_throttle: Arc<Mutex<LogThrottle>>,
+}
+
+/// A connection that has passed the handshake.
+struct AcceptedPeer<S> {
+    connection: Connection,
+    hello: PeerHello,
+    service: S,
+    process_guard: PeerProcessGuard,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl<S: PeerService> PeerAcceptor<S> {
+    async fn admit(self, socket: Socket, handshake: CancellationToken) {
+        let result = {
+            let _done = handshake.clone().drop_guard();
+            let result = timeout(self.limits.connect, self.run_handshake(socket));
+            handshake.run_until_cancelled(result).await
+        };
+        let admitted = match result {
+            Some(Ok(Ok(Some(admitted)))) => admitted,
+            Some(Ok(Ok(None))) => return,
+            Some(Ok(Err(error))) => return debug!(%error, "connection not let in"),
+            Some(Err(_elapsed)) => {
+                let error = HandshakeError::TimedOut;
+                return debug!(%error, "connection not let in");
+            }
+            None => {
+                let error = "too many others came after it";
+                return debug!(error, "connection not let in");
+            }
+        };
+        let peer = admitted.hello.from.node;
+        if let Err(error) = self.serve(admitted).await {
+            debug!(%peer, %error, "connection ended");
+        }
+    }
+
+    /// Authenticates the connection and replies to its first frame. Returns `None` for a probe or a
+    /// rejected peer.
+    async fn run_handshake(
+        &self,
+        socket: Socket,
+    ) -> Result<Option<AcceptedPeer<S>>, HandshakeError> {
+        let from = socket.peer.ip();
+        let socket = self.listener.peer_auth.accept(socket).await;
+        let socket = socket.inspect_err(|error| match error {
+            // A port check or a network failure, which is not worth a warning.
+            PeerAuthError::Rejected | PeerAuthError::Closed | PeerAuthError::Connection(_) => {}
+            PeerAuthError::Tls { .. } | PeerAuthError::WrongSecret => {
+                self.log_refusal(&from, error)
+            }
+        })?;
+        let mut connection = Connection::new(socket, HELLO_BYTES_MAX);
+        let hello = match handshake::receive(&mut connection).await {
+            Ok(hello) => hello,
+            Err(HandshakeError::Refused(reason)) => {
+                // The peer uses another protocol version, so it reads only the version from this
+                // reply.
+                let refusal = reason.reversed();
+                self.log_refusal(&from, &reason);
+                handshake::reply(&mut connection, &HelloReply::Refused(refusal)).await?;
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        match hello {
+            Hello::Probe(probe) => {
+                let reply = self.reply_to_probe(&probe);
+                handshake::reply(&mut connection, &reply).await?;
+                Ok(None)
+            }
+            Hello::Peer(hello) => match self.check(&hello, connection.peer) {
+                Ok((service, process_guard, permit)) => {
+                    let welcome = HelloReply::Accepted(service.boot_info());
+                    handshake::reply(&mut connection, &welcome).await?;
+                    Ok(Some(AcceptedPeer {
+                        connection: connection.admit(),
+                        hello,
+                        service,
+                        process_guard,
+                        _permit: permit,
+                    }))
+                }
+                Err(refusal) => {
+                    let dials = &self.listener.foreign_dials;
+                    dials.observe(&hello, &self.listener.identity.borrow());
+                    let peer = hello.from.node;
+                    match refusal {
+                        // `NotFormed` and `Starting` are normal while a cluster starts. The
+                        // rollback guard has already logged `RolledBack` in more detail.
+                        PeerRefusal::NotFormed | PeerRefusal::Starting => {
+                            debug!(%peer, error = %refusal, "peer refused");
+                        }
+                        PeerRefusal::RolledBack { .. } => self.audit_refusal(&peer, &refusal),
+                        _ => self.log_refusal(&peer, &refusal.reversed()),
+                    }
+                    handshake::reply(&mut connection, &HelloReply::Refused(refusal)).await?;
+                    Ok(None)
+                }
+            },
+        }
+    }
+
+    fn log_refusal<E: Display>(&self, peer: &impl Display, reason: &E) {
+        // Throttle by variant, not by message. A message may contain the source port, which changes
+        // with every attempt.
+        let key = format!("{peer} {:?}", discriminant(reason));
+        // No code panics while holding this lock.
+        let mut log_throttle = self
+            .log_throttle
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if log_throttle.is_due(&key, Instant::now()) {
+            warn!(%peer, error = %reason, "peer refused");
+            self.audit_refusal(peer, reason);
+        }
+    }
+
+    fn audit_refusal(&self, peer: &impl Display, reason: &impl Display) {
+        self.listener.audit.record(|| Event::PeerRefused {
+            peer: peer.to_string(),
+            why: reason.to_string(),
+        });
+    }
+
+    fn reply_to_probe(&self, probe: &Probe) -> HelloReply {
+        let node = self.listener.node;
+        if probe.to != node {
+            return HelloReply::Refused(PeerRefusal::OtherNode {
+                remote: node,
+                requested: probe.to,
+            });
+        }
+        if probe.from == node {
+            return HelloReply::Refused(PeerRefusal::SameNode { node });
+        }
+        let identity = self.listener.identity.borrow();
+        HelloReply::Probed(ProbeReply {
+            node,
+            incarnation: identity.incarnation,
+            file_hash: self.listener.file_hash,
+            record: identity.formation.clone(),
+        })
+    }
+
+    fn check(
+        &self,
+        hello: &PeerHello,
+        at: SocketAddr,
+    ) -> Result<(S, PeerProcessGuard, OwnedSemaphorePermit), PeerRefusal> {
+        let service = self.listener.service.borrow().clone();
+        let known = |node| {
+            let service = service.as_ref();
+            service.and_then(|service| service.incarnation_of(node))
+        };
+        handshake::check(hello, &self.listener.identity.borrow(), known)?;
+        let service = service.ok_or(PeerRefusal::Starting)?;
+        let node = hello.from.node;
+        if service.incarnation_of(node).is_none() && service.has_removed(node) {
+            return Err(PeerRefusal::Removed { node });
+        }
+        let process_guard = service.register_process(hello.from, hello.boot_info, at)?;
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let permit = permit.map_err(|_full| PeerRefusal::TooManyConnections)?;
+        Ok((service, process_guard, permit))
+    }
+
+    async fn serve(self, admitted: AcceptedPeer<S>) -> io::Result<()> {
+        let AcceptedPeer {
+            connection,
+            hello,
+            service,
+            process_guard,
+            _permit,
+        } = admitted;
+        let (from, limits) = (hello.from, self.limits);
+        // Only the connection for calls keeps the guard. The others may go unread while the disk
+        // hangs, and so outlive a dead peer.
+        let _process_guard = (hello.purpose == Purpose::Calls).then_some(process_guard);
+        match hello.purpose {
+            Purpose::Calls => rpc_server::serve(connection, service, from, limits).await,
+            Purpose::Append => append::serve(connection, service, from, limits).await,
+            Purpose::Snapshot => {
+                snapshot_transfer::receive(connection, service, from, limits).await
+            }
+        }
+    }
+}

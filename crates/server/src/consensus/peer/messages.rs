@@ -1,0 +1,371 @@
+//! The RPC messages that peers exchange after the handshake.
+//!
+//! Highwater defines its own wire types because openraft's change between versions and the codec is
+//! positional. Any change to the order or type of a field or variant here is a new protocol
+//! version. Appends are a stream, not calls, and are defined in the `append` module.
+
+use bytes::Bytes;
+use openraft::raft::{
+    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::consensus::cached::{CachedLease, CachedReplies};
+use crate::consensus::feature_level::LevelReply;
+use crate::consensus::leadership::transfer::LeaderTransferReply;
+use crate::consensus::membership::MemberReply;
+use crate::consensus::membership::change::MemberChange;
+use crate::consensus::monitor::cluster_status::ClusterView;
+use crate::formats::{LeadershipFormat, LogIdFormat, VoteFormat};
+use crate::store::DiskState;
+use crate::table::{BatchResult, FeatureLevel, StateHash};
+use crate::telemetry::metrics::Load;
+use crate::telemetry::trace::Span;
+use crate::types::{Member, NodeId, TypeConfig};
+
+/// The version of the whole peer protocol. Nodes with different versions reject each other.
+pub(crate) const PROTOCOL_VERSION: u16 = 11;
+
+/// A request to a peer that has exactly one [`Reply`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Call {
+    /// Raft's RequestVote.
+    Vote(VoteCall),
+    /// Raft's PreVote. It changes nothing at the peer.
+    PreVote(VoteCall),
+    /// Raft's TimeoutNow: the leader tells its successor to start an election.
+    TransferLeader(TransferLeaderCall),
+    /// Forwards a batch to the leader, exactly as its origin encoded it.
+    Forward {
+        /// One encoded batch.
+        batch: Bytes,
+        /// Milliseconds until the batch's deadline. An expired batch is dropped instead of
+        /// proposed.
+        left_ms: u32,
+        /// The spans of the batch's traced requests.
+        traced: Vec<Span>,
+    },
+    /// Asks the leader to confirm its leadership and return a read index.
+    ReadIndex {
+        /// Milliseconds until the caller's deadline.
+        left_ms: u32,
+    },
+    /// Requests the peer's own status.
+    Status,
+    /// Requests the status of all members. Only the leader knows their replication progress.
+    Cluster {
+        /// Milliseconds until the caller's deadline.
+        left_ms: u32,
+    },
+    /// Asks the leader to transfer its leadership.
+    RequestLeaderTransfer {
+        /// The successor, or `None` for any healthy voter.
+        to: Option<NodeId>,
+    },
+    /// Asks the leader to change the membership.
+    ChangeMember {
+        change: MemberChange,
+        /// Milliseconds until the caller's deadline.
+        left_ms: u32,
+    },
+    /// Asks the peer to pass a member's new addresses to the leader, which the caller may be unable
+    /// to find.
+    Announce {
+        /// The member that has moved.
+        node: NodeId,
+        /// The new addresses, and the incarnation that identifies the node.
+        member: Member,
+        /// Milliseconds until the caller's deadline.
+        left_ms: u32,
+    },
+    /// Asks the leader whether all nodes support a feature level.
+    CheckLevel {
+        level: FeatureLevel,
+        /// Milliseconds until the caller's deadline.
+        left_ms: u32,
+    },
+    /// Asks the leader for values of cached sequences. Sent only from [`FeatureLevel::CACHES`] on,
+    /// because no sequence is cached below that level.
+    LeaseCached {
+        /// The leases, which are served independently.
+        leases: Vec<CachedLease>,
+        /// Milliseconds until the latest deadline of the leases.
+        left_ms: u32,
+    },
+    /// Requests the latest leadership that the peer has seen or voted for.
+    LatestLeadership,
+}
+
+/// The reply to a [`Call`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    /// Reply to [`Call::Vote`].
+    Vote(VoteReply),
+    /// Reply to [`Call::PreVote`].
+    PreVote(VoteReply),
+    /// Reply to [`Call::TransferLeader`].
+    TransferLeader(TransferLeaderReply),
+    /// Reply to [`Call::Forward`].
+    Forward(ForwardReply),
+    /// Reply to [`Call::ReadIndex`].
+    ReadIndex(ReadIndexReply),
+    /// Reply to [`Call::Status`].
+    Status(NodeStatus),
+    /// Reply to [`Call::Cluster`].
+    Cluster(ClusterView),
+    /// Reply to any call that the node could not complete. The outcome is unknown.
+    Failed {
+        /// A description for the caller's log.
+        reason: String,
+    },
+    /// Reply to [`Call::RequestLeaderTransfer`].
+    RequestLeaderTransfer(LeaderTransferReply),
+    /// Reply to [`Call::ChangeMember`].
+    ChangeMember(MemberReply),
+    /// Reply to [`Call::Announce`].
+    Announce {
+        /// Whether the leader has recorded the addresses.
+        done: bool,
+    },
+    /// Reply to [`Call::CheckLevel`].
+    CheckLevel(LevelReply),
+    /// Reply to [`Call::LeaseCached`].
+    LeaseCached(CachedReplies),
+    /// Reply to [`Call::LatestLeadership`].
+    LatestLeadership(LeadershipFormat),
+}
+
+/// The reason why the leader rejected a leadership transfer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum LeaderTransferRefusal {
+    /// The requested successor is not a voter.
+    #[error("node {to} is no voter of this cluster")]
+    NotVoter {
+        /// The requested successor.
+        to: NodeId,
+    },
+    /// No eligible voter was able to take over.
+    #[error("{reason}")]
+    NoEligibleVoter { reason: String },
+}
+
+/// The result of a forwarded batch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ForwardReply {
+    /// The batch was applied, now or on an earlier attempt. Each command has its own outcome.
+    Applied(BatchResult),
+    /// Not proposed: this node is not the leader. It never forwards a batch further.
+    NotLeader {
+        /// The leader according to this node.
+        leader: Option<NodeId>,
+    },
+    /// Not proposed: the queue is full.
+    Overloaded,
+    /// Not proposed: the deadline has passed.
+    Expired,
+    /// The batch may have been proposed, and may still be applied.
+    Unknown,
+    /// Not proposed: the leader's disk is full, and no node with free space can take over.
+    DiskFull,
+    /// This attempt changed nothing because the batch's session has ended.
+    Stale,
+}
+
+/// The result of a ReadIndex request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ReadIndexReply {
+    /// Leadership is confirmed. A node that has applied the entry `read` has everything that was
+    /// acknowledged before the request.
+    Confirmed {
+        /// The entry to wait for.
+        read: LogIdFormat,
+    },
+    /// The node is not the leader.
+    NotLeader {
+        /// The leader according to that node.
+        leader: Option<NodeId>,
+    },
+    /// No quorum confirmed the leadership in time.
+    Unconfirmed,
+}
+
+/// The status that a node reports about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeStatus {
+    /// The version of the binary.
+    pub(crate) version: String,
+    /// The last entry applied to the table.
+    pub(crate) applied: Option<LogIdFormat>,
+    /// The index of the last log entry.
+    pub(crate) last_log_index: Option<u64>,
+    /// The hash of the table after the entry `applied`.
+    pub(crate) state_hash: StateHash,
+    /// The table's hashes at earlier checkpoint indexes, which all nodes pass.
+    pub(crate) checkpoints: Vec<(u64, StateHash)>,
+    /// The health of the disk.
+    pub(crate) disk: DiskState,
+    /// The size of the log.
+    pub(crate) log: LogStatus,
+    /// The highest supported feature level.
+    pub(crate) level_max: FeatureLevel,
+    /// Whether an unsecured port of the node is exposed to untrusted clients.
+    pub(crate) insecure: bool,
+    /// The recent load.
+    pub(crate) load: Load,
+}
+
+/// The size of a node's log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogStatus {
+    /// The number of retained entries.
+    pub(crate) entries: u64,
+    /// The size of the retained entries in bytes.
+    pub(crate) bytes: u64,
+    /// The total bytes appended since the node started.
+    pub(crate) appended_bytes: u64,
+    /// The last index in the current snapshot.
+    pub(crate) snapshot_index: Option<u64>,
+}
+
+/// The wire format of Raft's RequestVote and PreVote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct VoteCall {
+    vote: VoteFormat,
+    last_log_id: Option<LogIdFormat>,
+    leadership_transfer: bool,
+}
+
+impl From<VoteRequest<TypeConfig>> for VoteCall {
+    fn from(request: VoteRequest<TypeConfig>) -> Self {
+        Self {
+            vote: request.vote.into(),
+            last_log_id: request.last_log_id.map(Into::into),
+            leadership_transfer: request.leadership_transfer,
+        }
+    }
+}
+
+impl From<VoteCall> for VoteRequest<TypeConfig> {
+    fn from(call: VoteCall) -> Self {
+        // `VoteRequest::new` would set `leadership_transfer` to false, and the voters would then
+        // wait for the old leader's lease to expire.
+        Self {
+            vote: call.vote.into(),
+            last_log_id: call.last_log_id.map(Into::into),
+            leadership_transfer: call.leadership_transfer,
+        }
+    }
+}
+
+/// The wire format of the response to RequestVote and PreVote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct VoteReply {
+    vote: VoteFormat,
+    last_log_id: Option<LogIdFormat>,
+    granted: bool,
+}
+
+impl From<VoteResponse<TypeConfig>> for VoteReply {
+    fn from(response: VoteResponse<TypeConfig>) -> Self {
+        Self {
+            vote: response.vote.into(),
+            last_log_id: response.last_log_id.map(Into::into),
+            granted: response.vote_granted,
+        }
+    }
+}
+
+impl From<VoteReply> for VoteResponse<TypeConfig> {
+    fn from(reply: VoteReply) -> Self {
+        Self {
+            vote: reply.vote.into(),
+            last_log_id: reply.last_log_id.map(Into::into),
+            vote_granted: reply.granted,
+        }
+    }
+}
+
+/// The wire format of the leader's request that its successor start an election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TransferLeaderCall {
+    from_leader: VoteFormat,
+    to: NodeId,
+    last_log_id: Option<LogIdFormat>,
+}
+
+impl From<TransferLeaderRequest<TypeConfig>> for TransferLeaderCall {
+    fn from(request: TransferLeaderRequest<TypeConfig>) -> Self {
+        Self {
+            from_leader: (*request.from_leader()).into(),
+            to: *request.to_node_id(),
+            last_log_id: request.last_log_id().copied().map(Into::into),
+        }
+    }
+}
+
+impl From<TransferLeaderCall> for TransferLeaderRequest<TypeConfig> {
+    fn from(call: TransferLeaderCall) -> Self {
+        Self::new(
+            call.from_leader.into(),
+            call.to,
+            call.last_log_id.map(Into::into),
+        )
+    }
+}
+
+/// The response to a [`TransferLeaderCall`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TransferLeaderReply {
+    /// The node starts an election, or waits for the named successor to start one.
+    Accepted,
+    /// The node has seen a different vote in the meantime.
+    VoteChanged {
+        /// The vote that the leader sent.
+        expected: VoteFormat,
+        /// The node's current vote.
+        actual: VoteFormat,
+    },
+    /// The node's durable log does not reach the leader's last entry.
+    LogNotFlushed {
+        /// The leader's last entry.
+        expected: Option<LogIdFormat>,
+        /// The node's last entry.
+        actual: Option<LogIdFormat>,
+    },
+}
+
+impl From<TransferLeaderResponse<TypeConfig>> for TransferLeaderReply {
+    fn from(response: TransferLeaderResponse<TypeConfig>) -> Self {
+        match response {
+            Ok(()) => Self::Accepted,
+            Err(TransferLeaderError::VoteChanged { expected, actual }) => Self::VoteChanged {
+                expected: expected.into(),
+                actual: actual.into(),
+            },
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => Self::LogNotFlushed {
+                expected: expected.map(Into::into),
+                actual: actual.map(Into::into),
+            },
+        }
+    }
+}
+
+impl From<TransferLeaderReply> for TransferLeaderResponse<TypeConfig> {
+    fn from(reply: TransferLeaderReply) -> Self {
+        match reply {
+            TransferLeaderReply::Accepted => Ok(()),
+            TransferLeaderReply::VoteChanged { expected, actual } => {
+                Err(TransferLeaderError::VoteChanged {
+                    expected: expected.into(),
+                    actual: actual.into(),
+                })
+            }
+            TransferLeaderReply::LogNotFlushed { expected, actual } => {
+                Err(TransferLeaderError::LogNotFlushed {
+                    expected: expected.map(Into::into),
+                    actual: actual.map(Into::into),
+                })
+            }
+        }
+    }
+}

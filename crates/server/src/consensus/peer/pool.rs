@@ -1,0 +1,321 @@
+//! The pool of open connections to all peers, and RPCs over them.
+//!
+//! A call, such as a batch forwarded to the leader, is sent on the peer's `Link` and served by that
+//! peer's RPC server. A failed call is always classified as either not sent or of unknown outcome.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::time::{Instant, timeout_at};
+
+use super::frame::Limits;
+use super::handshake::{PeerHello, PeerIdentity, Purpose};
+use super::link::Link;
+use super::messages::{Call, Reply};
+use super::raft_network::Network;
+use super::rollback_guard::{BootInfo, RollbackGuard};
+use crate::config::{Exposure, Timing};
+use crate::consensus::retention::LagLimit;
+use crate::security::PeerAuth;
+use crate::tasks::Tasks;
+use crate::types::{ClusterId, Incarnation, Member, NodeId};
+
+/// This node's identity as presented to its peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LocalNode {
+    /// The cluster id.
+    pub(crate) cluster: ClusterId,
+    /// The node id.
+    pub(crate) node: NodeId,
+    /// The incarnation of the data directory.
+    pub(crate) incarnation: Incarnation,
+    /// The process id and the durable position at startup.
+    pub(crate) boot_info: BootInfo,
+    /// Whether an unsecured port of this node is exposed to untrusted clients.
+    pub(crate) exposure: Exposure,
+}
+
+/// The failure of a call.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum CallError {
+    /// The call definitely did not reach the peer, so it is safe to retry at any node.
+    #[error("node {to} was not called: {reason}")]
+    NotSent {
+        /// The target node.
+        to: NodeId,
+        reason: String,
+    },
+    /// The call was sent, and the peer may or may not have executed it.
+    #[error("node {to} was called and did not reply: {reason}")]
+    Lost {
+        /// The target node.
+        to: NodeId,
+        reason: String,
+    },
+}
+
+/// The pool of connections for calls: one per peer, kept open in the background. Clones share it.
+#[derive(Debug, Clone)]
+pub(crate) struct Peers {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    local: LocalNode,
+    limits: Limits,
+    tasks: Tasks,
+    peer_auth: PeerAuth,
+    links: Mutex<BTreeMap<NodeId, (Member, Arc<Link>)>>,
+    address_book: Mutex<AddressBook>,
+    rollback_guard: RollbackGuard,
+}
+
+impl Peers {
+    /// Creates an empty pool. The connection to a peer is opened on first use.
+    pub(crate) fn new(local: LocalNode, timing: Timing, tasks: Tasks, peer_auth: PeerAuth) -> Self {
+        Self {
+            shared: Arc::new(Shared {
+                local,
+                limits: timing.into(),
+                tasks,
+                peer_auth,
+                links: Mutex::default(),
+                address_book: Mutex::default(),
+                rollback_guard: RollbackGuard::default(),
+            }),
+        }
+    }
+
+    /// Keeps connections open to exactly these members from now on.
+    pub(crate) fn set_members(&self, members: &BTreeMap<NodeId, Member>) {
+        self.address_book().set_members(members);
+        let mut links = self.links();
+        links.retain(|id, _| members.contains_key(id));
+        drop(links);
+        self.shared
+            .rollback_guard
+            .retain(|id| members.contains_key(id));
+        for (id, member) in members {
+            if *id != self.shared.local.node {
+                self.link(*id, member);
+            }
+        }
+    }
+
+    /// Uses the new addresses that a member has announced, before the membership records them.
+    ///
+    /// Waiting for the membership could deadlock. This node may hold entries that all other nodes
+    /// lack, including the member that moved. No leader can then be elected, and the membership
+    /// cannot change, until the two connect.
+    pub(crate) fn record_address(&self, id: NodeId, member: &Member) {
+        self.address_book().record_announcement(id, member);
+    }
+
+    /// Calls a peer and waits for its reply until the deadline. The error states whether the peer
+    /// may have executed the call.
+    pub(crate) async fn call(
+        &self,
+        to: NodeId,
+        member: &Member,
+        call: Call,
+        deadline: Instant,
+    ) -> Result<Reply, CallError> {
+        let not_sent = |reason: String| CallError::NotSent { to, reason };
+        let lost = |reason: String| CallError::Lost { to, reason };
+        let link = self.link(to, member);
+        let sent = timeout_at(deadline, async {
+            let channel = link
+                .channel()
+                .await
+                .map_err(|error| not_sent(error.to_string()))?;
+            channel
+                .send(&call)
+                .await
+                .map_err(|error| not_sent(error.to_string()))
+        });
+        let pending = sent
+            .await
+            .map_err(|_elapsed| not_sent("the deadline passed".to_owned()))??;
+        timeout_at(deadline, pending.receive::<Reply>())
+            .await
+            .map_err(|_elapsed| lost("the deadline passed".to_owned()))?
+            .map_err(|error| lost(error.to_string()))
+    }
+
+    /// Returns openraft's network over this pool. It aborts an append stream whose follower exceeds
+    /// `lag`.
+    pub(crate) fn network(&self, lag: Option<LagLimit>) -> Network {
+        Network::new(self.clone(), lag)
+    }
+
+    /// Returns the link for calls to this peer. Opens a new one if there is none or the peer's
+    /// addresses have changed.
+    pub(crate) fn link(&self, to: NodeId, member: &Member) -> Arc<Link> {
+        let member = &self.current_member(to, member);
+        let mut links = self.links();
+        match links.get(&to) {
+            Some((known, link)) if known == member => Arc::clone(link),
+            _ => {
+                let link = Arc::new(self.connect(to, member, Purpose::Calls));
+                links.insert(to, (member.clone(), Arc::clone(&link)));
+                link
+            }
+        }
+    }
+
+    /// Returns whether each peer is reachable. Omits peers whose first connection attempt is in
+    /// progress.
+    pub(crate) fn reachability(&self) -> Vec<(NodeId, bool)> {
+        let links = self.links();
+        let known = |(id, (_, link)): (&NodeId, &(Member, Arc<Link>))| Some((*id, link.is_up()?));
+        links.iter().filter_map(known).collect()
+    }
+
+    /// Opens a dedicated link to this peer, outside the pool.
+    pub(super) fn connect(&self, to: NodeId, member: &Member, purpose: Purpose) -> Link {
+        let hello = self.hello(to, member, purpose);
+        Link::start(
+            (self.peer_auth().clone(), member.peer.clone()),
+            hello,
+            self.limits(),
+            &self.shared.tasks,
+            self.rollback_guard(),
+        )
+    }
+
+    /// Returns `member` with its latest known addresses, provided that the incarnation is the same.
+    pub(super) fn current_member(&self, to: NodeId, member: &Member) -> Member {
+        let address_book = self.address_book();
+        let current_member = address_book.get(to);
+        let same = current_member
+            .filter(|current_member| current_member.incarnation == member.incarnation);
+        same.unwrap_or(member).clone()
+    }
+
+    /// Builds the handshake request for this peer.
+    pub(crate) fn hello(&self, to: NodeId, member: &Member, purpose: Purpose) -> PeerHello {
+        let local = self.shared.local;
+        PeerHello {
+            purpose,
+            cluster: local.cluster,
+            from: PeerIdentity {
+                node: local.node,
+                incarnation: local.incarnation,
+            },
+            to: PeerIdentity {
+                node: to,
+                incarnation: member.incarnation,
+            },
+            boot_info: local.boot_info,
+        }
+    }
+
+    /// Returns the authentication that every peer connection must pass first.
+    pub(super) fn peer_auth(&self) -> &PeerAuth {
+        &self.shared.peer_auth
+    }
+
+    /// Returns the record of what each peer has acknowledged.
+    pub(crate) fn rollback_guard(&self) -> &RollbackGuard {
+        &self.shared.rollback_guard
+    }
+
+    /// Returns this node's id.
+    pub(crate) fn node(&self) -> NodeId {
+        self.shared.local.node
+    }
+
+    /// Returns this process's id and its durable position at startup.
+    pub(crate) fn boot_info(&self) -> BootInfo {
+        self.shared.local.boot_info
+    }
+
+    /// Returns whether an unsecured port of this node is exposed to untrusted clients.
+    pub(crate) fn exposure(&self) -> Exposure {
+        self.shared.local.exposure
+    }
+
+    /// Returns the timeouts that all connections use.
+    pub(crate) fn limits(&self) -> Limits {
+        self.shared.limits
+    }
+
+    fn address_book(&self) -> MutexGuard<'_, AddressBook> {
+        // No code panics while holding this lock.
+        self.shared
+            .address_book
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Member, Arc<Link>)>> {
+        // No operation under this lock can leave the map inconsistent.
+        self.shared
+            .links
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The current addresses of the members. openraft's clients keep the addresses with which they were
+/// created.
+#[derive(Debug, Default)]
+struct AddressBook {
+    members: BTreeMap<NodeId, Member>,
+    /// Addresses that members have announced. Each overrides the membership until that member's
+    /// entry in the membership changes.
+    announced: BTreeMap<NodeId, Member>,
+}
+
+impl AddressBook {
+    fn get(&self, id: NodeId) -> Option<&Member> {
+        self.announced.get(&id).or_else(|| self.members.get(&id))
+    }
+
+    fn set_members(&mut self, members: &BTreeMap<NodeId, Member>) {
+        let known = &self.members;
+        self.announced
+            .retain(|id, _| members.contains_key(id) && members.get(id) == known.get(id));
+        members.clone_into(&mut self.members);
+    }
+
+    fn record_announcement(&mut self, id: NodeId, member: &Member) {
+        let known = self.members.get(&id);
+        if known.is_some_and(|known| known.incarnation == member.incarnation) {
+            self.announced.insert(id, member.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn announced_address_applies_until_the_membership_changes() {
+        let at = |port: u16| Member {
+            api: format!("127.0.0.1:{port}").parse().unwrap(),
+            peer: format!("127.0.0.1:{}", port + 100).parse().unwrap(),
+            incarnation: Incarnation::from_bits(7),
+        };
+        let two = NodeId::from(2);
+        let mut address_book = AddressBook::default();
+        address_book.set_members(&[(two, at(1))].into());
+
+        address_book.record_announcement(two, &at(2));
+        address_book.set_members(&[(two, at(1))].into());
+        assert_eq!(address_book.get(two), Some(&at(2)));
+        address_book.set_members(&[(two, at(3))].into());
+        assert_eq!(address_book.get(two), Some(&at(3)));
+
+        let other = Member {
+            incarnation: Incarnation::from_bits(8),
+            ..at(4)
+        };
+        address_book.record_announcement(two, &other);
+        assert_eq!(address_book.get(two), Some(&at(3)), "another node");
+        address_book.set_members(&BTreeMap::new());
+        assert_eq!(address_book.get(two), None);
+    }
+}

@@ -1,0 +1,86 @@
+//! Bootstrap probes: a node asks a node in its cluster file for its identity and formation record.
+//!
+//! A probe changes nothing on either side. The `bootstrap` module interprets the replies.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::handshake::{self, HandshakeError, Hello, HelloReply};
+use crate::security::PeerAuth;
+use crate::store::FormationRecord;
+use crate::types::{Address, Incarnation, NodeId};
+
+/// A request for a node's identity and formation record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    /// The sender.
+    pub(crate) from: NodeId,
+    /// The node that is expected to reply.
+    pub(crate) to: NodeId,
+    /// The sender's incarnation.
+    pub(crate) incarnation: Incarnation,
+    /// The hash of the member list in the sender's cluster file.
+    pub(crate) file_hash: [u8; 32],
+}
+
+/// The identity and formation record of the probed node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ProbeReply {
+    /// The replying node.
+    pub(crate) node: NodeId,
+    /// The replying node's incarnation.
+    pub(crate) incarnation: Incarnation,
+    /// The hash of the member list in the replying node's cluster file.
+    pub(crate) file_hash: [u8; 32],
+    /// The formation record that the replying node has adopted, if any.
+    pub(crate) record: Option<FormationRecord>,
+}
+
+/// The failure of a probe.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProbeError {
+    /// No reply arrived in time.
+    #[error("no answer from {peer} within {within:?}")]
+    TimedOut {
+        /// The probed address.
+        peer: Address,
+        /// The timeout.
+        within: Duration,
+    },
+    /// The connection or handshake failed, or the node rejected the probe.
+    #[error("{peer}: {reason}")]
+    Refused {
+        /// The probed address.
+        peer: Address,
+        reason: String,
+    },
+}
+
+/// Probes the node at this address. Fails if it rejects the probe or does not reply in time.
+pub(crate) async fn probe(
+    peer_auth: &PeerAuth,
+    peer: &Address,
+    probe: Probe,
+    within: Duration,
+) -> Result<ProbeReply, ProbeError> {
+    let hello = Hello::Probe(probe);
+    let Ok(result) = timeout(within, handshake::exchange_hello(peer_auth, peer, &hello)).await
+    else {
+        return Err(ProbeError::TimedOut {
+            peer: peer.clone(),
+            within,
+        });
+    };
+    let refused = |error: HandshakeError| ProbeError::Refused {
+        peer: peer.clone(),
+        reason: error.to_string(),
+    };
+    match result {
+        Ok((_, HelloReply::Probed(reply))) => Ok(reply),
+        Ok((_, HelloReply::Refused(refusal))) => Err(refused(refusal.into())),
+        Ok((_, HelloReply::Accepted(_))) => Err(refused(HandshakeError::Unexpected)),
+        Err(error) => Err(refused(error)),
+    }
+}

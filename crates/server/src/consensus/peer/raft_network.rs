@@ -1,0 +1,250 @@
+//! openraft's network traits, implemented over the peer protocol with one client per target.
+//!
+//! Raft's outgoing votes, appends and snapshots pass through here to the peer's connections.
+//!
+//! openraft creates a new client for every vote and every replication task, inside its core, so
+//! creating a client never waits for a connection. A client costs nothing until it is used. Votes
+//! use the pool's open connections, and a client's first append opens a connection of its own.
+//! Heartbeats therefore never queue behind entries, neither queues behind a snapshot, and the
+//! defaults of `new_heartbeat_client` and `new_snapshot_client` are correct.
+
+use std::future::Future;
+
+use futures::future::{BoxFuture, Either, select};
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
+use openraft::OptionalSend;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use tokio::time::Instant;
+
+use super::append::{self, Append, AppendResult};
+use super::handler::Snapshot;
+use super::handshake::{PeerIdentity, Purpose};
+use super::link::{Link, Retry};
+use super::messages::{Call, Reply};
+use super::pool::{CallError, Peers};
+use super::snapshot_transfer;
+use crate::consensus::retention::{LagLimit, StreamProgress};
+use crate::store::SnapshotFile;
+use crate::types::{Address, Member, NodeId, TypeConfig, Vote};
+
+/// The factory for openraft's network clients.
+#[derive(Debug, Clone)]
+pub(crate) struct Network {
+    peers: Peers,
+    lag: Option<LagLimit>,
+}
+
+impl Network {
+    pub(super) fn new(peers: Peers, lag: Option<LagLimit>) -> Self {
+        Self { peers, lag }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerClient {
+        // Start connecting in the background if there is no connection yet.
+        self.peers.link(target, node);
+        PeerClient {
+            peers: self.peers.clone(),
+            lag: self.lag.clone(),
+            to: target,
+            member: node.clone(),
+            appends: None,
+            last_stream: 0,
+        }
+    }
+}
+
+/// openraft's client for one peer.
+#[derive(Debug)]
+pub(crate) struct PeerClient {
+    peers: Peers,
+    lag: Option<LagLimit>,
+    to: NodeId,
+    member: Member,
+    /// The append connection and its target address. The first append opens it.
+    appends: Option<(Address, Link)>,
+    /// The number of the latest append stream. The follower uses it to distinguish streams.
+    last_stream: u64,
+}
+
+impl PeerClient {
+    async fn call(&self, call: Call, option: &RPCOption) -> Result<Reply, RPCError<TypeConfig>> {
+        let deadline = Instant::now() + option.soft_ttl();
+        match self.peers.call(self.to, &self.member, call, deadline).await {
+            Ok(Reply::Failed { reason }) => Err(NetworkError::from_string(reason).into()),
+            Ok(reply) => Ok(reply),
+            // `Unreachable` makes openraft back off before it retries.
+            Err(error @ CallError::NotSent { .. }) => Err(Unreachable::new(&error).into()),
+            Err(error @ CallError::Lost { .. }) => Err(NetworkError::new(&error).into()),
+        }
+    }
+
+    fn peer_identity(&self) -> PeerIdentity {
+        PeerIdentity {
+            node: self.to,
+            incarnation: self.member.incarnation,
+        }
+    }
+
+    fn appends(&mut self) -> &Link {
+        let current = self.peers.current_member(self.to, &self.member);
+        if self
+            .appends
+            .as_ref()
+            .is_some_and(|(at, _)| *at != current.peer)
+        {
+            self.appends = None;
+        }
+        let (_, link) = self.appends.get_or_insert_with(|| {
+            let link = self.peers.connect(self.to, &current, Purpose::Append);
+            (current.peer, link)
+        });
+        link
+    }
+
+    async fn append_stream<'s, S>(
+        &'s mut self,
+        requests: S,
+    ) -> Result<BoxStream<'s, AppendResult>, RPCError<TypeConfig>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
+    {
+        self.last_stream += 1;
+        let stream = self.last_stream;
+        // Wait here for a connection. openraft backs off between the requests of a stream, but not
+        // before it opens a new stream.
+        let pause = self.peers.limits().retry_max;
+        let channel = match self.appends().channel_within(pause).await {
+            Ok(channel) => channel,
+            Err(error) => return Err(Unreachable::new(&error).into()),
+        };
+        let guarded_peer = (self.peers.rollback_guard().clone(), self.peer_identity());
+        let Some(lag) = self.lag.clone() else {
+            return Ok(append::send(channel, stream, guarded_peer, requests).boxed());
+        };
+        let progress = StreamProgress::default();
+        let request_progress = progress.clone();
+        let requests = requests.inspect(move |request| request_progress.begin(request.prev_log_id));
+        let results = append::send(channel, stream, guarded_peer, requests);
+        let interval = self.peers.limits().ping;
+        Ok(progress.enforce_lag_limit(results, lag, interval).boxed())
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for PeerClient {
+    type SnapshotData = SnapshotFile;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.last_stream += 1;
+        let append = Append::new(self.last_stream, &request);
+        let channel = match self.appends().channel().await {
+            Ok(channel) => channel,
+            Err(error) => return Err(Unreachable::new(&error).into()),
+        };
+        let result = append::receive(channel.send(&append).await).await;
+        let rollback_guard = self.peers.rollback_guard();
+        Ok(rollback_guard
+            .check_append_result(self.peer_identity(), request.vote, result)?
+            .into())
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        // Ignore openraft's timeout, because a follower's disk may take longer. The connection has
+        // its own silence timeout.
+        Box::pin(self.append_stream(input))
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let vote = request.vote;
+        match self.call(Call::Vote(request.into()), &option).await? {
+            Reply::Vote(reply) => {
+                let response = VoteResponse::from(reply);
+                if response.vote_granted {
+                    self.peers
+                        .rollback_guard()
+                        .record_vote(self.peer_identity(), vote);
+                }
+                Ok(response)
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        match self.call(Call::PreVote(request.into()), &option).await? {
+            Reply::PreVote(reply) => Ok(reply.into()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let call = Call::TransferLeader(request.into());
+        match self.call(call, &option).await? {
+            Reply::TransferLeader(reply) => Ok(reply.into()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let hello = self.peers.hello(self.to, &self.member, Purpose::Snapshot);
+        let current = self.peers.current_member(self.to, &self.member);
+        let sent = Box::pin(snapshot_transfer::send(
+            (self.peers.peer_auth(), &current.peer),
+            hello,
+            (vote, snapshot),
+            self.peers.limits(),
+            option.soft_ttl(),
+        ));
+        match select(Box::pin(cancel), sent).await {
+            Either::Left((closed, _)) => Err(closed.into()),
+            Either::Right((vote, _)) => vote.map(SnapshotResponse::new),
+        }
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        let retry = Retry::new(self.peers.limits());
+        Some(Backoff::new(retry))
+    }
+}
+
+fn unexpected(reply: &Reply) -> RPCError<TypeConfig> {
+    NetworkError::from_string(format!("the reply is to another call: {reply:?}")).into()
+}

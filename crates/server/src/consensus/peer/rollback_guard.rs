@@ -1,0 +1,659 @@
+//! Detects a peer whose data directory was rolled back or cloned (no regression of vote or log, I7;
+//! peer identity, I12).
+//!
+//! A node grants a vote or acknowledges an entry only after making it durable, so no later process
+//! with the same directory can start with less. A process that does was given an older copy of the
+//! directory, or there are two copies. It could vote twice, or count toward a quorum for entries
+//! that it lacks. Any node that received the higher acknowledgment therefore rejects it.
+//!
+//! A node also rejects a process while it is connected to another process with the same node id,
+//! because two identical copies would both vote.
+//!
+//! The records are kept in memory only, so a rollback goes undetected if no running node remembers
+//! the acknowledgment.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use openraft::errors::{RPCError, Unreachable};
+use openraft::raft::StreamAppendError;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::append::AppendResult;
+use super::frame::Limits;
+use super::handshake::{PeerHello, PeerIdentity, PeerRefusal};
+use crate::formats::{LeadershipFormat, LogIdFormat};
+#[cfg(test)]
+use crate::injected_bugs::Bug;
+use crate::store::RECOVERY_ADVICE;
+use crate::types::{Incarnation, LogId, NodeId, TypeConfig, Vote};
+
+/// A vote and a last log id that a data directory has made durable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DurablePosition {
+    /// The leadership that the node last voted for.
+    vote: Option<LeadershipFormat>,
+    /// The last log entry.
+    last: Option<LogIdFormat>,
+}
+
+impl DurablePosition {
+    /// Creates a position from a vote and the log's last entry.
+    pub(crate) fn new(vote: Option<Vote>, last: Option<LogId>) -> Self {
+        Self {
+            vote: vote.map(|vote| (*vote.leader_id()).into()),
+            last: last.map(Into::into),
+        }
+    }
+
+    /// Returns whether a directory that acknowledged `other` may legitimately be at this position.
+    ///
+    /// Under a newer vote, a leader may have truncated entries. Under the same vote, acknowledged
+    /// entries are never removed.
+    fn covers(self, other: Self) -> bool {
+        other.vote < self.vote || (other.vote == self.vote && other.last <= self.last)
+    }
+}
+
+impl fmt::Display for DurablePosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.vote {
+            Some(vote) => write!(f, "vote {vote}")?,
+            None => f.write_str("no vote")?,
+        }
+        match self.last {
+            Some(last) => write!(f, ", entries up to {last}", last = LogId::from(last)),
+            None => f.write_str(", no entry"),
+        }
+    }
+}
+
+/// The number of silence timeouts for which a peer must keep rejecting this process as a duplicate
+/// before it exits. By then every connection to a dead predecessor has timed out.
+const DUPLICATE_SILENCE_TIMEOUTS: u32 = 4;
+
+/// A process's id and its durable position at startup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BootInfo {
+    /// A number that differs for each process.
+    pub(crate) process: u64,
+    /// The position of the data directory at startup.
+    pub(crate) position: DurablePosition,
+}
+
+/// The record of what each peer has acknowledged, and of the peers' rejections of this process.
+/// Clones share it.
+#[derive(Debug, Clone)]
+pub(crate) struct RollbackGuard {
+    peers: Arc<Mutex<BTreeMap<NodeId, PeerState>>>,
+    /// For each peer, the time since which it has rejected this process as a duplicate.
+    duplicate_since: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
+    rejection: watch::Sender<Option<RejectedByPeer>>,
+}
+
+/// The reason why this process must stop acting as this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RejectedByPeer {
+    /// The data directory is an older copy.
+    #[error(
+        "node {node} was given an older copy of its data directory, or there are two: it has promised node {reported_by} {promised}, \
+         and this copy holds {holds}; {RECOVERY_ADVICE}"
+    )]
+    RolledBack {
+        /// This node.
+        node: NodeId,
+        /// The peer that rejected this node.
+        reported_by: NodeId,
+        /// The position that this node had acknowledged to that peer.
+        promised: DurablePosition,
+        /// The position of the directory when this process started.
+        holds: DurablePosition,
+    },
+    /// The node has been removed from the cluster.
+    #[error(
+        "node {node} was removed from its cluster, as node {reported_by} says: to have this machine serve again, start it with an empty \
+         data directory and --join, and it becomes another node"
+    )]
+    Removed {
+        /// This node.
+        node: NodeId,
+        /// The peer that reported the removal, or this node if its own log records it.
+        reported_by: NodeId,
+    },
+    /// Another process is running as this node.
+    #[error(
+        "node {node} runs twice: node {reported_by} is connected to it at {running}, and this process, at {given}, has the same data \
+         directory or a copy of it; leave this one stopped, or stop the other one and move its directory here"
+    )]
+    DuplicateProcess {
+        /// This node.
+        node: NodeId,
+        /// The peer that rejected this process.
+        reported_by: NodeId,
+        /// The address of the other process.
+        running: SocketAddr,
+        /// The address of this process, as seen by that peer.
+        given: SocketAddr,
+    },
+}
+
+#[derive(Debug, Clone, Copy)]
+struct PeerState {
+    incarnation: Incarnation,
+    /// The process that connected most recently.
+    process: Option<Process>,
+    position: DurablePosition,
+    logged_loss: Option<LostEntries>,
+}
+
+/// One process of a peer. Its startup position is checked only on first contact, because its
+/// acknowledgments move past that position afterwards.
+#[derive(Debug, Clone, Copy)]
+struct Process {
+    number: u64,
+    at: SocketAddr,
+    connections: usize,
+}
+
+/// Marks one process of a peer as connected. While this guard lives, the handshake rejects any
+/// other process with the same node id, so a cloned data directory cannot vote here twice.
+#[derive(Debug)]
+pub(crate) struct PeerProcessGuard {
+    rollback_guard: RollbackGuard,
+    peer: PeerIdentity,
+    process: u64,
+}
+
+impl Drop for PeerProcessGuard {
+    fn drop(&mut self) {
+        let mut all = self.rollback_guard.lock();
+        if let Some(promised) = all.get_mut(&self.peer.node)
+            && promised.incarnation == self.peer.incarnation
+            && let Some(process) = &mut promised.process
+            && process.number == self.process
+        {
+            process.connections = process.connections.saturating_sub(1);
+        }
+    }
+}
+
+/// An error for a running peer that lacks entries that it has acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "node {node} has lost entries: it acknowledged all up to {acknowledged}, and lacks {lacks}. It is sent nothing more. Stop it, \
+     and do not start it with this directory again"
+)]
+struct LostEntries {
+    node: NodeId,
+    acknowledged: LogId,
+    lacks: u64,
+}
+
+impl Default for RollbackGuard {
+    fn default() -> Self {
+        Self {
+            peers: Arc::default(),
+            duplicate_since: Arc::default(),
+            rejection: watch::Sender::new(None),
+        }
+    }
+}
+
+impl RollbackGuard {
+    /// Checks a peer's process during the handshake and marks it as connected.
+    ///
+    /// Fails with [`PeerRefusal::RolledBack`] if a new process started with less than the node has
+    /// acknowledged, and with [`PeerRefusal::DuplicateProcess`] if another process of the node is
+    /// still connected.
+    pub(crate) fn register_process(
+        &self,
+        peer: PeerIdentity,
+        boot_info: BootInfo,
+        at: SocketAddr,
+    ) -> Result<PeerProcessGuard, PeerRefusal> {
+        let mut all = self.lock();
+        let promised = peer_state(&mut all, peer);
+        let previous = promised.process;
+        let process = previous.filter(|process| process.number == boot_info.process);
+        let known = process.is_some();
+        #[cfg(test)]
+        let known = known || Bug::WipedNodeVotes.is_injected();
+        if !known {
+            promised.admit(peer.node, boot_info.position, at)?;
+        }
+        promised.process = Some(Process {
+            number: boot_info.process,
+            at,
+            connections: process.map_or(0, |process| process.connections) + 1,
+        });
+        Ok(PeerProcessGuard {
+            rollback_guard: self.clone(),
+            peer,
+            process: boot_info.process,
+        })
+    }
+
+    /// Records that the peer granted a vote.
+    pub(super) fn record_vote(&self, peer: PeerIdentity, vote: Vote) {
+        peer_state(&mut self.lock(), peer).raise_vote(Some((*vote.leader_id()).into()));
+    }
+
+    /// Records the peer's reply to an append sent under `vote`.
+    ///
+    /// A reply that reveals lost entries is turned into an error. openraft assumes that
+    /// acknowledged entries are never lost, and would stop the leader.
+    pub(super) fn check_append_result(
+        &self,
+        peer: PeerIdentity,
+        vote: Vote,
+        result: AppendResult,
+    ) -> AppendResult {
+        let leadership = LeadershipFormat::from(*vote.leader_id());
+        let mut all = self.lock();
+        let promised = peer_state(&mut all, peer);
+        match &result {
+            Ok(Ok(Some(matching))) => {
+                promised.raise_vote(Some(leadership));
+                promised.acknowledge(leadership, *matching);
+            }
+            Ok(Err(StreamAppendError::Conflict(prev))) => {
+                promised.check_conflict(peer.node, leadership, prev.index())?;
+            }
+            Ok(Ok(None) | Err(StreamAppendError::HigherVote(_))) | Err(_) => {}
+        }
+        result
+    }
+
+    /// Handles a peer's rejection of this node's handshake, and signals if this process must exit.
+    pub(super) fn record_refusal(&self, hello: &PeerHello, refusal: PeerRefusal, limits: Limits) {
+        let (own, reported_by) = (hello.from.node, hello.to.node);
+        let disowned = match refusal {
+            PeerRefusal::RolledBack { node, promised } if node == own => {
+                RejectedByPeer::RolledBack {
+                    node,
+                    reported_by,
+                    promised,
+                    holds: hello.boot_info.position,
+                }
+            }
+            PeerRefusal::DuplicateProcess {
+                node,
+                running,
+                given,
+            } if node == own => {
+                let since = *self
+                    .duplicate_since()
+                    .entry(reported_by)
+                    .or_insert_with(Instant::now);
+                // The peer may not have noticed yet that this process's predecessor is gone.
+                if since.elapsed() < limits.silence * DUPLICATE_SILENCE_TIMEOUTS {
+                    return;
+                }
+                RejectedByPeer::DuplicateProcess {
+                    node,
+                    reported_by,
+                    running,
+                    given,
+                }
+            }
+            PeerRefusal::Removed { node } if node == own => {
+                RejectedByPeer::Removed { node, reported_by }
+            }
+            _ => return,
+        };
+        self.rejection.send_replace(Some(disowned));
+    }
+
+    /// Records that a peer accepted this node's handshake.
+    pub(super) fn record_acceptance(&self, by: NodeId) {
+        self.duplicate_since().remove(&by);
+    }
+
+    /// Resolves when a peer reports that this process must stop acting as this node.
+    pub(crate) async fn wait_for_rejection(&self) -> RejectedByPeer {
+        let mut own = self.rejection.subscribe();
+        loop {
+            if let Some(disowned) = *own.borrow_and_update() {
+                return disowned;
+            }
+            // `self` holds the sender, so the channel never closes.
+            drop(own.changed().await);
+        }
+    }
+
+    /// Forgets the peers for which `keep` returns false.
+    pub(super) fn retain(&self, keep: impl Fn(&NodeId) -> bool) {
+        self.lock().retain(|id, _| keep(id));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerState>> {
+        // No code panics while holding this lock.
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn duplicate_since(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
+        // No code panics while holding this lock.
+        self.duplicate_since
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the peer's state. A new incarnation starts with no acknowledgments.
+fn peer_state(all: &mut BTreeMap<NodeId, PeerState>, peer: PeerIdentity) -> &mut PeerState {
+    let unknown = PeerState {
+        incarnation: peer.incarnation,
+        process: None,
+        position: DurablePosition::default(),
+        logged_loss: None,
+    };
+    let promised = all.entry(peer.node).or_insert(unknown);
+    if promised.incarnation != peer.incarnation {
+        *promised = unknown;
+    }
+    promised
+}
+
+impl PeerState {
+    /// Checks whether a new process, which started at position `holds`, may act as this node.
+    fn admit(
+        &mut self,
+        node: NodeId,
+        holds: DurablePosition,
+        at: SocketAddr,
+    ) -> Result<(), PeerRefusal> {
+        if !holds.covers(self.position) {
+            let refusal = PeerRefusal::RolledBack {
+                node,
+                promised: self.position,
+            };
+            tracing::error!(peer = %node, error = %refusal, %holds, "peer refused");
+            return Err(refusal);
+        }
+        let running = self.process.filter(|process| 0 < process.connections);
+        if let Some(Process { at: running, .. }) = running {
+            return Err(PeerRefusal::DuplicateProcess {
+                node,
+                running,
+                given: at,
+            });
+        }
+        // Record only the vote. The last entry may never have been acknowledged to a leader, and
+        // may still be truncated.
+        self.raise_vote(holds.vote);
+        Ok(())
+    }
+
+    fn raise_vote(&mut self, vote: Option<LeadershipFormat>) {
+        if self.position.vote < vote {
+            self.position = DurablePosition { vote, last: None };
+        }
+    }
+
+    fn acknowledge(&mut self, leadership: LeadershipFormat, matching: LogId) {
+        if self.position.vote == Some(leadership) {
+            self.position.last = self.position.last.max(Some(matching.into()));
+        }
+    }
+
+    fn check_conflict(
+        &mut self,
+        node: NodeId,
+        leadership: LeadershipFormat,
+        lacks: u64,
+    ) -> Result<(), RPCError<TypeConfig>> {
+        let acknowledged = match self.position {
+            DurablePosition {
+                vote: Some(vote),
+                last: Some(last),
+            } if vote == leadership => LogId::from(last),
+            _ => return Ok(()),
+        };
+        if acknowledged.index() < lacks {
+            return Ok(());
+        }
+        let lost = LostEntries {
+            node,
+            acknowledged,
+            lacks,
+        };
+        if self.logged_loss.replace(lost) != Some(lost) {
+            tracing::error!("{lost}");
+        }
+        Err(Unreachable::new(&lost).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use openraft::errors::NetworkError;
+
+    use super::*;
+    use crate::config::Timing;
+    use crate::consensus::peer::handshake::Purpose;
+    use crate::consensus::tests::{fixed, id, incarnation, log_id, vote};
+
+    fn conflict(index: u64) -> AppendResult {
+        Ok(Err(StreamAppendError::Conflict(log_id(1, 1, index))))
+    }
+
+    fn matching(index: u64) -> AppendResult {
+        Ok(Ok(Some(log_id(1, 1, index))))
+    }
+
+    fn node_2() -> PeerIdentity {
+        PeerIdentity {
+            node: id(2),
+            incarnation: incarnation(2),
+        }
+    }
+
+    fn at(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    /// Returns a handshake from node 1 to node 2.
+    fn hello() -> PeerHello {
+        PeerHello {
+            purpose: Purpose::Calls,
+            cluster: fixed(0xc1),
+            from: PeerIdentity {
+                node: id(1),
+                incarnation: incarnation(1),
+            },
+            to: node_2(),
+            boot_info: BootInfo::default(),
+        }
+    }
+
+    fn booted_at(process: u64, vote: Vote, last: LogId) -> BootInfo {
+        BootInfo {
+            process,
+            position: DurablePosition::new(Some(vote), Some(last)),
+        }
+    }
+
+    #[test]
+    fn peer_that_lost_acknowledged_entries_is_unreachable_but_lagging_peer_is_not() {
+        let rollback_guard = RollbackGuard::default();
+        let check =
+            |result: AppendResult| rollback_guard.check_append_result(node_2(), vote(1, 1), result);
+
+        // The peer has not acknowledged anything yet.
+        assert_eq!(check(conflict(5)), conflict(5));
+        assert_eq!(check(matching(7)), matching(7));
+        // A delayed, older reply does not lower the acknowledged position.
+        assert_eq!(check(matching(6)), matching(6));
+        assert_eq!(check(conflict(8)), conflict(8));
+        let lost = check(conflict(7)).unwrap_err();
+
+        assert!(matches!(lost, RPCError::Unreachable(_)), "{lost:?}");
+        let expected = "node 2 has lost entries: it acknowledged all up to T1-N1.7, and lacks 7. It is sent nothing more";
+        assert!(lost.to_string().contains(expected), "{lost}");
+        let broken: AppendResult = Err(NetworkError::from_string("cut").into());
+        assert!(check(broken).is_err());
+        assert!(check(conflict(7)).is_err(), "it still has not");
+    }
+
+    #[test]
+    fn acknowledged_entries_may_be_truncated_under_a_newer_vote() {
+        let rollback_guard = RollbackGuard::default();
+        assert!(
+            rollback_guard
+                .check_append_result(node_2(), vote(1, 1), matching(7))
+                .is_ok()
+        );
+
+        let later = rollback_guard.check_append_result(node_2(), vote(2, 1), conflict(5));
+
+        assert_eq!(later, conflict(5));
+    }
+
+    #[test]
+    fn restart_without_acknowledged_entries_is_rejected() {
+        let rollback_guard = RollbackGuard::default();
+        let register_process = |boot_info| {
+            rollback_guard
+                .register_process(node_2(), boot_info, at(1))
+                .map(drop)
+        };
+        register_process(booted_at(1, vote(1, 1), log_id(1, 1, 3))).unwrap();
+        assert!(
+            rollback_guard
+                .check_append_result(node_2(), vote(1, 1), matching(7))
+                .is_ok()
+        );
+
+        // The same process reconnects. It still reports its startup position, although it has
+        // advanced since.
+        register_process(booted_at(1, vote(1, 1), log_id(1, 1, 3))).unwrap();
+        let refused = register_process(booted_at(2, vote(1, 1), log_id(1, 1, 6))).unwrap_err();
+        assert_eq!(
+            refused.to_string(),
+            "node 2 was given an older copy of its data directory: it has promised vote T1-N1, entries up to T1-N1.7"
+        );
+        register_process(booted_at(3, vote(1, 1), log_id(1, 1, 7))).unwrap();
+    }
+
+    #[test]
+    fn restart_with_an_older_vote_is_rejected() {
+        let rollback_guard = RollbackGuard::default();
+        let register_process = |boot_info| {
+            rollback_guard
+                .register_process(node_2(), boot_info, at(1))
+                .map(drop)
+        };
+        rollback_guard.record_vote(node_2(), vote(4, 3));
+
+        register_process(booted_at(1, vote(3, 1), log_id(1, 1, 90))).unwrap_err();
+        register_process(booted_at(2, vote(4, 3), log_id(1, 1, 3))).unwrap();
+    }
+
+    #[test]
+    fn restart_with_a_shorter_log_is_accepted_under_a_newer_vote() {
+        let rollback_guard = RollbackGuard::default();
+        assert!(
+            rollback_guard
+                .check_append_result(node_2(), vote(1, 1), matching(7))
+                .is_ok()
+        );
+
+        // The new leader truncated uncommitted entries, and the process exited before it received
+        // any others.
+        let boot_info = booted_at(1, vote(2, 3), log_id(1, 1, 5));
+
+        rollback_guard
+            .register_process(node_2(), boot_info, at(1))
+            .unwrap();
+    }
+
+    #[test]
+    fn unacknowledged_entries_may_be_truncated_between_restarts() {
+        let rollback_guard = RollbackGuard::default();
+        rollback_guard
+            .register_process(node_2(), booted_at(1, vote(2, 3), log_id(1, 1, 9)), at(1))
+            .unwrap();
+
+        rollback_guard
+            .register_process(node_2(), booted_at(2, vote(2, 3), log_id(1, 1, 5)), at(1))
+            .unwrap();
+    }
+
+    #[test]
+    fn second_process_is_rejected_while_the_first_is_connected() {
+        let rollback_guard = RollbackGuard::default();
+        let register_process = |process, port| {
+            let boot_info = booted_at(process, vote(1, 1), log_id(1, 1, 3));
+            rollback_guard.register_process(node_2(), boot_info, at(port))
+        };
+        let first = register_process(1, 1000).unwrap();
+        let second = register_process(1, 1001).unwrap();
+        drop(first);
+
+        let refused = register_process(2, 2000).unwrap_err();
+        assert_eq!(
+            refused.to_string(),
+            "node 2 runs already, at 127.0.0.1:1001: the process at 127.0.0.1:2000 has the same data directory or a copy of it"
+        );
+        drop(second);
+        let other = register_process(2, 2000).unwrap();
+        // Now the first process is the duplicate.
+        register_process(1, 1002).unwrap_err();
+        drop(other);
+        register_process(1, 1002).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn duplicate_rejection_is_fatal_only_after_the_grace_period() {
+        let rollback_guard = RollbackGuard::default();
+        let (hello, limits) = (hello(), Timing::default().into());
+        let refusal = PeerRefusal::DuplicateProcess {
+            node: hello.from.node,
+            running: at(1000),
+            given: at(2000),
+        };
+        let refused = || rollback_guard.record_refusal(&hello, refusal, limits);
+        let rejection = || rollback_guard.wait_for_rejection().now_or_never();
+
+        refused();
+        tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS / 2).await;
+        refused();
+        assert_eq!(rejection(), None, "the one before may have ended just now");
+        rollback_guard.record_acceptance(hello.to.node);
+        tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS / 2).await;
+        refused();
+        assert_eq!(rejection(), None, "it was taken meanwhile");
+        tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS).await;
+        refused();
+
+        let disowned = rejection().unwrap();
+        assert_eq!(
+            disowned.to_string(),
+            "node 1 runs twice: node 2 is connected to it at 127.0.0.1:1000, and this process, at 127.0.0.1:2000, has the \
+             same data directory or a copy of it; leave this one stopped, or stop the other one and move its directory here"
+        );
+    }
+
+    #[test]
+    fn new_incarnation_starts_without_acknowledgments() {
+        let rollback_guard = RollbackGuard::default();
+        assert!(
+            rollback_guard
+                .check_append_result(node_2(), vote(9, 1), matching(7))
+                .is_ok()
+        );
+        let other = PeerIdentity {
+            incarnation: incarnation(5),
+            ..node_2()
+        };
+
+        rollback_guard
+            .register_process(other, BootInfo::default(), at(1))
+            .unwrap();
+    }
+}

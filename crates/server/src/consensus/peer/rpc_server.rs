@@ -1,0 +1,183 @@
+//! The RPC server of the peer port: serves one peer's calls concurrently and replies in completion
+//! order.
+//!
+//! The listener hands over a connection after its handshake. Each frame is decoded as a `Call`,
+//! checked against the caller's identity (I12) and dispatched to the `PeerService`. A forwarded
+//! batch goes into the proposer's queue, and its outcome is sent back as the reply.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use futures::stream::unfold;
+use futures::{Stream, StreamExt};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+
+use super::channel::write;
+use super::frame::{
+    Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, ping, tagged, untag,
+};
+use super::handler::{ForwardedBatch, PeerService};
+use super::handshake::PeerIdentity;
+use super::messages::{Call, ForwardReply, ReadIndexReply, Reply};
+use crate::codec;
+use crate::telemetry::trace::Span;
+use crate::types::NodeId;
+
+/// Maximum number of calls served concurrently per connection. It exceeds the caller's in-flight
+/// limit, so that pings are always read.
+pub(crate) const SERVED_MAX: usize = IN_FLIGHT_MAX + 64;
+/// Maximum number of replies queued for the socket.
+const QUEUE_MAX: usize = 64;
+
+/// Serves a peer's calls. Returns the error that ended the connection.
+pub(super) async fn serve<S: PeerService>(
+    connection: Connection,
+    service: S,
+    from: PeerIdentity,
+    limits: Limits,
+) -> io::Result<()> {
+    let Connection { reader, writer, .. } = connection;
+    let (replies, queued) = mpsc::channel(QUEUE_MAX);
+    let served = frames(reader, limits.silence).try_for_each_concurrent(SERVED_MAX, |frame| {
+        let (service, replies) = (&service, &replies);
+        async move {
+            let reply = handle_frame(service, from, frame).await?;
+            let sent = replies.send(reply).await;
+            sent.map_err(|_closed| io::ErrorKind::BrokenPipe.into())
+        }
+    });
+    tokio::select! {
+        ended = served => ended,
+        ended = write(writer, queued, limits) => Err(io::Error::other(ended)),
+    }
+}
+
+/// Yields the frames of a connection. Yields an error if it closes or stays idle for `silence`.
+fn frames(reader: FrameReader, silence: Duration) -> impl Stream<Item = io::Result<Bytes>> {
+    unfold(reader, move |mut reader| async move {
+        let frame = match timeout(silence, reader.next()).await {
+            Ok(Some(frame)) => frame.map(Into::into),
+            // Report the close as an error, so that the calls in progress are cancelled.
+            Ok(None) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Err(_elapsed) => Err(io::ErrorKind::TimedOut.into()),
+        };
+        Some((frame, reader))
+    })
+}
+
+async fn handle_frame<S: PeerService>(
+    service: &S,
+    from: PeerIdentity,
+    frame: Bytes,
+) -> io::Result<Bytes> {
+    let (id, body) = untag(frame)?;
+    if id == PING {
+        return Ok(ping());
+    }
+    let call = codec::decode::<Call, FRAME_BYTES_MAX>(&body)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    // Repeat the peer identity check (I12). Since the handshake, the membership may have assigned
+    // the peer's id to another incarnation.
+    let reply = match service.incarnation_of(from.node) {
+        Some(known) if known != from.incarnation => failed(format_args!(
+            "node {} is another data directory now",
+            from.node
+        )),
+        // The peer learns the reason from the handshake when it reconnects.
+        None if service.has_removed(from.node) => {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        _ => dispatch(service, from.node, call).await,
+    };
+    tagged(id, &reply)
+        .or_else(|too_long| tagged(id, &failed(too_long)))
+        .map_err(io::Error::other)
+}
+
+async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Reply {
+    match call {
+        Call::Vote(call) => match service.vote(call.into()).await {
+            Ok(response) => Reply::Vote(response.into()),
+            Err(error) => failed(error),
+        },
+        Call::PreVote(call) => match service.pre_vote(call.into()).await {
+            Ok(response) => Reply::PreVote(response.into()),
+            Err(error) => failed(error),
+        },
+        Call::TransferLeader(call) => match service.transfer_leader(call.into()).await {
+            Ok(response) => Reply::TransferLeader(response.into()),
+            Err(error) => failed(error),
+        },
+        Call::Forward {
+            batch,
+            left_ms,
+            traced,
+        } => {
+            let deadline = Instant::now() + Duration::from_millis(left_ms.into());
+            Reply::Forward(forward(service, batch, deadline, traced).await)
+        }
+        Call::ReadIndex { left_ms } => {
+            let within = Duration::from_millis(left_ms.into());
+            let confirmation = timeout(within, service.read_index(within)).await;
+            Reply::ReadIndex(confirmation.unwrap_or(ReadIndexReply::Unconfirmed))
+        }
+        Call::LatestLeadership => match service.latest_leadership().await {
+            Some(latest) => Reply::LatestLeadership(latest.into()),
+            None => failed("raft has stopped"),
+        },
+        Call::Status => Reply::Status(service.status()),
+        call @ (Call::RequestLeaderTransfer { .. }
+        | Call::ChangeMember { .. }
+        | Call::CheckLevel { .. }
+        | Call::LeaseCached { .. }) => service.serve_as_leader(from, call).await,
+        Call::Announce {
+            node,
+            member,
+            left_ms,
+        } => {
+            let within = Duration::from_millis(left_ms.into());
+            let done = service.announce(node, member, within).await;
+            Reply::Announce { done }
+        }
+        Call::Cluster { left_ms } => {
+            let within = Duration::from_millis(left_ms.into());
+            match timeout(within, service.cluster(within)).await {
+                Ok(view) => Reply::Cluster(view),
+                Err(elapsed) => failed(elapsed),
+            }
+        }
+    }
+}
+
+async fn forward<S: PeerService>(
+    service: &S,
+    batch: Bytes,
+    deadline: Instant,
+    traced: Vec<Span>,
+) -> ForwardReply {
+    let (reply, outcome) = oneshot::channel();
+    let forwarded = ForwardedBatch {
+        batch,
+        deadline,
+        required: None,
+        traced,
+        reply,
+    };
+    match service.forwards().try_send(forwarded) {
+        Ok(()) => {}
+        // A closed queue means that this node is shutting down and another node will lead.
+        Err(TrySendError::Full(_) | TrySendError::Closed(_)) => return ForwardReply::Overloaded,
+    }
+    // The proposer replies to every batch, at the latest shortly after its deadline.
+    outcome.await.unwrap_or(ForwardReply::Unknown)
+}
+
+fn failed(reason: impl ToString) -> Reply {
+    Reply::Failed {
+        reason: reason.to_string(),
+    }
+}

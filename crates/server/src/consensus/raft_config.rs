@@ -1,0 +1,36 @@
+//! Translates a node's timing and log retention into openraft's configuration.
+
+use std::time::Duration;
+
+use openraft::{Config, SnapshotPolicy};
+
+use super::{APPEND_ENTRIES_MAX, ConsensusError, Retention, SNAPSHOT_INSTALL_TIMEOUT};
+use crate::config::Timing;
+
+pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config, ConsensusError> {
+    let config = Config {
+        cluster_name: "highwater".to_owned(),
+        heartbeat_interval: millis(timing.heartbeat()),
+        election_timeout_min: millis(timing.election_min()),
+        election_timeout_max: millis(timing.election_max()),
+        quorum_loss_probe_interval: Some(millis(timing.quorum_check())),
+        enable_pre_vote: Some(true),
+        // A restarted leader must win a new election, because it may have been replaced in the
+        // meantime (databendlabs/openraft#1511).
+        enable_leader_restore: Some(false),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(retention.snapshot.entries),
+        max_in_snapshot_log_to_keep: retention.kept,
+        replication_lag_threshold: retention.lag.entries,
+        install_snapshot_timeout: millis(SNAPSHOT_INSTALL_TIMEOUT),
+        max_payload_entries: APPEND_ENTRIES_MAX,
+        max_append_entries: Some(APPEND_ENTRIES_MAX),
+        // The default of up to 1 s would keep a restarted follower out for longer than an election.
+        backoff: "20ms 40ms ..200ms".to_owned(),
+        ..Config::default()
+    };
+    Ok(config.validate()?)
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,246 @@
+//! Confirms that this node is still the leader, for reads and cached leases (ReadIndex, Raft
+//! dissertation §6.4).
+//!
+//! A round asks the other voters for the latest leadership that each has seen. Every reply is
+//! matched to its own request, so only replies to this round count. If a quorum has seen no later
+//! leadership, no other node can have committed anything before the round began (ordering, I2;
+//! linearizable reads, I6; no grant without a quorum, I11).
+//!
+//! openraft's own check is not used. In 0.10.0-alpha.37 it credits a delayed acknowledgment with
+//! the send time of a later request, so a deposed leader can pass it.
+
+mod quorum;
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use openraft::ServerState;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use self::quorum::{QuorumPoll, is_quorum};
+use crate::consensus::{Call, Consensus, Reply};
+#[cfg(test)]
+use crate::injected_bugs::Bug;
+use crate::tasks::yield_for_batch;
+use crate::types::{Leadership, LogId, Member, NodeId, StoredMembership};
+
+/// The result of a successful round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Confirmation {
+    /// The leadership that this node holds.
+    pub(crate) leadership: Leadership,
+    /// An entry at or after every entry that was committed before the round began.
+    pub(super) read_index: LogId,
+}
+
+type Waiter = oneshot::Sender<Option<Confirmation>>;
+
+/// The requests that wait for the next round. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LeaderCheck(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    waiters: Mutex<Vec<Waiter>>,
+    requested: Notify,
+    last_success: Mutex<Option<Instant>>,
+}
+
+impl LeaderCheck {
+    /// Waits for a round that begins after this call. Returns `None` if the round fails or the
+    /// deadline passes.
+    pub(crate) async fn confirm(&self, deadline: Instant) -> Option<Confirmation> {
+        let (waiter, result) = oneshot::channel();
+        self.waiters().push(waiter);
+        self.0.requested.notify_one();
+        timeout_at(deadline, result).await.ok()?.ok()?
+    }
+
+    /// Returns whether a round succeeded less than `limit` ago.
+    pub(crate) fn succeeded_within(&self, limit: Duration) -> bool {
+        self.last_success().is_some_and(|at| at.elapsed() < limit)
+    }
+
+    /// Runs one round at a time. Requests that arrive during a round share the next one.
+    async fn serve(self, mut round: impl AsyncFnMut() -> Option<Confirmation>) {
+        let mut last_batch_size = 0;
+        loop {
+            self.0.requested.notified().await;
+            yield_for_batch(last_batch_size).await;
+            // A round confirms leadership only as of its start, so collect its waiters first. For a
+            // request that arrives later, a new leader may already have granted higher ids, which
+            // would break ordering (I2).
+            let waiters = mem::take(&mut *self.waiters());
+            if waiters.is_empty() {
+                continue;
+            }
+            last_batch_size = waiters.len();
+            let result = round().await;
+            if result.is_some() {
+                *self.last_success() = Some(Instant::now());
+            }
+            #[cfg(test)]
+            let waiters = waiters
+                .into_iter()
+                .chain(match Bug::ProofTooEarly.is_injected() {
+                    true => mem::take(&mut *self.waiters()),
+                    false => Vec::new(),
+                });
+            for waiter in waiters {
+                // The request may have timed out.
+                waiter.send(result).ok();
+            }
+        }
+    }
+
+    fn last_success(&self) -> MutexGuard<'_, Option<Instant>> {
+        let last = self.0.last_success.lock();
+        last.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
+        let waiters = self.0.waiters.lock();
+        waiters.unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Consensus {
+    /// Runs the rounds that reads and cached leases wait for.
+    pub(crate) async fn run_leader_checks(self) {
+        let check = self.leader_check.clone();
+        let mut poll = QuorumPoll::default();
+        check
+            .serve(async move || self.run_round(&mut poll).await)
+            .await;
+    }
+
+    /// Returns whether this node holds `leadership` and forms a quorum together with `other`.
+    pub(crate) async fn leads_in_quorum_with(&self, other: NodeId, leadership: Leadership) -> bool {
+        let both = BTreeSet::from([self.node(), other]);
+        self.local_leadership().await.is_some_and(|(own, members)| {
+            own.leadership == leadership
+                && is_quorum(&both, members.membership().get_joint_config())
+        })
+    }
+
+    /// Returns whether this node has neither seen nor voted for a later leadership.
+    pub(crate) async fn has_seen_no_later_leadership(&self, leadership: Leadership) -> bool {
+        self.latest_leadership()
+            .await
+            .is_some_and(|latest| latest <= leadership)
+    }
+
+    /// Returns the latest leadership that this node has seen or voted for, or `None` if Raft has
+    /// stopped.
+    pub(crate) async fn latest_leadership(&self) -> Option<Leadership> {
+        let latest = self
+            .raft
+            .with_raft_state(|state| *state.vote_ref().leader_id());
+        latest.await.ok()
+    }
+
+    async fn run_round(&self, poll: &mut QuorumPoll) -> Option<Confirmation> {
+        let deadline = Instant::now() + self.timing().election_max();
+        let (own, members) = self.local_leadership().await?;
+        let members = members.membership();
+        let query = |node| async move {
+            self.query_latest_leadership(node, members.get_node(&node)?, deadline)
+                .await
+        };
+        let confirmed = poll.confirms(own.leadership, members.get_joint_config(), query);
+        confirmed.await.then_some(own)
+    }
+
+    /// Returns the unconfirmed leadership of this node and its membership, or `None` if it is not
+    /// the leader. The state comes from the Raft core because its metrics may lag.
+    async fn local_leadership(&self) -> Option<(Confirmation, Arc<StoredMembership>)> {
+        let state = self.raft.with_raft_state(|state| {
+            if state.server_state != ServerState::Leader {
+                return None;
+            }
+            let leadership = *state.vote_ref().leader_id();
+            // A new leader does not know the commit index until it commits an entry of its own.
+            // Until then the end of its log is the read index.
+            let committed = state.local_committed();
+            let committed = committed.filter(|id| *id.committed_leader_id() == leadership);
+            let own = Confirmation {
+                leadership,
+                read_index: *committed.or(state.log_ids.last())?,
+            };
+            Some((own, Arc::clone(state.membership_state.effective())))
+        });
+        state.await.ok()?
+    }
+
+    /// Asks a peer for the latest leadership it has seen. Retries until the deadline, because a
+    /// failed round discards the ids that were taken for its cached leases.
+    async fn query_latest_leadership(
+        &self,
+        node: NodeId,
+        member: &Member,
+        deadline: Instant,
+    ) -> Option<Leadership> {
+        while Instant::now() < deadline {
+            if let Ok(Reply::LatestLeadership(latest)) = self
+                .call(node, member, Call::LatestLeadership, deadline)
+                .await
+            {
+                return Some(latest.into());
+            }
+            sleep_until(deadline.min(Instant::now() + self.timing().heartbeat())).await;
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::poll;
+    use openraft::vote::RaftLeaderId as _;
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::tasks::poll_until_blocked;
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_arrive_during_a_round_share_the_next_one() {
+        let check = LeaderCheck::default();
+        let (start, mut started) = mpsc::unbounded_channel();
+        let mut serving = pin!(check.clone().serve(|| {
+            let (finish, finished) = oneshot::channel();
+            start.send(finish).unwrap();
+            async { finished.await.unwrap() }
+        }));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut requests = [(); 3].map(|()| Box::pin(check.confirm(deadline)));
+        let [first, second, third] = &mut requests;
+        assert!(poll!(&mut *first).is_pending());
+        poll_until_blocked(serving.as_mut()).await;
+        let round = started.try_recv().unwrap();
+        for late in [&mut *second, &mut *third] {
+            assert!(poll!(late).is_pending());
+        }
+
+        let leadership = Leadership::new(1, 2.into());
+        let confirmed = Confirmation {
+            leadership,
+            read_index: LogId::new(leadership, 7),
+        };
+        round.send(Some(confirmed)).unwrap();
+        poll_until_blocked(serving.as_mut()).await;
+
+        assert_eq!(first.await, Some(confirmed));
+        for late in [&mut *second, &mut *third] {
+            assert!(poll!(late).is_pending(), "the round began before it");
+        }
+        started.try_recv().unwrap().send(None).unwrap();
+        poll_until_blocked(serving.as_mut()).await;
+        assert_eq!((second.await, third.await), (None, None));
+        assert!(started.try_recv().is_err(), "both shared one round");
+    }
+}

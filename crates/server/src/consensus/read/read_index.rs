@@ -1,0 +1,146 @@
+//! Linearizable reads (I6) through ReadIndex (Raft dissertation §6.4).
+//!
+//! A read reflects every response that was sent before the read began. Any node can serve one: it
+//! gets a read index from the leader and waits until it has applied that entry.
+
+use std::pin::pin;
+
+use futures::future::{Either, select};
+use tokio::time::{Instant, timeout_at};
+
+use crate::consensus::{Call, Consensus, Leader, ReadIndexReply, Reply, left_ms};
+#[cfg(test)]
+use crate::injected_bugs::Bug;
+use crate::types::{LogId, Member, NodeId};
+
+/// The failure to linearize a read. A read changes nothing, so it is always safe to retry.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ReadError {
+    /// No leader was confirmed, or its read index was not applied, before the deadline.
+    #[error("no leader proved itself in time")]
+    NoLeader,
+    /// The read was queued behind others until its deadline.
+    #[error("the read waited behind others until its deadline")]
+    Overloaded,
+    /// Raft has stopped, and the process is about to exit.
+    #[error("raft has stopped")]
+    Stopped,
+}
+
+impl Consensus {
+    /// Waits until this node's table contains every entry that was committed when the call began.
+    /// The read index comes from the leader, which confirms its leadership first.
+    pub(crate) async fn linearize(&self, deadline: Instant) -> Result<(), ReadError> {
+        #[cfg(test)]
+        if Bug::ReadUnproved.is_injected() {
+            return Ok(());
+        }
+        let _permit = self.read_limiter.acquire_read(deadline).await?;
+        let mut changes = self.changes();
+        while Instant::now() < deadline {
+            let leader = self.leader();
+            let read_index = pin!(self.read_index_from(&leader, deadline));
+            let superseded = pin!(self.wait_for_other_leader(&leader));
+            // On a timeout the loop condition ends the retries. After a leader change the next
+            // iteration asks the new leader.
+            if let Ok(Either::Left((ReadIndexReply::Confirmed { read }, _))) =
+                timeout_at(deadline, select(read_index, superseded)).await
+            {
+                return self
+                    .await_applied(LogId::from(read).index(), deadline)
+                    .await;
+            }
+            self.wait_for_change(&mut changes).await;
+        }
+        Err(ReadError::NoLeader)
+    }
+
+    async fn read_index_from(&self, leader: &Leader, deadline: Instant) -> ReadIndexReply {
+        match leader {
+            Leader::Local(_) => self.read_index(deadline).await,
+            Leader::Remote(id, member) => self.request_read_index(*id, member, deadline).await,
+            Leader::Unknown => ReadIndexReply::Unconfirmed,
+        }
+    }
+
+    /// Confirms that this node is the leader, and returns the entry that a read must wait for.
+    pub(crate) async fn read_index(&self, deadline: Instant) -> ReadIndexReply {
+        #[cfg(test)]
+        if Bug::StaleAcknowledgement.is_injected() {
+            let read = self
+                .raft
+                .get_read_linearizer(openraft::ReadPolicy::ReadIndex);
+            return read.await.map_or(ReadIndexReply::Unconfirmed, |read| {
+                ReadIndexReply::Confirmed {
+                    read: (*read.read_log_id().log_id()).into(),
+                }
+            });
+        }
+        if let Some(confirmed) = self.leader_check.confirm(deadline).await {
+            let read = confirmed.read_index.into();
+            return ReadIndexReply::Confirmed { read };
+        }
+        match self.leader() {
+            Leader::Local(_) => ReadIndexReply::Unconfirmed,
+            Leader::Remote(id, _) => ReadIndexReply::NotLeader { leader: Some(id) },
+            Leader::Unknown => ReadIndexReply::NotLeader { leader: None },
+        }
+    }
+
+    async fn request_read_index(
+        &self,
+        id: NodeId,
+        member: &Member,
+        deadline: Instant,
+    ) -> ReadIndexReply {
+        let call = Call::ReadIndex {
+            left_ms: left_ms(deadline),
+        };
+        match self.call(id, member, call, deadline).await {
+            Ok(Reply::ReadIndex(reply)) => reply,
+            Ok(_) | Err(_) => ReadIndexReply::Unconfirmed,
+        }
+    }
+
+    /// Waits until this node has applied the entry at `index`.
+    pub(super) async fn await_applied(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> Result<(), ReadError> {
+        let raft = self.raft.wait(None);
+        let applied = raft.applied_index_at_least(Some(index), "read");
+        match timeout_at(deadline, applied).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_stopped)) => Err(ReadError::Stopped),
+            Err(_elapsed) => Err(ReadError::NoLeader),
+        }
+    }
+
+    /// Waits until the log that this node had at startup is committed by a quorum and applied
+    /// locally, or until the entries that a later leadership put in its place are.
+    ///
+    /// Until then the table may be older than responses that this node sent before the restart,
+    /// which would break linearizable reads (I6). See databendlabs/openraft#1511.
+    pub(crate) async fn wait_for_recovery(
+        &self,
+        started_with: Option<LogId>,
+    ) -> Result<(), ReadError> {
+        let raft = self.raft.wait(None);
+        let waited = raft.metrics(
+            |metrics| {
+                // Compare whole log ids, not indexes. If the tail was truncated, a shorter log of a
+                // later leadership still covers it.
+                let committed = metrics.cluster_committed;
+                committed.is_some()
+                    && started_with <= committed
+                    && started_with <= metrics.last_applied
+            },
+            "recovered",
+        );
+        waited
+            .await
+            .map(drop)
+            .map_err(|_stopped| ReadError::Stopped)
+    }
+}

@@ -1,0 +1,87 @@
+//! Tests of the results reported for membership changes that start but do not finish.
+
+use super::stored::cluster;
+use super::*;
+use crate::consensus::forward::LeaderReply;
+use crate::consensus::{MemberChange, MemberChangeOutcome, MemberError, MemberRefusal};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uncommitted_change_is_not_reported_as_done() {
+    let cluster = cluster(2).await;
+    let nodes = cluster.start_with_learners().await;
+    let leader = &nodes[0].consensus;
+    let remove = || MemberChange::Remove { node: id(2) };
+    let soon = || Instant::now() + Duration::from_secs(2);
+    cluster.slots[0].disk.hang();
+
+    let first = leader.change_member(remove(), soon()).await;
+    let second = leader.change_member(remove(), soon()).await;
+
+    assert!(
+        matches!(first, Err(MemberError::Unknown { .. })),
+        "{first:?}"
+    );
+    // The removal is only in this node's log, so another leader could undo it.
+    assert_eq!(second, Err(MemberError::Refused(MemberRefusal::Busy)));
+    cluster.slots[0].disk.resume();
+    let third = leader.change_member(remove(), deadline()).await;
+    assert_eq!(third, Ok(MemberChangeOutcome::Unchanged));
+}
+
+// A rejected request changes nothing (I5). Here the new node is already a voter when the transfer
+// to it fails.
+#[tokio::test(flavor = "multi_thread")]
+async fn partial_leader_replacement_is_reported_as_unknown() {
+    let mut cluster = cluster(2).await;
+    cluster.slots[1].free_bytes_min = u64::MAX;
+    let nodes = cluster.start_with_learners().await;
+    let leader = &nodes[0].consensus;
+    let (old, new) = (id(1), id(2));
+
+    let outcome = leader
+        .change_member(MemberChange::Replace { old, new }, deadline())
+        .await
+        .unwrap_err();
+
+    assert!(leader.raft().voter_ids().eq([old, new]));
+    assert!(
+        matches!(outcome, MemberError::Unknown { .. }),
+        "{outcome:?}"
+    );
+    let why = "the new node votes, but node 1 leads, and does not hand over: no other voter is fit to lead: node 2 has a full disk";
+    assert_eq!(outcome.to_string(), why);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn started_change_is_unknown_unless_the_next_leader_finishes_it() {
+    let nodes = cluster(1).await.start_with_learners().await;
+    let leader = &nodes[0].consensus;
+    let outcome = async |next: LeaderReply<MemberChangeOutcome, MemberRefusal>| {
+        let mut replies = vec![next, LeaderReply::Started];
+        let replies = Mutex::new(std::iter::from_fn(move || match &replies[..] {
+            [last] => Some(last.clone()),
+            _ => replies.pop(),
+        }));
+        let reply_of = |_| replies.lock().unwrap().next();
+        let soon = Instant::now() + Duration::from_secs(1);
+        leader.call_leader(soon, |_| Call::Status, reply_of).await
+    };
+
+    let done = outcome(LeaderReply::Done(MemberChangeOutcome::Changed)).await;
+    let refused = outcome(LeaderReply::Refused(MemberRefusal::Busy)).await;
+    let no_leader = outcome(LeaderReply::NotLeader).await;
+
+    let unknown = |why: &str| {
+        let reason = format!("it was begun and is not finished: {why}");
+        Err(MemberError::Unknown { reason })
+    };
+    assert_eq!(done, Ok(MemberChangeOutcome::Changed));
+    assert_eq!(
+        refused,
+        unknown("another change of the members is under way")
+    );
+    assert_eq!(
+        no_leader,
+        unknown("no leader was found before the deadline")
+    );
+}

@@ -1,0 +1,57 @@
+//! Tests of a secured peer port: unauthenticated clients are rejected and never reach Raft.
+
+use super::*;
+use crate::security::testing::secret_peer_auth;
+
+pub(super) async fn start(peer_auth: &PeerAuth) -> Node {
+    let (socket, _) = free_socket().await;
+    Node::start_with_auth(peer_auth.clone(), socket, slow_timing())
+}
+
+async fn dial(
+    peer_auth: &PeerAuth,
+    at: SocketAddr,
+) -> Result<Connection, handshake::HandshakeError> {
+    let hello = Caller::new()
+        .peers
+        .hello(id(NODE), &member(NODE, at), Purpose::Calls);
+    with_timeout(handshake::dial(peer_auth, &at.into(), hello)).await
+}
+
+/// Asserts that no request reached Raft and that the node still accepts peers.
+async fn assert_healthy(node: &Node, peer_auth: &PeerAuth) {
+    dial(peer_auth, node.address).await.unwrap();
+    assert_eq!(node.service.shared.votes(), 0);
+    assert!(node.service.shared.appended().is_empty());
+    assert!(node.service.shared.installed.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn client_without_the_secret_is_rejected_despite_a_valid_identity() {
+    let ours = secret_peer_auth("a");
+    let node = start(&ours).await;
+
+    for (client_auth, reason) in [
+        (secret_peer_auth("b"), "it ends the connection unheard: "),
+        (PeerAuth::default(), "the other end is not a highwater node"),
+    ] {
+        let error = dial(&client_auth, node.address).await.unwrap_err();
+        assert!(error.to_string().starts_with(reason), "{error}");
+    }
+
+    assert_healthy(&node, &ours).await;
+}
+
+#[tokio::test]
+async fn secured_node_does_not_connect_to_an_unsecured_peer() {
+    let node = start(&PeerAuth::default()).await;
+
+    let error = dial(&secret_peer_auth("a"), node.address)
+        .await
+        .unwrap_err();
+
+    assert!(
+        matches!(&error, handshake::HandshakeError::Auth(_)),
+        "{error:?}"
+    );
+}

@@ -1,0 +1,159 @@
+//! Tests of leadership transfer: the choice of successor, and the leader's behavior during the
+//! transfer.
+
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::stored::{Cluster, StoredNode, cluster, sequence, stored_leader};
+use super::*;
+use crate::consensus::Retention;
+use crate::consensus::leadership::transfer::TransferError;
+use crate::consensus::peer::messages::{Call, Reply, TransferLeaderReply};
+use crate::table::Command;
+
+/// A three-node cluster with a leader, a healthy follower and a follower whose disk is full.
+struct Roles {
+    cluster: Cluster,
+    nodes: Vec<StoredNode>,
+    leader: usize,
+    follower: usize,
+    full: usize,
+    grant: Command,
+}
+
+impl Roles {
+    async fn new() -> Self {
+        let mut cluster = cluster(3).await;
+        let mut nodes = cluster.start(Retention::default()).await;
+        let grant = sequence(&nodes, "s").await;
+        stored_leader(&nodes).await;
+        let leader = nodes.iter().position(StoredNode::is_leader).unwrap();
+        let (follower, full) = ((leader + 1) % 3, (leader + 2) % 3);
+        nodes.remove(full).stop().await;
+        cluster.slots[full].free_bytes_min = u64::MAX;
+        let again = cluster.slots[full].start(Retention::default()).await;
+        nodes.insert(full, again);
+        let roles = Self {
+            cluster,
+            nodes,
+            leader,
+            follower,
+            full,
+            grant,
+        };
+        roles.wait_until_all_have_the_log().await;
+        assert!(roles.leader().is_leader(), "the leader never changed");
+        roles
+    }
+
+    fn leader(&self) -> &StoredNode {
+        &self.nodes[self.leader]
+    }
+
+    fn id(&self, at: usize) -> NodeId {
+        self.cluster.slots[at].node
+    }
+
+    async fn wait_until_all_have_the_log(&self) {
+        let applied = |node: &StoredNode| node.applied();
+        let leader_applied = || applied(self.leader());
+        wait_until(|| {
+            self.nodes
+                .iter()
+                .all(|node| applied(node) == leader_applied())
+        })
+        .await;
+    }
+
+    async fn grants(&self) -> bool {
+        self.leader().propose(vec![self.grant.clone()]).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_skips_a_voter_with_a_full_disk() {
+    let roles = Roles::new().await;
+    let leader = &roles.leader().consensus;
+    let (follower, full) = (roles.id(roles.follower), roles.id(roles.full));
+
+    let refused = with_timeout(leader.transfer_leader(Some(full))).await;
+    let result = with_timeout(leader.transfer_leader(None)).await;
+
+    assert_eq!(
+        refused.unwrap_err().to_string(),
+        format!("no other voter is fit to lead: node {full} has a full disk")
+    );
+    assert_eq!(result, Ok(follower));
+    let next = &roles.nodes[roles.follower];
+    wait_until(|| next.is_leader()).await;
+    assert!(next.propose(vec![roles.grant.clone()]).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proposal_lock_blocks_both_proposals_and_transfers() {
+    let roles = Roles::new().await;
+    let leader = &roles.leader().consensus;
+
+    let permit = leader.proposal_lock.try_acquire().unwrap();
+    assert!(!roles.grants().await, "proposed beside a transfer");
+    let result = with_timeout(leader.transfer_leader(None)).await;
+
+    let within = leader.timing().election_max();
+    assert_eq!(result, Err(TransferError::InFlight { within }));
+    drop(permit);
+    assert!(roles.grants().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_resumes_proposing_after_a_failed_transfer() {
+    let roles = Roles::new().await;
+    let leader = &roles.leader().consensus;
+    let slot = &roles.cluster.slots[roles.follower];
+
+    // The only follower with free space will lack the last entry.
+    slot.disk.hang();
+    assert!(roles.grants().await);
+    let result = with_timeout(leader.transfer_leader(None)).await;
+    let granted = roles.grants().await;
+    slot.disk.resume();
+
+    let within = leader.timing().election_max();
+    assert_eq!(result, Err(TransferError::Behind { within }));
+    assert!(granted, "it has the turn for ever");
+}
+
+// A follower that obeyed these requests would depose a healthy leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_request_without_the_current_vote_is_rejected() {
+    let roles = Roles::new().await;
+    let leader = roles.leader();
+    let (follower, other) = (roles.id(roles.follower), roles.id(roles.full));
+    let before = leader.consensus.leader();
+    let (vote, to) = {
+        let metrics = leader.consensus.raft().server_metrics();
+        let metrics = metrics.borrow_watched();
+        let to = metrics.membership_config.get_node(&follower).cloned();
+        (metrics.vote, to.unwrap())
+    };
+    let term = vote.leader_id.term;
+    let past = Leadership::new(term - 1, leader.consensus.node());
+    let follows = Leadership::new(term, other);
+
+    for asks in [past, follows] {
+        let asks = Vote::from_leader_id(asks, true);
+        let request = TransferLeaderRequest::new(asks, follower, leader.applied());
+        let call = Call::TransferLeader(request.into());
+        let called = leader.consensus.call(follower, &to, call, deadline());
+        let reply = with_timeout(called).await.unwrap();
+
+        // The rejection reason depends on how the votes compare.
+        let refused = matches!(
+            reply,
+            Reply::TransferLeader(
+                TransferLeaderReply::VoteChanged { .. } | TransferLeaderReply::LogNotFlushed { .. }
+            )
+        );
+        assert!(refused, "{asks} was obeyed: {reply:?}");
+    }
+    assert!(roles.grants().await);
+    assert_eq!(leader.consensus.leader(), before);
+}

@@ -1,0 +1,427 @@
+//! Extractors that parse a request into validated types: sequence name, query, deadline and body.
+//!
+//! Every handler that changes state, including the lease handlers, receives a `WriteRequest`. Its
+//! extractor sets the deadline, fails if the node is still recovering, rechecks an admin token, and
+//! parses the idempotency key and the body.
+
+use std::error::Error;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
+use axum::http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue};
+use bytes::Bytes;
+use futures::pending;
+use highwater_common::sequence::SequenceName;
+use serde::Deserialize;
+use serde::de::{self, DeserializeOwned, Deserializer};
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout};
+
+use super::error::ApiError;
+use super::middleware::audit::AuditedBody;
+use super::{Api, Service, json};
+use crate::service::auth::Caller;
+use crate::service::idempotency::KeyText;
+use crate::table::TokenId;
+
+/// Maximum size of a request body.
+pub(super) const BODY_BYTES_MAX: usize = 64 * 1024;
+/// How long a client may take to send its body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a request that specifies none.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// The shortest timeout that a request may specify.
+const TIMEOUT_MIN: Duration = Duration::from_millis(10);
+/// The longest timeout that a request may specify.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// The sequence name in the path. Extracting it also checks the caller's permission for that
+/// sequence.
+pub(crate) struct Name(pub(crate) SequenceName);
+
+impl<S: Send + Sync> FromRequestParts<S> for Name {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        let name = if let Some(name) = lease_path_sequence(parts.uri.path()) {
+            name
+        } else if let Ok(Path(text)) = Path::<String>::from_request_parts(parts, state).await {
+            text.parse().map_err(ApiError::InvalidName)?
+        } else {
+            return Err(ApiError::NameEncoding);
+        };
+        if let Some(caller) = parts.extensions.get::<Caller>() {
+            caller.check_path(&name)?;
+        }
+        Ok(Self(name))
+    }
+}
+
+/// Returns the sequence name if `path` is a lease path whose name is valid without
+/// percent-decoding.
+pub(super) fn lease_path_sequence(path: &str) -> Option<SequenceName> {
+    let name = path.strip_prefix("/v1/sequences/")?;
+    name.strip_suffix("/leases")?.parse().ok()
+}
+
+/// The query parameters. Routes reject parameters that they do not support.
+pub(crate) struct Options<Q>(pub(crate) Q);
+
+impl<S: Send + Sync, Q: DeserializeOwned> FromRequestParts<S> for Options<Q> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
+        match Query::try_from_uri(&parts.uri) {
+            Ok(Query(options)) => Ok(Self(options)),
+            Err(rejection) => Err(ApiError::InvalidQuery {
+                reason: root_cause(&rejection),
+            }),
+        }
+    }
+}
+
+/// The query parameters of a request that changes state, which always include a timeout.
+pub(super) trait WriteOptions {
+    /// Returns the requested timeout.
+    fn timeout(&self) -> Timeout;
+}
+
+/// A fully read request that changes state. Every such handler takes one.
+pub(crate) struct WriteRequest<Q, B> {
+    pub(crate) service: Arc<Service>,
+    pub(crate) deadline: Instant,
+    pub(super) options: Q,
+    pub(super) headers: HeaderMap,
+    pub(super) key: Option<KeyText>,
+    /// The authenticated client, or `None` if the node requires no tokens.
+    pub(super) caller: Option<Caller>,
+    pub(crate) body: B,
+}
+
+/// The deadline of a request and the token that authorizes it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequestContext {
+    pub(crate) deadline: Instant,
+    pub(crate) token: Option<TokenId>,
+}
+
+impl From<Instant> for RequestContext {
+    fn from(deadline: Instant) -> Self {
+        let token = None;
+        Self { deadline, token }
+    }
+}
+
+impl<Q, B> FromRequest<Api> for WriteRequest<Q, B>
+where
+    Q: DeserializeOwned + WriteOptions + Send,
+    B: DeserializeOwned + Default,
+{
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, api: &Api) -> Result<Self, ApiError> {
+        let (mut parts, body) = request.into_parts();
+        let Options(options) = Options::<Q>::from_request_parts(&mut parts, api).await?;
+        let deadline = options.timeout().deadline();
+        let service = api.service()?;
+        let caller = parts.extensions.remove::<Caller>();
+        if let Some(caller) = &caller {
+            Box::pin(api.confirm_admin_token(caller, &service, deadline)).await?;
+        }
+        let key = KeyText::from_headers(&parts.headers, caller.as_ref().map(Caller::name))?;
+        let bytes = read(&parts.headers, body).await?;
+        let body = parse_body(&parts.headers, &bytes)?;
+        if let Some(audited_body) = parts.extensions.remove::<AuditedBody>() {
+            audited_body.set(bytes);
+        }
+        Ok(Self {
+            service,
+            deadline,
+            options,
+            key,
+            caller,
+            body,
+            headers: parts.headers,
+        })
+    }
+}
+
+impl<Q, B> WriteRequest<Q, B> {
+    /// Returns the context in which to submit the request's commands.
+    pub(crate) fn context(&self) -> RequestContext {
+        RequestContext {
+            deadline: self.deadline,
+            token: self.caller.as_ref().and_then(Caller::token),
+        }
+    }
+
+    /// Fails if the request has an idempotency key. Ignoring the key would imply a stored reply
+    /// that does not exist (idempotency, I4).
+    pub(crate) fn reject_idempotency_key(&self) -> Result<(), ApiError> {
+        match self.key {
+            Some(_) => Err(ApiError::NoKey),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The body type of a route that takes no body.
+#[derive(Debug, Default)]
+pub(crate) struct NoBody;
+
+impl<'de> Deserialize<'de> for NoBody {
+    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+        Err(de::Error::custom("this request has no body"))
+    }
+}
+
+/// The `timeout` query parameter: how long a request may take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct Timeout(Duration);
+
+impl Timeout {
+    /// Returns the deadline, counted from now.
+    pub(crate) fn deadline(self) -> Instant {
+        Instant::now() + self.0
+    }
+}
+
+impl Default for Timeout {
+    fn default() -> Self {
+        Self(TIMEOUT_DEFAULT)
+    }
+}
+
+impl TryFrom<String> for Timeout {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let millis = text.strip_suffix("ms").map(|digits| (digits, 1));
+        let seconds = || text.strip_suffix('s').map(|digits| (digits, 1_000));
+        let parsed = millis.or_else(seconds).and_then(|(digits, unit)| {
+            let plain = digits.bytes().all(|byte| byte.is_ascii_digit());
+            let number = digits.parse::<u64>().ok().filter(|_| plain)?;
+            Some(Duration::from_millis(number.checked_mul(unit)?))
+        });
+        parsed
+            .filter(|timeout| TIMEOUT_MIN <= *timeout && *timeout <= TIMEOUT_MAX)
+            .map(Self)
+            .ok_or_else(|| format!("{text:?} is not 10ms to 60s, such as 500ms or 5s"))
+    }
+}
+
+/// The `consistency` query parameter: how fresh a read must be.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) enum Consistency {
+    /// The read reflects every request that completed before it was sent (linearizable reads, I6).
+    #[default]
+    Linearizable,
+    /// The read reflects the entries that this node has applied so far.
+    Local,
+}
+
+impl TryFrom<String> for Consistency {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match &*text {
+            "linearizable" => Ok(Self::Linearizable),
+            "local" => Ok(Self::Local),
+            _ => Err(format!("{text:?} is not linearizable or local")),
+        }
+    }
+}
+
+/// Parses a JSON body. An empty body yields the default value.
+fn parse_body<T: DeserializeOwned + Default>(
+    headers: &HeaderMap,
+    bytes: &[u8],
+) -> Result<T, ApiError> {
+    if bytes.is_empty() {
+        return Ok(T::default());
+    }
+    check_media_type(headers)?;
+    json::parse(bytes)
+}
+
+/// Rejects a body that declares a non-JSON content type or a content encoding. The default content
+/// types of common clients pass, and the parser decides.
+fn check_media_type(headers: &HeaderMap) -> Result<(), ApiError> {
+    let reject = |value: &HeaderValue, what| {
+        let text = String::from_utf8_lossy(value.as_bytes());
+        Err(ApiError::UnsupportedMediaType {
+            reason: format!("its {what} is {text:?}"),
+        })
+    };
+    let mut types = headers.get_all(CONTENT_TYPE).iter();
+    if let Some(other) = types.find(|value| !may_be_json(value)) {
+        return reject(other, "content type");
+    }
+    let mut encodings = headers.get_all(CONTENT_ENCODING).iter();
+    match encodings.find(|value| !value.as_bytes().eq_ignore_ascii_case(b"identity")) {
+        Some(other) => reject(other, "content encoding"),
+        None => Ok(()),
+    }
+}
+
+fn may_be_json(content_type: &HeaderValue) -> bool {
+    let text = content_type.to_str().unwrap_or_default();
+    let essence = text.split(';').next().unwrap_or_default().trim();
+    let essence = essence.to_ascii_lowercase();
+    let known = [
+        "application/json",
+        // The defaults of curl and urllib (form data), and of fetch and .NET (plain text).
+        "application/x-www-form-urlencoded",
+        "text/plain",
+    ];
+    known.contains(&essence.as_str())
+        || (essence.starts_with("application/") && essence.ends_with("+json"))
+}
+
+async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
+    let declared = headers
+        .get(CONTENT_LENGTH)
+        .and_then(|value| value.to_str().ok()?.parse().ok());
+    if declared.is_some_and(|length: usize| BODY_BYTES_MAX < length) {
+        return Err(ApiError::BodyTooLarge {
+            limit: BODY_BYTES_MAX,
+        });
+    }
+    match collect_body(body).await {
+        Ok(Ok(bytes)) => Ok(bytes),
+        Ok(Err(error)) => {
+            let reason = root_cause(&error);
+            if reason == "length limit exceeded" {
+                return Err(ApiError::BodyTooLarge {
+                    limit: BODY_BYTES_MAX,
+                });
+            }
+            Err(ApiError::InvalidBody { reason })
+        }
+        Err(_elapsed) => Err(ApiError::InvalidBody {
+            reason: "the body did not arrive within 10 s".to_owned(),
+        }),
+    }
+}
+
+/// Reads the whole body. Starts a timer only if the body did not arrive with the request head.
+async fn collect_body(body: Body) -> Result<Result<Bytes, axum::Error>, Elapsed> {
+    let mut reading = pin!(axum::body::to_bytes(body, BODY_BYTES_MAX));
+    let first = poll_fn(|context| {
+        let first = reading.as_mut().poll(context);
+        // The connection delivers the body only after the first poll. Yield once, then poll again.
+        if first.is_pending() {
+            context.waker().wake_by_ref();
+        }
+        Poll::Ready(first)
+    });
+    match first.await {
+        Poll::Ready(read) => return Ok(read),
+        Poll::Pending => pending!(),
+    }
+    timeout(BODY_TIMEOUT, reading).await
+}
+
+/// Returns true if the client requests plain text.
+pub(super) fn wants_text(headers: &HeaderMap) -> bool {
+    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    accept.is_some_and(|accept| accept.trim_start().starts_with("text/plain"))
+}
+
+/// Returns the message of the innermost error, which is serde's text without the wrappers'
+/// prefixes.
+fn root_cause(error: &dyn Error) -> String {
+    let mut cause = error;
+    while let Some(next) = cause.source() {
+        cause = next;
+    }
+    cause.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn missing_body_times_out_after_ten_seconds() {
+        let started = Instant::now();
+        let never = futures::stream::pending::<Result<Bytes, std::io::Error>>();
+
+        let read = read(&HeaderMap::new(), Body::from_stream(never)).await;
+
+        let error = read.unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "the body is not understood: the body did not arrive within 10 s"
+        );
+        assert_eq!(started.elapsed(), BODY_TIMEOUT);
+    }
+
+    #[test]
+    fn consistency_is_linearizable_or_local() {
+        let parse = |text: &str| Consistency::try_from(text.to_owned());
+
+        assert_eq!(parse("local"), Ok(Consistency::Local));
+        assert_eq!(parse("linearizable"), Ok(Consistency::Linearizable));
+        assert_eq!(
+            parse("Local").unwrap_err(),
+            "\"Local\" is not linearizable or local"
+        );
+    }
+
+    #[test]
+    fn json_and_client_default_content_types_are_accepted() {
+        for (text, accepted) in [
+            ("application/json", true),
+            ("Application/JSON; charset=utf-8", true),
+            ("application/merge-patch+json", true),
+            ("application/x-www-form-urlencoded", true),
+            ("text/plain;charset=UTF-8", true),
+            ("", false),
+            ("text/xml", false),
+            ("text/x+json", false),
+            ("multipart/form-data; boundary=json", false),
+            ("application/jsonp", false),
+            ("application/x-ndjson", false),
+        ] {
+            let value = HeaderValue::from_static(text);
+
+            assert_eq!(may_be_json(&value), accepted, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn timeout_requires_a_unit_and_is_range_checked() {
+        for (text, millis) in [("10ms", 10), ("500ms", 500), ("5s", 5_000), ("60s", 60_000)] {
+            let timeout = Timeout::try_from(text.to_owned()).unwrap();
+
+            assert_eq!(timeout, Timeout(Duration::from_millis(millis)));
+        }
+        for text in [
+            "",
+            "s",
+            "5",
+            "9ms",
+            "61s",
+            "-1s",
+            "+5s",
+            "1.5s",
+            "5m",
+            "99999999999999999999s",
+        ] {
+            assert_eq!(
+                Timeout::try_from(text.to_owned()).unwrap_err(),
+                format!("{text:?} is not 10ms to 60s, such as 500ms or 5s")
+            );
+        }
+    }
+}

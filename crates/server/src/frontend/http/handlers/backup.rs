@@ -1,0 +1,157 @@
+//! `GET /v1/backup`: streams a consistent copy of the table, from which a new cluster can be
+//! restored.
+//!
+//! A blocking thread encodes the backup as the client reads it, so it buffers only a few chunks
+//! regardless of the number of sequences. The thread reads a clone of the table that shares
+//! structure with the live one.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use serde::Deserialize;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use crate::frontend::http::Api;
+use crate::frontend::http::error::ApiError;
+use crate::frontend::http::extract::{Consistency, Options, Timeout};
+use crate::store::{Backup, RateTracker};
+
+/// Maximum concurrent backups per node. Each occupies a thread and reads the whole table.
+const BACKUPS_MAX: usize = 2;
+/// Size of a chunk passed to the connection.
+const CHUNK_BYTES: usize = 64 * 1024;
+/// Maximum chunks queued for the connection.
+const CHUNKS_MAX: usize = 4;
+
+/// The state that backups need besides the table: usage rates and the concurrency limit.
+#[derive(Debug)]
+pub(crate) struct Backups {
+    rate_tracker: RateTracker,
+    permits: Arc<Semaphore>,
+}
+
+impl Backups {
+    /// Creates the state. Backups include the usage rates from `rate_tracker`.
+    pub(crate) fn new(rate_tracker: RateTracker) -> Self {
+        Self {
+            rate_tracker,
+            permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
+        }
+    }
+}
+
+fn acquire_permit(permits: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, ApiError> {
+    let permit = Arc::clone(permits).try_acquire_owned();
+    permit.map_err(|_full| ApiError::StreamsFull {
+        max: BACKUPS_MAX,
+        what: "backups",
+    })
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct BackupOptions {
+    #[serde(default)]
+    timeout: Timeout,
+}
+
+pub(crate) async fn download(
+    State(api): State<Api>,
+    Options(options): Options<BackupOptions>,
+) -> Result<Response, ApiError> {
+    let deadline = options.timeout.deadline();
+    let service = api.service()?;
+    let permit = acquire_permit(&service.backups.permits)?;
+    service.read(Consistency::Linearizable, deadline).await?;
+    let (table, last) = service.consensus.tables().table_at();
+    let taken = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    let taken_ms = u64::try_from(taken.unwrap_or(Duration::ZERO).as_millis());
+
+    // Do not move the service into the thread: a slow reader must not keep it alive during
+    // shutdown.
+    let (cluster, rate_tracker) = (service.cluster, service.backups.rate_tracker.clone());
+    let (chunks, sent) = mpsc::channel(CHUNKS_MAX);
+    tokio::task::spawn_blocking(move || {
+        let backup = Backup {
+            cluster,
+            taken_ms: taken_ms.unwrap_or(u64::MAX),
+            growth: rate_tracker.growth(&table),
+            last,
+            table: table.restored(table.header().epoch),
+        };
+        let file = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(chunks));
+        // A write fails only if the client has disconnected.
+        if let Err(error) = backup.write(file) {
+            tracing::debug!(%error, "backup not sent");
+        }
+        drop(permit);
+    });
+    let body = futures::stream::unfold(sent, async |mut sent| {
+        let chunk = sent.recv().await?;
+        Some((io::Result::Ok(chunk), sent))
+    });
+    let kind = [(CONTENT_TYPE, "application/octet-stream")];
+    Ok((kind, Body::from_stream(body)).into_response())
+}
+
+/// A writer that passes chunks to the connection and blocks while the client is slow.
+struct ChunkWriter(mpsc::Sender<Bytes>);
+
+impl Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = Bytes::copy_from_slice(bytes);
+        let sent = self.0.blocking_send(chunk);
+        sent.map_err(|_gone| io::ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn third_concurrent_backup_is_rejected() {
+        let permits = Arc::new(Semaphore::new(BACKUPS_MAX));
+        let held: Vec<_> = (0..BACKUPS_MAX)
+            .map(|_| acquire_permit(&permits).unwrap())
+            .collect();
+
+        let refused = acquire_permit(&permits).unwrap_err().to_string();
+        assert_eq!(refused, "2 backups are being sent by this node already");
+        drop(held);
+        drop(acquire_permit(&permits).unwrap());
+    }
+
+    // Bounded resources (I9): a slow reader applies backpressure to the writer.
+    #[tokio::test]
+    async fn unread_backup_buffers_a_limited_number_of_chunks() {
+        let (chunks, mut sent) = mpsc::channel(CHUNKS_MAX);
+        let writer = tokio::task::spawn_blocking(move || {
+            let mut chunks = ChunkWriter(chunks);
+            let mut written = 0;
+            while chunks.write(&[0; 1024]).is_ok() {
+                written += 1;
+            }
+            written
+        });
+        while sent.len() < CHUNKS_MAX {
+            tokio::task::yield_now().await;
+        }
+
+        // The channel is full, so the writer blocks until the reader closes it.
+        sent.close();
+        assert_eq!(writer.await.unwrap(), CHUNKS_MAX);
+        assert_eq!(sent.recv().await.unwrap().len(), 1024);
+    }
+}

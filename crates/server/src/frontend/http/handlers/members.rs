@@ -1,0 +1,164 @@
+//! `/v1/cluster/members`: lists members and requests membership changes.
+
+use axum::Json;
+use axum::extract::{FromRequestParts, Path, State};
+use axum::http::request::Parts;
+use highwater_common::wire::{
+    AdmitBody, AdmittedBody, AdmittedMemberBody, MemberChangedBody, MembersBody, ReplaceBody,
+};
+
+use super::cluster::{StatusOptions, collect_status};
+use super::leases::unexpected_outcome;
+use crate::batcher::SubmitError;
+use crate::consensus::{MemberChange, MemberChangeOutcome};
+use crate::frontend::http::Api;
+use crate::frontend::http::error::ApiError;
+use crate::frontend::http::extract::{Consistency, NoBody, Options, WriteRequest};
+use crate::frontend::http::json::Object;
+use crate::table::{Command, FeatureLevel, NodeInfo, Outcome};
+use crate::types::{Address, Incarnation, NodeId};
+
+/// The node id in the path.
+pub(crate) struct MemberId(NodeId);
+
+impl<S: Send + Sync> FromRequestParts<S> for MemberId {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        let Ok(Path(text)) = Path::<String>::from_request_parts(parts, state).await else {
+            return Err(ApiError::UnknownPath);
+        };
+        text.parse()
+            .map(Self)
+            .map_err(|_not_digits| ApiError::InvalidNodeId { text })
+    }
+}
+
+pub(crate) async fn list(
+    State(api): State<Api>,
+    Options(options): Options<StatusOptions>,
+) -> Result<Json<MembersBody>, ApiError> {
+    let service = api.running()?;
+    let members = collect_status(&service, options.timeout.deadline())
+        .await?
+        .members;
+    Ok(Json(MembersBody { members }))
+}
+
+/// Assigns an id to a joining node. The leader adds the node as a learner once it sees the entry.
+pub(crate) async fn admit(
+    write: WriteRequest<StatusOptions, Object<AdmitBody>>,
+) -> Result<Json<AdmittedBody>, ApiError> {
+    write.reject_idempotency_key()?;
+    let node = node_info(&write.body.0)?;
+    let service = &write.service;
+    // Reject a node that does not support the cluster's feature level: it could not read the
+    // replicated state.
+    let table = service.read(Consistency::Linearizable, write.deadline);
+    level_max(&write.body.0)?.check(table.await?.header().level)?;
+    let command = Command::Admit { node };
+    let committed = service.submit(command, write.context()).await?;
+    let id = match committed.outcome {
+        Outcome::Admitted { id } => id,
+        Outcome::Refused(refusal) => return Err(ApiError::Refused(refusal)),
+        _ => return Err(unexpected_outcome()),
+    };
+    let table = service.read(Consistency::Linearizable, write.deadline);
+    // The id is already assigned, so report an unknown outcome. A rejection would imply that
+    // nothing changed (I5).
+    let table = table.await.map_err(|_unread| SubmitError::TimedOut)?;
+    let members = table.nodes().iter().filter(|(_, node)| node.member);
+    Ok(Json(AdmittedBody {
+        id,
+        cluster: service.cluster.to_string(),
+        members: members
+            .map(|(id, node)| AdmittedMemberBody {
+                id: *id,
+                incarnation: Incarnation::from_bits(node.info.incarnation).to_string(),
+                api: node.info.api.clone(),
+                peer: node.info.peer.clone(),
+            })
+            .collect(),
+    }))
+}
+
+pub(crate) async fn promote(
+    MemberId(node): MemberId,
+    write: WriteRequest<StatusOptions, NoBody>,
+) -> Result<Json<MemberChangedBody>, ApiError> {
+    change(&write, MemberChange::Promote { node }).await
+}
+
+pub(crate) async fn demote(
+    MemberId(node): MemberId,
+    write: WriteRequest<StatusOptions, NoBody>,
+) -> Result<Json<MemberChangedBody>, ApiError> {
+    change(&write, MemberChange::Demote { node }).await
+}
+
+pub(crate) async fn remove(
+    MemberId(node): MemberId,
+    write: WriteRequest<StatusOptions, NoBody>,
+) -> Result<Json<MemberChangedBody>, ApiError> {
+    change(&write, MemberChange::Remove { node }).await
+}
+
+pub(crate) async fn replace(
+    MemberId(old): MemberId,
+    write: WriteRequest<StatusOptions, Option<Object<ReplaceBody>>>,
+) -> Result<Json<MemberChangedBody>, ApiError> {
+    // The replacement node has no default, so the body is required.
+    let Some(Object(body)) = &write.body else {
+        return Err(ApiError::InvalidBody {
+            reason: "missing field `with`".to_owned(),
+        });
+    };
+    let new = NodeId::from(body.with);
+    if new == old {
+        return Err(ApiError::InvalidBody {
+            reason: format!("node {old} cannot replace itself"),
+        });
+    }
+    change(&write, MemberChange::Replace { old, new }).await
+}
+
+async fn change<B>(
+    write: &WriteRequest<StatusOptions, B>,
+    change: MemberChange,
+) -> Result<Json<MemberChangedBody>, ApiError> {
+    write.reject_idempotency_key()?;
+    let consensus = &write.service.consensus;
+    let done = consensus.change_member(change, write.deadline).await?;
+    let changed = done == MemberChangeOutcome::Changed;
+    Ok(Json(MemberChangedBody { changed }))
+}
+
+fn level_max(body: &AdmitBody) -> Result<FeatureLevel, ApiError> {
+    let number = body.feature_level_max.unwrap_or(FeatureLevel::FIRST.get());
+    FeatureLevel::from_number(number).ok_or_else(|| ApiError::InvalidBody {
+        reason: "feature_level_max is 0, and the first level is 1".to_owned(),
+    })
+}
+
+fn node_info(body: &AdmitBody) -> Result<NodeInfo, ApiError> {
+    let address = |text: &str| match text.parse::<Address>() {
+        Ok(address) if address.port() != 0 => Ok(address.to_string()),
+        Ok(_) => Err(ApiError::InvalidBody {
+            reason: format!("{text:?} has port 0, which nobody can call"),
+        }),
+        Err(error) => Err(ApiError::InvalidBody {
+            reason: error.to_string(),
+        }),
+    };
+    let incarnation: Incarnation =
+        body.incarnation
+            .parse()
+            .map_err(|error| ApiError::InvalidBody {
+                reason: format!("{error}"),
+            })?;
+    Ok(NodeInfo {
+        incarnation: incarnation.bits(),
+        api: address(&body.api)?,
+        peer: address(&body.peer)?,
+    })
+}

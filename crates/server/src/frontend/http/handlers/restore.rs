@@ -1,0 +1,57 @@
+//! The pending state of a restored cluster, and `POST /v1/cluster/finish-restore`.
+
+use axum::Json;
+use highwater_common::wire::{FinishedRestoreBody, RestoreBody};
+
+use super::cluster::StatusOptions;
+use super::leases::unexpected_outcome;
+use crate::frontend::http::error::ApiError;
+use crate::frontend::http::extract::{Consistency, NoBody, WriteRequest};
+use crate::table::{Command, Outcome, RestoreSteps, Skip};
+
+/// Maximum number of names listed in a response.
+const LISTED_FLOORS_MAX: usize = 100;
+
+/// Describes the steps without naming any sequence, because every token may read the cluster
+/// status.
+pub(super) fn describe(steps: &RestoreSteps) -> Option<RestoreBody> {
+    let (mut distance, mut advance_percent) = (0_u64, 0_u64);
+    for step in steps.pending() {
+        match step.skip {
+            Skip::Distance(more) => distance = distance.saturating_add(more),
+            // Each share is taken from the ids that the previous one left.
+            Skip::Percent => advance_percent += (100 - advance_percent) * Skip::PERCENT / 100,
+        }
+    }
+    (!steps.is_empty()).then(|| RestoreBody {
+        pending: !steps.pending().is_empty(),
+        advance_by: distance.into(),
+        advance_percent,
+        unused_floors: steps.names().len() as u64,
+    })
+}
+
+/// Records that every sequence of the old cluster is accounted for.
+pub(crate) async fn finish(
+    write: WriteRequest<StatusOptions, NoBody>,
+) -> Result<Json<FinishedRestoreBody>, ApiError> {
+    write.reject_idempotency_key()?;
+    let service = &write.service;
+    let table = service.read(Consistency::Linearizable, write.deadline);
+    let steps = table.await?.restore_steps().clone();
+    // Without a pending restore the command would only raise the feature level.
+    let changed = !steps.pending().is_empty()
+        && match service
+            .submit(Command::FinishRestore, write.context())
+            .await?
+            .outcome
+        {
+            Outcome::RestoreFinished { changed } => changed,
+            _ => return Err(unexpected_outcome()),
+        };
+    Ok(Json(FinishedRestoreBody {
+        changed,
+        unused_floors: steps.names().len() as u64,
+        unused_floor_names: steps.names().take(LISTED_FLOORS_MAX).cloned().collect(),
+    }))
+}

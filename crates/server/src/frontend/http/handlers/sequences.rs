@@ -1,0 +1,347 @@
+//! Handlers that change a sequence under `/v1/sequences/{name}`: create, alter, retire and advance.
+//! Each supports a dry run.
+
+use axum::Json;
+use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use highwater_common::sequence::{RangeCount, SequenceName, Settings};
+use highwater_common::wire::{
+    AdvanceBody, AdvancedBody, AlterBody, ColumnType, CreateBody, Number, WithColumn,
+};
+use serde::{Deserialize, Serialize};
+
+use super::leases::unexpected_outcome;
+use super::reads::describe;
+use crate::frontend::http::error::ApiError;
+use crate::frontend::http::extract::{
+    Consistency, Name, NoBody, Timeout, WriteOptions, WriteRequest,
+};
+use crate::frontend::http::json::Object;
+use crate::service::idempotency::{Execution, mark_replayed};
+use crate::table::{Changes, Command, KeyedReply, Outcome};
+
+/// The response header that marks a dry run.
+pub(crate) const DRY_RUN_HEADER: HeaderName = HeaderName::from_static("highwater-dry-run");
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ChangeOptions {
+    #[serde(default)]
+    timeout: Timeout,
+    #[serde(default)]
+    dry_run: DryRun,
+}
+
+impl WriteOptions for ChangeOptions {
+    fn timeout(&self) -> Timeout {
+        self.timeout
+    }
+}
+
+/// The `dry_run` query parameter: whether to evaluate a change without applying it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+enum DryRun {
+    #[default]
+    No,
+    Yes,
+}
+
+impl TryFrom<String> for DryRun {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match &*text {
+            "true" => Ok(Self::Yes),
+            "false" => Ok(Self::No),
+            _ => Err(format!("{text:?} is not true or false")),
+        }
+    }
+}
+
+impl<B> WriteRequest<ChangeOptions, B> {
+    /// Submits the command, or evaluates it against a linearizable read for a dry run. Both use the
+    /// same state machine code.
+    pub(super) async fn outcome(&self, command: Command) -> Result<Outcome, ApiError> {
+        let outcome = match self.options.dry_run {
+            DryRun::No => self.service.change(command, self.context()).await?,
+            DryRun::Yes => {
+                let read = self.service.read(Consistency::Linearizable, self.deadline);
+                read.await?.dry_run(&command)
+            }
+        };
+        match outcome {
+            Outcome::Refused(refusal) => Err(ApiError::Refused(refusal)),
+            done => Ok(done),
+        }
+    }
+
+    pub(super) fn respond(&self, status: StatusCode, body: impl Serialize) -> Response {
+        match self.options.dry_run {
+            DryRun::No => (status, Json(body)).into_response(),
+            DryRun::Yes => {
+                let mut response = Json(body).into_response();
+                let value = HeaderValue::from_static("true");
+                response.headers_mut().insert(DRY_RUN_HEADER, value);
+                response
+            }
+        }
+    }
+}
+
+pub(crate) async fn create(
+    Name(sequence): Name,
+    write: WriteRequest<ChangeOptions, Object<WithColumn<CreateBody>>>,
+) -> Result<Response, ApiError> {
+    write.reject_idempotency_key()?;
+    let command = Command::Create {
+        sequence: sequence.clone(),
+        settings: settings(&write.body.0.body, write.body.0.column)?,
+    };
+    let Outcome::Created {
+        fresh,
+        sequence: created,
+    } = write.outcome(command).await?
+    else {
+        return Err(unexpected_outcome());
+    };
+    let status = if fresh {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+    Ok(write.respond(status, describe(&sequence, &created, None)))
+}
+
+pub(crate) async fn alter(
+    Name(sequence): Name,
+    write: WriteRequest<ChangeOptions, Object<WithColumn<AlterBody>>>,
+) -> Result<Response, ApiError> {
+    write.reject_idempotency_key()?;
+    let command = Command::Alter {
+        sequence: sequence.clone(),
+        changes: changes(&write.body.0.body, write.body.0.column)?,
+    };
+    match write.outcome(command).await? {
+        Outcome::Altered { sequence: altered } => {
+            Ok(write.respond(StatusCode::OK, describe(&sequence, &altered, None)))
+        }
+        _ => Err(unexpected_outcome()),
+    }
+}
+
+pub(crate) async fn retire(
+    Name(sequence): Name,
+    write: WriteRequest<ChangeOptions, NoBody>,
+) -> Result<Response, ApiError> {
+    write.reject_idempotency_key()?;
+    let command = Command::Retire {
+        sequence: sequence.clone(),
+    };
+    match write.outcome(command).await? {
+        Outcome::Retired { sequence: retired } => {
+            Ok(write.respond(StatusCode::OK, describe(&sequence, &retired, None)))
+        }
+        _ => Err(unexpected_outcome()),
+    }
+}
+
+pub(crate) async fn advance(
+    Name(sequence): Name,
+    write: WriteRequest<ChangeOptions, Option<Object<AdvanceBody>>>,
+) -> Result<Response, ApiError> {
+    // The target has no default, so the body is required.
+    let missing = || ApiError::InvalidBody {
+        reason: "missing field `to`".to_owned(),
+    };
+    let Object(body) = write.body.as_ref().ok_or_else(missing)?;
+    let to = bounded(body.to, "to", ANY_VALUE)?;
+    let outcome = write
+        .outcome(advance_command(&write, &sequence, to))
+        .await?;
+    let execution = match outcome {
+        Outcome::Replayed { .. } => Execution::Replayed,
+        _ => Execution::Fresh,
+    };
+    let (Outcome::Advanced {
+        previous,
+        high,
+        id_form,
+    }
+    | Outcome::Replayed {
+        reply:
+            KeyedReply::Advanced {
+                previous,
+                high,
+                id_form,
+            },
+        ..
+    }) = outcome
+    else {
+        return Err(unexpected_outcome());
+    };
+    let number = |value: u64| Number::new(value, id_form);
+    let advanced = AdvancedBody {
+        sequence,
+        previous: previous.map(number),
+        high: high.map(number),
+        changed: previous != high,
+    };
+    Ok(mark_replayed(
+        write.respond(StatusCode::OK, advanced),
+        execution,
+    ))
+}
+
+/// Builds the advance command. A dry run ignores the idempotency key, because repeating it is
+/// harmless.
+fn advance_command<B>(
+    write: &WriteRequest<ChangeOptions, B>,
+    sequence: &SequenceName,
+    to: u64,
+) -> Command {
+    let sequence = sequence.clone();
+    match &write.key {
+        Some(key) if write.options.dry_run == DryRun::No => Command::AdvanceKeyed {
+            key: key.of_advance(&sequence, to),
+            sequence,
+            to,
+        },
+        _ => Command::Advance { sequence, to },
+    }
+}
+
+pub(super) fn settings(
+    body: &CreateBody,
+    column: Option<ColumnType>,
+) -> Result<Settings, ApiError> {
+    let default = Settings::default();
+    let cache = cache(body.cache)?.unwrap_or(default.cache());
+    let max_lease = max_lease(body.max_lease)?.unwrap_or(default.max_lease());
+    let value = |number: Option<Number>, field, otherwise| match number {
+        Some(number) => bounded(number, field, ANY_VALUE),
+        None => Ok(otherwise),
+    };
+    let start = value(body.start, "start", default.start())?;
+    let increment = value(body.increment, "increment", default.increment().get())?;
+    let max_value = max_value(body.max_value, column)?.unwrap_or(default.max_value());
+    let settings = Settings::new(start, increment, max_value, max_lease);
+    Ok(settings
+        .map_err(ApiError::InvalidSettings)?
+        .with_cache(cache))
+}
+
+fn changes(body: &AlterBody, column: Option<ColumnType>) -> Result<Changes, ApiError> {
+    if *body == AlterBody::default() && column.is_none() {
+        return Err(ApiError::NothingToAlter);
+    }
+    let value = |number: Option<Number>, field| {
+        let value = number.map(|number| bounded(number, field, ANY_VALUE));
+        value.transpose()
+    };
+    Ok(Changes {
+        start: value(body.start, "start")?,
+        increment: value(body.increment, "increment")?,
+        max_value: max_value(body.max_value, column)?,
+        cache: cache(body.cache)?,
+        max_lease: max_lease(body.max_lease)?,
+    })
+}
+
+pub(super) const ANY_VALUE: &str = "0 to 2^64 - 1";
+
+fn max_value(number: Option<Number>, column: Option<ColumnType>) -> Result<Option<u64>, ApiError> {
+    let number = number.map(|number| bounded(number, "max_value", ANY_VALUE));
+    match (number.transpose()?, column) {
+        (number, Some(column)) => column
+            .limit(number)
+            .map(Some)
+            .map_err(ApiError::ColumnOverflow),
+        (number, None) => Ok(number),
+    }
+}
+
+fn cache(number: Option<Number>) -> Result<Option<u64>, ApiError> {
+    let limit = "0 to 2^32 - 1";
+    let cache = number.map(|number| {
+        let cache = bounded(number, "cache", limit)?;
+        let is_count = u32::try_from(cache).is_ok();
+        is_count.then_some(cache).ok_or(ApiError::OutOfBounds {
+            field: "cache",
+            limit,
+        })
+    });
+    cache.transpose()
+}
+
+fn max_lease(number: Option<Number>) -> Result<Option<RangeCount>, ApiError> {
+    let parsed = number.map(|number| {
+        let count = number
+            .get()
+            .and_then(|count| RangeCount::try_from(count).ok());
+        count.ok_or(ApiError::OutOfBounds {
+            field: "max_lease",
+            limit: "1 to 2^32 - 1",
+        })
+    });
+    parsed.transpose()
+}
+
+pub(super) fn bounded(
+    number: Number,
+    field: &'static str,
+    limit: &'static str,
+) -> Result<u64, ApiError> {
+    number.get().ok_or(ApiError::OutOfBounds { field, limit })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_alter_is_rejected() {
+        let error = changes(&AlterBody::default(), None).unwrap_err();
+
+        assert_eq!(error, ApiError::NothingToAlter);
+        assert_eq!(
+            error.to_string(),
+            "no setting is named: name max_value, column, cache or max_lease"
+        );
+    }
+
+    #[test]
+    fn out_of_range_settings_are_rejected() {
+        let too_large = Some(Number::new(
+            1_u128 << 64,
+            highwater_common::sequence::IdForm::Text,
+        ));
+        let bodies = [
+            (
+                AlterBody {
+                    max_value: too_large,
+                    ..AlterBody::default()
+                },
+                "max_value is out of bounds: 0 to 2^64 - 1",
+            ),
+            (
+                AlterBody {
+                    max_lease: Some(Number::from(1 << 32)),
+                    ..AlterBody::default()
+                },
+                "max_lease is out of bounds: 1 to 2^32 - 1",
+            ),
+            (
+                AlterBody {
+                    cache: Some(Number::from(1 << 32)),
+                    ..AlterBody::default()
+                },
+                "cache is out of bounds: 0 to 2^32 - 1",
+            ),
+        ];
+
+        for (body, text) in bodies {
+            assert_eq!(changes(&body, None).unwrap_err().to_string(), text);
+        }
+    }
+}

@@ -1,0 +1,581 @@
+//! The HTTP listener, where a client's request enters the node.
+//!
+//! It accepts a limited number of TCP connections, performs the TLS handshake if configured, and
+//! closes connections that stall (bounded resources, I9). Each HTTP/1.1 request goes next to the
+//! `Middleware`.
+
+use std::future::{Future, poll_fn, ready};
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum_server::Handle;
+use axum_server::accept::Accept;
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::{Sleep, sleep};
+
+use super::middleware::Middleware;
+use super::middleware::audit::MakeMiddleware;
+use crate::frontend::net::connections::{ConnectionPermit, Connections, TrackedService};
+use crate::frontend::net::tls::{Stream, TlsAcceptor};
+use crate::security::ApiTls;
+
+/// Maximum open connections, if the file descriptor limit allows as many. A further connection
+/// evicts the one that has been idle longest.
+pub(crate) const CONNECTIONS_MAX: usize = 8_192;
+/// How long a client may take to send its first complete request head.
+const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client may take from one response to the end of the next request head.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
+/// How long a write may stall because the client is not reading.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum size of a request head.
+pub(crate) const HEAD_BYTES_MAX: usize = 16 * 1024;
+
+/// Serves the API on `listener` until `handle` shuts it down. Accepts at most `connections_max`
+/// connections, and requires TLS if `tls` is set.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    middleware: Middleware,
+    handle: Handle<SocketAddr>,
+    connections_max: usize,
+    tls: Option<ApiTls>,
+) -> io::Result<()> {
+    let acceptor = ConnectionAcceptor {
+        connections: Connections::with_limit(connections_max),
+        tls: tls.map(TlsAcceptor::new),
+    };
+    // Allow only HTTP/1.1. Otherwise the server would guess the protocol from the first bytes.
+    let mut server = axum_server::from_tcp(listener)?
+        .http1_only()
+        .acceptor(acceptor)
+        .first_request_timeout(FIRST_HEAD_TIMEOUT)
+        .handle(handle);
+    server
+        .http_builder()
+        .http1()
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX);
+    server.serve(MakeMiddleware(middleware)).await
+}
+
+/// An acceptor that gives each connection a permit, which is held for the life of its stream.
+#[derive(Debug, Clone)]
+struct ConnectionAcceptor {
+    connections: Connections,
+    tls: Option<TlsAcceptor>,
+}
+
+impl ConnectionAcceptor {
+    fn track(&self, stream: TcpStream) -> io::Result<TrackedStream> {
+        let permit = self.connections.open();
+        let permit = permit.ok_or_else(|| io::Error::other("too many connections"))?;
+        stream.set_nodelay(true)?;
+        Ok(TrackedStream {
+            stream,
+            stalled: None,
+            permit: Arc::new(permit),
+        })
+    }
+}
+
+impl<S: Send + 'static> Accept<TcpStream, S> for ConnectionAcceptor {
+    type Stream = Stream;
+    type Service = TrackedService<S>;
+    type Future = BoxFuture<'static, io::Result<(Stream, TrackedService<S>)>>;
+
+    fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
+        let stream = match self.track(stream) {
+            Ok(stream) => stream,
+            Err(error) => return Box::pin(ready(Err(error))),
+        };
+        let permit = Arc::clone(&stream.permit);
+        let tracked_service = TrackedService { service, permit };
+        let Some(tls) = self.tls.clone() else {
+            return Box::pin(ready(Ok((Stream::Plain(stream), tracked_service))));
+        };
+        Box::pin(async move { Ok((tls.accept(stream).await?, tracked_service)) })
+    }
+}
+
+/// A TCP stream that counts against the connection limit. It closes if it is evicted or if the
+/// client stops reading.
+#[derive(Debug)]
+pub(crate) struct TrackedStream {
+    stream: TcpStream,
+    /// The write timeout. It runs only while a write is blocked.
+    stalled: Option<Pin<Box<Sleep>>>,
+    permit: Arc<ConnectionPermit>,
+}
+
+impl TrackedStream {
+    /// Returns the first byte without consuming it.
+    pub(crate) async fn first_byte(&self) -> io::Result<u8> {
+        let mut first = [0];
+        let mut first = ReadBuf::new(&mut first);
+        let peeked = poll_fn(|context| {
+            if self.permit.poll_evicted(context).is_ready() {
+                return Poll::Ready(Ok(0));
+            }
+            self.stream.poll_peek(context, &mut first)
+        });
+        peeked.await?;
+        let first = first.filled().first().copied();
+        first.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+
+    /// Passes on the result of a write, or fails once the write has been blocked for
+    /// `WRITE_TIMEOUT`.
+    fn apply_write_timeout<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        written: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if written.is_ready() {
+            self.stalled = None;
+            return written;
+        }
+        let timer = self
+            .stalled
+            .get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+        timer
+            .as_mut()
+            .poll(context)
+            .map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+impl AsyncRead for TrackedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.permit.poll_evicted(context).is_ready() {
+            // Report end of file, as if the client had closed the connection.
+            return Poll::Ready(Ok(()));
+        }
+        let read = Pin::new(&mut self.stream).poll_read(context, into);
+        if read.is_ready() {
+            self.permit.reset_pipelined();
+        }
+        read
+    }
+}
+
+impl AsyncWrite for TrackedStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.apply_write_timeout(context, written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.apply_write_timeout(context, written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        self.apply_write_timeout(context, flushed)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::extract::Request;
+    use axum::routing::get;
+    use futures::FutureExt;
+    use highwater_common::trust;
+    use rustls::ClientConfig;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::sync::{Notify, Semaphore, watch};
+    use tokio::task::JoinSet;
+    use tokio::time::{Instant, timeout};
+    use tokio_rustls::TlsConnector;
+    use tower_service::Service;
+
+    use super::*;
+    use crate::config::SecurityConfig;
+    use crate::frontend::net::connections::PIPELINED_MAX;
+    use crate::frontend::net::tls::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
+    use crate::security::NodeCredentials;
+    use crate::security::testing::TestCa;
+    use crate::telemetry::events::Events;
+    use crate::telemetry::metrics::Metrics;
+
+    /// A timeout that is long enough for a slow machine.
+    const WAIT_LIMIT: Duration = Duration::from_secs(20);
+    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: h\r\n\r\n";
+
+    struct Api {
+        address: SocketAddr,
+        /// Gains one permit for each request that reaches `/slow`.
+        arrived: Arc<Semaphore>,
+        /// Lets one `/slow` request complete.
+        release: Arc<Notify>,
+        _server: JoinSet<()>,
+    }
+
+    fn api(connections_max: usize) -> Api {
+        api_over(connections_max, None)
+    }
+
+    fn api_over(connections_max: usize, tls: Option<ApiTls>) -> Api {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let response = Arc::new(Notify::new());
+        let arrived = Arc::new(Semaphore::new(0));
+        let (arrives, waits) = (Arc::clone(&arrived), Arc::clone(&response));
+        let slow = async move || {
+            arrives.add_permits(1);
+            waits.notified().await;
+            "slow"
+        };
+        let routes = Router::new()
+            .route("/", get(async || "ok"))
+            .route("/slow", get(slow))
+            .route("/large", get(async || vec![b'x'; 64 * 1024 * 1024]));
+        let (_node, service) = watch::channel(None);
+        let access = crate::frontend::http::Authenticator::default();
+        let api = crate::frontend::http::Api::new(
+            Arc::default(),
+            service,
+            Metrics::default(),
+            access,
+            Events::default(),
+        );
+        let middleware = Middleware::new(api, routes);
+        let mut server = JoinSet::new();
+        server.spawn(async move {
+            serve(listener, middleware, Handle::new(), connections_max, tls)
+                .await
+                .unwrap();
+        });
+        Api {
+            address,
+            arrived,
+            release: response,
+            _server: server,
+        }
+    }
+
+    impl Api {
+        async fn connect(&self) -> TcpStream {
+            TcpStream::connect(self.address).await.unwrap()
+        }
+
+        /// Opens a connection with a request in flight.
+        async fn busy_connection(&self) -> TcpStream {
+            let mut stream = self.connect().await;
+            let slow = b"GET /slow HTTP/1.1\r\nhost: h\r\n\r\n";
+            stream.write_all(slow).await.unwrap();
+            let arrived = timeout(WAIT_LIMIT, self.arrived.acquire()).await.unwrap();
+            arrived.unwrap().forget();
+            stream
+        }
+
+        /// Opens a connection and completes one request on it.
+        async fn served_connection(&self) -> TcpStream {
+            let mut stream = self.connect().await;
+            assert_eq!(send(&mut stream, REQUEST).await, "ok");
+            stream
+        }
+    }
+
+    /// Sends a request and returns the last line of the response, or an empty string if the
+    /// connection is closed.
+    async fn send(stream: &mut TcpStream, request: &[u8]) -> String {
+        // The connection may already be closed.
+        stream.write_all(request).await.ok();
+        let mut response = vec![0; 4096];
+        let read = timeout(WAIT_LIMIT, stream.read(&mut response))
+            .await
+            .unwrap();
+        response.truncate(read.unwrap_or(0));
+        let response = String::from_utf8(response).unwrap();
+        response.lines().last().unwrap_or_default().to_owned()
+    }
+
+    /// Pauses the clock and advances it by `time`.
+    async fn wait_on_a_paused_clock(time: Duration) {
+        tokio::time::pause();
+        sleep(time).await;
+    }
+
+    /// Waits until the server closes the connection, and returns the number of bytes received.
+    async fn wait_for_close(stream: &mut TcpStream) -> usize {
+        let mut rest = Vec::new();
+        let ended = timeout(10 * HEAD_TIMEOUT, stream.read_to_end(&mut rest)).await;
+        // The read fails if the server closed the connection with unread input.
+        drop(ended.expect("it should be closed by now"));
+        rest.len()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_connection_times_out() {
+        let api = api(4);
+        let started = Instant::now();
+
+        let mut stream = api.connect().await;
+        let sent = wait_for_close(&mut stream).await;
+
+        assert_eq!(sent, 0);
+        assert!(FIRST_HEAD_TIMEOUT <= started.elapsed());
+        assert!(started.elapsed() < HEAD_TIMEOUT);
+    }
+
+    #[tokio::test]
+    async fn partial_first_request_times_out() {
+        let api = api(4);
+        let mut stream = api.connect().await;
+        stream.write_all(b"GET / HTTP/1.1\r\nhost:").await.unwrap();
+
+        tokio::time::pause();
+        let started = Instant::now();
+        wait_for_close(&mut stream).await;
+
+        assert!(started.elapsed() < HEAD_TIMEOUT);
+    }
+
+    #[tokio::test]
+    async fn idle_keep_alive_connection_times_out() {
+        let api = api(4);
+        // Start the clock first: the server's timer starts when it responds, before the client
+        // reads the response.
+        let started = Instant::now();
+        let mut stream = api.served_connection().await;
+
+        tokio::time::pause();
+        let sent = wait_for_close(&mut stream).await;
+
+        assert_eq!(sent, 0);
+        assert!(HEAD_TIMEOUT <= started.elapsed());
+    }
+
+    #[tokio::test]
+    async fn unread_response_times_out() {
+        let api = api(4);
+        let mut stream = api.connect().await;
+        stream
+            .write_all(b"GET /large HTTP/1.1\r\nhost: h\r\n\r\n")
+            .await
+            .unwrap();
+        timeout(WAIT_LIMIT, stream.readable())
+            .await
+            .unwrap()
+            .unwrap();
+
+        wait_on_a_paused_clock(WRITE_TIMEOUT * 2).await;
+        let received = wait_for_close(&mut stream).await;
+
+        assert!(received < 64 * 1024 * 1024, "the answer came whole");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pipelined_requests_beyond_the_limit_are_throttled() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let acceptor = ConnectionAcceptor {
+            connections: Connections::with_limit(1),
+            tls: None,
+        };
+        let routes: Router = Router::new().route("/", get(async || "ok"));
+        let accepted = acceptor.accept(listener.accept().await.unwrap().0, routes);
+        let (mut stream, mut service) = accepted.await.unwrap();
+        let mut send = || service.call(Request::<String>::default());
+
+        for _ in 0..PIPELINED_MAX {
+            assert!(send().now_or_never().is_some());
+        }
+        let mut further = send();
+        assert!((&mut further).now_or_never().is_none());
+        assert_eq!(further.await.unwrap().status(), 200);
+
+        client.write_u8(b'G').await.unwrap();
+        stream.read_u8().await.unwrap();
+        assert!(send().now_or_never().is_some(), "this one came by itself");
+    }
+
+    #[tokio::test]
+    async fn oversized_request_head_is_rejected_with_431() {
+        let api = api(4);
+        let mut stream = api.connect().await;
+        let name = "n".repeat(HEAD_BYTES_MAX);
+        let head = format!("GET /{name} HTTP/1.1\r\nhost: h\r\n\r\n");
+
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let mut response = Vec::new();
+        timeout(WAIT_LIMIT, stream.read_to_end(&mut response))
+            .await
+            .unwrap()
+            .ok();
+
+        let response = String::from_utf8(response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
+        assert_eq!(
+            send(&mut api.served_connection().await, REQUEST).await,
+            "ok"
+        );
+    }
+
+    #[tokio::test]
+    async fn idle_connections_are_evicted_but_busy_ones_are_not() {
+        let api = api(3);
+        let mut waiting = api.busy_connection().await;
+        let mut kept = api.served_connection().await;
+        let mut idle = api.connect().await;
+
+        let mut flood = Vec::new();
+        for _ in 0..20 {
+            flood.push(api.connect().await);
+        }
+        let mut normal = api.served_connection().await;
+
+        assert_eq!(
+            timeout(WAIT_LIMIT, wait_for_close(&mut idle))
+                .await
+                .unwrap(),
+            0
+        );
+        assert_eq!(
+            timeout(WAIT_LIMIT, wait_for_close(&mut flood[0]))
+                .await
+                .unwrap(),
+            0
+        );
+        assert_eq!(
+            send(&mut kept, REQUEST).await,
+            "ok",
+            "it was answered before"
+        );
+        assert_eq!(send(&mut normal, REQUEST).await, "ok");
+        api.release.notify_one();
+        let mut response = [0; 4096];
+        assert_ne!(waiting.read(&mut response).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn new_connection_is_closed_when_all_are_busy() {
+        let api = api(2);
+        let mut waiting = [api.busy_connection().await, api.busy_connection().await];
+        let mut refused = api.connect().await;
+
+        assert_eq!(send(&mut refused, REQUEST).await, "");
+
+        for stream in &mut waiting {
+            api.release.notify_one();
+            let mut response = [0; 4096];
+            let read = timeout(WAIT_LIMIT, stream.read(&mut response))
+                .await
+                .unwrap();
+            assert_ne!(read.unwrap(), 0);
+        }
+        assert_eq!(
+            send(&mut api.served_connection().await, REQUEST).await,
+            "ok"
+        );
+    }
+
+    /// Starts a TLS server and returns it with a connector that trusts its certificate.
+    fn secure_api() -> (Api, TlsConnector) {
+        let directory = tempfile::tempdir().unwrap();
+        let authority = TestCa::new("ours");
+        let files = SecurityConfig {
+            api: Some(authority.node(directory.path(), "node")),
+            ..SecurityConfig::default()
+        };
+        let tls = NodeCredentials::load(&files, Metrics::default())
+            .unwrap()
+            .api;
+        let roots = std::fs::read(authority.file(directory.path(), "ca")).unwrap();
+        let config = ClientConfig::builder_with_provider(trust::provider());
+        let config = config.with_safe_default_protocol_versions().unwrap();
+        let config = config.with_root_certificates(trust::root_store(&roots).unwrap());
+        let connector = Arc::new(config.with_no_client_auth()).into();
+        (api_over(1_000, tls), connector)
+    }
+
+    /// Returns true if a request over TLS succeeds.
+    async fn is_served(api: &Api, connector: &TlsConnector) -> bool {
+        let name = "localhost".try_into().unwrap();
+        let stream = connector.connect(name, api.connect().await);
+        let mut stream = timeout(WAIT_LIMIT, stream).await.unwrap().unwrap();
+        stream.write_all(REQUEST).await.unwrap();
+        let mut response = vec![0; 4096];
+        let read = timeout(WAIT_LIMIT, stream.read(&mut response))
+            .await
+            .unwrap();
+        response.truncate(read.unwrap());
+        response.ends_with(b"ok")
+    }
+
+    #[tokio::test]
+    async fn tls_listener_serves_tls_and_rejects_plaintext() {
+        let (api, connector) = secure_api();
+
+        assert!(is_served(&api, &connector).await);
+        let response = send(&mut api.connect().await, REQUEST).await;
+        assert!(response.contains("\"code\":\"tls_required\""), "{response}");
+        assert!(
+            response.contains("write https:// in the node's address"),
+            "{response}"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unfinished_tls_handshake_times_out() {
+        let (api, _connector) = secure_api();
+        for first_bytes in [&b""[..], b"\x16", b"\x16\x03\x01\x02\x00\x01"] {
+            let started = Instant::now();
+            let mut stream = api.connect().await;
+            stream.write_all(first_bytes).await.unwrap();
+
+            assert_eq!(wait_for_close(&mut stream).await, 0);
+
+            assert!(HANDSHAKE_TIMEOUT <= started.elapsed());
+            assert!(started.elapsed() < HEAD_TIMEOUT);
+        }
+    }
+
+    #[tokio::test]
+    async fn handshake_beyond_the_limit_evicts_the_oldest() {
+        let (api, connector) = secure_api();
+        let mut oldest = api.connect().await;
+        oldest.write_all(b"\x16").await.unwrap();
+        let mut others = Vec::new();
+        for _ in 0..HANDSHAKES_MAX {
+            others.push(api.connect().await);
+        }
+
+        assert_eq!(
+            timeout(WAIT_LIMIT, wait_for_close(&mut oldest))
+                .await
+                .unwrap(),
+            0
+        );
+        assert!(is_served(&api, &connector).await);
+    }
+}

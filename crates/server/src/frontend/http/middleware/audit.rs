@@ -1,0 +1,220 @@
+//! Selects and redacts requests for the audit log.
+//!
+//! The log records backups, all changes except leases and dry runs, and every request rejected with
+//! 401 or 403.
+
+use std::convert::Infallible;
+use std::future::{Ready, ready};
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+
+use axum::http::{Method, Request, StatusCode, Uri};
+use axum::response::Response;
+use bytes::Bytes;
+use highwater_common::secrets::TOKEN_PREFIX;
+use serde_json::Value;
+use tower_service::Service;
+
+use super::Middleware;
+use crate::frontend::http::handlers::sequences::DRY_RUN_HEADER;
+use crate::service::auth::CallerName;
+use crate::telemetry::audit::{Audit, Event, RequestRecord};
+
+/// Maximum characters logged of a path or of a string in a body.
+const TEXT_CHARS_MAX: usize = 200;
+/// Maximum entries logged of a list. This covers all scopes of a token, and the start of a list of
+/// sequences.
+const ENTRIES_MAX: usize = 16;
+/// The body field that is never logged: a token's hash.
+const REDACTED_FIELD: &str = "hash";
+
+/// A service factory that gives each connection a `Middleware` with the client's address.
+#[derive(Debug, Clone)]
+pub(crate) struct MakeMiddleware(pub(crate) Middleware);
+
+impl Service<SocketAddr> for MakeMiddleware {
+    type Response = Middleware;
+    type Error = Infallible;
+    type Future = Ready<Result<Middleware, Infallible>>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, from: SocketAddr) -> Self::Future {
+        ready(Ok(self.0.clone().for_client(from)))
+    }
+}
+
+/// A slot for the request body, filled once the extractor has read and parsed it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AuditedBody(Arc<OnceLock<Bytes>>);
+
+impl AuditedBody {
+    pub(crate) fn set(self, body: Bytes) {
+        // A request has only one body, so this sets the slot at most once.
+        self.0.get_or_init(|| body);
+    }
+
+    fn redacted(&self) -> Option<Value> {
+        let value = serde_json::from_slice(self.0.get()?).ok()?;
+        Some(redacted(value)).filter(|value| !value.is_null())
+    }
+}
+
+/// The request data that the audit log needs, held until the response is ready.
+#[derive(Debug)]
+pub(super) struct AuditedRequest {
+    from: Option<SocketAddr>,
+    method: Method,
+    uri: Uri,
+    audited_body: AuditedBody,
+}
+
+impl AuditedRequest {
+    pub(super) fn new<B>(request: &mut Request<B>, from: Option<SocketAddr>) -> Self {
+        let audited = Self {
+            from,
+            method: request.method().clone(),
+            uri: request.uri().clone(),
+            audited_body: AuditedBody::default(),
+        };
+        if audited.is_admin_action() {
+            request
+                .extensions_mut()
+                .insert(audited.audited_body.clone());
+        }
+        audited
+    }
+
+    /// Writes the request and its status to the audit log, if it is one that the log records.
+    pub(super) fn record(self, response: &Response, audit: &Audit) {
+        let status = response.status();
+        let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        let is_dry = response.headers().contains_key(DRY_RUN_HEADER);
+        if !is_denied && (is_dry || !self.is_admin_action()) {
+            return;
+        }
+        audit.record(|| {
+            let entry = RequestRecord {
+                from: self.from,
+                token: response.extensions().get().map(CallerName::to_string),
+                request: format!("{} {}", self.method, redacted_text(self.uri.path())),
+                body: self.audited_body.redacted(),
+                status: status.as_u16(),
+            };
+            if is_denied {
+                Event::Refused(entry)
+            } else {
+                Event::Administered(entry)
+            }
+        });
+    }
+
+    fn is_admin_action(&self) -> bool {
+        let path = self.uri.path();
+        let leases = self.method == Method::POST && path.ends_with("/leases");
+        path == "/v1/backup" || !(self.method.is_safe() || leases)
+    }
+}
+
+/// Removes secrets from a body and truncates its strings and lists. The body's type already limits
+/// the number and depth of its fields.
+fn redacted(value: Value) -> Value {
+    match value {
+        Value::String(text) => redacted_text(&text).into(),
+        Value::Array(entries) => {
+            let more = entries.len().saturating_sub(ENTRIES_MAX);
+            let more = (0 < more).then(|| format!("and {more} more").into());
+            let entries = entries.into_iter().take(ENTRIES_MAX).map(redacted);
+            entries.chain(more).collect()
+        }
+        Value::Object(fields) => {
+            let fields = fields
+                .into_iter()
+                .filter(|(name, _)| name != REDACTED_FIELD);
+            fields
+                .map(|(name, value)| (name, redacted(value)))
+                .collect()
+        }
+        plain => plain,
+    }
+}
+
+/// Truncates `text` at `TEXT_CHARS_MAX` characters, or at a token secret that a user pasted by
+/// mistake.
+fn redacted_text(text: &str) -> String {
+    let (text, is_truncated) = match text.split_once(TOKEN_PREFIX) {
+        Some((before, _)) => (before, true),
+        None => (text, TEXT_CHARS_MAX < text.chars().count()),
+    };
+    let mut redacted_text: String = text.chars().take(TEXT_CHARS_MAX).collect();
+    if is_truncated {
+        redacted_text.push('…');
+    }
+    redacted_text
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn logged_path_is_redacted_and_truncated() {
+        assert_eq!(
+            redacted_text("/v1/sequences/photos"),
+            "/v1/sequences/photos"
+        );
+        assert_eq!(redacted_text("/v1/tokens/hwt_secret"), "/v1/tokens/…");
+        let long = redacted_text(&"x".repeat(TEXT_CHARS_MAX + 1));
+        assert_eq!(long, "x".repeat(TEXT_CHARS_MAX) + "…");
+    }
+
+    #[test]
+    fn logged_body_is_redacted_and_truncated() {
+        let audited_body = AuditedBody::default();
+        assert_eq!(audited_body.redacted(), None);
+        let long = "x".repeat(TEXT_CHARS_MAX + 1);
+        let body = json!({
+            "hash": "3f2a",
+            "scopes": ["lease:hwt_secret", long],
+            "limits": {"lease_max": 7, "hash": 1},
+            "many": vec![1; ENTRIES_MAX + 3],
+        });
+
+        audited_body.clone().set(body.to_string().into());
+
+        let mut many = vec![json!(1); ENTRIES_MAX];
+        many.push("and 3 more".into());
+        let expected = json!({
+            "scopes": ["lease:…", "x".repeat(TEXT_CHARS_MAX) + "…"],
+            "limits": {"lease_max": 7},
+            "many": many,
+        });
+        assert_eq!(audited_body.redacted(), Some(expected));
+    }
+
+    #[test]
+    fn changes_and_backups_are_audited_but_leases_are_not() {
+        let is_admin_action = |method: Method, path: &str| {
+            let request = Request::builder().method(method).uri(path);
+            AuditedRequest::new(&mut request.body(()).unwrap(), None).is_admin_action()
+        };
+
+        assert!(is_admin_action(Method::PUT, "/v1/sequences/leases"));
+        assert!(is_admin_action(
+            Method::POST,
+            "/v1/sequences/photos/advance"
+        ));
+        assert!(is_admin_action(Method::GET, "/v1/backup"));
+        assert!(!is_admin_action(Method::GET, "/v1/cluster"));
+        assert!(!is_admin_action(Method::POST, "/v1/leases"));
+        assert!(!is_admin_action(
+            Method::POST,
+            "/v1/sequences/photos/leases"
+        ));
+    }
+}

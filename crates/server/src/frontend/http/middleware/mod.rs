@@ -1,0 +1,283 @@
+//! The middleware that every HTTP request and response passes through.
+//!
+//! A request arrives from the listener. The middleware checks its `Host` header, reserves body
+//! budget, rejects cross-site browser requests and starts a trace span if the client sampled one.
+//! It then passes a single lease directly to its guarded handler, and anything else to the router.
+//!
+//! On the way out, it writes the grant log and the audit log, reserves budget for a large response,
+//! counts errors and adds the node id and request id headers.
+//!
+//! It wraps the router instead of being a router layer, because a layer adds several microseconds
+//! to every request.
+
+pub(super) mod audit;
+pub(super) mod body_budget;
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::Router;
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::http::header::{CONTENT_LENGTH, HOST};
+use axum::http::{HeaderName, Method, Version};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either};
+use tower_service::Service;
+
+use self::audit::AuditedRequest;
+use super::Api;
+use super::error::{ApiError, ProblemExtension};
+use super::routes::is_lease;
+use crate::cross_site::{BrowserPolicy, CrossSite};
+use crate::service::accounting::{PendingGrantRecord, RequestId};
+use crate::telemetry::audit::Audit;
+use crate::telemetry::trace::Span;
+
+/// The response header that identifies the serving node.
+const NODE_HEADER: HeaderName = HeaderName::from_static("highwater-node");
+/// The W3C Trace Context request header.
+const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
+
+/// The router, wrapped in the checks and logging common to all requests.
+#[derive(Debug, Clone)]
+pub(crate) struct Middleware {
+    api: Api,
+    routes: Router,
+    audit: Audit,
+    browsers: Arc<BrowserPolicy>,
+    /// The client's address. Set once this value serves a connection.
+    client: Option<SocketAddr>,
+}
+
+impl Middleware {
+    /// Wraps `routes`, with no audit log and the default browser policy.
+    pub(super) fn new(api: Api, routes: Router) -> Self {
+        Self {
+            api,
+            routes,
+            audit: Audit::default(),
+            browsers: Arc::default(),
+            client: None,
+        }
+    }
+
+    /// Sets the audit log, which records admin actions and denied requests.
+    pub(crate) fn with_audit(self, audit: Audit) -> Self {
+        Self { audit, ..self }
+    }
+
+    /// Sets the policy for browser requests.
+    pub(crate) fn with_browsers(self, browsers: BrowserPolicy) -> Self {
+        let browsers = Arc::new(browsers);
+        Self { browsers, ..self }
+    }
+
+    /// Applies the browser policy. Only the host name is checked for the status page, whose files
+    /// hold no data: other sites may link to it, and the pages of other members load its icon to
+    /// find a node that is up.
+    fn check_browser(&self, request: &Request) -> Result<(), CrossSite> {
+        let is_page = |path: &str| path == "/" || path.starts_with("/page/");
+        if request.method() == Method::GET && is_page(request.uri().path()) {
+            self.browsers.check_host(request.headers())
+        } else {
+            self.browsers.check(request.method(), request.headers())
+        }
+    }
+
+    /// Sets the client address for one connection.
+    pub(super) fn for_client(self, client: SocketAddr) -> Self {
+        let client = Some(client);
+        Self { client, ..self }
+    }
+}
+
+impl<B> Service<Request<B>> for Middleware
+where
+    B: HttpBody<Data = Bytes> + Send + 'static,
+    B::Error: Into<axum::BoxError>,
+{
+    type Response = Response;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response, Infallible>>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        // The router is always ready.
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        let api = self.api.clone();
+        let budget = &api.shared.body_budget;
+        let admitted =
+            check_single_host(&request).and_then(|()| budget.reserve_request(request.body()));
+        let id = RequestId::from_headers(request.headers());
+        let body_permit = match admitted {
+            Ok(body_permit) => body_permit,
+            Err(error) => {
+                return Box::pin(async move { Ok(api.finish_response(error.into_response(), id)) });
+            }
+        };
+        let is_read = request.method() == Method::GET;
+        let audit = self.audit.is_enabled().then(|| self.audit.clone());
+        let record = audit.map(|audit| (audit, AuditedRequest::new(&mut request, self.client)));
+        let client = self.client;
+        let sampled_span = sampled_span(&request);
+        let request = request.map(Body::new);
+        let response = if let Err(rejected) = self.check_browser(&request) {
+            Either::Right(ready(ApiError::from(rejected).into_response()).boxed())
+        } else if is_lease(&request) {
+            Either::Left(api.clone().lease(request))
+        } else {
+            Either::Right(
+                self.routes
+                    .call(request)
+                    .map(|Ok(response)| response)
+                    .boxed(),
+            )
+        };
+        let response = match sampled_span {
+            None => Either::Left(response),
+            Some((span, request_line)) => Either::Right(Box::pin(async move {
+                let status = |response: &Response| response.status().as_u16();
+                span.serve(&request_line, response, status).await
+            })),
+        };
+        Box::pin(response.map(move |mut response| {
+            drop(body_permit);
+            if let Some(grant_record) = response.extensions_mut().remove::<PendingGrantRecord>() {
+                grant_record.write(client, id.as_ref());
+            }
+            if let Some((audit, audited)) = record {
+                audited.record(&response, &audit);
+            }
+            let response = if is_read {
+                api.shared.body_budget.reserve_response(response)
+            } else {
+                response
+            };
+            Ok(api.finish_response(response, id))
+        }))
+    }
+}
+
+impl Api {
+    /// Adds the node id, once assigned, and the client's request id to the response. Counts and
+    /// logs an error response.
+    fn finish_response(&self, mut response: Response, request_id: Option<RequestId>) -> Response {
+        if let Some(record) = response.extensions_mut().remove::<ProblemExtension>() {
+            self.shared.metrics.leases.refused(record.code.name());
+            let client_request_id = request_id.as_ref().map(RequestId::text);
+            record.log(client_request_id.as_deref());
+            if let Some(id) = client_request_id {
+                *response.body_mut() = record.body_for(id);
+                // The length was that of the replaced body.
+                response.headers_mut().remove(CONTENT_LENGTH);
+            }
+        }
+        if let Some(id) = request_id {
+            id.echo(&mut response);
+        }
+        if let Some(id) = self.shared.node.get() {
+            let id = self.shared.node_text.get_or_init(|| id.get().into());
+            response.headers_mut().insert(NODE_HEADER, id.clone());
+        }
+        response
+    }
+}
+
+/// Returns the client's span and the request's method and path, if the client sampled the trace.
+fn sampled_span<B>(request: &Request<B>) -> Option<(Span, String)> {
+    let span = request.headers().get(TRACE_HEADER)?;
+    let span = span.to_str().ok()?.parse().ok()?;
+    Some((
+        span,
+        format!("{} {}", request.method(), request.uri().path()),
+    ))
+}
+
+/// Rejects an HTTP/1.1 request without exactly one `Host` header, since two parsers could disagree
+/// on its host (RFC 9112 §3.2).
+fn check_single_host<B>(request: &Request<B>) -> Result<(), ApiError> {
+    let count = request.headers().get_all(HOST).iter().count();
+    if request.version() == Version::HTTP_11 && count != 1 {
+        return Err(ApiError::Hosts { count });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::routing::get;
+    use tokio::sync::watch;
+
+    use super::body_budget::{RESPONSES_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
+    use super::*;
+    use crate::frontend::http::Authenticator;
+    use crate::telemetry::events::Events;
+    use crate::telemetry::metrics::Metrics;
+
+    const PAGE: usize = 512 * 1024;
+
+    fn middleware() -> Middleware {
+        let page = || async { vec![b'x'; PAGE] };
+        let small = || async { vec![b'x'; SMALL_RESPONSE_BYTES_MAX] };
+        let routes = Router::new()
+            .route("/", get(page).post(page))
+            .route("/small", get(small));
+        let (_node, service) = watch::channel(None);
+        Middleware::new(
+            Api::new(
+                Arc::default(),
+                service,
+                Metrics::default(),
+                Authenticator::default(),
+                Events::default(),
+            ),
+            routes,
+        )
+    }
+
+    async fn send(middleware: &mut Middleware, method: Method, path: &str) -> Response {
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(HOST, "h");
+        let request = request.body(Body::empty()).unwrap();
+        middleware.call(request).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn large_responses_are_rejected_while_the_budget_is_exhausted() {
+        let mut middleware = middleware();
+        let mut unsent = Vec::new();
+        for _ in 0..RESPONSES_BYTES_MAX / PAGE {
+            unsent.push(send(&mut middleware, Method::GET, "/").await);
+        }
+
+        let refused = send(&mut middleware, Method::GET, "/").await;
+
+        assert_eq!(refused.status(), 503);
+        let text = axum::body::to_bytes(refused.into_body(), 4096).await;
+        let text = String::from_utf8(text.unwrap().to_vec()).unwrap();
+        let expected = "large answers of 33554432 bytes are on their way from this node already";
+        assert!(text.contains(expected), "{text}");
+        // Responses to changes and small responses are not charged to the budget.
+        assert_eq!(send(&mut middleware, Method::POST, "/").await.status(), 200);
+        assert_eq!(
+            send(&mut middleware, Method::GET, "/small").await.status(),
+            200
+        );
+
+        let sent = unsent.pop().unwrap();
+        assert_eq!(sent.body().size_hint().exact(), Some(PAGE as u64));
+        let body = axum::body::to_bytes(sent.into_body(), PAGE).await.unwrap();
+        assert_eq!(body.len(), PAGE);
+        assert_eq!(send(&mut middleware, Method::GET, "/").await.status(), 200);
+    }
+}

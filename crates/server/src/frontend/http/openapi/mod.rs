@@ -1,0 +1,20 @@
+//! `GET /openapi.json`: the OpenAPI document, for client generators and API testing tools.
+//!
+//! The node serves the checked-in file. A test generates the document from the
+//! [routes](super::routes), the body types in [`wire`](crate::wire) and the descriptions in
+//! `operations`, and fails if the file differs.
+
+#[cfg(test)]
+mod document;
+#[cfg(test)]
+mod operations;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+
+/// The checked-in OpenAPI document.
+pub const OPENAPI: &str = include_str!("../../../../../../docs/openapi.json");
+
+pub(super) async fn show() -> impl IntoResponse {
+    ([(CONTENT_TYPE, "application/json")], OPENAPI)
+}

@@ -1,0 +1,322 @@
+//! Connection limits and pipelining control for one listener (bounded resources, I9).
+//!
+//! A connection holds memory and a file descriptor for as long as its client likes. At the limit, a
+//! new connection therefore evicts the one that has been idle longest, starting with those that
+//! never sent a complete request. Only if every connection has a request in flight is the new one
+//! closed unread.
+//!
+//! A client that pipelines hundreds of requests (RFC 9112 §9.3.2) never blocks on its socket and
+//! could monopolize the node. All such clients share one throttled queue.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::http::Request;
+use axum::http::header::AUTHORIZATION;
+use axum::response::Response;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use futures::task::AtomicWaker;
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+use tower_service::Service;
+
+use crate::service::quota::{Quota, QuotaError, TokenConnectionPermit};
+
+/// Pipelined requests per socket read that are served without throttling.
+pub(crate) const PIPELINED_MAX: u64 = 8;
+/// Interval between throttled requests, across all connections. It limits them to a few percent of
+/// one thread.
+const PIPELINED_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The open connections of one listener. Clones share state.
+#[derive(Debug, Clone)]
+pub(crate) struct Connections {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    max: usize,
+    /// Locked only when a connection opens or closes, never per request.
+    open: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
+    /// A logical clock that provides connection ids and idle timestamps.
+    last: AtomicU64,
+    /// A single permit for which throttled requests queue, at most one per connection.
+    throttle_queue: Semaphore,
+}
+
+/// The part of a connection's state that eviction reads and changes.
+#[derive(Debug)]
+struct ConnectionState {
+    /// The logical time at which the connection became idle, or `BUSY` or `EVICTED`. The time
+    /// includes `SERVED` once the connection has had a response.
+    idle_since: AtomicU64,
+    /// Wakes the task that reads from the connection.
+    reader: AtomicWaker,
+}
+
+/// A flag in `idle_since` that sorts served connections after those that never sent a complete
+/// request.
+const SERVED: u64 = 1 << 63;
+/// The connection has a request in flight.
+const BUSY: u64 = u64::MAX;
+/// The connection was evicted for a new one.
+const EVICTED: u64 = u64::MAX - 1;
+
+impl Connections {
+    /// Creates an empty set of at most `max` connections.
+    pub(crate) fn with_limit(max: usize) -> Self {
+        Self {
+            shared: Arc::new(Shared {
+                max,
+                open: Mutex::default(),
+                last: AtomicU64::new(0),
+                throttle_queue: Semaphore::new(1),
+            }),
+        }
+    }
+
+    /// Admits a new connection, evicting an idle one at the limit. Returns `None` if all
+    /// connections are busy.
+    pub(crate) fn open(&self) -> Option<ConnectionPermit> {
+        let mut open = self.shared.open();
+        if self.shared.max <= open.len() {
+            let evicted = evict_longest_idle(&open)?;
+            open.remove(&evicted);
+        }
+        let id = self.shared.next();
+        let state = Arc::new(ConnectionState {
+            idle_since: AtomicU64::new(id),
+            reader: AtomicWaker::new(),
+        });
+        open.insert(id, Arc::clone(&state));
+        drop(open);
+        Some(ConnectionPermit {
+            id,
+            token_permit: Mutex::default(),
+            pipelined: AtomicU64::new(0),
+            state,
+            shared: Arc::clone(&self.shared),
+        })
+    }
+}
+
+/// Evicts the idle connection with the lowest `idle_since` and returns its id.
+fn evict_longest_idle(open: &BTreeMap<u64, Arc<ConnectionState>>) -> Option<u64> {
+    loop {
+        let idle = open
+            .iter()
+            .map(|(id, state)| (state.idle_since(), id, state));
+        let idle = idle.filter(|(since, _, _)| *since < EVICTED);
+        let (since, id, state) = idle.min_by_key(|(since, _, _)| *since)?;
+        // The connection may have become busy since the scan. If so, keep it and scan again.
+        if state.transition(since, EVICTED) {
+            state.reader.wake();
+            return Some(*id);
+        }
+    }
+}
+
+impl Shared {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ConnectionState>>> {
+        // Nothing panics while the lock is held.
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn next(&self) -> u64 {
+        self.last.fetch_add(1, Ordering::Relaxed) + 1
+    }
+}
+
+impl ConnectionState {
+    fn idle_since(&self) -> u64 {
+        self.idle_since.load(Ordering::Acquire)
+    }
+
+    fn transition(&self, from: u64, to: u64) -> bool {
+        self.idle_since
+            .compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire)
+            .is_ok()
+    }
+}
+
+/// A connection's slot in the listener's limit. Dropping it frees the slot.
+#[derive(Debug)]
+pub(crate) struct ConnectionPermit {
+    id: u64,
+    /// The connection's slot in the limit of the last token presented that has a connection limit.
+    token_permit: Mutex<Option<TokenConnectionPermit>>,
+    /// Requests since the last read from the socket.
+    pipelined: AtomicU64,
+    state: Arc<ConnectionState>,
+    shared: Arc<Shared>,
+}
+
+impl ConnectionPermit {
+    /// Returns `Ready` once the connection has been evicted.
+    pub(crate) fn poll_evicted(&self, context: &Context<'_>) -> Poll<()> {
+        self.state.reader.register(context.waker());
+        if self.state.idle_since() == EVICTED {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }
+
+    /// Resets the count of pipelined requests after a read from the socket.
+    pub(crate) fn reset_pipelined(&self) {
+        self.pipelined.store(0, Ordering::Relaxed);
+    }
+
+    /// Counts a request and returns true if more than `PIPELINED_MAX` arrived in one read.
+    fn exceeds_pipeline_limit(&self) -> bool {
+        PIPELINED_MAX <= self.pipelined.fetch_add(1, Ordering::Relaxed)
+    }
+
+    async fn throttle(&self) {
+        // The semaphore is never closed.
+        let _permit = self.shared.throttle_queue.acquire().await;
+        sleep(PIPELINED_INTERVAL).await;
+    }
+
+    /// Counts this connection against the token's connection limit, if it has one.
+    pub(crate) fn charge_token(&self, quota: &Arc<Quota>) -> Result<(), QuotaError> {
+        if quota.limits().connections.is_none() {
+            return Ok(());
+        }
+        // Nothing panics while the lock is held, and only this connection takes it.
+        let mut token_permit = self
+            .token_permit
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if !token_permit
+            .as_ref()
+            .is_some_and(|token_permit| token_permit.belongs_to(quota))
+        {
+            *token_permit = Some(quota.connect()?);
+        }
+        Ok(())
+    }
+
+    /// Marks the connection busy until the returned guard is dropped.
+    fn mark_busy(self: Arc<Self>) -> BusyGuard {
+        // Only the connection's own task switches between idle and busy, so a failed transition
+        // means that it was evicted.
+        let since = self.state.idle_since();
+        if since != EVICTED {
+            self.state.transition(since, BUSY);
+        }
+        BusyGuard { permit: self }
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.shared.open().remove(&self.id);
+    }
+}
+
+struct BusyGuard {
+    permit: Arc<ConnectionPermit>,
+}
+
+impl Drop for BusyGuard {
+    fn drop(&mut self) {
+        let since = SERVED | self.permit.shared.next();
+        self.permit.state.transition(BUSY, since);
+    }
+}
+
+/// A connection's service. It marks the connection busy during each request and throttles pipelined
+/// requests.
+#[derive(Debug, Clone)]
+pub(crate) struct TrackedService<S> {
+    pub(crate) service: S,
+    pub(crate) permit: Arc<ConnectionPermit>,
+}
+
+impl<S, B> Service<Request<B>> for TrackedService<S>
+where
+    S: Service<Request<B>, Response = Response>,
+    S::Future: Send + 'static,
+{
+    type Response = Response;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.service.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        let busy = Arc::clone(&self.permit).mark_busy();
+        if request.headers().contains_key(AUTHORIZATION) {
+            request.extensions_mut().insert(Arc::clone(&self.permit));
+        }
+        let response = self.service.call(request);
+        if self.permit.exceeds_pipeline_limit() {
+            return Box::pin(async move {
+                busy.permit.throttle().await;
+                response.await
+            });
+        }
+        response.inspect(move |_| drop(busy)).boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_evicted(permit: &ConnectionPermit) -> bool {
+        permit.state.idle_since() == EVICTED
+    }
+
+    #[test]
+    fn new_connection_evicts_the_longest_idle_one() {
+        let connections = Connections::with_limit(3);
+        let [first, second, third] = [(); 3].map(|()| Arc::new(connections.open().unwrap()));
+        drop(Arc::clone(&first).mark_busy());
+        let busy = Arc::clone(&second).mark_busy();
+
+        let fourth = connections.open().unwrap();
+        assert!(is_evicted(&third), "it never asked anything");
+        let fifth = connections.open().unwrap();
+        assert!(is_evicted(&fourth), "nor did this one");
+        assert!(!is_evicted(&first) && !is_evicted(&second));
+
+        let fifth = Arc::new(fifth);
+        let also_busy = Arc::clone(&fifth).mark_busy();
+        let sixth = Arc::new(connections.open().unwrap());
+        assert!(
+            is_evicted(&first),
+            "it was answered, and asked nothing since"
+        );
+
+        let all_busy = Arc::clone(&sixth).mark_busy();
+        assert!(
+            connections.open().is_none(),
+            "all of them wait for an answer"
+        );
+        drop((busy, also_busy, all_busy));
+        connections.open().unwrap();
+        assert!(is_evicted(&second));
+    }
+
+    #[test]
+    fn closed_connection_frees_its_slot() {
+        let connections = Connections::with_limit(1);
+        for _ in 0..3 {
+            let permit = Arc::new(connections.open().unwrap());
+            let busy = Arc::clone(&permit).mark_busy();
+            assert!(connections.open().is_none());
+            drop((busy, permit));
+        }
+
+        assert!(connections.shared.open().is_empty());
+    }
+}

@@ -1,0 +1,4 @@
+//! Connection limits, write timeouts and TLS handshakes, shared by all front ends.
+
+pub(crate) mod connections;
+pub(super) mod tls;

@@ -1,0 +1,159 @@
+//! TLS for the API listener: handshakes, limited in duration and number, and the resulting stream.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::to_bytes;
+use axum::response::IntoResponse;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, copy, sink};
+use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
+
+use crate::frontend::http::error::ApiError;
+use crate::frontend::http::listener::{HEAD_BYTES_MAX, TrackedStream};
+use crate::security::{ApiTls, HandshakeLimiter};
+
+/// How long a client may take to complete its handshake.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum handshakes in progress, each of which may hold tens of KiB. A further one aborts the
+/// oldest.
+pub(crate) const HANDSHAKES_MAX: usize = 256;
+
+/// The first byte of a TLS handshake. It is not a letter, so no HTTP request starts with it.
+const TLS_HANDSHAKE: u8 = 22;
+
+/// A client connection, with or without TLS.
+#[derive(Debug)]
+pub(crate) enum Stream {
+    Plain(TrackedStream),
+    Tls(Box<TlsStream<TrackedStream>>),
+}
+
+/// An acceptor that performs the TLS handshake of each new connection.
+#[derive(Debug, Clone)]
+pub(crate) struct TlsAcceptor {
+    tls: ApiTls,
+    handshakes: Arc<Mutex<HandshakeLimiter>>,
+}
+
+impl TlsAcceptor {
+    pub(crate) fn new(tls: ApiTls) -> Self {
+        Self {
+            tls,
+            handshakes: Arc::new(Mutex::new(HandshakeLimiter::new(HANDSHAKES_MAX))),
+        }
+    }
+
+    /// Performs the handshake. Fails on an I/O error, on timeout, if the client does not speak TLS,
+    /// or if newer handshakes evict this one.
+    pub(crate) async fn accept(&self, stream: TrackedStream) -> io::Result<Stream> {
+        // Nothing panics while the lock is held.
+        let cancellation = self
+            .handshakes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .begin();
+        let _guard = cancellation.clone().drop_guard();
+        let opened = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream));
+        match cancellation.run_until_cancelled(opened).await {
+            Some(Ok(opened)) => opened,
+            Some(Err(_elapsed)) => Err(io::ErrorKind::TimedOut.into()),
+            None => Err(io::Error::other("too many others came after it")),
+        }
+    }
+
+    async fn handshake(&self, mut stream: TrackedStream) -> io::Result<Stream> {
+        if stream.first_byte().await? != TLS_HANDSHAKE {
+            reject_plaintext(&mut stream).await?;
+            return Err(io::Error::other("it does not speak TLS"));
+        }
+        let accepted = self.tls.acceptor().accept(stream).await?;
+        Ok(Stream::Tls(Box::new(accepted)))
+    }
+}
+
+/// Sends a plaintext HTTP error that directs the client to `https://`.
+async fn reject_plaintext(stream: &mut TrackedStream) -> io::Result<()> {
+    let (head, body) = ApiError::TlsRequired.into_response().into_parts();
+    let body = to_bytes(body, HEAD_BYTES_MAX)
+        .await
+        .map_err(io::Error::other)?;
+    let mut response = format!("HTTP/1.1 {}\r\nconnection: close\r\n", head.status).into_bytes();
+    for (name, value) in &head.headers {
+        response.extend_from_slice(name.as_str().as_bytes());
+        response.extend_from_slice(b": ");
+        response.extend_from_slice(value.as_bytes());
+        response.extend_from_slice(b"\r\n");
+    }
+    let length = format!("content-length: {}\r\n\r\n", body.len());
+    response.extend_from_slice(length.as_bytes());
+    response.extend_from_slice(&body);
+    stream.write_all(&response).await?;
+    stream.shutdown().await?;
+    // Drain the request. Closing a socket with unread input resets it, and the client could lose
+    // the response.
+    let drain_limit = u64::try_from(HEAD_BYTES_MAX).unwrap_or(u64::MAX);
+    copy(&mut stream.take(drain_limit), &mut sink()).await?;
+    Ok(())
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_read(context, into),
+            Self::Tls(stream) => Pin::new(stream).poll_read(context, into),
+        }
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match self {
+            Self::Plain(stream) => stream.is_write_vectored(),
+            Self::Tls(stream) => stream.is_write_vectored(),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_flush(context),
+            Self::Tls(stream) => Pin::new(stream).poll_flush(context),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The node's access to the machine: TCP connections, and threads for blocking work.
+//!
+//! The simulation replaces both. There, a single thread runs everything in an order determined by
+//! the seed, and the network uses no real sockets.
+
+use std::fmt;
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::panic::resume_unwind;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::types::Address;
+
+/// The nice value of background threads, which gives them about 10% of a competing thread's CPU
+/// time. They must not starve, because the log grows until a snapshot is built.
+const NICENESS: i32 = 10;
+
+/// Returns whether this thread runs in the simulation.
+pub(crate) fn is_simulated() -> bool {
+    #[cfg(test)]
+    return turmoil::in_simulation();
+    #[cfg(not(test))]
+    false
+}
+
+/// Runs work that may block on the disk on a blocking thread. Fails only if the work panics, in
+/// which case the process is exiting.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    if is_simulated() {
+        return Ok(work());
+    }
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other)
+}
+
+/// Runs long work on a new low-priority thread with this name, so that it yields the CPU to
+/// requests. Fails if the thread cannot be started.
+pub(crate) async fn in_background<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    if is_simulated() {
+        return Ok(work());
+    }
+    let thread = std::thread::Builder::new().name(name.to_owned());
+    let thread = thread.spawn(move || {
+        // On Linux the nice value is per thread. If the call fails, the thread just runs at normal
+        // priority.
+        rustix::process::nice(NICENESS).ok();
+        work()
+    })?;
+    blocking(move || thread.join().unwrap_or_else(|panic| resume_unwind(panic))).await
+}
+
+/// The read half of a connection.
+pub(crate) trait ReadStream: AsyncRead + Send + Unpin + fmt::Debug {}
+impl<T: AsyncRead + Send + Unpin + fmt::Debug> ReadStream for T {}
+
+/// The write half of a connection.
+pub(crate) trait WriteStream: AsyncWrite + Send + Unpin + fmt::Debug {}
+impl<T: AsyncWrite + Send + Unpin + fmt::Debug> WriteStream for T {}
+
+/// An open connection to another machine.
+#[derive(Debug)]
+pub(crate) struct Socket {
+    pub(crate) reads: Box<dyn ReadStream>,
+    pub(crate) writes: Box<dyn WriteStream>,
+    /// The remote address.
+    pub(crate) peer: SocketAddr,
+}
+
+impl Socket {
+    /// Creates a connection from its read and write halves.
+    pub(crate) fn new(
+        (reads, writes): (impl ReadStream + 'static, impl WriteStream + 'static),
+        peer: SocketAddr,
+    ) -> Self {
+        Self {
+            reads: Box::new(reads),
+            writes: Box::new(writes),
+            peer,
+        }
+    }
+
+    /// Connects to an address.
+    pub(crate) async fn connect(to: &Address) -> io::Result<Self> {
+        #[cfg(test)]
+        if is_simulated() {
+            return turmoil::net::TcpStream::connect(to.as_str())
+                .await?
+                .try_into();
+        }
+        TcpStream::connect(to.as_str()).await?.try_into()
+    }
+}
+
+impl TryFrom<TcpStream> for Socket {
+    type Error = io::Error;
+
+    fn try_from(stream: TcpStream) -> io::Result<Self> {
+        // Disable Nagle's algorithm: a heartbeat that waits for the previous one's acknowledgment
+        // arrives too late.
+        stream.set_nodelay(true)?;
+        let peer = stream.peer_addr()?;
+        Ok(Self::new(stream.into_split(), peer))
+    }
+}
+
+#[cfg(test)]
+impl TryFrom<turmoil::net::TcpStream> for Socket {
+    type Error = io::Error;
+
+    fn try_from(stream: turmoil::net::TcpStream) -> io::Result<Self> {
+        let peer = stream.peer_addr()?;
+        Ok(Self::new(stream.into_split(), peer))
+    }
+}
+
+/// A source of incoming connections.
+pub(crate) trait SocketListener: Send + 'static {
+    /// Accepts the next connection. After an error, the next call may succeed.
+    fn next(&mut self) -> impl Future<Output = io::Result<Socket>> + Send;
+}
+
+impl SocketListener for TcpListener {
+    async fn next(&mut self) -> io::Result<Socket> {
+        self.accept().await?.0.try_into()
+    }
+}
+
+#[cfg(test)]
+impl SocketListener for turmoil::net::TcpListener {
+    async fn next(&mut self) -> io::Result<Socket> {
+        self.accept().await?.0.try_into()
+    }
+}

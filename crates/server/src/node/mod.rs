@@ -1,0 +1,383 @@
+//! A Highwater node: its components, and the order in which they start and stop.
+//!
+//! A lease passes through these modules:
+//!
+//! - `api` accepts the connection, authenticates and parses the request, and turns it into a
+//!   command.
+//! - `batcher` collects commands into batches, and delivers each batch to the leader.
+//! - `consensus` proposes the batches as a Raft entry, and replicates the entry to a quorum.
+//! - `store` makes the entry durable. Once it is committed, the store applies it to the table,
+//!   which computes the grant.
+//!
+//! The outcome returns along the same path. A lease of a cached sequence is normally served from a
+//! window in the leader's memory, and only the window's reservation goes through the log.
+//!
+//! [`run`] starts the listeners first, then the store, Raft and the service. At shutdown it drains
+//! client requests before it stops Raft and closes the store.
+
+pub(crate) mod engine;
+mod error;
+mod join;
+mod listeners;
+mod open_files;
+mod sockets;
+mod start_mode;
+mod supervisor;
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, Either, select};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use self::engine::Engine;
+pub use self::error::ServerError;
+use self::start_mode::StartMode;
+use crate::config::{Config, ConfigError};
+use crate::consensus::{
+    BootInfo, Consensus, DurablePosition, ForeignDials, InitialMembers, Retention,
+};
+use crate::frontend::http::{Quotas, Service};
+use crate::telemetry::audit::{Audit, GrantLog};
+use highwater_common::secrets::{self, TokenSecret};
+
+use self::sockets::Sockets;
+use crate::security::{ApiTls, NodeCredentials, PeerAuth};
+use crate::store::{
+    DataDir, DirectoryWatch, DiskSpace, FailureReceiver, FormationRecord, StoreClosed,
+};
+use crate::tasks::Tasks;
+use crate::telemetry::events::{Event, Events};
+use crate::telemetry::metrics::Metrics;
+use crate::types::NodeId;
+
+/// How long a graceful shutdown waits for in-flight requests.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a failed node waits for in-flight requests. It can only respond to them with errors.
+const DRAIN_TIMEOUT_FAILED: Duration = Duration::from_millis(500);
+
+/// How long to wait for Raft to stop. Raft waits for any write in progress, which never finishes on
+/// a hung disk.
+const RAFT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long to wait for the store to close its files.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs a node until `stop` resolves. Returns an error if the node cannot or must not continue; the
+/// process should then exit with code 1.
+///
+/// Both futures are boxed so that the node is compiled in this crate, with its optimization level.
+pub fn run(config: Config, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), ServerError>> {
+    Box::pin(run_until_stopped(config, stop))
+}
+
+async fn run_until_stopped(
+    config: Config,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ServerError> {
+    let mut node = Node::listen(config)?;
+    let (audit, grant_log) = (node.audit.clone(), node.grant_log.clone());
+    let mut stop = pin!(stop);
+    let started = match select(stop.as_mut(), pin!(node.start())).await {
+        Either::Left(((), _)) => {
+            tracing::info!("stopping");
+            Ok(None)
+        }
+        Either::Right((started, _)) => started.map(Some),
+    };
+    let (consensus, ended) = match started {
+        Ok(Some(started)) => {
+            let ended = match select(stop, pin!(node.wait_for_failure(&started))).await {
+                Either::Left(((), _)) => {
+                    tracing::info!("stopping");
+                    Ok(())
+                }
+                Either::Right((ended, _)) => Err(ended),
+            };
+            (Some(started.0), ended)
+        }
+        Ok(None) => (None, Ok(())),
+        Err(error) => (None, Err(error)),
+    };
+    match &ended {
+        Ok(()) => {
+            supervisor::notify_stopping();
+            node.stopping.cancel();
+            node.report_draining();
+            if let Some(consensus) = &consensus {
+                consensus.resign().await;
+            }
+            node.stop(consensus, DRAIN_TIMEOUT).await;
+        }
+        Err(_) => node.stop(consensus, DRAIN_TIMEOUT_FAILED).await,
+    }
+    let why = ended.as_ref().err().map(ToString::to_string);
+    audit.record(|| crate::telemetry::audit::Event::Stopped { why });
+    audit.flush().await;
+    grant_log.flush().await;
+    ended
+}
+
+/// A node whose sockets are bound and whose data directory is locked.
+struct Node {
+    /// This node's id, once it is known.
+    id: Arc<OnceLock<NodeId>>,
+    config: Config,
+    dir: DataDir,
+    sockets: Sockets,
+    connections_max: usize,
+    http: axum_server::Handle<SocketAddr>,
+    service: watch::Sender<Option<Arc<Service>>>,
+    metrics: Metrics,
+    audit: Audit,
+    events: Events,
+    grant_log: GrantLog,
+    /// The initial admin token, from the node's token file.
+    admin_token: Option<TokenSecret>,
+    /// TLS for client connections, if configured.
+    tls: Option<ApiTls>,
+    /// Authenticates connections to and from peers.
+    peer_auth: PeerAuth,
+    /// Cancelled when a graceful shutdown begins.
+    stopping: CancellationToken,
+    failed: Option<FailureReceiver>,
+    closed: Option<StoreClosed>,
+    directory_watch: Option<DirectoryWatch>,
+    /// Whether the cluster is so new that a dial from another cluster stops this node.
+    on_probation: bool,
+    foreign_dials: ForeignDials,
+    /// The tasks of the API listeners. They finish once their connections are drained.
+    api_tasks: Tasks,
+    /// All other tasks.
+    tasks: Tasks,
+}
+
+impl Node {
+    fn listen(config: Config) -> Result<Self, ServerError> {
+        // Validate the configuration before creating the data directory.
+        let connections_max = open_files::connections_max()?;
+        let admin_token = config.admin_token_file.as_deref();
+        let admin_token = admin_token.map(secrets::read_or_create_token);
+        let admin_token = admin_token.transpose().map_err(ConfigError::from)?;
+        let metrics = Metrics::default();
+        let credentials = NodeCredentials::load(&config.security, metrics.clone())?;
+        let sockets = Sockets::bind(&config)?;
+        let dir = start_mode::open_directory(&config)?;
+        let audit = match &config.audit_log {
+            Some(path) => Audit::open(path).map_err(ServerError::audit_log(path))?,
+            None => Audit::default(),
+        };
+        let grant_log = match &config.grant_log {
+            Some(path) => GrantLog::open(path).map_err(ServerError::grant_log(path))?,
+            None => GrantLog::default(),
+        };
+        let tasks = Tasks::default();
+        tasks.spawn(credentials.reloader.run());
+        Ok(Self {
+            id: Arc::default(),
+            config,
+            dir,
+            sockets,
+            connections_max,
+            http: axum_server::Handle::new(),
+            service: watch::Sender::new(None),
+            metrics,
+            tls: credentials.api,
+            peer_auth: credentials.peer_auth,
+            audit,
+            events: Events::default(),
+            grant_log,
+            admin_token,
+            stopping: CancellationToken::new(),
+            failed: None,
+            closed: None,
+            directory_watch: None,
+            on_probation: false,
+            foreign_dials: ForeignDials::default(),
+            api_tasks: Tasks::default(),
+            tasks,
+        })
+    }
+
+    /// Starts the node from the outside in: the listeners, which respond with `starting`; cluster
+    /// formation or joining; the store; Raft; and finally the service.
+    async fn start(&mut self) -> Result<(Consensus, InitialMembers), ServerError> {
+        self.sockets.warn_of_exposure();
+        let (identity, identity_receiver) = watch::channel(self.dir.identity().clone());
+        let (inbound, inbound_receiver) = watch::channel(None);
+        let start_mode = self.start_mode();
+        if let StartMode::Known(plan) = &start_mode {
+            self.serve_peers(plan, identity_receiver.clone(), inbound_receiver.clone())?;
+        }
+        self.serve_api()?;
+        self.tasks.spawn(supervisor::ping_watchdog());
+        // The steps from here on write to the disk.
+        let space = DiskSpace::of(&self.dir)?;
+        space.wait_for_space().await;
+        self.update_bootstrap_state()?;
+
+        if self.waits_for_others() {
+            supervisor::notify_ready("waits for the other nodes of its cluster");
+        }
+        let plan = match start_mode {
+            StartMode::Known(plan) => plan,
+            StartMode::Join(join_config) => {
+                let plan = self.join(&join_config, &identity).await?;
+                self.serve_peers(&plan, identity_receiver, inbound_receiver)?;
+                plan
+            }
+        };
+        let (record, store) = self.form_and_open(&plan, &identity).await?;
+        self.directory_watch = Some(store.watch_directory(&self.dir).await?);
+        // A rejected directory must be left unchanged, so this write comes after every check that
+        // can reject it.
+        self.sockets.write_ready_file(self.dir.path(), plan.node)?;
+        supervisor::notify_ready(&format!("node {}", plan.node));
+        self.report_started(plan.node, &record);
+        let (disk, disk_watch) = store.disk(space, self.config.disk_free_min.bytes());
+        self.tasks.spawn(disk_watch.run(self.events.clone()));
+        self.failed = Some(store.failed);
+        self.closed = Some(store.closed);
+        let boot_info = BootInfo {
+            process: rand::random(),
+            position: DurablePosition::new(store.vote, store.last_log_id),
+        };
+        let consensus = Consensus::build(
+            (store.log, store.machine, store.tables, store.log_size, disk),
+            self.peers(&record, boot_info),
+            self.config.timing,
+            Retention::from_interval(self.config.snapshot_interval),
+            self.metrics.clone(),
+        )
+        .await
+        .map_err(|error| ServerError::raft(error, self.failed.as_mut(), self.dir.path()))?;
+
+        let engine = Engine {
+            consensus: consensus.clone(),
+            plan: plan.clone(),
+            record,
+            incarnation: self.dir.identity().incarnation,
+            snapshots: store.snapshots,
+            last_log_id_at_start: store.last_log_id,
+            auto_create: self.config.auto_create,
+            quotas: Quotas::new(&self.config.quotas),
+            stopping: self.stopping.clone(),
+            tasks: self.tasks.clone(),
+            audit: self.audit.clone(),
+            events: self.events.clone(),
+            grant_log: self.grant_log.clone(),
+        };
+        let service = Arc::new(engine.start(&inbound));
+        self.check_join_before_serving(&consensus).await?;
+        self.service.send_replace(Some(service));
+        Ok((consensus, plan))
+    }
+
+    /// Initializes the first membership of a new cluster, then waits for a fatal error. Examples
+    /// are a store that cannot write, a stopped Raft (liveness or exit, I10), and a node that
+    /// cannot be part of the cluster.
+    async fn wait_for_failure(
+        &mut self,
+        (consensus, plan): &(Consensus, InitialMembers),
+    ) -> ServerError {
+        let failed = self.failed.take();
+        let failed = async {
+            match failed {
+                Some(failed) => failed.wait().await,
+                None => std::future::pending().await,
+            }
+        };
+        let directory_watch = self.directory_watch.take();
+        let lost = async {
+            match directory_watch {
+                Some(watch) => watch.lost().await,
+                None => std::future::pending().await,
+            }
+        };
+        let record = self.dir.identity().formation.as_ref();
+        let refused = async {
+            match crate::consensus::initialize(consensus, plan, record).await {
+                Ok(()) => crate::consensus::cluster_mismatch(plan, record).await,
+                Err(refused) => refused,
+            }
+        };
+        let error = tokio::select! {
+            // A disk failure also stops Raft. Poll in order, so that the root cause is reported.
+            biased;
+            failure = failed => ServerError::store(self.dir.path(), failure),
+            reason = consensus.wait_for_stop() => ServerError::RaftStopped { reason },
+            refused = refused => refused.into(),
+            join_error = self.join_conflict(consensus) => join_error.into(),
+            lost = lost => lost.into(),
+            conflict = self.failed_probation() => conflict.into(),
+            diverged = consensus.wait_for_divergence() => diverged.into(),
+            disowned = consensus.wait_for_rejection() => Box::new(disowned).into(),
+        };
+        if let ServerError::Disk { .. }
+        | ServerError::DiskFull { .. }
+        | ServerError::DirectoryLost(_) = error
+        {
+            // Do not wait for the store to close on a failed disk.
+            self.closed = None;
+        }
+        error
+    }
+
+    /// Stops the node from the outside in: stops accepting requests, finishes in-flight requests
+    /// while Raft still runs, then stops Raft.
+    async fn stop(self, consensus: Option<Consensus>, drain: Duration) {
+        self.events.close();
+        self.http.graceful_shutdown(Some(drain));
+        self.api_tasks.finish().await;
+        self.service.send_replace(None);
+        // Stop the peer tasks before Raft, because openraft treats a stream that outlives its Raft
+        // as an error.
+        self.tasks.stop().await;
+        if let Some(consensus) = consensus {
+            // A timeout means that the disk hangs. The node acknowledges nothing any more, so
+            // nothing is lost.
+            drop(tokio::time::timeout(RAFT_TIMEOUT, consensus.shutdown()).await);
+        }
+        if let Some(closed) = self.closed {
+            // A timeout is safe: everything acknowledged is already durable, even if the store is
+            // not closed.
+            drop(tokio::time::timeout(CLOSE_TIMEOUT, closed.wait()).await);
+        }
+    }
+
+    /// Reports the node's identity, addresses and limits, which an operator needs first when
+    /// troubleshooting.
+    fn report_started(&self, node: NodeId, record: &FormationRecord) {
+        let (node, version) = (node.get(), env!("CARGO_PKG_VERSION"));
+        let reached_at = self.sockets.advertised_addresses();
+        tracing::info!(
+            node,
+            cluster = %record.cluster,
+            version,
+            api = %reached_at.api,
+            peer = %reached_at.peer,
+            data_dir = %self.dir.path().display(),
+            connections_max = self.connections_max,
+            disk_free_min_mib = self.config.disk_free_min.bytes() >> 20,
+            asks_for_tokens = self.admin_token.is_some(),
+            "node started"
+        );
+        self.audit
+            .record(|| crate::telemetry::audit::Event::Started {
+                node,
+                cluster: record.cluster.to_string(),
+                version,
+            });
+        self.events.publish(Event::Started { node, version });
+    }
+
+    fn report_draining(&self) {
+        if let Some(node) = self.id.get() {
+            self.events.publish(Event::Draining { node: node.get() });
+        }
+    }
+}

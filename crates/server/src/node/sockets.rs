@@ -1,0 +1,177 @@
+//! A node's listening sockets. They are bound before the data directory is created or opened.
+
+use std::io::{self, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::path::Path;
+
+use serde::Serialize;
+
+use super::ServerError;
+use crate::config::{Config, Exposure, ListenerKind};
+use crate::consensus::MemberAddresses;
+use crate::types::{Address, NodeId};
+
+/// The bound sockets of a node.
+#[derive(Debug)]
+pub(super) struct Sockets {
+    pub(super) api: BoundSocket,
+    /// The admin socket, if operators have a separate address.
+    pub(super) admin: Option<BoundSocket>,
+    pub(super) peers: BoundSocket,
+    /// The listeners that are reachable from other machines without being secured.
+    exposed: Vec<(ListenerKind, SocketAddr)>,
+}
+
+/// One bound socket.
+#[derive(Debug)]
+pub(super) struct BoundSocket {
+    kind: ListenerKind,
+    configured: Address,
+    listener: TcpListener,
+}
+
+impl Sockets {
+    /// Binds the configured addresses.
+    pub(super) fn bind(config: &Config) -> Result<Self, ServerError> {
+        // Validate all addresses before binding any.
+        let peers_at = config.bind_address(ListenerKind::Peers)?;
+        let api_at = config.bind_address(ListenerKind::Api)?;
+        let admin_at = match &config.admin_listen {
+            Some(configured) => Some((configured, config.bind_address(ListenerKind::Admin)?)),
+            None => None,
+        };
+        let all = [(ListenerKind::Peers, peers_at), (ListenerKind::Api, api_at)].into_iter();
+        let all = all.chain(admin_at.map(|(_, at)| (ListenerKind::Admin, at)));
+        Ok(Self {
+            exposed: all
+                .filter(|(port, at)| config.is_exposed(*port, *at))
+                .collect(),
+            admin: admin_at
+                .map(|(configured, at)| BoundSocket::bind(ListenerKind::Admin, configured, at))
+                .transpose()?,
+            peers: BoundSocket::bind(ListenerKind::Peers, &config.peer_listen, peers_at)?,
+            api: BoundSocket::bind(ListenerKind::Api, &config.api_listen, api_at)?,
+        })
+    }
+
+    /// Returns whether any listener is exposed.
+    pub(super) fn exposure(&self) -> Exposure {
+        if self.exposed.is_empty() {
+            Exposure::Secure
+        } else {
+            Exposure::Insecure
+        }
+    }
+
+    /// Logs a warning for each exposed listener.
+    pub(super) fn warn_of_exposure(&self) {
+        for (kind, at) in &self.exposed {
+            let error = format!(
+                "whoever reaches the {kind} address {at} may do anything: protect it, and leave --insecure out"
+            );
+            tracing::warn!(error, "this node is insecure");
+        }
+    }
+
+    /// Returns the addresses at which others reach this node. If a configured port is 0, the bound
+    /// address is used.
+    pub(super) fn advertised_addresses(&self) -> MemberAddresses {
+        MemberAddresses {
+            api: self.api.advertised_address(),
+            peer: self.peers.advertised_address(),
+        }
+    }
+
+    /// Writes `ready.json`, from which scripts and tests learn the addresses of a node configured
+    /// with port 0.
+    pub(super) fn write_ready_file(&self, dir: &Path, node: NodeId) -> Result<(), ServerError> {
+        let path = dir.join("ready.json");
+        let failed = |source| ServerError::Ready {
+            path: path.clone(),
+            source,
+        };
+        let address = |socket: &BoundSocket| {
+            let bound = socket.listener.local_addr();
+            bound.map(|at| at.to_string())
+        };
+        let admin = self.admin.as_ref().map(address);
+        let ready = ReadyFile {
+            node: node.get(),
+            api: address(&self.api).map_err(failed)?,
+            admin: admin.transpose().map_err(failed)?,
+            peer: address(&self.peers).map_err(failed)?,
+            pid: std::process::id(),
+        };
+        let temporary = path.with_extension("json.new");
+        std::fs::File::create(&temporary)
+            .and_then(|mut file| {
+                serde_json::to_writer(&file, &ready)?;
+                writeln!(file)
+            })
+            .and_then(|()| std::fs::rename(&temporary, &path))
+            .map_err(failed)
+    }
+}
+
+/// The contents of `ready.json`.
+#[derive(Serialize)]
+struct ReadyFile {
+    node: u64,
+    api: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    admin: Option<String>,
+    peer: String,
+    pid: u32,
+}
+
+impl BoundSocket {
+    fn bind(kind: ListenerKind, configured: &Address, at: SocketAddr) -> Result<Self, ServerError> {
+        let configured = configured.clone();
+        match TcpListener::bind(at) {
+            Ok(listener) => Ok(Self {
+                kind,
+                configured,
+                listener,
+            }),
+            Err(source) => Err(ServerError::Bind {
+                kind,
+                address: configured,
+                source,
+            }),
+        }
+    }
+
+    /// Returns a non-blocking clone of the socket, for the task that serves it.
+    pub(super) fn listener(&self) -> Result<TcpListener, ServerError> {
+        let listener = self.listener.try_clone();
+        let set = listener.and_then(|listener| {
+            listener.set_nonblocking(true)?;
+            Ok(listener)
+        });
+        set.map_err(|source| self.bind_error(source))
+    }
+
+    /// Returns the IP address that the socket is bound to.
+    pub(super) fn ip(&self) -> Result<IpAddr, ServerError> {
+        let address = self.listener.local_addr();
+        address
+            .map(|address| address.ip())
+            .map_err(|source| self.bind_error(source))
+    }
+
+    /// Wraps an error from a socket that is bound but cannot be used.
+    pub(super) fn bind_error(&self, source: io::Error) -> ServerError {
+        ServerError::Bind {
+            kind: self.kind,
+            address: self.configured.clone(),
+            source,
+        }
+    }
+
+    fn advertised_address(&self) -> Address {
+        match self.listener.local_addr() {
+            Ok(address) if self.configured.port() == 0 => Address::from(address),
+            _ => self.configured.clone(),
+        }
+    }
+}

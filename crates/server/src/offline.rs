@@ -1,0 +1,8 @@
+//! The operations that the command line uses without a running node: on data directories and
+//! backups, and the OpenAPI document.
+
+pub use crate::frontend::http::OPENAPI;
+pub use crate::store::{
+    Backup, BackupError, EntryView, InitError, InspectError, Inspection, MarkGrowth, RaisePolicy,
+    RestoreError, RestoreSummary, Verdict, VoteView, init, inspect, restore, salvage,
+};

@@ -1,0 +1,243 @@
+//! The process-wide panic policy: any panic exits the process, so a node never runs with a dead
+//! thread (liveness or exit, I10).
+//!
+//! There is one exception. sled panics on some kinds of corruption while the store is being opened,
+//! and that must become an error with recovery advice. [`catch_panics`] covers the calling thread
+//! and sled's own threads. A panic on any other thread in that time, such as one that serves health
+//! checks, is a bug in Highwater and still exits the process.
+
+use std::any::Any;
+use std::cell::Cell;
+use std::io::Write as _;
+use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The prefix of sled's thread names.
+const SLED_THREADS: &str = "sled-";
+
+/// The number of active [`catch_panics`] calls in the process.
+static GUARDS: AtomicU32 = AtomicU32::new(0);
+/// The message of the last panic caught under a guard, on any thread.
+static CAUGHT: Mutex<Option<String>> = Mutex::new(None);
+
+thread_local! {
+    /// The number of active `catch_panics` calls on this thread.
+    static THREAD_GUARDS: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Installs the panic hook. A panic on any thread outside [`catch_panics`] then prints one line and
+/// exits with code 1.
+pub fn install() {
+    std::panic::set_hook(Box::new(|info| {
+        let text = describe(info);
+        if is_guarded() {
+            *caught() = Some(text);
+            return;
+        }
+        exit_process(&text);
+    }));
+}
+
+/// Returns whether a guard covers the current thread.
+fn is_guarded() -> bool {
+    let current = std::thread::current();
+    let is_sled_thread = || {
+        current
+            .name()
+            .is_some_and(|name| name.starts_with(SLED_THREADS))
+    };
+    0 < THREAD_GUARDS.get() || (0 < GUARDS.load(Ordering::SeqCst) && is_sled_thread())
+}
+
+/// Runs `work` and turns a panic into an error. Covers the calling thread and, if the hook is
+/// installed, sled's threads.
+///
+/// If one of sled's threads panicked, the result of `work` is dropped even if it succeeded.
+pub(crate) fn catch_panics<T>(work: impl FnOnce() -> T) -> Result<T, PanicError> {
+    let guard = Guard::acquire();
+    // Unwind safety: any state that `work` leaves inconsistent is dropped with it and never read.
+    let result = catch_unwind(AssertUnwindSafe(work));
+    drop(guard);
+    let said = caught().take();
+    match (result, said) {
+        (Ok(value), None) => Ok(value),
+        (Ok(_), Some(text)) => Err(PanicError { text }),
+        (Err(payload), said) => Err(PanicError {
+            text: said.unwrap_or_else(|| message(payload.as_ref())),
+        }),
+    }
+}
+
+/// A panic caught by [`catch_panics`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub(crate) struct PanicError {
+    text: String,
+}
+
+struct Guard;
+
+impl Guard {
+    fn acquire() -> Self {
+        GUARDS.fetch_add(1, Ordering::SeqCst);
+        THREAD_GUARDS.set(THREAD_GUARDS.get() + 1);
+        Self
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        THREAD_GUARDS.set(THREAD_GUARDS.get() - 1);
+        GUARDS.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+fn caught() -> MutexGuard<'static, Option<String>> {
+    CAUGHT.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn describe(info: &PanicHookInfo<'_>) -> String {
+    let text = message(info.payload());
+    match info.location() {
+        Some(location) => format!("{text} (at {}:{})", location.file(), location.line()),
+        None => text,
+    }
+}
+
+/// Returns the panic's message on one line.
+fn message(payload: &(dyn Any + Send)) -> String {
+    let text = payload
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("a panic without a message");
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[expect(
+    clippy::exit,
+    reason = "a node with a dead thread must not go on, and unwinding ends only the thread"
+)]
+fn exit_process(text: &str) {
+    let line = format!("highwater: internal error, the process ends: {text}; please report this\n");
+    // If stderr is closed, there is nowhere to report that.
+    drop(std::io::stderr().write_all(line.as_bytes()));
+    std::process::exit(1);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Output};
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn guarded_panic_becomes_error() {
+        // Tests do not install the hook, because it would exit the test process. The message
+        // therefore comes from the payload.
+        let panicked = catch_panics(|| panic!("page 7\n is damaged")).unwrap_err();
+
+        assert_eq!(panicked.to_string(), "page 7 is damaged");
+        assert_eq!(catch_panics(|| 7), Ok(7));
+    }
+
+    const CHILD: &str = "HIGHWATER_TEST_PANIC";
+
+    /// Runs the named test in a child process, which the hook is free to exit.
+    fn child(test: &str) -> Output {
+        Command::new(std::env::current_exe().unwrap())
+            .args([
+                "--exact",
+                &format!("panic_guard::tests::{test}"),
+                "--nocapture",
+            ])
+            .env(CHILD, "1")
+            .output()
+            .unwrap()
+    }
+
+    fn is_child() -> bool {
+        std::env::var_os(CHILD).is_some()
+    }
+
+    #[test]
+    fn a_panic_of_any_thread_ends_the_process_with_one_line_and_exit_1() {
+        if is_child() {
+            install();
+            drop(thread::spawn(|| panic!("the\nqueue is gone")).join());
+            return;
+        }
+
+        let output = child("a_panic_of_any_thread_ends_the_process_with_one_line_and_exit_1");
+
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1));
+        assert_eq!(said.lines().count(), 1, "{said}");
+        assert!(said.starts_with(
+            "highwater: internal error, the process ends: the queue is gone (at crates/server/src/panic_guard.rs:"
+        ));
+    }
+
+    /// Panics on a thread with this name while a guard is held, and returns the guard's result.
+    fn panic_on_thread(name: &str) -> Result<u32, PanicError> {
+        catch_panics(|| {
+            let other = thread::Builder::new().name(name.to_owned());
+            let other = other.spawn(|| panic!("page 7 is damaged")).unwrap();
+            drop(other.join());
+            7
+        })
+    }
+
+    #[test]
+    fn a_panic_of_a_thread_of_sleds_under_the_guard_is_an_error_and_the_process_goes_on() {
+        if is_child() {
+            install();
+            let panicked = panic_on_thread("sled-io-3").unwrap_err().to_string();
+            assert!(
+                panicked.starts_with("page 7 is damaged (at crates/server/src/panic_guard.rs:")
+            );
+            assert_eq!(catch_panics(|| 7), Ok(7));
+            drop(std::io::stdout().write_all(b"went on\n"));
+            return;
+        }
+
+        let output = child(
+            "a_panic_of_a_thread_of_sleds_under_the_guard_is_an_error_and_the_process_goes_on",
+        );
+
+        assert_eq!(output.status.code(), Some(0));
+        assert!(
+            String::from_utf8(output.stdout)
+                .unwrap()
+                .contains("went on")
+        );
+        assert_eq!(output.stderr, b"");
+    }
+
+    #[test]
+    fn a_panic_of_a_thread_that_serves_meanwhile_is_no_damage_and_ends_the_process() {
+        if is_child() {
+            install();
+            drop(panic_on_thread("tokio-rt-worker"));
+            drop(std::io::stdout().write_all(b"went on\n"));
+            return;
+        }
+
+        let output =
+            child("a_panic_of_a_thread_that_serves_meanwhile_is_no_damage_and_ends_the_process");
+
+        assert_eq!(output.status.code(), Some(1));
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            said.starts_with("highwater: internal error, the process ends: page 7 is damaged"),
+            "{said}"
+        );
+        assert!(
+            !String::from_utf8(output.stdout)
+                .unwrap()
+                .contains("went on")
+        );
+    }
+}

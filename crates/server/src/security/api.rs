@@ -1,0 +1,62 @@
+//! TLS for the API listeners.
+
+use std::sync::Arc;
+
+use highwater_common::trust;
+use rustls::ServerConfig;
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use super::SecurityError;
+use super::reloadable::{Material, Source};
+use crate::config::CertificateFiles;
+
+/// The TLS configuration for client connections. It always reflects the latest certificate.
+#[derive(Debug, Clone)]
+pub(crate) struct ApiTls {
+    latest: watch::Receiver<Arc<ServerConfig>>,
+}
+
+impl ApiTls {
+    pub(super) fn new(latest: watch::Receiver<Arc<ServerConfig>>) -> Self {
+        Self { latest }
+    }
+
+    /// Returns an acceptor for one new connection.
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        Arc::clone(&self.latest.borrow()).into()
+    }
+}
+
+/// The certificate and key files of the API.
+#[derive(Debug)]
+pub(super) struct ApiFiles(pub(super) CertificateFiles);
+
+impl Source for ApiFiles {
+    type Contents = [Vec<u8>; 2];
+    type Material = ServerConfig;
+    const PORT: &'static str = "api";
+
+    fn read(&self) -> Result<Self::Contents, SecurityError> {
+        self.0.read()
+    }
+
+    fn build(&self, contents: &Self::Contents) -> Result<Material<ServerConfig>, SecurityError> {
+        let own = self.0.parse(contents)?;
+        #[expect(
+            clippy::expect_used,
+            reason = "the library's own versions go with its own ciphers"
+        )]
+        let config = ServerConfig::builder_with_provider(trust::provider())
+            .with_safe_default_protocol_versions()
+            .expect("ring has ciphers for each version");
+        let mut config = config
+            .with_no_client_auth()
+            .with_cert_resolver(own.resolver);
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Ok(Material {
+            value: config,
+            expires: Some(own.expires),
+        })
+    }
+}

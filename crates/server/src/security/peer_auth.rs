@@ -1,0 +1,360 @@
+//! Mutual authentication of peer connections. If it is configured, both sides prove that they
+//! belong to the cluster before either reads a peer message.
+//!
+//! With certificates, mutual TLS does the authentication. With a cluster secret, TLS only encrypts,
+//! and each side proves that it has the secret with a keyed hash bound to this TLS connection. A
+//! caller that fails gets no information: the listener closes the connection.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use highwater_common::trust;
+use rustls::pki_types::ServerName;
+use rustls::{ConnectionCommon, SideData};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf, join, split};
+use tokio::sync::watch;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::peers::PeerTls;
+use super::secret::{PROOF_BYTES, Side};
+use crate::host::Socket;
+use crate::types::Address;
+
+/// The TLS exporter label for the channel binding.
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-highwater-cluster-secret";
+/// The byte that the listener sends after it accepts the caller's certificate. TLS 1.3 gives the
+/// caller no such confirmation.
+const ACCEPTED: u8 = 1;
+
+/// Authenticates new peer connections. Clones share the configuration. The default accepts every
+/// connection, without TLS.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PeerAuth {
+    latest: Option<watch::Receiver<Arc<PeerTls>>>,
+}
+
+/// The reason why peer authentication failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerAuthError {
+    /// The TLS handshake failed, for example because a certificate was rejected.
+    #[error("{reason}")]
+    Tls { reason: String },
+    /// The other side did not prove that it has the cluster secret.
+    #[error("it has another cluster secret")]
+    WrongSecret,
+    /// The other side closed the connection after the TLS handshake, so it probably rejected this
+    /// node.
+    #[error(
+        "it ends the connection unheard: give both nodes the same cluster secret, or certificates of one authority"
+    )]
+    Rejected,
+    /// The other side closed the connection during the TLS handshake.
+    #[error(
+        "it ends the connection at once: it is stopping, or protected in another way than this node"
+    )]
+    Closed,
+    /// The connection failed.
+    #[error(transparent)]
+    Connection(io::Error),
+}
+
+impl From<io::Error> for PeerAuthError {
+    fn from(error: io::Error) -> Self {
+        match trust::describe_tls_failure(&error) {
+            Some(reason) => Self::Tls { reason },
+            None => Self::Connection(error),
+        }
+    }
+}
+
+impl PeerAuth {
+    pub(super) fn new(latest: watch::Receiver<Arc<PeerTls>>) -> Self {
+        Self {
+            latest: Some(latest),
+        }
+    }
+
+    fn latest(&self) -> Option<Arc<PeerTls>> {
+        let latest = self.latest.as_ref()?;
+        Some(Arc::clone(&latest.borrow()))
+    }
+
+    /// Authenticates an incoming connection and returns the encrypted socket. On failure, the
+    /// caller receives no information.
+    pub(crate) async fn accept(&self, socket: Socket) -> Result<Socket, PeerAuthError> {
+        let Some(tls) = self.latest() else {
+            return Ok(socket);
+        };
+        let Socket {
+            reads,
+            writes,
+            peer,
+        } = socket;
+        let acceptor = TlsAcceptor::from(Arc::clone(&tls.server));
+        let mut stream = acceptor.accept(join(reads, writes)).await?;
+        if let Some(secrets) = &tls.secrets {
+            let channel_binding = channel_binding(stream.get_ref().1)?;
+            let mut proof = [0; PROOF_BYTES];
+            stream.read_exact(&mut proof).await?;
+            if !secrets.verify(Side::Dialer, &channel_binding, &proof) {
+                return Err(PeerAuthError::WrongSecret);
+            }
+            let own = secrets.proof(Side::Listener, &channel_binding);
+            stream.write_all(&own).await?;
+        } else {
+            stream.write_all(&[ACCEPTED]).await?;
+        }
+        stream.flush().await?;
+        let (reads, writes) = split(stream);
+        Ok(Socket::new((EofTolerantReader(reads), writes), peer))
+    }
+
+    /// Authenticates an outgoing connection in both directions and returns the encrypted socket.
+    pub(crate) async fn connect(
+        &self,
+        socket: Socket,
+        to: &Address,
+    ) -> Result<Socket, PeerAuthError> {
+        let Some(tls) = self.latest() else {
+            return Ok(socket);
+        };
+        let Socket {
+            reads,
+            writes,
+            peer,
+        } = socket;
+        let name = match &tls.secrets {
+            // With a secret, the server name is not verified.
+            Some(_) => "highwater",
+            None => to.host().trim_matches(['[', ']']),
+        };
+        let name = ServerName::try_from(name.to_owned());
+        let name = name.map_err(|_no_name| PeerAuthError::Tls {
+            reason: format!("{} is a name that no certificate can have", to.host()),
+        })?;
+        let connector = TlsConnector::from(Arc::clone(&tls.client));
+        let connected = connector.connect(name, join(reads, writes)).await;
+        let mut stream = connected.map_err(|error| match unheard(error) {
+            PeerAuthError::Rejected => PeerAuthError::Closed,
+            error => error,
+        })?;
+        if let Some(secrets) = &tls.secrets {
+            let channel_binding = channel_binding(stream.get_ref().1)?;
+            let own = secrets.proof(Side::Dialer, &channel_binding);
+            stream.write_all(&own).await.map_err(unheard)?;
+            stream.flush().await.map_err(unheard)?;
+            let mut proof = [0; PROOF_BYTES];
+            stream.read_exact(&mut proof).await.map_err(unheard)?;
+            if !secrets.verify(Side::Listener, &channel_binding, &proof) {
+                return Err(PeerAuthError::WrongSecret);
+            }
+        } else {
+            stream.read_u8().await.map_err(unheard)?;
+        }
+        let (reads, writes) = split(stream);
+        Ok(Socket::new((EofTolerantReader(reads), writes), peer))
+    }
+}
+
+/// Derives the channel binding: bytes that are unique to this TLS connection and known only to its
+/// two sides.
+pub(super) fn channel_binding<S: SideData>(
+    connection: &ConnectionCommon<S>,
+) -> Result<[u8; 32], PeerAuthError> {
+    let derived = connection.export_keying_material([0; 32], EXPORTER_LABEL, None);
+    derived.map_err(|error| PeerAuthError::Tls {
+        reason: error.to_string(),
+    })
+}
+
+/// Treats a closed or reset connection as a rejection, because that is how a listener rejects a
+/// caller.
+fn unheard(error: io::Error) -> PeerAuthError {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => PeerAuthError::Rejected,
+        _ => error.into(),
+    }
+}
+
+/// A reader that treats a missing TLS `close_notify` as a normal end of stream. A killed process
+/// sends none, and peer frames carry their own length, so truncation is still detected.
+#[derive(Debug)]
+struct EofTolerantReader<R>(R);
+
+impl<R: AsyncRead + Unpin> AsyncRead for EofTolerantReader<R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = ready!(Pin::new(&mut self.0).poll_read(context, into));
+        Poll::Ready(match read {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            read => read,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+    use std::path::Path;
+
+    use tokio::io::{copy_bidirectional, duplex};
+
+    use super::*;
+    use crate::config::{CertificateFiles, PeerAuthConfig};
+    use crate::security::peers::PeerTls;
+    use crate::security::secret::Secrets;
+    use crate::security::testing::{TestCa, load_peer_auth, write};
+
+    fn secret(directory: &Path, text: &str) -> PeerAuth {
+        let path = directory.join(text.replace('\n', "+"));
+        let lines: Vec<String> = text.lines().map(|line| line.repeat(40)).collect();
+        load_peer_auth(PeerAuthConfig::Secret(write(&path, &lines.join("\n"))))
+    }
+
+    fn certificates(own: CertificateFiles, authorities: &Path) -> PeerAuth {
+        load_peer_auth(PeerAuthConfig::Certificates {
+            own,
+            ca_file: authorities.to_owned(),
+        })
+    }
+
+    fn sockets() -> (Socket, Socket) {
+        let at = SocketAddr::from(([127, 0, 0, 1], 1));
+        let (one, other) = duplex(64 * 1024);
+        (Socket::new(split(one), at), Socket::new(split(other), at))
+    }
+
+    fn address() -> Address {
+        "127.0.0.1:1".parse().unwrap()
+    }
+
+    /// Connects the two sides, and returns the errors of the listener and the caller, if any.
+    async fn handshake(listener_auth: &PeerAuth, caller_auth: &PeerAuth) -> [Option<String>; 2] {
+        let (one, other) = sockets();
+        let address = address();
+        let admitted = async { listener_auth.accept(one).await };
+        let passed = async { caller_auth.connect(other, &address).await };
+        match tokio::join!(admitted, passed) {
+            (Ok(mut ours), Ok(mut theirs)) => {
+                theirs.writes.write_all(b"hello").await.unwrap();
+                theirs.writes.flush().await.unwrap();
+                drop(theirs);
+                let mut said = String::new();
+                ours.reads.read_to_string(&mut said).await.unwrap();
+                assert_eq!(said, "hello", "and an end that is none of TLS");
+                [None, None]
+            }
+            (admitted, passed) => {
+                [admitted.err(), passed.err()].map(|error| error.map(|error| error.to_string()))
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn only_peers_with_matching_credentials_authenticate() {
+        let guard = tempfile::tempdir().unwrap();
+        let directory = guard.path();
+        let (ours, theirs) = (TestCa::new("ours"), TestCa::new("theirs"));
+        let (one, two) = (ours.file(directory, "1"), theirs.file(directory, "2"));
+        let both = directory.join("both");
+        let pem = [&one, &two].map(|path| std::fs::read_to_string(path).unwrap());
+        std::fs::write(&both, pem.concat()).unwrap();
+        let node = certificates(ours.node(directory, "node"), &one);
+        let [secret_one, secret_two] = ["a", "b"].map(|text| secret(directory, text));
+        let rotating = secret(directory, "a\nb");
+
+        let unknown = Some("its certificate is from an unknown authority");
+        let distrusted = Some("it does not believe the certificate that it was shown");
+        let other_secret = Some("it has another cluster secret");
+        let unheard = Some(
+            "it ends the connection unheard: give both nodes the same cluster secret, or certificates of one authority",
+        );
+        for (name, listener_auth, caller_auth, expected) in [
+            ("one secret", &secret_one, &secret_one, [None, None]),
+            ("the old one", &rotating, &secret_one, [None, None]),
+            ("the new one", &secret_two, &rotating, [None, None]),
+            (
+                "another secret",
+                &secret_one,
+                &secret_two,
+                [other_secret, unheard],
+            ),
+            ("one authority", &node, &node, [None, None]),
+            (
+                "while an authority takes the other's place",
+                &certificates(theirs.node(directory, "new"), &both),
+                &certificates(ours.node(directory, "old"), &both),
+                [None, None],
+            ),
+            (
+                "another authority",
+                &node,
+                &certificates(theirs.node(directory, "other"), &both),
+                [unknown, distrusted],
+            ),
+            (
+                "an impostor",
+                &certificates(theirs.node(directory, "impostor"), &both),
+                &node,
+                [distrusted, unknown],
+            ),
+            (
+                "too late",
+                &node,
+                &certificates(ours.node_until(directory, "late", 2020), &one),
+                [Some("its certificate has expired"), distrusted],
+            ),
+            (
+                "a secret where certificates count",
+                &node,
+                &secret_one,
+                [unknown, distrusted],
+            ),
+            (
+                "certificates where a secret counts",
+                &secret_one,
+                &node,
+                [distrusted, unknown],
+            ),
+        ] {
+            let said = handshake(listener_auth, caller_auth).await;
+
+            let said = said.each_ref().map(Option::as_deref);
+            assert_eq!(said, expected, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn man_in_the_middle_cannot_relay_proofs() {
+        let guard = tempfile::tempdir().unwrap();
+        let node = secret(guard.path(), "a");
+        let own = PeerTls::with_secrets(Secrets::parse(&[b'x'; 32]).unwrap());
+        let ((caller, near), (far, listener)) = (sockets(), sockets());
+        let man_in_the_middle = async {
+            let near = join(near.reads, near.writes);
+            let far = join(far.reads, far.writes);
+            let near = TlsAcceptor::from(Arc::clone(&own.server)).accept(near);
+            let name = ServerName::try_from("highwater").unwrap();
+            let far = TlsConnector::from(Arc::clone(&own.client)).connect(name, far);
+            let (near, far) = tokio::join!(near, far);
+            // Relay the bytes, so that each side believes it is talking to the other node.
+            drop(copy_bidirectional(&mut near.unwrap(), &mut far.unwrap()).await);
+        };
+        let address = address();
+        let admitted = async { node.accept(listener).await.err() };
+        let passed = async { node.connect(caller, &address).await.err() };
+
+        let (admitted, passed, ()) = tokio::join!(admitted, passed, man_in_the_middle);
+
+        assert!(matches!(admitted, Some(PeerAuthError::WrongSecret)));
+        assert!(
+            matches!(passed, Some(PeerAuthError::Rejected)),
+            "{passed:?}"
+        );
+    }
+}

@@ -1,0 +1,343 @@
+//! Sequence headroom: how many values remain and when they will run out. It feeds sequence
+//! responses, metrics and the leader's exhaustion warnings.
+//!
+//! Usage rates come from the store's `RateTracker`. The scan of all sequences runs on demand and is
+//! cached, because scanning a million sequences takes a large fraction of a second.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use highwater_common::sequence::SequenceName;
+use tokio::time::{Instant, sleep};
+
+use crate::consensus::Consensus;
+use crate::host;
+use crate::store::{RateTracker, Rates};
+use crate::table::{Sequence, Table};
+use crate::telemetry::events::{Event, Events};
+
+/// How many of the fullest sequences, and how many of the busiest, get their own metrics. The rest
+/// are aggregated.
+const REPORTED_MAX: usize = 25;
+/// A scan is cached for this multiple of its duration, so scans use at most 2% of one CPU.
+const SCAN_CACHE_FACTOR: u32 = 50;
+/// How often the leader checks whether a warning is due.
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
+/// Percentages of used values at which the leader warns, highest first.
+const WARN_AT: [u8; 3] = [95, 90, 80];
+/// A sequence is near exhaustion at this used ratio, or if it will be exhausted within
+/// `NEAR_END_SECONDS`.
+const NEAR_END_RATIO: f64 = 0.8;
+const NEAR_END_SECONDS: u64 = 30 * 24 * 60 * 60;
+
+/// How close one sequence is to exhaustion.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Headroom {
+    /// The high-water mark.
+    pub(crate) high: Option<u64>,
+    /// The number of values left.
+    pub(crate) remaining: u128,
+    /// The fraction of all values that is used, from 0 to 1.
+    pub(crate) used_ratio: f64,
+    /// The usage rate over the last few minutes. `None` during the node's first second.
+    pub(crate) ids_per_second: Option<f64>,
+    /// Time until exhaustion at the current rate. `None` if the rate is zero or unknown.
+    pub(crate) exhausted_in_seconds: Option<u64>,
+}
+
+impl Headroom {
+    pub(crate) fn of(name: &SequenceName, sequence: &Sequence, rates: Option<&Rates>) -> Self {
+        Self::with_rate(sequence, rates.map(|rates| rates.rate(name, sequence)))
+    }
+
+    /// Computes the headroom of a sequence whose high-water mark rises by `rate` per second.
+    pub(crate) fn with_rate(sequence: &Sequence, rate: Option<f64>) -> Self {
+        let settings = &sequence.settings;
+        let remaining = settings.remaining_above(sequence.high);
+        let increment = float(settings.increment().get().into());
+        let ids_per_second = rate.map(|rate| rate / increment);
+        let moving = ids_per_second.filter(|rate| 0.0 < *rate);
+        Self {
+            high: sequence.high,
+            remaining,
+            used_ratio: used_ratio(remaining, settings.remaining_above(None)),
+            ids_per_second,
+            exhausted_in_seconds: moving.map(|rate| whole(float(remaining) / rate)),
+        }
+    }
+
+    /// Returns true if the sequence needs an operator's attention.
+    pub(crate) fn is_near_exhaustion(&self) -> bool {
+        let soon = self.exhausted_in_seconds;
+        NEAR_END_RATIO <= self.used_ratio || soon.is_some_and(|soon| soon < NEAR_END_SECONDS)
+    }
+
+    /// Returns the highest percentage in `WARN_AT` that the sequence has reached.
+    fn warning(&self) -> Option<u8> {
+        let reached = |at: &u8| f64::from(*at) / 100.0 <= self.used_ratio;
+        WARN_AT.into_iter().find(reached)
+    }
+}
+
+/// The result of one scan of all sequences that are not retired.
+#[derive(Debug, Default)]
+pub(crate) struct Overview {
+    /// The fullest and the busiest sequences.
+    pub(crate) reported: BTreeMap<SequenceName, Headroom>,
+    /// The number of other sequences.
+    pub(crate) others: usize,
+    /// The combined usage rate of the other sequences.
+    pub(crate) others_ids_per_second: f64,
+}
+
+impl Overview {
+    fn of(table: &Table, rates: Option<&Rates>) -> Self {
+        let (mut fullest, mut busiest) = (Top::default(), Top::default());
+        let (mut count, mut ids_per_second) = (0, 0.0);
+        let mut in_order = rates.map(Rates::in_order);
+        for (name, sequence) in table.iter().filter(|(_, sequence)| !sequence.retired) {
+            let rise = in_order.as_mut().map(|rate| rate(name, &sequence));
+            let headroom = Headroom::with_rate(&sequence, rise);
+            let rate = headroom.ids_per_second.unwrap_or(0.0);
+            count += 1;
+            ids_per_second += rate;
+            fullest.add(whole(headroom.used_ratio * 1e15), name);
+            busiest.add(whole(rate * 1e3), name);
+        }
+        let names = fullest.names().chain(busiest.names());
+        let reported = names.filter_map(|name| {
+            let headroom = Headroom::of(&name, &table.get(&name)?, rates);
+            Some((name, headroom))
+        });
+        let reported: BTreeMap<_, _> = reported.collect();
+        let reported_rates = reported
+            .values()
+            .filter_map(|headroom| headroom.ids_per_second);
+        Self {
+            others: count - reported.len(),
+            others_ids_per_second: (ids_per_second - reported_rates.sum::<f64>()).max(0.0),
+            reported,
+        }
+    }
+}
+
+/// The `REPORTED_MAX` names with the highest scores.
+#[derive(Default)]
+struct Top(BinaryHeap<Reverse<(u64, SequenceName)>>);
+
+impl Top {
+    fn add(&mut self, score: u64, name: &SequenceName) {
+        let least = self.0.peek().map(|Reverse((least, _))| *least);
+        if self.0.len() < REPORTED_MAX || least < Some(score) {
+            self.0.push(Reverse((score, name.clone())));
+        }
+        if REPORTED_MAX < self.0.len() {
+            self.0.pop();
+        }
+    }
+
+    fn names(self) -> impl Iterator<Item = SequenceName> {
+        self.0.into_iter().map(|Reverse((_, name))| name)
+    }
+}
+
+/// A monitor that scans sequences for approaching exhaustion. Clones share the cached scan.
+#[derive(Debug, Clone)]
+pub(crate) struct HeadroomMonitor {
+    consensus: Consensus,
+    rate_tracker: RateTracker,
+    last: Arc<Mutex<Option<CachedOverview>>>,
+}
+
+#[derive(Debug, Clone)]
+struct CachedOverview {
+    overview: Arc<Overview>,
+    until: Instant,
+}
+
+impl HeadroomMonitor {
+    /// Creates a monitor for this node's table.
+    pub(crate) fn new(consensus: Consensus, rate_tracker: RateTracker) -> Self {
+        Self {
+            consensus,
+            rate_tracker,
+            last: Arc::default(),
+        }
+    }
+
+    /// Returns the rates at which high-water marks rise.
+    pub(crate) fn rates(&self) -> Option<Rates> {
+        self.rate_tracker.rates()
+    }
+
+    /// Returns the cached scan if it is still valid, and otherwise scans all sequences.
+    pub(crate) async fn overview(&self) -> Arc<Overview> {
+        let last = self
+            .last
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        if let Some(last) = last.filter(|last| Instant::now() < last.until) {
+            return last.overview;
+        }
+        let (table, rates) = (self.consensus.tables().table(), self.rates());
+        let started = Instant::now();
+        let overview = host::blocking(move || Overview::of(&table, rates.as_ref())).await;
+        // The scan fails only during shutdown.
+        let overview = Arc::new(overview.unwrap_or_default());
+        let cached = CachedOverview {
+            overview: Arc::clone(&overview),
+            until: Instant::now() + started.elapsed() * SCAN_CACHE_FACTOR,
+        };
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(cached);
+        overview
+    }
+
+    /// Warns of sequences that near exhaustion or have a usage spike. Runs until the node stops,
+    /// but warns only while it is the leader.
+    pub(crate) async fn run_warnings(self, events: Events) {
+        let mut warned = BTreeMap::new();
+        let mut spikes = Vec::new();
+        loop {
+            sleep(WARN_INTERVAL).await;
+            if self.consensus.leadership().is_none() {
+                continue;
+            }
+            let overview = self.overview().await;
+            warned = warn_of_exhaustion(&overview, &warned, &events);
+            spikes = self.warn_of_spikes(&spikes, &events);
+        }
+    }
+
+    fn warn_of_spikes(&self, warned: &[SequenceName], events: &Events) -> Vec<SequenceName> {
+        let spikes = self.rate_tracker.spikes();
+        for one in spikes.iter().filter(|one| !warned.contains(&one.sequence)) {
+            tracing::warn!(
+                sequence = %one.sequence,
+                ids_per_second = whole(one.now),
+                mean_of_a_day = one.mean,
+                "a sequence is used up more than ten times as fast as it was over the last day: look for a client that leases without need"
+            );
+            events.publish(Event::BurnRate {
+                sequence: one.sequence.clone(),
+                ids_per_second: whole(one.now),
+            });
+        }
+        spikes.iter().map(|one| one.sequence.clone()).collect()
+    }
+}
+
+/// Warns of each threshold newly reached since `warned`. Returns the threshold that each sequence
+/// has now reached.
+fn warn_of_exhaustion(
+    overview: &Overview,
+    warned: &BTreeMap<SequenceName, u8>,
+    events: &Events,
+) -> BTreeMap<SequenceName, u8> {
+    let due = overview.reported.iter().filter_map(|(name, headroom)| {
+        let at = headroom.warning()?;
+        if warned.get(name) < Some(&at) {
+            tracing::warn!(
+                sequence = %name,
+                used_percent = at,
+                remaining = %headroom.remaining,
+                exhausted_in_seconds = headroom.exhausted_in_seconds,
+                "a sequence comes near its end: raise its max_value, or create another one"
+            );
+            events.publish(Event::NearExhaustion {
+                sequence: name.clone(),
+                used_percent: at,
+                exhausted_in_seconds: headroom.exhausted_in_seconds,
+            });
+        }
+        Some((name.clone(), at))
+    });
+    due.collect()
+}
+
+fn used_ratio(remaining: u128, all: u128) -> f64 {
+    if all == 0 {
+        1.0
+    } else {
+        float(all - remaining) / float(all)
+    }
+}
+
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a ratio or a rate for people: 53 bits are plenty"
+)]
+pub(crate) fn float(number: u128) -> f64 {
+    number as f64
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "it is no less than 0, and what is too large becomes the largest"
+)]
+fn whole(number: f64) -> u64 {
+    number as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use highwater_common::sequence::{RangeCount, Settings};
+
+    use super::*;
+
+    /// A sequence of a hundred values, of which so many are used up.
+    fn used(high: u64) -> Sequence {
+        Sequence {
+            settings: Settings::new(1, 1, 100, RangeCount::ONE).unwrap(),
+            high: Some(high),
+            last_grant_index: None,
+            retired: false,
+        }
+    }
+
+    #[test]
+    fn overview_reports_the_fullest_sequences_and_counts_the_rest() {
+        let mut table = Table::default();
+        for high in 1..=100 {
+            table.restore(format!("s{high}").parse().unwrap(), used(high));
+        }
+        let retired = Sequence {
+            retired: true,
+            ..used(100)
+        };
+        table.restore("retired".parse().unwrap(), retired);
+
+        let overview = Overview::of(&table, None);
+
+        let reported = overview
+            .reported
+            .values()
+            .filter_map(|headroom| headroom.high);
+        let reported: BTreeSet<u64> = reported.collect();
+        let fullest = 101 - u64::try_from(REPORTED_MAX).unwrap()..=100;
+        assert!(fullest.into_iter().all(|high| reported.contains(&high)));
+        assert!(overview.reported.len() <= 2 * REPORTED_MAX);
+        assert_eq!(overview.reported.len() + overview.others, 100);
+    }
+
+    #[test]
+    fn highest_reached_warning_threshold_is_remembered() {
+        let name: SequenceName = "s".parse().unwrap();
+        let overview = |high| Overview {
+            reported: [(name.clone(), Headroom::of(&name, &used(high), None))].into(),
+            ..Overview::default()
+        };
+
+        let mut warned = warn_of_exhaustion(&overview(79), &BTreeMap::new(), &Events::default());
+        assert_eq!(warned, BTreeMap::new());
+        for (high, at) in [(80, 80), (89, 80), (90, 90), (95, 95), (100, 95)] {
+            warned = warn_of_exhaustion(&overview(high), &warned, &Events::default());
+            assert_eq!(warned, BTreeMap::from([(name.clone(), at)]), "{high}");
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! Quotas per token and per sequence name prefix (bounded resources, I9). They keep a faulty client
+//! or a stolen token from exhausting a sequence or overloading the node.
+//!
+//! Each node enforces its quotas independently, so a cluster of three nodes may serve up to three
+//! times the limit.
+
+use std::num::{NonZeroU32, NonZeroU64};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use highwater_common::sequence::{RangeCount, Scope, SequenceName, TokenLimits};
+use tokio::time::Instant;
+
+use super::key_shares::KeyUsage;
+use crate::config::QuotaRule;
+use crate::table::GrantPart;
+
+/// Burst allowance for requests: one second's worth, so concurrent clients need not space their
+/// requests evenly.
+const REQUESTS_BURST: Duration = Duration::from_secs(1);
+/// Burst allowance for values: one minute's worth. Clients lease about 10 s of ids at a time and
+/// prefetch the next range.
+const IDS_BURST: Duration = Duration::from_secs(60);
+
+/// A set of limits and the usage charged against them.
+#[derive(Debug)]
+pub(crate) struct Quota {
+    limits: TokenLimits,
+    created: Instant,
+    requests: RateLimiter,
+    ids: RateLimiter,
+    connections: AtomicU32,
+    keys: KeyUsage,
+}
+
+/// The quota that a request exceeded.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum QuotaError {
+    /// The request rate is exceeded.
+    #[error("more than {limit} requests a second")]
+    Requests {
+        /// Requests per second.
+        limit: NonZeroU32,
+        /// Time until another request is allowed.
+        wait: Duration,
+    },
+    /// The rate of leased values is exceeded.
+    #[error("more than {limit} values a second")]
+    Ids {
+        /// Values per second.
+        limit: NonZeroU64,
+        /// Time until this many values are allowed.
+        wait: Duration,
+    },
+    /// The lease is too large ever to be served.
+    #[error("a lease of {requested} values is too large here: lease at most {limit} at once")]
+    Lease {
+        /// The number of values requested.
+        requested: u64,
+        /// The maximum number of values.
+        limit: u64,
+    },
+    /// The token has exhausted its share of the idempotency keys.
+    #[error("the token has used up its share of the recent idempotency keys")]
+    Keys,
+    /// The connection limit is reached.
+    #[error("more than {limit} connections at once")]
+    Connections {
+        /// Maximum concurrent connections.
+        limit: NonZeroU32,
+    },
+}
+
+impl QuotaError {
+    /// Returns the time after which a retry may succeed, or `None` if it never will.
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        match self {
+            Self::Requests { wait, .. } | Self::Ids { wait, .. } => Some(*wait),
+            // A connection may close, or a key may age, at any moment.
+            Self::Connections { .. } | Self::Keys => Some(Duration::ZERO),
+            Self::Lease { .. } => None,
+        }
+    }
+}
+
+impl Quota {
+    /// Creates a quota with no usage.
+    pub(super) fn new(limits: TokenLimits) -> Self {
+        Self {
+            limits,
+            created: Instant::now(),
+            requests: RateLimiter::default(),
+            ids: RateLimiter::default(),
+            connections: AtomicU32::new(0),
+            keys: KeyUsage::default(),
+        }
+    }
+
+    pub(crate) fn limits(&self) -> &TokenLimits {
+        &self.limits
+    }
+
+    /// Returns the token's recent idempotency key usage.
+    pub(super) fn key_usage(&self) -> &KeyUsage {
+        &self.keys
+    }
+
+    /// Charges one request. Fails without charging if it exceeds the rate.
+    pub(super) fn charge_request(&self) -> Result<(), QuotaError> {
+        let Some(limit) = self.limits.requests_per_second else {
+            return Ok(());
+        };
+        let result =
+            self.requests
+                .try_acquire(1, limit.into(), REQUESTS_BURST, self.created.elapsed());
+        result.map_err(|wait| QuotaError::Requests { limit, wait })
+    }
+
+    /// Charges the values of a request's leases, whether or not they are later granted. Fails
+    /// without charging if they exceed a limit.
+    pub(super) fn charge_ids(
+        &self,
+        counts: impl Iterator<Item = RangeCount>,
+    ) -> Result<(), QuotaError> {
+        let lease_max = self
+            .limits
+            .lease_max
+            .map_or(u64::MAX, |max| max.get().into());
+        let mut all = 0_u64;
+        for count in counts {
+            let requested = count.get().into();
+            if lease_max < requested {
+                let limit = lease_max;
+                return Err(QuotaError::Lease { requested, limit });
+            }
+            all = all.saturating_add(requested);
+        }
+        let Some(rate) = self.limits.ids_per_second else {
+            return Ok(());
+        };
+        let limit = rate.get().saturating_mul(IDS_BURST.as_secs());
+        if limit < all {
+            return Err(QuotaError::Lease {
+                requested: all,
+                limit,
+            });
+        }
+        let result = self
+            .ids
+            .try_acquire(all, rate, IDS_BURST, self.created.elapsed());
+        result.map_err(|wait| QuotaError::Ids { limit: rate, wait })
+    }
+
+    /// Charges values that a request discards. Returns false without charging if they exceed the
+    /// rate.
+    pub(super) fn charge_discarded(&self, values: u64) -> bool {
+        let take = |rate| {
+            self.ids
+                .try_acquire(values, rate, IDS_BURST, self.created.elapsed())
+        };
+        self.limits
+            .ids_per_second
+            .is_none_or(|rate| take(rate).is_ok())
+    }
+
+    /// Takes a connection permit. Fails if the connection limit is reached.
+    pub(crate) fn connect(self: &Arc<Self>) -> Result<TokenConnectionPermit, QuotaError> {
+        let max = self.limits.connections;
+        let increment = |open: u32| {
+            let open = open.checked_add(1)?;
+            max.is_none_or(|max| open <= max.get()).then_some(open)
+        };
+        let (set, get) = (Ordering::Relaxed, Ordering::Relaxed);
+        match (self.connections.fetch_update(set, get, increment), max) {
+            (Err(_full), Some(limit)) => Err(QuotaError::Connections { limit }),
+            (Ok(_) | Err(_), _) => Ok(TokenConnectionPermit {
+                quota: Arc::clone(self),
+            }),
+        }
+    }
+}
+
+/// One of a token's allowed connections. Dropping it frees the slot.
+#[derive(Debug)]
+pub(crate) struct TokenConnectionPermit {
+    quota: Arc<Quota>,
+}
+
+impl TokenConnectionPermit {
+    /// Returns true if this permit counts against `quota`.
+    pub(crate) fn belongs_to(&self, quota: &Arc<Quota>) -> bool {
+        Arc::ptr_eq(&self.quota, quota)
+    }
+}
+
+impl Drop for TokenConnectionPermit {
+    fn drop(&mut self) {
+        self.quota.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The per-prefix quotas from this node's configuration. They apply to all clients together.
+#[derive(Debug, Default)]
+pub(crate) struct Quotas(Vec<(Scope, Quota)>);
+
+impl Quotas {
+    /// Creates one quota per rule, with no usage.
+    pub(crate) fn new(rules: &[QuotaRule]) -> Self {
+        let quota = |rule: &QuotaRule| (rule.names.clone(), Quota::new(rule.limits));
+        Self(rules.iter().map(quota).collect())
+    }
+
+    /// Charges discarded values to each quota that matches `sequence`. Returns false at the first
+    /// quota whose rate they exceed.
+    pub(super) fn charge_discarded(&self, sequence: &SequenceName, values: u64) -> bool {
+        let mut quotas = self.0.iter().filter(|(names, _)| names.leases(sequence));
+        quotas.all(|(_, quota)| quota.charge_discarded(values))
+    }
+
+    /// Charges a request's leases to each quota that matches their sequences. Fails at the first
+    /// quota that is exceeded.
+    pub(crate) fn charge<'a>(
+        &self,
+        parts: impl Iterator<Item = &'a GrantPart> + Clone,
+    ) -> Result<(), QuotaError> {
+        for (names, quota) in &self.0 {
+            let mut counts = parts
+                .clone()
+                .filter(|part| names.leases(&part.sequence))
+                .map(|part| part.count)
+                .peekable();
+            if counts.peek().is_some() {
+                quota.charge_request()?;
+                quota.charge_ids(counts)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A leaky bucket stored as a single timestamp (GCRA, the virtual scheduling algorithm of ITU-T
+/// I.371).
+#[derive(Debug, Default)]
+struct RateLimiter {
+    /// The time at which the bucket will be empty.
+    until_ns: AtomicU64,
+}
+
+impl RateLimiter {
+    /// Adds `amount` at time `now` if the bucket would then drain within `burst`. Otherwise returns
+    /// how long to wait.
+    fn try_acquire(
+        &self,
+        amount: u64,
+        per_second: NonZeroU64,
+        burst: Duration,
+        now: Duration,
+    ) -> Result<(), Duration> {
+        let (now, burst) = (nanos(now), nanos(burst));
+        let cost = u128::from(amount) * 1_000_000_000 / u128::from(per_second.get());
+        let cost = u64::try_from(cost).unwrap_or(u64::MAX);
+        let latest = now.saturating_add(burst);
+        let after = |until: u64| until.max(now).saturating_add(cost);
+        let result = self
+            .until_ns
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |until| {
+                Some(after(until)).filter(|after| *after <= latest)
+            });
+        result
+            .map(drop)
+            .map_err(|until| Duration::from_nanos(after(until) - latest))
+    }
+}
+
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quota(
+        requests_per_second: Option<u32>,
+        ids_per_second: Option<u64>,
+        lease_max: Option<u32>,
+    ) -> Quota {
+        Quota::new(TokenLimits {
+            requests_per_second: requests_per_second.and_then(NonZeroU32::new),
+            ids_per_second: ids_per_second.and_then(NonZeroU64::new),
+            lease_max: lease_max.and_then(NonZeroU32::new),
+            connections: None,
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_rate_is_limited_with_a_one_second_burst() {
+        let quota = quota(Some(4), None, None);
+
+        let mut served = 0;
+        for _ in 0..100 {
+            served += (0..3).filter(|_| quota.charge_request().is_ok()).count();
+            tokio::time::advance(Duration::from_millis(100)).await;
+        }
+
+        // 10 s at the steady rate, plus the initial burst.
+        assert_eq!(served, 10 * 4 + 3);
+        let refused = quota
+            .charge_request()
+            .and_then(|()| quota.charge_request())
+            .unwrap_err();
+        assert_eq!(refused.to_string(), "more than 4 requests a second");
+        tokio::time::advance(refused.wait().unwrap()).await;
+        assert_eq!(
+            quota.charge_request(),
+            Ok(()),
+            "it was told how long to wait"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn id_rate_is_limited_with_a_one_minute_burst() {
+        let quota = quota(None, Some(100), None);
+        let lease =
+            |counts: &[u32]| quota.charge_ids(counts.iter().copied().map(RangeCount::constant));
+
+        assert_eq!(lease(&[5_000, 1_000]), Ok(()));
+        let refused = lease(&[200]).unwrap_err();
+        assert_eq!(refused.wait(), Some(Duration::from_secs(2)));
+        tokio::time::advance(Duration::from_secs(2)).await;
+        assert_eq!(lease(&[200]), Ok(()));
+
+        let too_large = lease(&[6_000, 1]).unwrap_err();
+        assert_eq!(
+            too_large.to_string(),
+            "a lease of 6001 values is too large here: lease at most 6000 at once"
+        );
+        assert_eq!(too_large.wait(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn discarded_values_count_against_the_rate_but_not_against_lease_max() {
+        let quota = quota(None, Some(100), Some(10));
+
+        assert!(!quota.charge_discarded(6_001));
+        assert!(quota.charge_discarded(6_000));
+
+        assert!(quota.charge_ids([RangeCount::ONE].into_iter()).is_err());
+    }
+
+    #[test]
+    fn unset_limits_are_not_enforced() {
+        let unlimited = quota(None, None, None);
+        let only_leases = quota(None, None, Some(10));
+        let lease =
+            |quota: &Quota, count| quota.charge_ids([RangeCount::constant(count)].into_iter());
+        for _ in 0..10_000 {
+            assert_eq!(unlimited.charge_request(), Ok(()));
+            assert_eq!(lease(&unlimited, u32::MAX), Ok(()));
+            assert_eq!(lease(&only_leases, 10), Ok(()));
+        }
+        assert!(lease(&only_leases, 11).is_err());
+    }
+
+    #[test]
+    fn closed_connection_frees_its_token_permit() {
+        let quota = Arc::new(Quota::new(TokenLimits {
+            connections: NonZeroU32::new(2),
+            ..TokenLimits::default()
+        }));
+        let permits = [(); 2].map(|()| quota.connect().unwrap());
+
+        let refused = quota.connect().unwrap_err();
+
+        assert_eq!(refused.to_string(), "more than 2 connections at once");
+        drop(permits);
+        assert!(quota.connect().is_ok());
+    }
+
+    #[test]
+    fn prefix_quota_applies_only_to_matching_sequences() {
+        let rule: QuotaRule = "photos* requests_per_second=1 lease_max=5".parse().unwrap();
+        let quotas = Quotas::new(&[rule]);
+        let take = |leases: &[(&str, u32)]| {
+            let part = |(name, count): &(&str, u32)| GrantPart {
+                sequence: name.parse().unwrap(),
+                count: RangeCount::constant(*count),
+            };
+            let parts: Vec<GrantPart> = leases.iter().map(part).collect();
+            quotas.charge(parts.iter())
+        };
+
+        assert_eq!(take(&[("albums", 9)]), Ok(()));
+        let too_large = take(&[("albums", 9), ("photos.1", 6)]);
+        assert!(matches!(too_large, Err(QuotaError::Lease { limit: 5, .. })));
+        let too_many = take(&[("photos.2", 1)]);
+        assert!(matches!(too_many, Err(QuotaError::Requests { .. })));
+        assert_eq!(take(&[("albums", 9)]), Ok(()));
+    }
+}

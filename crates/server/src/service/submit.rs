@@ -1,0 +1,64 @@
+//! Submits commands from the handlers to the batcher.
+//!
+//! `Service::submit` attaches the caller's token to a lease, so that the state machine can reject
+//! it after a revocation. If a command needs a higher feature level than the cluster has enabled,
+//! it raises the level first. Levels are raised on first use and not at startup, so a downgrade
+//! stays possible until a new feature is used.
+
+use tokio::time::Instant;
+
+use crate::batcher::Committed;
+use crate::frontend::http::Service;
+use crate::frontend::http::error::ApiError;
+use crate::frontend::http::extract::RequestContext;
+use crate::frontend::http::handlers::leases::unexpected_outcome;
+use crate::table::{Command, FeatureLevel, Outcome};
+
+impl Service {
+    /// Submits a command and waits until it is applied or the deadline passes. An error states
+    /// whether the command may have been applied.
+    pub(crate) async fn submit(
+        &self,
+        command: Command,
+        RequestContext { deadline, token }: RequestContext,
+    ) -> Result<Committed, ApiError> {
+        let needed = command.required_level();
+        // Every version supports level 1 commands, including leases, so they skip the check.
+        if FeatureLevel::FIRST < needed {
+            Box::pin(self.raise_level(needed, deadline)).await?;
+        }
+        // Attaching the token needs no level check: creating the token already raised the level.
+        let command = command.with_token(token);
+        if let Command::GrantAllWithToken {
+            create: Some(_), ..
+        } = command
+        {
+            return Box::pin(self.submit_auto_create(command, deadline)).await;
+        }
+        Ok(self.batcher.submit(command, deadline).await?)
+    }
+
+    /// Raises the cluster's feature level to `to` if it is lower and all members support it.
+    ///
+    /// A node that does not support the level stops at the raising entry. Commands that need the
+    /// level come in later entries, so such a node never reads them.
+    pub(super) async fn raise_level(
+        &self,
+        to: FeatureLevel,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
+        if to <= self.consensus.level() {
+            return Ok(());
+        }
+        self.consensus.check_level_supported(to, deadline).await?;
+        let raise = Command::RaiseLevel { to };
+        let raised = self.batcher.submit(raise, deadline).await?;
+        match raised.outcome {
+            Outcome::LevelRaised { level } => {
+                tracing::info!(%level, "feature level raised");
+                Ok(())
+            }
+            _ => Err(unexpected_outcome()),
+        }
+    }
+}

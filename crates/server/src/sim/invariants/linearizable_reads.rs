@@ -1,0 +1,10 @@
+//! Linearizable reads (I6): a read reflects every grant received before it was sent, and no grant
+//! requested after it returned. It never returns less than an earlier read.
+
+use highwater_history::ViolationKind;
+
+use super::CheckedRun;
+
+pub(super) fn violations(judged: &CheckedRun<'_>) -> Vec<String> {
+    judged.violations_of(&[ViolationKind::Read])
+}

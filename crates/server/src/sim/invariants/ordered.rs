@@ -1,0 +1,9 @@
+//! Ordering (I2): a lease requested after a grant was received returns higher values.
+
+use highwater_history::ViolationKind;
+
+use super::CheckedRun;
+
+pub(super) fn violations(judged: &CheckedRun<'_>) -> Vec<String> {
+    judged.violations_of(&[ViolationKind::Order])
+}

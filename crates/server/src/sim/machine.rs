@@ -1,0 +1,232 @@
+//! A simulated machine that runs a complete node. Only the process, the sockets and sled are
+//! replaced.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use axum::ServiceExt;
+use axum::extract::Request;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use turmoil::net::{TcpListener, TcpStream};
+
+use super::disks::MachineDisk;
+use super::observer::Observer;
+use crate::config::{AutoCreate, Exposure, SnapshotInterval, Timing};
+use crate::consensus::{
+    self, BootInfo, Consensus, DurablePosition, Inbound, InitialMembers, Listener, LocalNode,
+    MemberAddresses, Peers, Retention,
+};
+use crate::frontend::http::{Api, Audience, Authenticator, Quotas};
+use crate::node::engine::Engine;
+use crate::security::PeerAuth;
+use crate::store::{DataDir, Disk, FailureReceiver, FormationRecord, Identity, Store};
+use crate::table::FeatureLevel;
+use crate::tasks::Tasks;
+use crate::telemetry::audit::{Audit, GrantLog};
+use crate::telemetry::events::Events;
+use crate::telemetry::metrics::Metrics;
+use crate::types::NodeId;
+
+const API_PORT: u16 = 7100;
+pub(super) const PEER_PORT: u16 = 7200;
+/// Small, so that logs are purged and snapshots are sent.
+const SNAPSHOT_ENTRIES: u64 = 100;
+
+/// A machine on which a node can be started repeatedly.
+#[derive(Debug, Clone)]
+pub(super) struct Machine {
+    pub(super) id: u64,
+    pub(super) nodes: u64,
+    pub(super) directory: PathBuf,
+    pub(super) disk: MachineDisk,
+    pub(super) board: Observer,
+}
+
+/// Returns the host name of a node's machine.
+pub(super) fn name(id: u64) -> String {
+    format!("node-{id}")
+}
+
+/// Returns the URL of a node's API.
+pub(super) fn url(id: u64) -> String {
+    format!("http://{}:{API_PORT}", name(id))
+}
+
+impl Machine {
+    /// Runs a node until its power is cut or it exits on its own. Records the reason for an exit.
+    pub(super) async fn run(self) -> turmoil::Result {
+        let tasks = Tasks::default();
+        let Err(why) = self.serve(&tasks).await;
+        // The directory differs between runs, so keep it out of the trace.
+        let why = why.replace(&*self.directory.to_string_lossy(), "DIR");
+        let consensus = self.board.record_exit(self.id, why);
+        tasks.stop().await;
+        if let Some(consensus) = consensus {
+            consensus.shutdown().await;
+        }
+        Ok(())
+    }
+
+    async fn serve(&self, tasks: &Tasks) -> Result<Infallible, String> {
+        let mut dir = DataDir::open(&self.directory).map_err(|error| error_chain(&error))?;
+        let plan = self.plan();
+        let (identity, identity_seen) = watch::channel(dir.identity().clone());
+        let (inbound, inbound_seen) = watch::channel(None);
+        let timing = Timing::default();
+        let port = listener(&plan, identity_seen, inbound_seen, tasks);
+        tasks.spawn(port.serve(bind(PEER_PORT).await));
+        let (service, service_seen) = watch::channel(None);
+        let metrics = Metrics::default();
+        let events = Events::default();
+        let api = Api::new(
+            Arc::new(OnceLock::from(plan.node)),
+            service_seen,
+            metrics.clone(),
+            Authenticator::default(),
+            events.clone(),
+        );
+        let http = HttpListener(bind(API_PORT).await);
+        let front = ServiceExt::<Request>::into_make_service(api.middleware(Audience::All));
+        tasks.spawn(async move { axum::serve(http, front).await.unwrap() });
+
+        let formed = consensus::form(&mut dir, &plan, &identity).await;
+        let record = formed.map_err(|error| error_chain(&error))?;
+        let store = Store::open_with(&dir, FeatureLevel::LATEST, self.disk.io_hook());
+        let store = store.map_err(|error| error_chain(&error))?;
+        self.board
+            .record_start(self.id, store.vote, store.last_log_id);
+        let beginning = BootInfo {
+            process: rand::random(),
+            position: DurablePosition::new(store.vote, store.last_log_id),
+        };
+        let local = LocalNode {
+            cluster: record.cluster,
+            node: record.node,
+            incarnation: dir.identity().incarnation,
+            boot_info: beginning,
+            exposure: Exposure::Secure,
+        };
+        let built = Consensus::build(
+            (
+                store.log,
+                store.machine,
+                store.tables,
+                store.log_size,
+                Disk::default(),
+            ),
+            Peers::new(local, timing, tasks.clone(), PeerAuth::default()),
+            timing,
+            Retention::from_interval(SnapshotInterval::from_entries(SNAPSHOT_ENTRIES).unwrap()),
+            metrics,
+        );
+        let consensus = built.await.map_err(|error| error_chain(&error))?;
+        let engine = Engine {
+            consensus: consensus.clone(),
+            plan: plan.clone(),
+            record: record.clone(),
+            incarnation: local.incarnation,
+            snapshots: store.snapshots,
+            last_log_id_at_start: store.last_log_id,
+            auto_create: AutoCreate::On,
+            quotas: Quotas::default(),
+            stopping: CancellationToken::new(),
+            tasks: tasks.clone(),
+            audit: Audit::default(),
+            events,
+            grant_log: GrantLog::default(),
+        };
+        service.send_replace(Some(Arc::new(engine.start(&inbound))));
+        self.board.record_running(self.id, consensus.clone());
+        Err(wait_for_exit_reason(store.failed, consensus, &plan, &record).await)
+    }
+
+    fn plan(&self) -> InitialMembers {
+        let member = |id: u64| MemberAddresses {
+            api: format!("{}:{API_PORT}", name(id)).parse().unwrap(),
+            peer: format!("{}:{PEER_PORT}", name(id)).parse().unwrap(),
+        };
+        let members = (1..=self.nodes).map(|id| (NodeId::from(id), member(id)));
+        InitialMembers {
+            node: NodeId::from(self.id),
+            members: members.collect(),
+            peer_auth: PeerAuth::default(),
+        }
+    }
+}
+
+/// Waits for one of the conditions that make a real node exit, and returns the reason.
+async fn wait_for_exit_reason(
+    failed: FailureReceiver,
+    consensus: Consensus,
+    plan: &InitialMembers,
+    record: &FormationRecord,
+) -> String {
+    let refused = async {
+        match consensus::initialize(&consensus, plan, Some(record)).await {
+            Ok(()) => consensus::cluster_mismatch(plan, Some(record)).await,
+            Err(refused) => refused,
+        }
+    };
+    tokio::select! {
+        biased;
+        failure = failed.wait() => format!("{failure:?}"),
+        reason = consensus.wait_for_stop() => reason,
+        refused = refused => error_chain(&refused),
+        diverged = consensus.wait_for_divergence() => error_chain(&diverged),
+        disowned = consensus.wait_for_rejection() => error_chain(&disowned),
+    }
+}
+
+/// Formats an error with its chain of causes.
+fn error_chain(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text.push_str(": ");
+        text.push_str(&error.to_string());
+        cause = error.source();
+    }
+    text
+}
+
+fn listener(
+    plan: &InitialMembers,
+    identity: watch::Receiver<Identity>,
+    service: watch::Receiver<Option<Inbound>>,
+    tasks: &Tasks,
+) -> Listener<Inbound> {
+    Listener {
+        node: plan.node,
+        file_hash: plan.file_hash(),
+        identity,
+        service,
+        peer_auth: PeerAuth::default(),
+        timing: Timing::default(),
+        tasks: tasks.clone(),
+        audit: Audit::default(),
+        foreign_dials: consensus::ForeignDials::default(),
+    }
+}
+
+async fn bind(port: u16) -> TcpListener {
+    TcpListener::bind(("0.0.0.0", port)).await.unwrap()
+}
+
+/// An adapter from turmoil's listener to axum's.
+struct HttpListener(TcpListener);
+
+impl axum::serve::Listener for HttpListener {
+    type Io = TcpStream;
+    type Addr = std::net::SocketAddr;
+
+    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
+        self.0.accept().await.unwrap()
+    }
+
+    fn local_addr(&self) -> std::io::Result<Self::Addr> {
+        self.0.local_addr()
+    }
+}

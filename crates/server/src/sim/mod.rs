@@ -1,0 +1,64 @@
+//! Deterministic simulation of whole clusters and their workers on one thread. A seed determines
+//! the network, time, disks and randomness.
+//!
+//! The client, API, batcher, consensus, peer listener, state machine and store are the production
+//! code. turmoil simulates the network and time, and an in-memory disk replaces sled. Faults are
+//! injected into these simulated parts. The simulation is part of the library's unit tests because
+//! it inspects private state.
+//!
+//! A seed always reproduces the same run. turmoil has its own seeded generator. All other
+//! randomness (Highwater's, openraft's, tokio's, and hash map order) comes from the OS through one
+//! library function. Each seed therefore runs in its own process, with a preloaded library
+//! (`seeded.c`) that implements this function from the seed.
+
+mod bugs;
+mod delay;
+mod disks;
+mod faults;
+mod invariants;
+mod machine;
+mod observer;
+mod operator;
+mod processes;
+mod run;
+mod transport;
+mod workers;
+
+/// Runs the seed `HIGHWATER_TEST_SIM_SEED` in this process. The other tests run their seeds by
+/// starting this test in a child process.
+#[test]
+fn one_seed_holds() {
+    let seed = processes::setting("SEED").unwrap_or(1);
+    let run = run::run(seed);
+
+    processes::write_results(&run);
+    let broken = invariants::violations(&run);
+    assert!(broken.is_empty(), "seed {seed}:\n{}", broken.join("\n"));
+}
+
+/// `HIGHWATER_TEST_SIM_SEEDS` sets the number of seeds, and `HIGHWATER_TEST_SIM_FIRST` the first
+/// seed. `HIGHWATER_TEST_SIM_NODES` fixes the cluster size, which the seed chooses otherwise.
+#[test]
+fn many_seeds_hold() {
+    let first = processes::setting("FIRST").unwrap_or(1);
+    let seeds = processes::setting("SEEDS").unwrap_or(8);
+    let seeds: Vec<_> = (first..first + seeds).map(|seed| (seed, None)).collect();
+    let ended = processes::run_all(&seeds);
+
+    let broken: Vec<String> = ended
+        .iter()
+        .filter(|ended| !ended.holds)
+        .map(|ended| format!("seed {}:\n{}\n{}", ended.seed, ended.trace, ended.stderr))
+        .collect();
+    assert!(broken.is_empty(), "{}", broken.join("\n\n"));
+    processes::tally(&ended);
+}
+
+#[test]
+fn trace_is_determined_by_seed() {
+    let traces = [7, 7, 8].map(|seed| processes::run_one(seed).trace);
+
+    assert!(traces[0].contains("granted"));
+    assert!(traces[0] == traces[1], "{}\n\n{}", traces[0], traces[1]);
+    assert_ne!(traces[0], traces[2]);
+}

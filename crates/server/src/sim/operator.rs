@@ -1,0 +1,71 @@
+//! The simulated operator. It transfers leadership on demand, and checks at the end that every node
+//! serves requests.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use highwater_common::sequence::RangeCount;
+use tokio::time::Instant;
+
+use super::observer::wait_ms;
+use super::workers::{Worker, client, sequences};
+
+const POLL_INTERVAL_MS: u64 = 10;
+
+/// The operator's worker, its pending leadership transfers, and the timeout of its final checks.
+#[derive(Debug)]
+pub(super) struct Operator {
+    pub(super) worker: Worker,
+    pub(super) pending_transfers: Rc<Cell<u32>>,
+    pub(super) timeout: Duration,
+}
+
+impl Operator {
+    pub(super) async fn run(self) -> turmoil::Result {
+        let all = client(1..=self.worker.nodes);
+        while !self.worker.stop.get() {
+            wait_ms(POLL_INTERVAL_MS).await;
+            if let Some(left) = self.pending_transfers.get().checked_sub(1) {
+                self.pending_transfers.set(left);
+                // Ignore the result: the nodes' roles show whether the transfer happened.
+                drop(all.transfer_leader(None).await);
+            }
+        }
+        let deadline = Instant::now() + self.timeout;
+        // Wait for the workers to stop, so that the final reads cover all their grants.
+        while 0 < self.worker.at_work.get() {
+            wait_ms(POLL_INTERVAL_MS).await;
+        }
+        let lost = self.worker.board.seen().lost;
+        for node in (1..=self.worker.nodes).filter(|node| Some(*node) != lost) {
+            self.check_node_serves(node, deadline).await?;
+        }
+        for sequence in sequences() {
+            while !self.worker.read_final(&all, &sequence).await {
+                if deadline <= Instant::now() {
+                    return Err(format!("nobody answers a read of {sequence}").into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Leases from every sequence at `node`, retrying until the deadline.
+    async fn check_node_serves(&self, node: u64, deadline: Instant) -> turmoil::Result {
+        let client = client([node].into_iter());
+        for sequence in sequences() {
+            while !self
+                .worker
+                .lease(&client, &sequence, RangeCount::ONE, None)
+                .await
+            {
+                if deadline <= Instant::now() {
+                    return Err(format!("node {node} does not serve").into());
+                }
+                wait_ms(POLL_INTERVAL_MS).await;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,206 @@
+//! Runs each seed in a child process whose randomness is derived from that seed.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+use std::thread;
+
+use serde::{Deserialize, Serialize};
+
+use super::faults::Fault;
+use super::run::Run;
+use crate::injected_bugs::{Bug, INJECTED_BUG_VARIABLE};
+
+/// The variable that names the directory for a child's results.
+const OUTPUT_DIR: &str = "HIGHWATER_TEST_SIM_TOLD";
+const SEED: &str = "HIGHWATER_TEST_SIM_SEED";
+
+/// The result of running one seed.
+#[derive(Debug, Clone)]
+pub(super) struct SeedResult {
+    pub(super) seed: u64,
+    pub(super) bug: Option<Bug>,
+    pub(super) holds: bool,
+    pub(super) stats: RunStats,
+    /// The child's standard error, which explains a failure.
+    pub(super) stderr: String,
+    pub(super) trace: String,
+}
+
+impl SeedResult {
+    /// Returns the failure reason in one line.
+    pub(super) fn reason(&self) -> &str {
+        let mut lines = self.stderr.lines();
+        // The panic message follows this line.
+        lines.find(|line| line.contains("panicked at"));
+        let reason = lines.find(|line| !line.starts_with("seed "));
+        reason.unwrap_or("nothing was said")
+    }
+}
+
+/// The statistics of one run.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct RunStats {
+    pub(super) grants: usize,
+    pub(super) requests: usize,
+    pub(super) happened: BTreeMap<String, u64>,
+}
+
+/// Parses the variable `HIGHWATER_TEST_SIM_{name}`, if it is set.
+pub(super) fn setting(name: &str) -> Option<u64> {
+    let text = std::env::var(format!("HIGHWATER_TEST_SIM_{name}")).ok()?;
+    Some(text.parse().unwrap())
+}
+
+/// Writes the run's trace and statistics for the parent process, if there is one.
+pub(super) fn write_results(run: &Run) {
+    let Ok(directory) = std::env::var(OUTPUT_DIR) else {
+        return;
+    };
+    let happened = run
+        .happened
+        .iter()
+        .map(|(kind, count)| ((*kind).to_owned(), *count));
+    let stats = RunStats {
+        grants: run.seen.lines.iter().filter(|line| line.is_grant()).count(),
+        requests: run.seen.lines.len(),
+        happened: happened.collect(),
+    };
+    fs::write(
+        Path::new(&directory).join("trace"),
+        run.seen.trace.join("\n"),
+    )
+    .unwrap();
+    fs::write(
+        Path::new(&directory).join("told"),
+        serde_json::to_string(&stats).unwrap(),
+    )
+    .unwrap();
+}
+
+/// Runs one seed.
+pub(super) fn run_one(seed: u64) -> SeedResult {
+    let directory = tempfile::tempdir().unwrap();
+    run_with(&library(directory.path()), seed, None)
+}
+
+/// Runs seeds in parallel, one per CPU, each with an optional injected bug.
+pub(super) fn run_all(seeds: &[(u64, Option<Bug>)]) -> Vec<SeedResult> {
+    let directory = tempfile::tempdir().unwrap();
+    let library = library(directory.path());
+    let (left, ended) = (Mutex::new(seeds.iter()), Mutex::new(Vec::new()));
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
+            scope.spawn(|| {
+                while let Some((seed, bug)) = next(&left) {
+                    let one = run_with(&library, seed, bug);
+                    ended.lock().unwrap().push(one);
+                }
+            });
+        }
+    });
+    let mut ended = ended.into_inner().unwrap();
+    ended.sort_by_key(|ended| ended.seed);
+    ended
+}
+
+fn next<T: Copy>(left: &Mutex<std::slice::Iter<'_, T>>) -> Option<T> {
+    left.lock().unwrap().next().copied()
+}
+
+/// The result of a test that ran in a child process.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    pub(super) success: bool,
+    stderr: String,
+}
+
+/// Runs another test of this binary in a child process, with an optional injected bug.
+pub(super) fn run_test(test: &str, bug: Option<Bug>) -> Outcome {
+    run_in(&mut command(test, bug))
+}
+
+fn command(test: &str, bug: Option<Bug>) -> Command {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", test, "--nocapture"]);
+    match bug {
+        Some(bug) => command.env(INJECTED_BUG_VARIABLE, bug.name()),
+        None => command.env_remove(INJECTED_BUG_VARIABLE),
+    };
+    command
+}
+
+fn run_in(command: &mut Command) -> Outcome {
+    let output = command.output().unwrap();
+    Outcome {
+        success: output.status.success(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    }
+}
+
+fn run_with(library: &Path, seed: u64, bug: Option<Bug>) -> SeedResult {
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = command("sim::one_seed_holds", bug);
+    command
+        .env("LD_PRELOAD", library)
+        .env(SEED, seed.to_string())
+        .env(OUTPUT_DIR, directory.path());
+    let Outcome { success, stderr } = run_in(&mut command);
+    let stats = fs::read_to_string(directory.path().join("told")).unwrap_or_default();
+    SeedResult {
+        seed,
+        bug,
+        // On a simulated machine a panic stops only its task, whereas a real node would exit. Count
+        // it as a failure.
+        holds: success && !stderr.contains("panicked at"),
+        stats: serde_json::from_str(&stats).unwrap_or_default(),
+        stderr,
+        trace: fs::read_to_string(directory.path().join("trace")).unwrap_or_default(),
+    }
+}
+
+fn library(directory: &Path) -> PathBuf {
+    let library = directory.join("seeded.so");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/sim/seeded.c");
+    let built = Command::new("cc")
+        .args(["-shared", "-fPIC", "-O1", "-o"])
+        .arg(&library)
+        .arg(source)
+        .status();
+    assert!(built.unwrap().success(), "cc cannot build {source}");
+    library
+}
+
+/// This many seeds are expected to cover every kind of fault.
+const SEEDS_OF_ALL_KINDS: usize = 50;
+
+/// Prints the totals of these runs. Given enough seeds, asserts that every kind of fault occurred,
+/// so that coverage is not overstated.
+pub(super) fn tally(ended: &[SeedResult]) {
+    let happened = |kind: &str| -> u64 {
+        let counts = ended
+            .iter()
+            .filter_map(|ended| ended.stats.happened.get(kind));
+        counts.sum()
+    };
+    let missing: Vec<_> = Fault::KINDS
+        .iter()
+        .filter(|kind| happened(kind) == 0)
+        .collect();
+    let grants: usize = ended.iter().map(|ended| ended.stats.grants).sum();
+    let requests: usize = ended.iter().map(|ended| ended.stats.requests).sum();
+    let counts: Vec<String> = Fault::KINDS
+        .iter()
+        .map(|kind| format!("{kind}: {}", happened(kind)))
+        .collect();
+    println!(
+        "{} seeds, {grants} grants of {requests} requests; {}",
+        ended.len(),
+        counts.join(", ")
+    );
+    let are_few = ended.len() < SEEDS_OF_ALL_KINDS;
+    assert!(are_few || missing.is_empty(), "no seed had {missing:?}");
+}

@@ -1,0 +1,451 @@
+//! Runs one simulation: starts a cluster and its workers, injects the scheduled faults, and waits
+//! for recovery.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::{Duration, SystemTime};
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use turmoil::Sim;
+
+use super::delay::{Delay, Scope};
+use super::disks::MachineDisk;
+use super::faults::{self, Fault, ScheduledFault, Target};
+use super::machine::{self, Machine};
+use super::observer::{NodeExit, Observations, Observer};
+use super::operator::Operator;
+use super::processes::setting;
+use super::workers::Worker;
+
+const TICK: Duration = Duration::from_millis(1);
+/// The length of the fault phase.
+const LENGTH: Duration = Duration::from_secs(6);
+/// The time allowed after the last fault for every node to serve a request. A lost response costs a
+/// worker its whole deadline, and a lost connection takes 1 second to detect.
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(30);
+const SAMPLE_TICKS: u32 = 20;
+/// How long a machine stays off after a power cut during a write.
+const OFF_TIME: Duration = Duration::from_millis(300);
+const WORKERS: u64 = 8;
+const OPERATOR: &str = "operator";
+const PROBER: &str = "prober";
+
+/// The observations and faults of a finished run.
+#[derive(Debug)]
+pub(super) struct Run {
+    pub(super) seen: Observations,
+    /// The periods in which a node could not reach a majority.
+    pub(super) cut_off: Vec<Isolation>,
+    /// The number of occurrences of each kind of fault.
+    pub(super) happened: BTreeMap<&'static str, u64>,
+    /// The reason the run did not finish normally, if any.
+    pub(super) unfinished: Option<String>,
+}
+
+/// A period in which a node could not reach a majority.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Isolation {
+    pub(super) node: u64,
+    pub(super) begins_ns: u64,
+    pub(super) ends_ns: u64,
+}
+
+/// Runs a seed.
+pub(super) fn run(seed: u64) -> Run {
+    let directory = memory_directory();
+    let mut chance = StdRng::seed_from_u64(seed);
+    let nodes = if chance.random_bool(0.75) { 3 } else { 5 };
+    let nodes = setting("NODES").unwrap_or(nodes);
+    let mut builder = turmoil::Builder::new();
+    builder
+        .rng_seed(seed)
+        .epoch(SystemTime::UNIX_EPOCH)
+        .tick_duration(TICK)
+        .simulation_duration(LENGTH + RECOVERY_TIME_MAX * 2)
+        .min_message_latency(Duration::ZERO)
+        .max_message_latency(Duration::from_millis(chance.random_range(1..15)))
+        .repair_rate(0.05)
+        .tcp_capacity(4_096)
+        .enable_random_order();
+    let mut world = Simulation {
+        sim: builder.build(),
+        machines: Vec::new(),
+        board: Observer::default(),
+        down: BTreeSet::new(),
+        restarts: Vec::new(),
+        exits_handled: 0,
+        cut_off: Vec::new(),
+        happened: BTreeMap::new(),
+        pending_transfers: Rc::default(),
+        delay: None,
+        probing: Rc::default(),
+        stop: Rc::default(),
+    };
+    for id in 1..=nodes {
+        let data_dir = directory.path().join(id.to_string());
+        world.add(Machine {
+            id,
+            nodes,
+            disk: MachineDisk::new(&data_dir),
+            directory: data_dir,
+            board: world.board.clone(),
+        });
+    }
+    world.add_workers(&mut chance, nodes);
+    let steps = faults::draw(&mut chance, nodes, LENGTH);
+    let unfinished = world.run_schedule(&steps).err();
+    // Drop the Raft handles before their runtimes.
+    let seen = world.board.take();
+    drop(world.sim);
+    Run {
+        seen,
+        cut_off: world.cut_off,
+        happened: world.happened,
+        unfinished,
+    }
+}
+
+/// Creates a temporary directory, in memory if possible, so that the simulation never waits for a
+/// real disk.
+fn memory_directory() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
+}
+
+struct Simulation {
+    sim: Sim<'static>,
+    machines: Vec<Machine>,
+    board: Observer,
+    /// The machines without power.
+    down: BTreeSet<u64>,
+    cut_off: Vec<Isolation>,
+    /// The restart times of machines that lost power during a write.
+    restarts: Vec<(Duration, u64)>,
+    /// The number of node exits handled so far.
+    exits_handled: usize,
+    happened: BTreeMap<&'static str, u64>,
+    /// The number of leadership transfers that the operator has yet to request.
+    pending_transfers: Rc<Cell<u32>>,
+    delay: Option<Delay>,
+    /// Set during a delay, so that the prober keeps a request pending at every node.
+    probing: Rc<Cell<bool>>,
+    /// Set when the fault phase is over.
+    stop: Rc<Cell<bool>>,
+}
+
+impl Simulation {
+    fn add(&mut self, machine: Machine) {
+        let host = machine.clone();
+        self.sim
+            .host(machine::name(machine.id), move || host.clone().run());
+        self.machines.push(machine);
+    }
+
+    fn add_workers(&mut self, chance: &mut StdRng, nodes: u64) {
+        // The workers and the prober.
+        let at_work = Rc::new(Cell::new(WORKERS + 1));
+        let worker = |name: &str, seed| Worker {
+            name: name.to_owned(),
+            nodes,
+            seed,
+            board: self.board.clone(),
+            stop: Rc::clone(&self.stop),
+            at_work: Rc::clone(&at_work),
+        };
+        for number in 1..=WORKERS {
+            let worker = worker(&format!("worker-{number}"), chance.random());
+            self.sim.client(worker.name.clone(), worker.run());
+        }
+        let probes = worker(PROBER, 0).probe(Rc::clone(&self.probing));
+        self.sim.client(PROBER, probes);
+        let operator = Operator {
+            worker: worker(OPERATOR, 0),
+            pending_transfers: Rc::clone(&self.pending_transfers),
+            timeout: RECOVERY_TIME_MAX,
+        };
+        self.sim.client(OPERATOR, operator.run());
+    }
+
+    fn run_schedule(&mut self, steps: &[ScheduledFault]) -> Result<(), String> {
+        let mut coming = steps.iter().peekable();
+        let mut lasting: Vec<(ScheduledFault, Option<u64>)> = Vec::new();
+        for tick in 0_u32.. {
+            let now = self.sim.elapsed();
+            if tick.is_multiple_of(SAMPLE_TICKS) {
+                self.board.sample_nodes(now);
+            }
+            self.handle_exits();
+            for (_, node) in self
+                .restarts
+                .extract_if(.., |(at, _)| *at <= now)
+                .collect::<Vec<_>>()
+            {
+                self.restore_power(node);
+            }
+            let (over, still): (Vec<_>, _) =
+                lasting.into_iter().partition(|(step, _)| step.ends <= now);
+            lasting = still;
+            for (step, node) in over {
+                self.heal(step.fault, node);
+            }
+            while let Some(step) = coming.next_if(|step| step.begins <= now) {
+                let node = self.inject(step.fault);
+                lasting.push((*step, node));
+            }
+            if LENGTH <= now && lasting.is_empty() && !self.stop.replace(true) {
+                self.heal_all();
+            }
+            self.probing.set(self.delay.is_some());
+            if let Some(delay) = &mut self.delay {
+                delay.deliver(&self.sim);
+            }
+            match self.sim.step() {
+                Ok(true) => return Ok(()),
+                Ok(false) if LENGTH + RECOVERY_TIME_MAX * 3 / 2 < now => {
+                    return Err("the workers do not come to an end".to_owned());
+                }
+                Ok(false) => {}
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles new node exits. A node that failed on an injected power cut loses its unsynced
+    /// writes and is restarted later.
+    fn handle_exits(&mut self) {
+        let ends: Vec<NodeExit> = self.board.seen().exits[self.exits_handled..].to_vec();
+        self.exits_handled += ends.len();
+        for end in ends.iter().filter(|end| end.was_power_cut()) {
+            self.count("power cut within a write");
+            self.cut_power(end.node);
+            self.restarts
+                .push((self.sim.elapsed() + OFF_TIME, end.node));
+        }
+    }
+
+    fn count(&mut self, kind: &'static str) {
+        *self.happened.entry(kind).or_default() += 1;
+    }
+
+    /// Injects a fault and returns the affected node, if any.
+    fn inject(&mut self, fault: Fault) -> Option<u64> {
+        let node = match fault {
+            Fault::PowerCut(who)
+            | Fault::PowerCutDuringWrite(who, _)
+            | Fault::Isolate(who, _)
+            | Fault::Mute(who)
+            | Fault::Hold(who)
+            | Fault::Delay(who, ..)
+            | Fault::SlowDisk(who, _) => Some(self.find(who)?),
+            Fault::LoseStore(node) => Some(node),
+            Fault::PowerCutAll | Fault::Split(_) | Fault::Lossy(_) | Fault::LeaderTransfer => None,
+        };
+        self.board
+            .note(self.sim.elapsed(), &format!("{fault:?} {node:?}"));
+        let happens = match (fault, node) {
+            (Fault::PowerCutAll, _) => {
+                for node in 1..=self.nodes() {
+                    self.cut_power(node);
+                }
+                true
+            }
+            (Fault::Split(size), _) => {
+                self.between(1..=size, size + 1..=self.nodes(), |sim, one, other| {
+                    sim.partition(one, other);
+                });
+                true
+            }
+            (Fault::Lossy(per_mille), _) => {
+                self.sim.set_fail_rate(f64::from(per_mille) / 1_000.0);
+                true
+            }
+            (Fault::LeaderTransfer, _) => {
+                self.pending_transfers.set(self.pending_transfers.get() + 1);
+                true
+            }
+            (_, None) => false,
+            (Fault::PowerCut(_), Some(node)) => self.cut_power(node),
+            // This fault is counted only when the cut happens.
+            (Fault::PowerCutDuringWrite(_, steps), Some(node)) => {
+                self.disk(node).schedule_power_cut(steps);
+                return Some(node);
+            }
+            (Fault::Isolate(..), Some(node)) => {
+                self.for_links_of(node, |sim, one, other| sim.partition(one, other));
+                self.cut_off.push(Isolation {
+                    node,
+                    begins_ns: self.now_ns(),
+                    ends_ns: u64::MAX,
+                });
+                true
+            }
+            (Fault::Mute(_), Some(node)) => {
+                self.for_links_of(node, |sim, one, other| sim.partition_oneway(one, other));
+                true
+            }
+            (Fault::Hold(_), Some(node)) => self.hold(node),
+            (Fault::Delay(_, scope, seed), Some(node)) => self.delay(node, scope, seed),
+            (Fault::SlowDisk(_, millis), Some(node)) => {
+                self.disk(node)
+                    .slow_down(Some(Duration::from_millis(millis)));
+                true
+            }
+            (Fault::LoseStore(_), Some(node)) => self.lose_store(node),
+        };
+        if happens {
+            self.count(fault.kind());
+        }
+        node
+    }
+
+    /// Ends a fault. This also ends an overlapping fault of the same kind early.
+    fn heal(&mut self, fault: Fault, node: Option<u64>) {
+        self.end_partitions();
+        match (fault, node) {
+            (Fault::PowerCutDuringWrite(..), Some(node)) => self.disk(node).cancel_power_cut(),
+            (Fault::PowerCut(_) | Fault::LoseStore(_), Some(node)) => {
+                self.restore_power(node);
+            }
+            (Fault::PowerCutAll, _) => {
+                for node in 1..=self.nodes() {
+                    self.restore_power(node);
+                }
+            }
+            (Fault::Isolate(..) | Fault::Mute(_), Some(node)) => {
+                self.for_links_of(node, |sim, one, other| sim.repair(one, other));
+                if let Fault::Isolate(_, Some(steps)) = fault {
+                    self.disk(node).schedule_power_cut(steps);
+                }
+            }
+            (Fault::Hold(_), Some(node)) => {
+                self.for_links_of(node, |sim, one, other| sim.release(one, other));
+            }
+            (Fault::Delay(..), Some(node)) => {
+                self.delay = None;
+                self.for_links_of(node, |sim, one, other| sim.release(one, other));
+            }
+            (Fault::Split(size), _) => {
+                self.between(1..=size, size + 1..=self.nodes(), |sim, one, other| {
+                    sim.repair(one, other);
+                });
+            }
+            (Fault::Lossy(_), _) => self.sim.set_fail_rate(0.0),
+            (Fault::SlowDisk(..), Some(node)) => self.disk(node).slow_down(None),
+            (_, None) | (Fault::LeaderTransfer, _) => {}
+        }
+    }
+
+    fn hold(&mut self, node: u64) -> bool {
+        // Holding a link replaces its partition, and a delay delivers from held links. An isolated
+        // node may then reach a majority again.
+        if self.delay.is_some() {
+            self.end_partitions();
+        }
+        self.for_links_of(node, |sim, one, other| sim.hold(one, other));
+        true
+    }
+
+    fn delay(&mut self, node: u64, scope: Scope, seed: u64) -> bool {
+        let address = self.sim.lookup(machine::name(node));
+        self.delay = Some(Delay::new(address, scope, seed, self.sim.elapsed()));
+        self.hold(node)
+    }
+
+    fn end_partitions(&mut self) {
+        let now_ns = self.now_ns();
+        for cut_off in &mut self.cut_off {
+            cut_off.ends_ns = cut_off.ends_ns.min(now_ns);
+        }
+    }
+
+    fn heal_all(&mut self) {
+        self.sim.set_fail_rate(0.0);
+        let hosts: Vec<String> = (1..=self.nodes())
+            .map(machine::name)
+            .chain((1..=WORKERS).map(|number| format!("worker-{number}")))
+            .chain([OPERATOR, PROBER].map(str::to_owned))
+            .collect();
+        for (at, one) in hosts.iter().enumerate() {
+            for other in &hosts[..at] {
+                self.sim.release(one.as_str(), other.as_str());
+            }
+        }
+        for node in 1..=self.nodes() {
+            self.restore_power(node);
+            self.disk(node).slow_down(None);
+        }
+        self.board.note(self.sim.elapsed(), "the faults are over");
+    }
+
+    /// Cuts a node's power. Returns false if it was already off.
+    fn cut_power(&mut self, node: u64) -> bool {
+        if !self.down.insert(node) {
+            return false;
+        }
+        self.board.record_stopped(node);
+        self.sim.crash(machine::name(node));
+        self.disk(node).cut_power();
+        true
+    }
+
+    fn restore_power(&mut self, node: u64) {
+        self.disk(node).cancel_power_cut();
+        if self.down.remove(&node) {
+            self.sim.bounce(machine::name(node));
+        }
+    }
+
+    fn lose_store(&mut self, node: u64) -> bool {
+        if self.board.leader() == Some(node) {
+            return false;
+        }
+        self.cut_power(node);
+        let machine = &self.machines[usize::try_from(node - 1).unwrap()];
+        machine.disk.lose_store(&machine.directory);
+        self.board.lost(node);
+        true
+    }
+
+    fn find(&self, who: Target) -> Option<u64> {
+        match who {
+            Target::Leader => self.board.leader(),
+            Target::Node(node) => Some(node),
+        }
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.sim.elapsed().as_nanos().try_into().unwrap()
+    }
+
+    fn nodes(&self) -> u64 {
+        self.machines.len().try_into().unwrap()
+    }
+
+    fn disk(&self, node: u64) -> &MachineDisk {
+        &self.machines[usize::try_from(node - 1).unwrap()].disk
+    }
+
+    /// Applies `change` to the links between `node` and every other node.
+    fn for_links_of(&self, node: u64, change: impl Fn(&Sim<'static>, String, String)) {
+        self.between(
+            [node],
+            (1..=self.nodes()).filter(|other| *other != node),
+            change,
+        );
+    }
+
+    fn between(
+        &self,
+        ones: impl IntoIterator<Item = u64>,
+        others: impl IntoIterator<Item = u64> + Clone,
+        change: impl Fn(&Sim<'static>, String, String),
+    ) {
+        for one in ones {
+            for other in others.clone() {
+                change(&self.sim, machine::name(one), machine::name(other));
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The backup file format: a header, the recent growth of each high-water mark, and a snapshot of
+//! the table.
+//!
+//! The layout is `magic | length, header | length, piece of growth entries | … | snapshot |
+//! checksum`. The header holds the cluster id and the time of the backup.
+//!
+//! The checksum is the BLAKE3 hash of all preceding bytes. It comes last so that a backup can be
+//! streamed while it is generated. The reader verifies it before decoding anything.
+
+pub(super) mod raise;
+mod reader;
+pub(crate) mod restore;
+pub(crate) mod salvage;
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+pub use reader::BackupError;
+#[cfg(any(fuzzing, test))]
+pub(super) use reader::CHECKSUM_BYTES;
+
+use highwater_common::sequence::SequenceName;
+use serde::{Deserialize, Serialize};
+
+use super::disk::digest::HashingStream;
+use super::snapshot::format::{self, State, write_piece, write_pieces};
+use crate::table::Table;
+use crate::types::{ClusterId, LogId, SnapshotMeta};
+
+/// The last byte is the format version.
+const MAGIC: &[u8; 8] = b"HWbkup\0\x01";
+const PIECE_GROWTH_ENTRIES_MAX: usize = 256;
+
+/// The growth of the high-water marks during an interval before the backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MarkGrowth {
+    /// The length of the interval, or 0 if the growth is unknown.
+    pub window_ms: u64,
+    /// The growth of each sequence. Sequences that did not grow are omitted.
+    pub by_name: BTreeMap<SequenceName, u64>,
+}
+
+/// A point-in-time copy of a cluster's sequences.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Backup {
+    /// The source cluster.
+    pub cluster: ClusterId,
+    /// The wall-clock time of the backup, in milliseconds since the Unix epoch.
+    pub taken_ms: u64,
+    /// Recent growth, used to estimate how many values were granted after the backup.
+    pub growth: MarkGrowth,
+    /// The last log entry included.
+    pub last: Option<LogId>,
+    /// The sequences, with the source cluster's epoch.
+    pub table: Table,
+}
+
+#[derive(Serialize, Deserialize)]
+struct HeaderFormat {
+    cluster: ClusterId,
+    taken_ms: u64,
+    window_ms: u64,
+    growth_entries: u64,
+}
+
+impl Backup {
+    /// Writes the backup, encoding one piece at a time to limit memory use.
+    pub fn write(&self, file: impl Write) -> io::Result<()> {
+        let mut file = HashingStream::new(file);
+        file.write_all(MAGIC)?;
+        let header = HeaderFormat {
+            cluster: self.cluster,
+            taken_ms: self.taken_ms,
+            window_ms: self.growth.window_ms,
+            growth_entries: self.growth.by_name.len() as u64,
+        };
+        write_piece(&mut file, &header)?;
+        write_pieces(
+            &mut file,
+            self.growth.by_name.iter(),
+            PIECE_GROWTH_ENTRIES_MAX,
+        )?;
+        // The membership is omitted because a restore creates its own.
+        let meta = SnapshotMeta {
+            last_log_id: self.last,
+            ..SnapshotMeta::default()
+        };
+        let table = self.table.clone();
+        format::write(&State { meta, table }, &mut file)?;
+        let checksum = file.digest().checksum;
+        file.write_all(&checksum)?;
+        file.flush()
+    }
+}

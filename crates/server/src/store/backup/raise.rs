@@ -1,0 +1,189 @@
+//! Raises the high-water marks from a backup during a restore. Values granted after the backup are
+//! not in it, and must not be granted again (I1, uniqueness).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use highwater_common::sequence::SequenceName;
+
+use crate::table::{RestoreStep, Sequence, Skip, Table};
+
+/// The operator's instructions for raising marks. Each mark rises to the highest value that any
+/// instruction gives, and is never lowered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RaisePolicy {
+    /// The advance of every mark. It is not limited by `max_value`.
+    pub by: Option<u64>,
+    /// The suggested advance of each sequence in the backup, used if `by` is not given.
+    pub estimates: Option<BTreeMap<SequenceName, u64>>,
+    /// Minimum marks by sequence name. A name need not be in the backup.
+    pub floors: BTreeMap<SequenceName, u64>,
+    /// The operator declares that every sequence created after the backup has a floor.
+    pub all_sequences_known: bool,
+}
+
+/// An error in the instructions for raising marks.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RaiseError {
+    /// A sequence has neither a floor nor an advance.
+    #[error(
+        "nothing says how far {name} is to be raised: give it a --floor, or all an --advance-by"
+    )]
+    Undecided {
+        /// The first such sequence.
+        name: SequenceName,
+    },
+}
+
+impl RaisePolicy {
+    /// Returns the table with raised marks, and with the steps that raise sequences created later.
+    /// Fails if a sequence has neither a floor nor an advance.
+    pub fn apply(&self, table: &Table) -> Result<Table, RaiseError> {
+        let mut raised = table.clone();
+        for (name, sequence) in table.iter() {
+            let floor = self.floors.get(name).copied();
+            let estimate = || self.estimates.as_ref()?.get(name).copied();
+            let by = self.by.or_else(estimate);
+            if floor.is_none() && by.is_none() {
+                return Err(RaiseError::Undecided { name: name.clone() });
+            }
+            let skip = by.map_or(Skip::NONE, Skip::Distance);
+            let high = RestoreStep { skip, floor }.raise(&sequence.settings, sequence.high);
+            assert!(sequence.high <= high, "I1: the mark of {name} would fall");
+            raised.restore(name.clone(), Sequence { high, ..sequence });
+        }
+        self.add_steps(table, &mut raised);
+        Ok(raised)
+    }
+
+    /// Adds the steps for names that are not in the backup, after those of earlier restores.
+    fn add_steps(&self, table: &Table, raised: &mut Table) {
+        let earlier = table.restore_steps();
+        let earlier_names: BTreeSet<_> = earlier.names().collect();
+        let mut names = earlier_names.clone();
+        names.extend(self.floors.keys().filter(|name| table.get(name).is_none()));
+        for name in names {
+            if !earlier_names.contains(name) {
+                for step in earlier.pending() {
+                    raised.push_restore_step(Some(name), *step);
+                }
+            }
+            if let Some(step) = self.step_for_unknown_name(self.floors.get(name).copied()) {
+                raised.push_restore_step(Some(name), step);
+            }
+        }
+        if let Some(step) = self.step_for_unknown_name(None) {
+            raised.push_restore_step(None, step);
+        }
+    }
+
+    /// Returns the step for a name that is not in the backup, unless it would change nothing.
+    fn step_for_unknown_name(&self, floor: Option<u64>) -> Option<RestoreStep> {
+        let skip = match (self.by, floor) {
+            (_, None) if self.all_sequences_known => Skip::NONE,
+            (Some(by), _) => Skip::Distance(by),
+            (None, Some(_)) if self.estimates.is_none() => Skip::NONE,
+            // Floors alone give no bound for a name without one, so that name gets the estimate.
+            (None, _) => Skip::Percent,
+        };
+        (skip != Skip::NONE || floor.is_some()).then_some(RestoreStep { skip, floor })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_common::sequence::{RangeCount, Settings};
+
+    use super::*;
+    use crate::table::Command;
+    use crate::table::testing::{at, batch};
+
+    fn name(text: &str) -> SequenceName {
+        text.parse().unwrap()
+    }
+
+    /// Returns a table with `granted` at mark 10, `new` starting at 5 with no mark, and `short` at
+    /// mark 3 with maximum 4.
+    fn table() -> Table {
+        let create = |text: &str, start, max_value| Command::Create {
+            sequence: name(text),
+            settings: Settings::new(start, 1, max_value, RangeCount::constant(100)).unwrap(),
+        };
+        let advance = |text: &str, to| Command::Advance {
+            sequence: name(text),
+            to,
+        };
+        let commands = vec![
+            create("granted", 1, 1_000),
+            create("new", 5, 1_000),
+            create("short", 1, 4),
+            advance("granted", 10),
+            advance("short", 3),
+        ];
+        let mut table = Table::default();
+        table.apply(at(1), &[batch(commands)]);
+        table.restored(7)
+    }
+
+    fn raised(by: Option<u64>, floors: &[(&str, u64)]) -> Result<[Option<u64>; 3], RaiseError> {
+        let floors = floors.iter().map(|(text, floor)| (name(text), *floor));
+        let raise = RaisePolicy {
+            by,
+            floors: floors.collect(),
+            ..RaisePolicy::default()
+        };
+        let table = raise.apply(&table())?;
+        let high = |text| table.get(&name(text)).unwrap().high;
+        Ok(["granted", "new", "short"].map(high))
+    }
+
+    #[test]
+    fn marks_rise_to_highest_of_advance_and_floor() {
+        for (by, floors, marks) in [
+            (Some(0), &[] as &[_], [Some(10), None, Some(3)]),
+            (Some(20), &[], [Some(30), Some(24), Some(23)]),
+            (Some(u64::MAX), &[], [Some(u64::MAX); 3]),
+            (Some(20), &[("granted", 25)], [Some(30), Some(24), Some(23)]),
+            (Some(20), &[("granted", 35)], [Some(35), Some(24), Some(23)]),
+            (
+                None,
+                &[("granted", 9), ("new", 0), ("short", 5)],
+                [Some(10), Some(0), Some(5)],
+            ),
+        ] {
+            assert_eq!(raised(by, floors), Ok(marks), "{by:?} {floors:?}");
+        }
+    }
+
+    #[test]
+    fn sequence_without_floor_or_advance_is_an_error() {
+        assert_eq!(
+            raised(None, &[("granted", 11)]).unwrap_err().to_string(),
+            "nothing says how far new is to be raised: give it a --floor, or all an --advance-by"
+        );
+    }
+
+    #[test]
+    fn raised_table_has_consistent_hash_and_grants_above_marks() {
+        let raise = RaisePolicy {
+            by: Some(5),
+            ..RaisePolicy::default()
+        };
+        let mut raised = raise.apply(&table()).unwrap();
+        let mut again = Table::with_header(raised.header());
+        for (name, sequence) in raised.iter() {
+            again.restore(name.clone(), sequence.clone());
+        }
+        assert_ne!(raised.state_hash(), again.state_hash());
+        for (name, step) in raised.restore_steps().iter() {
+            again.push_restore_step(name, step);
+        }
+
+        assert_eq!(raised.state_hash(), again.state_hash());
+        let grant = Command::Grant {
+            sequence: name("granted"),
+            count: RangeCount::ONE,
+        };
+        raised.apply(at(2), &[batch(vec![grant])]);
+        assert_eq!(raised.get(&name("granted")).unwrap().high, Some(16));
+    }
+}

@@ -1,0 +1,329 @@
+//! Reads and verifies backup files, both for a restore and to check a backup that was just written.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek};
+use std::path::{Path, PathBuf};
+
+use highwater_common::sequence::SequenceName;
+
+use super::{Backup, HeaderFormat, MAGIC, MarkGrowth, PIECE_GROWTH_ENTRIES_MAX};
+use crate::store::disk::digest::HashingStream;
+use crate::store::snapshot::format::{self, SnapshotError, read_piece};
+
+/// The length of the trailing checksum.
+pub(crate) const CHECKSUM_BYTES: usize = 32;
+const HEADER_BYTES_MAX: usize = 256;
+/// A growth entry takes at most 144 bytes: the longest name, its length and the number.
+const PIECE_BYTES_MAX: usize = PIECE_GROWTH_ENTRIES_MAX * 144 + 8;
+
+/// An error that makes a backup file unusable.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", path.display())]
+pub struct BackupError {
+    path: PathBuf,
+    #[source]
+    fault: Fault,
+}
+
+/// The cause of a [`BackupError`].
+#[derive(Debug, thiserror::Error)]
+enum Fault {
+    #[error("it cannot be read")]
+    Read(#[source] io::Error),
+    #[error("it is no backup of Highwater's, or damaged where it begins")]
+    NotBackup,
+    #[error("it was written by a later version: use that one")]
+    NewerVersion,
+    #[error("it is damaged or cut off, its checksum does not match: use another backup")]
+    Corrupt,
+    #[error("it is whole, and yet not understood")]
+    Content(#[source] SnapshotError),
+}
+
+type GrowthFormat = Vec<(SequenceName, u64)>;
+
+impl Backup {
+    /// Verifies the checksum, then decodes the backup. Fails if the file is not a backup, is
+    /// corrupt or truncated, or was written by a newer version.
+    pub fn read(mut file: File, path: &Path) -> Result<Self, BackupError> {
+        let read = || {
+            let body_bytes = verify(&mut file)?;
+            file.rewind().map_err(Fault::Read)?;
+            let mut body = BufReader::new(file).take(body_bytes);
+            Self::read_body(&mut body).map_err(|error| match error {
+                // The checksum matched, so an unknown format or level means a newer version, not
+                // corruption.
+                SnapshotError::Format | SnapshotError::Level(_) => Fault::NewerVersion,
+                error => Fault::Content(error),
+            })
+        };
+        read().map_err(|fault| BackupError {
+            path: path.to_path_buf(),
+            fault,
+        })
+    }
+
+    /// Decodes the bytes that precede the checksum.
+    pub(crate) fn read_body(body: &mut impl Read) -> Result<Self, SnapshotError> {
+        let mut magic = [0; MAGIC.len()];
+        body.read_exact(&mut magic).map_err(SnapshotError::Read)?;
+        let header: HeaderFormat =
+            read_piece::<_, HEADER_BYTES_MAX>(body)?.ok_or(SnapshotError::Length)?;
+        let mut by_name = BTreeMap::new();
+        while (by_name.len() as u64) < header.growth_entries {
+            let before = by_name.len();
+            let piece: GrowthFormat =
+                read_piece::<_, PIECE_BYTES_MAX>(body)?.ok_or(SnapshotError::Length)?;
+            by_name.extend(piece);
+            if by_name.len() == before {
+                return Err(SnapshotError::Length);
+            }
+        }
+        let (state, _) = format::read(body)?;
+        Ok(Self {
+            cluster: header.cluster,
+            taken_ms: header.taken_ms,
+            growth: MarkGrowth {
+                window_ms: header.window_ms,
+                by_name,
+            },
+            last: state.meta.last_log_id,
+            table: state.table,
+        })
+    }
+}
+
+/// Verifies the magic, checksum and format version. Returns the number of bytes before the
+/// checksum.
+fn verify(file: &mut File) -> Result<u64, Fault> {
+    let length = file.metadata().map_err(Fault::Read)?.len();
+    let length_min = (MAGIC.len() + CHECKSUM_BYTES) as u64;
+    if length < length_min {
+        return Err(Fault::Corrupt);
+    }
+    let mut magic = [0; MAGIC.len()];
+    file.read_exact(&mut magic).map_err(Fault::Read)?;
+    let ([kind @ .., known], [found_kind @ .., version]) = (*MAGIC, magic);
+    if found_kind != kind {
+        return Err(Fault::NotBackup);
+    }
+    let body_bytes = length - CHECKSUM_BYTES as u64;
+    file.rewind().map_err(Fault::Read)?;
+    let mut body = HashingStream::new(BufReader::new(&mut *file).take(body_bytes));
+    io::copy(&mut body, &mut io::sink()).map_err(Fault::Read)?;
+    let computed = body.digest().checksum;
+    let mut stored = [0; CHECKSUM_BYTES];
+    let at = io::SeekFrom::Start(body_bytes);
+    file.seek(at).map_err(Fault::Read)?;
+    file.read_exact(&mut stored).map_err(Fault::Read)?;
+    if computed != stored {
+        return Err(Fault::Corrupt);
+    }
+    match version.cmp(&known) {
+        Ordering::Equal => Ok(body_bytes),
+        Ordering::Greater => Err(Fault::NewerVersion),
+        Ordering::Less => Err(Fault::NotBackup),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_common::sequence::{RangeCount, Settings};
+    use openraft::vote::RaftLeaderId as _;
+
+    use super::*;
+    use crate::codec;
+    use crate::store::snapshot::format::State;
+    use crate::table::testing::{at, batch};
+    use crate::table::{Command, Table, TableHeader};
+    use crate::types::{Leadership, LogId, SnapshotMeta};
+
+    fn name(text: &str) -> SequenceName {
+        text.parse().unwrap()
+    }
+
+    /// Returns a backup of two sequences, one of which grew.
+    fn backup() -> Backup {
+        let create = |text| Command::Create {
+            sequence: name(text),
+            settings: Settings::default(),
+        };
+        let grant = Command::Grant {
+            sequence: name("ab"),
+            count: RangeCount::constant(3),
+        };
+        let mut table = Table::with_header(TableHeader {
+            epoch: 7,
+            ..TableHeader::default()
+        });
+        table.apply(at(4), &[batch(vec![create("ab"), create("b"), grant])]);
+        Backup {
+            cluster: codec::decode::<_, 16>(&1_u128.to_le_bytes()).unwrap(),
+            taken_ms: 5,
+            growth: MarkGrowth {
+                window_ms: 6,
+                by_name: BTreeMap::from([(name("ab"), 3)]),
+            },
+            last: Some(LogId::new(Leadership::new(2, 3.into()), 4)),
+            table,
+        }
+    }
+
+    fn written(backup: &Backup) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        backup.write(&mut bytes).unwrap();
+        bytes
+    }
+
+    /// Reads `bytes` as a backup and returns the cause of the error, without the path.
+    fn read_error(bytes: &[u8]) -> String {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), bytes).unwrap();
+        let error = Backup::read(file.reopen().unwrap(), file.path()).unwrap_err();
+        assert_eq!(error.to_string(), file.path().display().to_string());
+        error.fault.to_string()
+    }
+
+    /// Appends a valid checksum.
+    fn with_checksum(mut body: Vec<u8>) -> Vec<u8> {
+        let checksum = *blake3::hash(&body).as_bytes();
+        body.extend(checksum);
+        body
+    }
+
+    /// The bytes before the snapshot. If they change, add a format version instead of updating this
+    /// value.
+    const GOLDEN: &str = "\
+        4857626b75700001 \
+        28000000 01000000000000000000000000000000 0500000000000000 0600000000000000 0100000000000000 \
+        1a000000 0100000000000000 0200000000000000 6162 0300000000000000";
+
+    #[test]
+    fn backup_format_is_stable() {
+        let bytes = written(&backup());
+
+        // The snapshot format has its own golden tests.
+        let mut snapshot = Vec::new();
+        let meta = SnapshotMeta {
+            last_log_id: backup().last,
+            ..SnapshotMeta::default()
+        };
+        let table = backup().table;
+        format::write(&State { meta, table }, &mut snapshot).unwrap();
+        let before = bytes.len() - CHECKSUM_BYTES - snapshot.len();
+        let hex: String = bytes[..before]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+        assert_eq!(hex, GOLDEN.replace(' ', ""));
+        assert_eq!(bytes, with_checksum([&bytes[..before], &snapshot].concat()));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), bytes).unwrap();
+        assert_eq!(
+            Backup::read(file.reopen().unwrap(), file.path()).unwrap(),
+            backup()
+        );
+    }
+
+    #[test]
+    fn bit_flips_and_truncation_are_detected() {
+        let bytes = written(&backup());
+        let damaged = "it is damaged or cut off, its checksum does not match: use another backup";
+        let foreign = "it is no backup of Highwater's, or damaged where it begins";
+
+        for bit in 0..bytes.len() * 8 {
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            let expected = if bit / 8 < MAGIC.len() - 1 {
+                foreign
+            } else {
+                damaged
+            };
+            assert_eq!(read_error(&flipped), expected, "bit {bit}");
+        }
+        for length in 0..bytes.len() {
+            assert_eq!(read_error(&bytes[..length]), damaged, "length {length}");
+        }
+        let longer = [&bytes[..], &[0]].concat();
+        assert_eq!(read_error(&longer), damaged);
+    }
+
+    #[test]
+    fn newer_version_is_distinguished_from_corruption() {
+        let mut body = written(&backup());
+        body.truncate(body.len() - CHECKSUM_BYTES);
+        body[MAGIC.len() - 1] = 2;
+
+        assert_eq!(
+            read_error(&with_checksum(body)),
+            "it was written by a later version: use that one"
+        );
+        // The embedded snapshot has its own version, in the last byte of its magic.
+        let mut body = written(&backup());
+        body.truncate(body.len() - CHECKSUM_BYTES);
+        let snapshot = body.windows(6).position(|bytes| bytes == b"HWsnap");
+        body[snapshot.unwrap() + MAGIC.len() - 1] = u8::MAX;
+        assert_eq!(
+            read_error(&with_checksum(body)),
+            "it was written by a later version: use that one"
+        );
+        assert_eq!(
+            read_error(&with_checksum(b"-- a dump".to_vec())),
+            "it is no backup of Highwater's, or damaged where it begins"
+        );
+    }
+
+    #[test]
+    fn trailing_bytes_are_rejected() {
+        let mut body = written(&backup());
+        body.truncate(body.len() - CHECKSUM_BYTES);
+        body.push(0);
+
+        assert_eq!(
+            read_error(&with_checksum(body)),
+            "it is whole, and yet not understood"
+        );
+    }
+
+    #[test]
+    fn oversized_header_or_growth_piece_is_rejected() {
+        let length = |bytes: usize| u32::try_from(bytes).unwrap().to_le_bytes();
+        let mut header = MAGIC.to_vec();
+        header.extend(length(HEADER_BYTES_MAX + 1));
+        let mut piece = written(&backup());
+        // Keep the magic, the header's length and the header.
+        piece.truncate(8 + 4 + 40);
+        piece.extend(length(PIECE_BYTES_MAX + 1));
+
+        let error_of = |bytes: &[u8]| Backup::read_body(&mut &*bytes).unwrap_err().to_string();
+        assert_eq!(error_of(&header), "a piece of 257 bytes is longer than 256");
+        assert_eq!(
+            error_of(&piece),
+            "a piece of 36873 bytes is longer than 36872"
+        );
+    }
+
+    #[test]
+    fn growth_piece_with_longest_names_round_trips() {
+        let longest = |number: usize| (name(&format!("{number:0>128}")), u64::MAX);
+        let backup = Backup {
+            growth: MarkGrowth {
+                window_ms: 1,
+                by_name: (0..2 * PIECE_GROWTH_ENTRIES_MAX + 1).map(longest).collect(),
+            },
+            ..backup()
+        };
+
+        assert_eq!(
+            Backup::read_body(&mut &*{
+                let mut body = written(&backup);
+                body.truncate(body.len() - CHECKSUM_BYTES);
+                body
+            })
+            .unwrap(),
+            backup
+        );
+    }
+}

@@ -1,0 +1,192 @@
+//! Restores a backup into a data directory. The node becomes the only member of a new cluster,
+//! which continues above the old cluster's values.
+//!
+//! The snapshot, database, superblock and identity file are written in that order, each durable
+//! before the next. A node refuses to start from a store without an identity file, so an
+//! interrupted restore can never be used.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use openraft::vote::{RaftLeaderId, RaftVote};
+use tokio::sync::oneshot;
+
+use super::Backup;
+use super::raise::{RaiseError, RaisePolicy};
+use crate::formats::{LogIdFormat, VoteFormat};
+use crate::store::db::{Changes, Database, MetaKey};
+use crate::store::disk::identity::{self, FormationRecord, Identity, StoreState};
+use crate::store::disk::io_hook::IoHook;
+use crate::store::disk::{directory, durable_file};
+use crate::store::error::StoreError;
+use crate::store::log::superblock::{HardState, Owner, Superblock};
+use crate::store::recovery::Paths;
+use crate::store::snapshot::file::SnapshotDirectory;
+use crate::store::snapshot::format::State;
+use crate::table::Table;
+use crate::types::{
+    Address, ClusterId, Incarnation, Leadership, LogId, Member, Membership, NodeId, SnapshotMeta,
+    StoredMembership, Vote,
+};
+
+/// The only entry that a freshly formatted disk may contain.
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// An error that prevents a restore.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The directory is not empty, and may hold another node's vote and log.
+    #[error(
+        "{} is not empty: restore into an empty directory; remove this one only if all in it is what an interrupted restore left",
+        path.display()
+    )]
+    NotEmpty {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The marks cannot be raised as instructed.
+    #[error(transparent)]
+    Raise(#[from] RaiseError),
+    /// The directory cannot be used.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// The result of a successful restore.
+#[derive(Debug)]
+pub struct RestoreSummary {
+    /// The new cluster.
+    pub cluster: ClusterId,
+    /// The restored table, with its new epoch.
+    pub table: Table,
+}
+
+/// Creates a data directory from a backup, with raised marks. The node becomes node 1 of a
+/// single-node cluster, at the given addresses.
+///
+/// Fails if the directory is not empty or not writable, or if the marks cannot be raised.
+pub fn restore(
+    path: &Path,
+    backup: &Backup,
+    raise: &RaisePolicy,
+    (api, peer): (Address, Address),
+) -> Result<RestoreSummary, RestoreError> {
+    let epoch = next_epoch(backup.table.header().epoch, SystemTime::now());
+    let mut table = raise.apply(&backup.table.restored(epoch))?;
+    let _lock = directory::create_and_lock(path)?;
+    check_empty(path)?;
+
+    let incarnation = Incarnation::generate();
+    let node = NodeId::from(1);
+    let member = Member {
+        api,
+        peer,
+        incarnation,
+    };
+    // The new cluster has never assigned any other node id.
+    table.set_members([(node.get(), (&member).into())].into());
+    let members = BTreeMap::from([(node, member)]);
+    let cluster = ClusterId::generate();
+    let owner = Owner {
+        cluster,
+        node,
+        incarnation,
+    };
+    create_store(&Paths::of(path), owner, backup.last, (&table, &members))?;
+
+    let file = path.join(identity::FILE_NAME);
+    let identity = Identity {
+        incarnation,
+        formation: Some(FormationRecord {
+            cluster,
+            node,
+            members,
+        }),
+    };
+    let bytes = identity::encode(&identity, StoreState::Created);
+    durable_file::replace(&file, &bytes).map_err(StoreError::io("write", &file))?;
+    Ok(RestoreSummary { cluster, table })
+}
+
+/// Returns an epoch above `old`. The wall clock also puts it above every earlier restore of the
+/// same backup, unless both run in the same second.
+fn next_epoch(old: u64, now: SystemTime) -> u64 {
+    let since_1970 = now.duration_since(SystemTime::UNIX_EPOCH);
+    let seconds = since_1970.map_or(0, |since| since.as_secs());
+    old.saturating_add(1).max(seconds)
+}
+
+fn check_empty(path: &Path) -> Result<(), RestoreError> {
+    let unreadable = |error: io::Error| StoreError::io("read", path)(error);
+    for entry in fs::read_dir(path).map_err(unreadable)? {
+        if entry.map_err(unreadable)?.file_name() != LOST_AND_FOUND {
+            return Err(RestoreError::NotEmpty {
+                path: path.to_path_buf(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Creates a store that looks as if this node had been leader, committed its membership, taken a
+/// snapshot of `table` and purged the log.
+fn create_store(
+    paths: &Paths,
+    owner: Owner,
+    old_last: Option<LogId>,
+    (table, members): (&Table, &BTreeMap<NodeId, Member>),
+) -> Result<(), StoreError> {
+    // Start above the backup's term and index, so that log ids keep increasing.
+    let old_term = old_last.map_or(0, |last| last.committed_leader_id().term);
+    let leadership = Leadership::new(old_term.saturating_add(1), owner.node);
+    let index = old_last.map_or(0, |last| last.index().saturating_add(1));
+    let last = LogId::new(leadership, index);
+    let vote = Vote::from_leader_id(leadership, true);
+    let voters = vec![BTreeSet::from([owner.node])];
+    let membership = Membership::new(voters, members.clone())
+        .map_err(|error| io::Error::other(error.to_string()))
+        .map_err(StoreError::io("make", &paths.snapshots))?;
+    let state = State {
+        meta: SnapshotMeta {
+            last_log_id: Some(last),
+            last_membership: StoredMembership::new(Some(last), membership),
+        },
+        table: table.clone(),
+    };
+    let snapshot = SnapshotDirectory::open(&paths.snapshots, None)?
+        .build(&state)
+        .map_err(StoreError::io("write", &paths.snapshots))?;
+    snapshot.keep();
+
+    Database::create(&paths.database)?;
+    let mut changes = Changes::default();
+    changes.put_meta(MetaKey::Vote, &VoteFormat::from(vote));
+    changes.put_meta(MetaKey::Purged, &LogIdFormat::from(last));
+    changes.put_meta(MetaKey::Committed, &LogIdFormat::from(last));
+    let (closed_sender, closed) = oneshot::channel();
+    let path = paths.database.clone();
+    let (database, ()) = Database::open(
+        &paths.database,
+        IoHook::default(),
+        closed_sender,
+        move |database| {
+            database
+                .commit(changes)
+                .map_err(StoreError::io("write", path))
+        },
+    )?;
+    drop(database);
+    // Wait for the database to close. The sender signals by being dropped.
+    closed.blocking_recv().ok();
+
+    let hard_state = HardState {
+        vote: Some(vote),
+        last: Some(last),
+        purged: Some(last),
+        snapshot: Some(snapshot.name()),
+    };
+    Superblock::create(&paths.superblock, owner, &hard_state)
+}

@@ -1,0 +1,104 @@
+//! Builds a backup from a stopped node's data directory, for use after a quorum is permanently
+//! lost.
+//!
+//! Every log entry is applied, whether or not it is known to be committed. Such an entry may or may
+//! not have been granted, and applying it is safe because it can only raise marks.
+//!
+//! The directory must pass the startup check first, and is not modified.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::SystemTime;
+
+use openraft::entry::RaftEntry;
+use tokio::sync::oneshot;
+
+use super::{Backup, MarkGrowth};
+use crate::store::DATABASE_NAME;
+use crate::store::disk::frame::FrameError;
+use crate::store::disk::io_hook::IoHook;
+use crate::store::disk::{directory, identity};
+use crate::store::error::StoreError;
+use crate::store::inspect::{InspectError, with_private_database};
+use crate::store::recovery::{self, Paths, StorePresence};
+use crate::store::snapshot::format::State;
+use crate::store::state_machine::apply::DecodedEntry;
+use crate::table::FeatureLevel;
+use crate::types::ClusterId;
+
+/// Returns a backup of a stopped node's table with its whole log applied.
+///
+/// Fails if the path is not the data directory of a cluster member, a node is running on it, or the
+/// startup check fails.
+pub fn salvage(path: &Path) -> Result<Backup, InspectError> {
+    let taken_ms = last_write_ms(&Paths::of(path));
+    let (_copy, paths) = with_private_database(path)?;
+    let original = path.join(DATABASE_NAME);
+    let to_original = |error: StoreError| error.with_original_path(&paths.database, &original);
+    let Some((identity, store)) = identity::read(path)? else {
+        return Err(no_store_error(path));
+    };
+    if recovery::detect_store(&paths, store).map_err(to_original)? == StorePresence::Absent {
+        return Err(no_store_error(path));
+    }
+    let owner = recovery::owner(&identity, path)?;
+    let (closed, _) = oneshot::channel();
+    let expected = (owner, FeatureLevel::LATEST);
+    let checked = recovery::check(&paths, expected, IoHook::default(), closed, |_| {});
+    let checked = checked.map_err(to_original)?;
+    let mut state = checked.state;
+    let first = state
+        .meta
+        .last_log_id
+        .map_or(0, |last| last.index().saturating_add(1));
+    for found in checked.database.records(first..) {
+        let (_, record) = found.map_err(to_original)?;
+        let index = record.entry.index();
+        DecodedEntry::try_from(record.entry)
+            .and_then(|entry| state.apply(entry))
+            .map_err(|error| apply_error(index, &error))?;
+        FeatureLevel::LATEST
+            .check(state.table.header().level)
+            .map_err(StoreError::from)?;
+    }
+    // A node that started in the meantime may have changed the files while they were read.
+    directory::check_unused(path)?;
+    Ok(to_backup(owner.cluster, taken_ms, state))
+}
+
+fn to_backup(cluster: ClusterId, taken_ms: u64, state: State) -> Backup {
+    Backup {
+        cluster,
+        taken_ms,
+        // The growth is unknown, because the log does not record when entries were created.
+        growth: MarkGrowth::default(),
+        last: state.meta.last_log_id,
+        table: state.table.restored(state.table.header().epoch),
+    }
+}
+
+fn no_store_error(path: &Path) -> InspectError {
+    InspectError::NotDataDirectory {
+        path: path.to_path_buf(),
+        what: "nothing was ever stored in it",
+    }
+}
+
+fn apply_error(index: u64, error: &io::Error) -> StoreError {
+    let reason = error.to_string();
+    let source = FrameError::Invalid { reason };
+    StoreError::RecordCorrupt { index, source }
+}
+
+/// Returns the time of the node's last write. Values that other nodes granted after it are not in
+/// this directory.
+fn last_write_ms(paths: &Paths) -> u64 {
+    let files = [paths.superblock.clone(), paths.database.join("db")];
+    let written = files.iter().filter_map(|file| {
+        let modified = fs::metadata(file).ok()?.modified().ok()?;
+        let since_1970 = modified.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        u64::try_from(since_1970.as_millis()).ok()
+    });
+    written.max().unwrap_or_default()
+}

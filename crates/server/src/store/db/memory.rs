@@ -1,0 +1,130 @@
+//! An in-memory disk for the simulation. Only synced data survives a power cut.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::RangeBounds;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::Rng;
+
+use super::backend::Value;
+use super::{Changes, MetaKey};
+
+/// The default maximum duration of an fsync, slightly more than a good disk needs.
+const SYNC_TIME: Duration = Duration::from_millis(3);
+
+thread_local! {
+    static DISKS: RefCell<BTreeMap<PathBuf, MemoryDisk>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// The simulated disk of one database. Clones share the same contents.
+#[derive(Debug, Clone)]
+pub(crate) struct MemoryDisk(Arc<Mutex<Inner>>);
+
+#[derive(Debug)]
+struct Inner {
+    visible: Content,
+    synced: Content,
+    sync_time_max: Duration,
+    syncs: u64,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Content {
+    log: BTreeMap<u64, Bytes>,
+    meta: BTreeMap<&'static str, Bytes>,
+}
+
+impl MemoryDisk {
+    /// Registers an empty disk for `path`. A database opened at that path on this thread uses it.
+    pub(crate) fn register(path: &Path) -> Self {
+        let disk = Self(Arc::new(Mutex::new(Inner {
+            visible: Content::default(),
+            synced: Content::default(),
+            sync_time_max: SYNC_TIME,
+            syncs: 0,
+        })));
+        DISKS.with_borrow_mut(|disks| disks.insert(path.to_owned(), disk.clone()));
+        disk
+    }
+
+    pub(super) fn lookup(path: &Path) -> Option<Self> {
+        DISKS.with_borrow(|disks| disks.get(path).cloned())
+    }
+
+    /// Simulates a power cut by discarding unsynced changes.
+    pub(crate) fn cut_power(&self) {
+        self.with(|inner| inner.visible = inner.synced.clone());
+    }
+
+    /// Erases the disk.
+    pub(crate) fn wipe(&self) {
+        self.with(|inner| {
+            inner.visible = Content::default();
+            inner.synced = Content::default();
+        });
+    }
+
+    /// Sets the maximum duration of future fsyncs.
+    pub(crate) fn set_sync_time_max(&self, time: Duration) {
+        self.with(|inner| inner.sync_time_max = time);
+    }
+
+    pub(crate) fn reset_sync_time_max(&self) {
+        self.set_sync_time_max(SYNC_TIME);
+    }
+
+    /// Returns a random duration for the next fsync.
+    pub(super) fn sync_time(&self) -> Duration {
+        let longest = self.with(|inner| inner.sync_time_max);
+        rand::rng().random_range(Duration::ZERO..=longest)
+    }
+
+    pub(super) fn apply(&self, changes: Changes) {
+        self.with(|inner| {
+            for (index, record) in changes.log {
+                match record {
+                    Some(record) => inner.visible.log.insert(index, record),
+                    None => inner.visible.log.remove(&index),
+                };
+            }
+            for (key, value) in changes.meta {
+                inner.visible.meta.insert(key.name(), value);
+            }
+        });
+    }
+
+    pub(super) fn sync(&self) {
+        self.with(|inner| {
+            inner.syncs += 1;
+            inner.synced = inner.visible.clone();
+        });
+    }
+
+    pub(super) fn meta(&self, key: MetaKey) -> Option<Value> {
+        self.with(|inner| {
+            inner
+                .visible
+                .meta
+                .get(key.name())
+                .map(|value| value[..].into())
+        })
+    }
+
+    pub(super) fn records(&self, range: impl RangeBounds<u64>) -> Vec<(Value, Value)> {
+        self.with(|inner| {
+            let records = inner.visible.log.range(range);
+            let bytes = |(index, record): (&u64, &Bytes)| {
+                (index.to_be_bytes().as_slice().into(), record[..].into())
+            };
+            records.map(bytes).collect()
+        })
+    }
+
+    fn with<T>(&self, access: impl FnOnce(&mut Inner) -> T) -> T {
+        access(&mut self.0.lock().unwrap())
+    }
+}

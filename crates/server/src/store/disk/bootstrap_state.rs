@@ -1,0 +1,103 @@
+//! The `bootstrap` file, which exists only while a data directory starts a new cluster and for a
+//! short time afterwards.
+//!
+//! It is separate from the identity file so that release 0.1.0 can still open the directory.
+
+use std::fs;
+use std::io;
+
+use serde::{Deserialize, Serialize};
+
+use super::identity::DataDir;
+use super::{durable_file, frame};
+use crate::codec;
+use crate::store::error::StoreError;
+use crate::types::{ClusterId, NodeId};
+
+const FILE_NAME: &str = "bootstrap";
+/// The last byte is the format version.
+const MAGIC: &[u8] = b"HWboots\x01";
+/// Larger than the encoding of any state.
+const BYTES_MAX: usize = 256;
+
+/// The content of the file. The encoding is positional: append variants, never reorder them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum BootstrapState {
+    /// `highwater init` has allowed this directory to start a new cluster.
+    Allowed,
+    /// The cluster is new, and an older cluster may still expect a member at this node's address.
+    Probation,
+    /// An older cluster dialed this node during probation.
+    Conflict(ForeignDial),
+}
+
+/// A connection from a member of another cluster that expected a different data directory at this
+/// node's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForeignDial {
+    /// The caller's cluster.
+    pub(crate) cluster: ClusterId,
+    /// The caller.
+    pub(crate) from: NodeId,
+    /// The member that the caller expected.
+    pub(crate) to: NodeId,
+}
+
+impl DataDir {
+    /// Reads the bootstrap state. A corrupt file is treated as probation: it allows nothing, and a
+    /// conflict is detected again.
+    pub(crate) fn bootstrap_state(&self) -> Result<Option<BootstrapState>, StoreError> {
+        let file = self.path().join(FILE_NAME);
+        match fs::read(&file) {
+            Ok(bytes) => Ok(Some(decode(&bytes).unwrap_or(BootstrapState::Probation))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(StoreError::io("read", &file)(error)),
+        }
+    }
+
+    /// Durably replaces the bootstrap state. `None` removes the file.
+    pub(crate) fn set_bootstrap_state(
+        &self,
+        state: Option<BootstrapState>,
+    ) -> Result<(), StoreError> {
+        let file = self.path().join(FILE_NAME);
+        match state {
+            Some(state) => {
+                durable_file::replace(&file, &frame::seal(MAGIC, &codec::encode(&state)))
+            }
+            None => fs::remove_file(&file).and_then(|()| durable_file::sync_directory(self.path())),
+        }
+        .map_err(StoreError::io("write", &file))
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<BootstrapState> {
+    let body = frame::open(MAGIC, bytes).ok()?;
+    codec::decode::<BootstrapState, BYTES_MAX>(body).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bootstrap_state_round_trips_and_a_corrupt_file_means_probation() {
+        let directory = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(directory.path()).unwrap();
+        let conflict = BootstrapState::Conflict(ForeignDial {
+            cluster: ClusterId::generate(),
+            from: u64::MAX.into(),
+            to: u64::MAX.into(),
+        });
+
+        for state in [Some(BootstrapState::Allowed), Some(conflict), None] {
+            dir.set_bootstrap_state(state).unwrap();
+            assert_eq!(dir.bootstrap_state().unwrap(), state);
+        }
+        for corrupt in [Vec::new(), frame::seal(MAGIC, &[0; BYTES_MAX + 1])] {
+            fs::write(directory.path().join(FILE_NAME), corrupt).unwrap();
+            let state = dir.bootstrap_state().unwrap();
+            assert_eq!(state, Some(BootstrapState::Probation));
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Creates and exclusively locks the data directory, and checks that it is writable. The `identity`
+//! module determines which node it belongs to.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Access, access};
+
+use super::durable_file;
+use crate::store::error::StoreError;
+use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
+
+/// How long to wait for the lock. A process that is exiting or only inspecting the directory
+/// releases it within this time.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+const LOCK_RETRY: Duration = Duration::from_millis(10);
+
+/// Creates the directory and its parents if needed, locks it, and checks that it is writable. The
+/// lock is held until the returned file is dropped.
+pub(crate) fn create_and_lock(path: &Path) -> Result<File, StoreError> {
+    durable_file::create_directory(path).map_err(|error| creation_error(path, error))?;
+    let directory = open(path)?;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    while let Err(error) = directory.try_lock() {
+        let failure = lock_error(path, error);
+        if !matches!(failure, StoreError::Locked { .. }) || deadline <= Instant::now() {
+            return Err(failure);
+        }
+        std::thread::sleep(LOCK_RETRY);
+    }
+    check_access(path)?;
+    Ok(directory)
+}
+
+/// Fails if another process holds the directory's lock. Takes a shared lock only briefly, for less
+/// time than a starting node waits for it.
+pub(crate) fn check_unused(path: &Path) -> Result<(), StoreError> {
+    open(path)?
+        .try_lock_shared()
+        .map_err(|error| lock_error(path, error))
+}
+
+fn open(path: &Path) -> Result<File, StoreError> {
+    File::open(path).map_err(StoreError::io("open the data directory", path))
+}
+
+fn lock_error(path: &Path, error: TryLockError) -> StoreError {
+    match error {
+        TryLockError::WouldBlock => StoreError::Locked {
+            path: path.to_path_buf(),
+        },
+        TryLockError::Error(error) => StoreError::io("lock the data directory", path)(error),
+    }
+}
+
+/// Explains a failure to create the directory. Checks whether the nearest existing ancestor is a
+/// dangling symlink or not a directory.
+fn creation_error(path: &Path, error: io::Error) -> StoreError {
+    let nearest = path.ancestors().find_map(|at| {
+        let found = fs::symlink_metadata(at).ok()?;
+        let is_dangling = found.is_symlink() && fs::metadata(at).is_err();
+        Some((at, found, is_dangling))
+    });
+    match nearest {
+        Some((at, _, true)) => StoreError::DanglingSymlink {
+            path: at.to_path_buf(),
+            target: fs::read_link(at).unwrap_or_default(),
+        },
+        Some((at, _, false)) if !at.is_dir() => StoreError::NotDirectory {
+            path: at.to_path_buf(),
+        },
+        _ => StoreError::io("create the data directory", path)(error),
+    }
+}
+
+/// Checks write access to the store's files before anything is modified, so that the error names
+/// the path.
+fn check_access(path: &Path) -> Result<(), StoreError> {
+    let database = path.join(DATABASE_NAME);
+    let directories = [
+        path.to_path_buf(),
+        database.clone(),
+        database.join("blobs"),
+        path.join(SNAPSHOTS_NAME),
+    ];
+    let files = [
+        path.join(SUPERBLOCK_NAME),
+        database.join("db"),
+        database.join("conf"),
+    ];
+    let to_write = Access::READ_OK | Access::WRITE_OK;
+    let wanted = directories
+        .iter()
+        .map(|directory| (directory, to_write | Access::EXEC_OK))
+        .chain(files.iter().map(|file| (file, to_write)));
+    for (path, wanted) in wanted {
+        match access(path, wanted).map_err(io::Error::from) {
+            // The startup check reports missing files.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(StoreError::io("write", path)(error));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,357 @@
+//! Tracks the health of a running node's disk: healthy, below the free-space threshold, or stuck.
+//!
+//! The writer marks the start and end of each disk operation on an `IoTimer`. Reading the timer
+//! never waits for that operation, so other threads can detect a hung disk while the writer is
+//! blocked.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::space::DiskSpace;
+use crate::store::db::Database;
+use crate::telemetry::events::{Event, Events};
+use crate::telemetry::metrics::Timings;
+
+/// How often `DiskWatch` polls the disk.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time after which an unfinished write or fsync marks the disk as stuck. A slow disk takes
+/// tenths of a second. A higher limit stalls the cluster for longer behind a stuck leader; a lower
+/// one risks needless elections.
+const IO_TIME_MAX: Duration = Duration::from_secs(3);
+/// The duration from which an operation is reported as slow. All grants wait for it.
+const SLOW_TIME: Duration = Duration::from_millis(500);
+/// The minimum time between two reports of a slow disk.
+const SLOW_REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The health of a node's disk. Sent to peers, so reordering or changing variants needs a new
+/// protocol version.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum DiskState {
+    /// Healthy.
+    #[default]
+    Fit,
+    /// Free space is below the threshold, and the node has stopped proposing.
+    Full,
+    /// A write or fsync has been pending for at least [`IO_TIME_MAX`].
+    Stuck,
+}
+
+/// A handle for querying disk health. Clones share the same state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Disk {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// `None` in tests that have no data directory.
+    space: Option<DiskSpace>,
+    /// The free-space threshold in bytes. With 0 the disk is never considered full.
+    threshold: u64,
+    timer: IoTimer,
+}
+
+impl Disk {
+    /// Creates a handle with a free-space threshold in bytes. A threshold of 0 disables the check.
+    pub(crate) fn new(space: DiskSpace, threshold: u64, timer: IoTimer) -> Self {
+        Self {
+            inner: Arc::new(Inner {
+                space: Some(space),
+                threshold,
+                timer,
+            }),
+        }
+    }
+
+    /// Returns the current health.
+    pub(crate) fn state(&self) -> DiskState {
+        if self.inner.timer.is_pending_for(IO_TIME_MAX) {
+            DiskState::Stuck
+        } else if self.is_full() {
+            DiskState::Full
+        } else {
+            DiskState::Fit
+        }
+    }
+
+    /// Starts recording the duration of disk operations in `syncs`.
+    pub(crate) fn measure(&self, syncs: Timings) {
+        self.inner.timer.measure(syncs);
+    }
+
+    /// Returns whether free space is below the threshold. Returns `false` if it cannot be measured.
+    pub(crate) fn is_full(&self) -> bool {
+        self.free().is_some_and(|free| free < self.threshold())
+    }
+
+    /// Returns the free bytes, or `None` if they cannot be measured.
+    pub(crate) fn free(&self) -> Option<u64> {
+        self.inner.space.as_ref()?.free().ok()
+    }
+
+    /// Returns the free-space threshold in bytes.
+    pub(crate) fn threshold(&self) -> u64 {
+        self.inner.threshold
+    }
+
+    fn ensure_ballast(&self) -> io::Result<()> {
+        match &self.inner.space {
+            Some(space) => space.ensure_ballast(self.inner.threshold),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A timer for the writer's disk operations. Clones share the same state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct IoTimer(Arc<TimerInner>);
+
+#[derive(Debug, Default)]
+struct TimerInner {
+    timer_state: Mutex<TimerState>,
+    /// The metric for operation durations, once one is registered.
+    syncs: OnceLock<Timings>,
+}
+
+#[derive(Debug, Default)]
+struct TimerState {
+    /// The start of the pending operation, if any.
+    since: Option<Instant>,
+    /// The longest operation since the last `take_longest`.
+    longest: Duration,
+}
+
+impl IoTimer {
+    /// Marks the start of a disk operation. Dropping the guard marks its end.
+    pub(super) fn start(&self) -> IoGuard<'_> {
+        self.timer_state().since = Some(Instant::now());
+        IoGuard(self)
+    }
+
+    /// Starts recording the duration of disk operations in `syncs`.
+    pub(super) fn measure(&self, syncs: Timings) {
+        // If a metric is already registered, keep it.
+        self.0.syncs.set(syncs).ok();
+    }
+
+    fn is_pending_for(&self, limit: Duration) -> bool {
+        self.elapsed().is_some_and(|elapsed| limit <= elapsed)
+    }
+
+    /// Returns how long the current operation has been pending, if there is one.
+    fn elapsed(&self) -> Option<Duration> {
+        self.timer_state().since.map(|since| since.elapsed())
+    }
+
+    /// Returns and resets the longest operation time since the previous call.
+    fn take_longest(&self) -> Duration {
+        std::mem::take(&mut self.timer_state().longest)
+    }
+
+    fn timer_state(&self) -> MutexGuard<'_, TimerState> {
+        self.0
+            .timer_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A guard that times one disk operation until it is dropped.
+#[must_use = "the disk is asked for as long as this lives"]
+pub(crate) struct IoGuard<'a>(&'a IoTimer);
+
+impl Drop for IoGuard<'_> {
+    fn drop(&mut self) {
+        let mut timer_state = self.0.timer_state();
+        let Some(since) = timer_state.since.take() else {
+            return;
+        };
+        let took = since.elapsed();
+        timer_state.longest = timer_state.longest.max(took);
+        drop(timer_state);
+        if let Some(syncs) = self.0.0.syncs.get() {
+            syncs.record(took);
+        }
+    }
+}
+
+/// The background task that monitors the disk while the node runs.
+#[derive(Debug)]
+pub(crate) struct DiskWatch {
+    disk: Disk,
+    database: Weak<Database>,
+    wake_thread: Option<JoinHandle<()>>,
+    reported: DiskState,
+    slow_reported_at: Option<Instant>,
+}
+
+impl DiskWatch {
+    pub(crate) fn new(disk: Disk, database: Weak<Database>) -> Self {
+        Self {
+            disk,
+            database,
+            wake_thread: None,
+            reported: DiskState::Fit,
+            slow_reported_at: None,
+        }
+    }
+
+    /// Polls the disk forever. Maintains the ballast file, wakes a writer that sled left blocked
+    /// after an error, and reports changes in disk health.
+    pub(crate) async fn run(mut self, events: Events) {
+        let mut ticks = interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            self.poll(&events).await;
+        }
+    }
+
+    async fn poll(&mut self, events: &Events) {
+        if self.disk.inner.timer.is_pending_for(POLL_INTERVAL) {
+            self.wake_database();
+        }
+        if let Some(took) = self.take_slow_report() {
+            let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+            tracing::warn!(
+                took_ms,
+                "the disk is slow: a write or a sync took this long"
+            );
+            events.publish(Event::DiskSlow { took_ms });
+        }
+        let state = self.disk.state();
+        if state == DiskState::Fit {
+            let disk = self.disk.clone();
+            // Use a thread that may block on the disk. A panic there exits the process.
+            let result = tokio::task::spawn_blocking(move || disk.ensure_ballast()).await;
+            if let Ok(Err(error)) = result {
+                tracing::debug!(%error, "the ballast cannot be made");
+            }
+        }
+        self.report_state(state, events);
+    }
+
+    /// Returns the longest operation time since the last poll if it was slow and a report is due.
+    fn take_slow_report(&mut self) -> Option<Duration> {
+        let longest = self.disk.inner.timer.take_longest();
+        let is_recent = |at: Instant| at.elapsed() < SLOW_REPORT_INTERVAL;
+        if longest < SLOW_TIME || self.slow_reported_at.is_some_and(is_recent) {
+            return None;
+        }
+        self.slow_reported_at = Some(Instant::now());
+        Some(longest)
+    }
+
+    fn report_state(&mut self, state: DiskState, events: &Events) {
+        if std::mem::replace(&mut self.reported, state) == state {
+            return;
+        }
+        events.publish(match state {
+            DiskState::Fit => {
+                tracing::info!("the disk is fit again");
+                Event::DiskFit
+            }
+            DiskState::Full => {
+                tracing::warn!(
+                    free_bytes = self.disk.free(),
+                    floor_bytes = self.disk.threshold(),
+                    "the disk is full: less is free than the floor, and nothing is proposed from here"
+                );
+                Event::DiskFull
+            }
+            DiskState::Stuck => {
+                tracing::error!(
+                    waits_ms = self.disk.inner.timer.elapsed().map(|elapsed| elapsed.as_millis()),
+                    "the disk does not answer: a write or a sync has not ended for seconds"
+                );
+                Event::DiskStuck
+            }
+        });
+    }
+
+    /// Flushes the database on a separate thread. On one path, sled fails a write without waking
+    /// the thread that waits for it. Any other flush finds the error and wakes that thread.
+    ///
+    /// A hung disk blocks the new thread too, so at most one runs at a time.
+    fn wake_database(&mut self) {
+        if self
+            .wake_thread
+            .as_ref()
+            .is_some_and(|wake_thread| !wake_thread.is_finished())
+        {
+            return;
+        }
+        let Some(database) = self.database.upgrade() else {
+            return;
+        };
+        let spawned = std::thread::Builder::new()
+            .name("store-wake".to_owned())
+            .spawn(move || database.wake());
+        match spawned {
+            Ok(wake_thread) => self.wake_thread = Some(wake_thread),
+            Err(error) => tracing::error!(%error, "no thread to wake the database with"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timer_tracks_pending_operation() {
+        let timer = IoTimer::default();
+        assert!(!timer.is_pending_for(Duration::ZERO), "nothing is asked");
+
+        let io_guard = timer.start();
+        assert!(timer.is_pending_for(Duration::ZERO));
+        assert!(!timer.is_pending_for(Duration::from_secs(600)));
+
+        drop(io_guard);
+        assert!(!timer.is_pending_for(Duration::ZERO), "it has answered");
+    }
+
+    #[test]
+    fn slow_disk_report_has_longest_time_and_is_rate_limited() {
+        let timer = IoTimer::default();
+        let space = DiskSpace::at(tempfile::tempdir().unwrap().path()).unwrap();
+        let disk = Disk::new(space, 0, timer.clone());
+        let mut watch = DiskWatch::new(disk, Weak::new());
+        let takes = |seconds| {
+            let io_guard = timer.start();
+            timer.timer_state().since = Instant::now().checked_sub(Duration::from_secs(seconds));
+            drop(io_guard);
+        };
+
+        takes(0);
+        assert_eq!(watch.take_slow_report(), None);
+        takes(2);
+        takes(1);
+        assert_eq!(watch.take_slow_report().unwrap().as_secs(), 2);
+        takes(4);
+        assert_eq!(watch.take_slow_report(), None);
+        watch.slow_reported_at = None;
+        takes(1);
+        assert_eq!(
+            watch.take_slow_report().unwrap().as_secs(),
+            1,
+            "the 4 s are over"
+        );
+    }
+
+    #[test]
+    fn disk_is_full_only_below_threshold() {
+        let directory = tempfile::tempdir().unwrap();
+        for (threshold, state) in [(0, DiskState::Fit), (u64::MAX, DiskState::Full)] {
+            let space = DiskSpace::at(directory.path()).unwrap();
+            let disk = Disk::new(space, threshold, IoTimer::default());
+
+            assert_eq!(disk.state(), state);
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! The identity file, which records the node and cluster that a data directory belongs to. It is
+//! written before any contact with a peer (I12, peer identity).
+//!
+//! The file has three fields:
+//!
+//! - The incarnation, generated when the directory is created.
+//! - The formation record, which is adopted once and never changes.
+//! - A flag recording that a store was created, which distinguishes a lost store from one that
+//!   never existed.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde::{Deserialize, Serialize};
+
+use super::frame::{self, FrameError};
+use super::{directory, durable_file};
+use crate::codec;
+use crate::store::error::StoreError;
+use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
+use crate::types::{ClusterId, Incarnation, Member, NodeId};
+
+pub(crate) const FILE_NAME: &str = "identity";
+/// The last byte is the format version.
+const MAGIC: &[u8] = b"HWident\x01";
+/// Enough for a few hundred members with the longest host names.
+const BYTES_MAX: usize = 256 * 1024;
+
+/// The identity of a data directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Identity {
+    /// Generated when the directory is created.
+    pub(crate) incarnation: Incarnation,
+    /// `None` until the node forms or joins a cluster.
+    pub(crate) formation: Option<FormationRecord>,
+}
+
+/// A cluster's initial membership, and this directory's node id in that cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FormationRecord {
+    /// The cluster.
+    pub(crate) cluster: ClusterId,
+    /// This node.
+    pub(crate) node: NodeId,
+    /// All members at formation.
+    pub(crate) members: BTreeMap<NodeId, Member>,
+}
+
+/// The stored form of the identity file.
+#[derive(Serialize, Deserialize)]
+struct IdentityFormat {
+    incarnation: Incarnation,
+    formation: Option<FormationRecord>,
+    store_created: bool,
+}
+
+/// Whether a store was ever created in a data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StoreState {
+    /// No store was completed, so this node has never voted or acknowledged an entry.
+    NeverCreated,
+    /// A store was created and must still exist.
+    Created,
+}
+
+/// A data directory, locked for as long as this value or a clone of it lives.
+#[derive(Debug, Clone)]
+pub(crate) struct DataDir {
+    path: PathBuf,
+    identity: Identity,
+    store_created: Arc<AtomicBool>,
+    /// Holds the lock.
+    _lock: Arc<File>,
+}
+
+impl DataDir {
+    /// Opens and locks a data directory, creating it and its identity if needed. Fails if the
+    /// identity file is corrupt, or is missing although a store exists.
+    pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
+        let lock = directory::create_and_lock(path)?;
+        let (identity, store) = match read(path)? {
+            Some(found) => found,
+            None => create(path)?,
+        };
+        Ok(Self {
+            path: path.to_path_buf(),
+            identity,
+            store_created: Arc::new(AtomicBool::new(store == StoreState::Created)),
+            _lock: Arc::new(lock),
+        })
+    }
+
+    /// Returns whether [`DataDir::open`] would create a new identity at this path.
+    pub(crate) fn is_new(path: &Path) -> bool {
+        matches!(read(path), Ok(None))
+    }
+
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Durably makes this directory a member of a cluster. Adopting the same record again has no
+    /// effect.
+    ///
+    /// Fails if a different record was already adopted, or if the record lists this node with
+    /// another incarnation.
+    pub(crate) fn adopt(&mut self, record: FormationRecord) -> Result<(), StoreError> {
+        if let Some(adopted) = &self.identity.formation {
+            if *adopted == record {
+                return Ok(());
+            }
+            return Err(StoreError::AlreadyInCluster {
+                node: adopted.node,
+                cluster: adopted.cluster.to_string(),
+            });
+        }
+        let own_incarnation = self.identity.incarnation;
+        if record
+            .members
+            .get(&record.node)
+            .is_some_and(|member| member.incarnation != own_incarnation)
+        {
+            return Err(StoreError::IncarnationMismatch {
+                node: record.node,
+                path: self.path.clone(),
+            });
+        }
+        let adopted = Identity {
+            incarnation: own_incarnation,
+            formation: Some(record),
+        };
+        self.write(&adopted, self.store_state())?;
+        self.identity = adopted;
+        Ok(())
+    }
+
+    /// Returns whether a store was ever created here.
+    pub(crate) fn store_state(&self) -> StoreState {
+        if self.store_created.load(Ordering::Acquire) {
+            StoreState::Created
+        } else {
+            StoreState::NeverCreated
+        }
+    }
+
+    /// Durably records that a store exists. From now on the node refuses to start if the store is
+    /// missing.
+    pub(crate) fn mark_store_created(&self) -> Result<(), StoreError> {
+        self.write(&self.identity, StoreState::Created)?;
+        self.store_created.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    fn write(&self, identity: &Identity, store: StoreState) -> Result<(), StoreError> {
+        let file = self.path.join(FILE_NAME);
+        let bytes = encode(identity, store);
+        durable_file::replace(&file, &bytes).map_err(StoreError::io("write", &file))
+    }
+}
+
+/// Reads a directory's identity and store state. Returns `None` if the directory has no identity
+/// yet.
+///
+/// Fails if the file is unreadable or corrupt, or is missing although a store exists.
+pub(crate) fn read(path: &Path) -> Result<Option<(Identity, StoreState)>, StoreError> {
+    let file = path.join(FILE_NAME);
+    let bytes = match fs::read(&file) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // Generating a new identity would hand the existing store to a different node.
+            return if has_store(path) {
+                Err(StoreError::IdentityMissing { path: file })
+            } else {
+                Ok(None)
+            };
+        }
+        Err(error) => return Err(StoreError::io("read", &file)(error)),
+    };
+    let content = decode(&bytes).map_err(|source| decode_error(&file, &bytes, source))?;
+    let store = if content.store_created {
+        StoreState::Created
+    } else {
+        StoreState::NeverCreated
+    };
+    let identity = Identity {
+        incarnation: content.incarnation,
+        formation: content.formation,
+    };
+    Ok(Some((identity, store)))
+}
+
+/// Returns whether any part of a store exists.
+pub(crate) fn has_store(path: &Path) -> bool {
+    [SUPERBLOCK_NAME, DATABASE_NAME, SNAPSHOTS_NAME]
+        .iter()
+        .any(|name| path.join(name).exists())
+}
+
+/// Generates and durably writes the identity of a new directory.
+fn create(path: &Path) -> Result<(Identity, StoreState), StoreError> {
+    let file = path.join(FILE_NAME);
+    let identity = Identity {
+        incarnation: Incarnation::generate(),
+        formation: None,
+    };
+    durable_file::replace(&file, &encode(&identity, StoreState::NeverCreated))
+        .map_err(StoreError::io("write", &file))?;
+    Ok((identity, StoreState::NeverCreated))
+}
+
+pub(crate) fn encode(identity: &Identity, store: StoreState) -> Vec<u8> {
+    let content = IdentityFormat {
+        incarnation: identity.incarnation,
+        formation: identity.formation.clone(),
+        store_created: store == StoreState::Created,
+    };
+    frame::seal(MAGIC, &codec::encode(&content))
+}
+
+fn decode(bytes: &[u8]) -> Result<IdentityFormat, FrameError> {
+    let body = frame::open(MAGIC, bytes)?;
+    codec::decode::<IdentityFormat, BYTES_MAX>(body).map_err(FrameError::Content)
+}
+
+fn decode_error(file: &Path, bytes: &[u8], source: FrameError) -> StoreError {
+    let path = file.to_path_buf();
+    if frame::is_newer_version(MAGIC, bytes) {
+        return StoreError::NewerVersion { path };
+    }
+    StoreError::IdentityCorrupt { path, source }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::types::{ADDRESS_BYTES_MAX, Address, ClusterId, Member};
+
+    #[test]
+    fn largest_formation_record_fits_and_oversized_one_is_rejected() {
+        let longest: Address = format!("{}:1", "a".repeat(ADDRESS_BYTES_MAX - 2))
+            .parse()
+            .unwrap();
+        let member = Member {
+            api: longest.clone(),
+            peer: longest,
+            ..Member::default()
+        };
+        let identity_with = |members: u64| Identity {
+            incarnation: Incarnation::generate(),
+            formation: Some(FormationRecord {
+                cluster: ClusterId::generate(),
+                node: 1.into(),
+                members: (1..=members)
+                    .map(|id| (id.into(), member.clone()))
+                    .collect::<BTreeMap<_, _>>(),
+            }),
+        };
+
+        let read = decode(&encode(&identity_with(9), StoreState::Created)).unwrap();
+        let too_long = decode(&encode(&identity_with(1_000), StoreState::Created));
+
+        assert_eq!(read.formation.unwrap().members.len(), 9);
+        assert!(matches!(too_long, Err(FrameError::Content(_))));
+    }
+}

@@ -1,0 +1,326 @@
+//! Errors that prevent a store from opening. The messages are written for the operator who has to
+//! fix them.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::db::record::RecordError;
+use super::disk::frame::FrameError;
+use super::snapshot::format::SnapshotError;
+use crate::table::UnsupportedLevel;
+use crate::types::{LogId, NodeId};
+
+/// The advice for an operator whose node has lost its persisted vote or acknowledged entries, which
+/// must never regress (I7).
+///
+/// Rejoining under the old node id is deliberately not offered, because it could create two
+/// majorities. The runbook for a node that refuses to start describes both options.
+pub(crate) const RECOVERY_ADVICE: &str =
+    "put the whole directory back as it last was, or replace the node by a new one";
+
+/// An error opening a data directory or its store. A failed open repairs nothing, although sled
+/// writes its own bookkeeping when it opens.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    /// An operating system error.
+    #[error("cannot {action} {path}: {}", advice_for(source))]
+    Io {
+        /// The operation that failed.
+        action: &'static str,
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    /// The data directory, or one of its ancestors, is not a directory.
+    #[error("{path} is not a directory: move it away, or choose another data directory")]
+    NotDirectory { path: PathBuf },
+    /// The data directory, or one of its ancestors, is a dangling symlink. Its disk may not be
+    /// mounted.
+    #[error(
+        "{path} is a link to {target}, where nothing is: mount or make that, or choose another data directory"
+    )]
+    DanglingSymlink {
+        /// The link.
+        path: PathBuf,
+        /// The link's target.
+        target: PathBuf,
+    },
+    /// Another process holds the directory's lock.
+    #[error("{path} is in use by another process: stop it, or choose another data directory")]
+    Locked {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The directory has a store but no identity file.
+    #[error("{path} is missing beside a store: {RECOVERY_ADVICE}")]
+    IdentityMissing {
+        /// The identity file.
+        path: PathBuf,
+    },
+    /// The identity file is corrupt.
+    #[error("{path} is damaged: {RECOVERY_ADVICE}")]
+    IdentityCorrupt {
+        /// The identity file.
+        path: PathBuf,
+        #[source]
+        source: FrameError,
+    },
+    /// The directory has already adopted a different formation record.
+    #[error(
+        "this directory belongs to node {node} of cluster {cluster}: use another data directory for another cluster"
+    )]
+    AlreadyInCluster {
+        /// The directory's node id.
+        node: NodeId,
+        /// The directory's cluster.
+        cluster: String,
+    },
+    /// The formation record lists this node with a different incarnation.
+    #[error(
+        "the formation record expects other disks for node {node} than {path}: {RECOVERY_ADVICE}"
+    )]
+    IncarnationMismatch {
+        /// The node id that the record assigns to this directory.
+        node: NodeId,
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The store was opened before the node formed or joined a cluster.
+    #[error("{path} belongs to no cluster yet: form or join one first")]
+    NotInCluster {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The superblock, which holds the hard state, is missing.
+    #[error("{path} is missing, and with it what this node promised: {RECOVERY_ADVICE}")]
+    SuperblockMissing {
+        /// The superblock.
+        path: PathBuf,
+    },
+    /// The superblock has the wrong length, no intact slot, or a gap in its journal.
+    #[error("{path} is damaged, and with it what this node promised: {RECOVERY_ADVICE}")]
+    SuperblockCorrupt {
+        /// The superblock.
+        path: PathBuf,
+    },
+    /// A file or record was written in a newer format version.
+    #[error("{path} was written by a later version: start that version, or {RECOVERY_ADVICE}")]
+    NewerVersion {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The state is at a feature level that this node does not support.
+    #[error(transparent)]
+    Level(#[from] UnsupportedLevel),
+    /// The superblock and the identity file belong to different nodes.
+    #[error(
+        "{path} belongs to another {what} ({found}) than the identity file beside it ({expected}): {RECOVERY_ADVICE}"
+    )]
+    OwnerMismatch {
+        /// The superblock.
+        path: PathBuf,
+        /// The field that differs: cluster, node or incarnation.
+        what: &'static str,
+        /// The value in the superblock.
+        found: String,
+        /// The value in the identity file.
+        expected: String,
+    },
+    /// One of the database's files is missing.
+    #[error("{path} is missing, and with it this node's log: {RECOVERY_ADVICE}")]
+    DatabaseMissing {
+        /// The file or directory.
+        path: PathBuf,
+    },
+    /// The database holds a vote or records, but there is no superblock and the identity file
+    /// records no store.
+    #[error("{path} holds a vote or a log, but its superblock is missing: {RECOVERY_ADVICE}")]
+    DatabaseOrphaned {
+        /// The database.
+        path: PathBuf,
+    },
+    /// sled failed or panicked on its files.
+    #[error("{path} does not open ({reason}): {RECOVERY_ADVICE}")]
+    DatabaseCorrupt {
+        /// The database.
+        path: PathBuf,
+        /// sled's error or panic message.
+        reason: String,
+    },
+    /// Opening or checking the database timed out.
+    #[error(
+        "{path} did not open within {limit:?}: try once more on a quieter disk; then {RECOVERY_ADVICE}"
+    )]
+    DatabaseTimeout {
+        /// The database.
+        path: PathBuf,
+        /// The timeout.
+        limit: Duration,
+    },
+    /// sled moved a value to a blob file, which the store does not make durable.
+    #[error("{path} is not empty, and nothing in it is durable: {RECOVERY_ADVICE}")]
+    Blobs {
+        /// sled's blob directory.
+        path: PathBuf,
+    },
+    /// A log metadata value is corrupt.
+    #[error("the stored {what} is damaged: {RECOVERY_ADVICE}")]
+    ValueCorrupt {
+        /// The key: vote, purged or committed.
+        what: &'static str,
+        #[source]
+        source: FrameError,
+    },
+    /// A log record is corrupt.
+    #[error("the log record at index {index} is damaged: {RECOVERY_ADVICE}")]
+    RecordCorrupt {
+        index: u64,
+        #[source]
+        source: RecordError,
+    },
+    /// A record does not link to its predecessor, so records are missing.
+    #[error(
+        "the log record at index {index} does not follow {before}: records are missing; {RECOVERY_ADVICE}"
+    )]
+    ChainBroken {
+        /// The index of the record that was found.
+        index: u64,
+        /// The log id that it should link to.
+        before: String,
+    },
+    /// Acknowledged entries are missing.
+    #[error("the log ends at {found}, but this node acknowledged {promised}: {RECOVERY_ADVICE}")]
+    LogBehind {
+        /// The greatest log id among the last record, the purge marker and the snapshot.
+        found: String,
+        /// The last log id according to the superblock.
+        promised: LogId,
+    },
+    /// The purge marker has regressed, so other values may have regressed too.
+    #[error("the log is purged to {found}, but was purged to {promised} before: {RECOVERY_ADVICE}")]
+    PurgedBehind {
+        /// The marker in the database.
+        found: String,
+        /// The marker in the superblock.
+        promised: LogId,
+    },
+    /// The snapshot that the superblock references is missing.
+    #[error("the snapshot {path} is missing: {RECOVERY_ADVICE}")]
+    SnapshotMissing {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The snapshot is corrupt.
+    #[error("the snapshot {path} is damaged: {RECOVERY_ADVICE}")]
+    SnapshotCorrupt {
+        /// The file.
+        path: PathBuf,
+        #[source]
+        source: SnapshotError,
+    },
+    /// Entries between the snapshot and the start of the log are missing.
+    #[error(
+        "the log is purged to {purged}, but the snapshot ends at {snapshot}: {RECOVERY_ADVICE}"
+    )]
+    SnapshotBehind {
+        /// The last purged log id.
+        purged: LogId,
+        /// The snapshot's last log id.
+        snapshot: String,
+    },
+}
+
+impl StoreError {
+    /// Returns a function that wraps an OS error from `action` on `path`.
+    pub(super) fn io(
+        action: &'static str,
+        path: impl AsRef<Path>,
+    ) -> impl FnOnce(io::Error) -> Self {
+        let path = path.as_ref().to_path_buf();
+        move |source| Self::Io {
+            action,
+            path,
+            source,
+        }
+    }
+}
+
+impl StoreError {
+    /// Classifies a sled error as an OS error or as corruption.
+    pub(super) fn sled(path: &Path, error: &sled::Error) -> Self {
+        // An OS error does not imply corrupt data. Corruption that sled detects has no OS error
+        // code.
+        if let sled::Error::Io(source) = error
+            && let Some(number) = source.raw_os_error()
+        {
+            return Self::io("open", path)(io::Error::from_raw_os_error(number));
+        }
+        Self::DatabaseCorrupt {
+            path: path.to_path_buf(),
+            reason: error.to_string(),
+        }
+    }
+
+    /// Returns a function that classifies a failed database write. sled reads a page before
+    /// modifying it, so a write can detect corruption. Such an error has no OS error code.
+    pub(super) fn database_write(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |error| match error.raw_os_error() {
+            Some(_) => Self::io("write", path)(error),
+            None => Self::DatabaseCorrupt {
+                path: path.to_path_buf(),
+                reason: error.to_string(),
+            },
+        }
+    }
+
+    /// Rewrites paths under the temporary `copy` of the database to point at the `original`.
+    pub(super) fn with_original_path(mut self, copy: &Path, original: &Path) -> Self {
+        if let Self::DatabaseCorrupt { reason, .. } = &mut self {
+            let (copy, original) = (copy.to_string_lossy(), original.to_string_lossy());
+            *reason = reason.replace(&*copy, &original);
+        }
+        if let Self::Io { path, .. }
+        | Self::NewerVersion { path }
+        | Self::DatabaseMissing { path }
+        | Self::DatabaseOrphaned { path }
+        | Self::DatabaseCorrupt { path, .. }
+        | Self::DatabaseTimeout { path, .. }
+        | Self::Blobs { path } = &mut self
+            && let Ok(below) = path.strip_prefix(copy)
+        {
+            // Join by components so that an empty `below` adds no trailing slash.
+            *path = original.components().chain(below.components()).collect();
+        }
+        self
+    }
+}
+
+/// Formats the error and its causes on one line.
+pub(super) fn error_chain(error: &StoreError) -> String {
+    let mut line = error.to_string();
+    let mut cause = std::error::Error::source(error);
+    while let Some(source) = cause {
+        line.push_str(": ");
+        line.push_str(&source.to_string());
+        cause = source.source();
+    }
+    line
+}
+
+/// Returns advice for the operator about an OS error.
+fn advice_for(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => "give it to the user that runs this node",
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "mount its disk for writing, or choose another data directory"
+        }
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free space on its disk",
+        _ => "look at its disk and how that is mounted",
+    }
+}
+
+/// Formats a log id, or "nothing" for `None`.
+pub(super) fn or_nothing(log_id: Option<LogId>) -> String {
+    log_id.map_or_else(|| "nothing".to_owned(), |log_id| log_id.to_string())
+}

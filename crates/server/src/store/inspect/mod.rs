@@ -1,0 +1,351 @@
+//! Inspects a stopped node's data directory without modifying it, and predicts whether the node
+//! would start.
+//!
+//! sled writes when it opens, so the database is opened in a temporary copy. The verdict comes from
+//! running the real startup check on that copy. An unreadable part is reported as such and does not
+//! hide the other parts.
+
+pub(super) mod report;
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use openraft::entry::RaftEntry;
+use tempfile::TempDir;
+use tokio::sync::oneshot;
+
+use self::report::{
+    Inspection, LogView, SnapshotView, UnreadablePart, Verdict, entry, file_name, identity_view,
+    marks, superblock_view, table_view, vote_view,
+};
+use super::DATABASE_NAME;
+use super::db::{Database, MetaKey};
+use super::disk::io_hook::IoHook;
+use super::disk::{directory, identity};
+use super::error::{StoreError, error_chain};
+use super::log::superblock::{self, SuperblockContents};
+use super::recovery::{self, Paths, StorePresence};
+use super::snapshot::file::{COMPLETE_EXTENSION, SnapshotFile};
+use super::snapshot::format::{self, State};
+use crate::formats::{LogIdFormat, VoteFormat};
+use crate::table::FeatureLevel;
+use crate::types::Vote;
+
+/// An error that prevents an inspection.
+#[derive(Debug, thiserror::Error)]
+pub enum InspectError {
+    /// The path is not a data directory.
+    #[error("{path} is not a data directory: {what}")]
+    NotDataDirectory {
+        path: PathBuf,
+        /// What was found instead.
+        what: &'static str,
+    },
+    /// The directory is in use, or cannot be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The database cannot be copied.
+    #[error("{path} cannot be copied for a look at it: give TMPDIR a directory with as much space")]
+    Copy {
+        /// The source of the copy.
+        path: PathBuf,
+        source: io::Error,
+    },
+}
+
+/// Inspects a data directory. Fails if the path is not a data directory, a node is running on it,
+/// or the database cannot be copied.
+pub fn inspect(path: &Path) -> Result<Inspection, InspectError> {
+    let (_copy, paths) = with_private_database(path)?;
+    let parts = Arc::new(Mutex::new(Parts::default()));
+    let startup_error = run_startup_check(path, &paths, &parts).err();
+    if !Parts::lock(&parts).database_opened && paths.database.exists() {
+        read_without_check(&paths, &parts);
+    }
+    let found = std::mem::take(&mut *Parts::lock(&parts));
+    let inspection = found.into_inspection(path, &paths, startup_error);
+    // A node that started in the meantime may have changed the files while they were read.
+    directory::check_unused(path)?;
+    Ok(inspection)
+}
+
+/// Copies a stopped node's database to a temporary directory, and returns store paths that use the
+/// copy. Dropping the `TempDir` deletes the copy.
+pub(super) fn with_private_database(path: &Path) -> Result<(TempDir, Paths), InspectError> {
+    check_is_data_directory(path)?;
+    directory::check_unused(path)?;
+    let database = path.join(DATABASE_NAME);
+    let copy = TempDir::with_prefix("highwater-inspect-").map_err(copy_error(&database))?;
+    let paths = Paths {
+        database: copy.path().join(DATABASE_NAME),
+        ..Paths::of(path)
+    };
+    copy_tree(&database, &paths.database)?;
+    Ok((copy, paths))
+}
+
+fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
+    let not_data_directory = |what| {
+        let path = path.to_path_buf();
+        Err(InspectError::NotDataDirectory { path, what })
+    };
+    match fs::metadata(path) {
+        Ok(found) if !found.is_dir() => return not_data_directory("it is a file"),
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return not_data_directory("nothing is there");
+        }
+        Err(error) => return Err(StoreError::io("read", path)(error).into()),
+    }
+    let mut entries = fs::read_dir(path).map_err(StoreError::io("read", path))?;
+    let is_empty = entries.next().is_none();
+    if is_empty || identity::has_store(path) || path.join(identity::FILE_NAME).exists() {
+        return Ok(());
+    }
+    not_data_directory("it holds other things than a node's")
+}
+
+fn copy_error(path: &Path) -> impl FnOnce(io::Error) -> InspectError {
+    let path = path.to_path_buf();
+    move |source| InspectError::Copy { path, source }
+}
+
+/// Recursively copies files and directories. Other file types are not part of a database and are
+/// skipped.
+fn copy_tree(from: &Path, to: &Path) -> Result<(), InspectError> {
+    let entries = match fs::read_dir(from) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(StoreError::io("read", from)(error).into()),
+    };
+    fs::create_dir(to).map_err(copy_error(from))?;
+    for entry in entries {
+        let entry = entry.map_err(StoreError::io("read", from))?;
+        let (path, copy) = (entry.path(), to.join(entry.file_name()));
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            copy_tree(&path, &copy)?;
+        } else if path.is_file() {
+            let mut source = File::open(&path).map_err(StoreError::io("read", &path))?;
+            File::create(copy)
+                .and_then(|mut copy| io::copy(&mut source, &mut copy))
+                .map_err(copy_error(&path))?;
+        }
+    }
+    Ok(())
+}
+
+/// Runs the startup check as a starting node would.
+fn run_startup_check(
+    path: &Path,
+    paths: &Paths,
+    parts: &Arc<Mutex<Parts>>,
+) -> Result<(), StoreError> {
+    let Some((identity, state)) = identity::read(path)? else {
+        return Ok(());
+    };
+    let to_original =
+        |error: StoreError| error.with_original_path(&paths.database, &path.join(DATABASE_NAME));
+    if recovery::detect_store(paths, state).map_err(to_original)? == StorePresence::Absent {
+        return Ok(());
+    }
+    let owner = match recovery::owner(&identity, path) {
+        Ok(owner) => owner,
+        Err(_) => recovery::unformed_owner(&identity, superblock::read(&paths.superblock)?.owner),
+    };
+    let (closed, _) = oneshot::channel();
+    let seen = Arc::clone(parts);
+    let expected = (owner, FeatureLevel::LATEST);
+    recovery::check(
+        paths,
+        expected,
+        IoHook::default(),
+        closed,
+        move |database| {
+            read_database(database, &seen);
+        },
+    )
+    .map(drop)
+    .map_err(to_original)
+}
+
+/// Reads the database when the startup check failed before reaching it.
+fn read_without_check(paths: &Paths, parts: &Arc<Mutex<Parts>>) {
+    let (closed, _) = oneshot::channel();
+    let seen = Arc::clone(parts);
+    let result = Database::open(
+        &paths.database,
+        IoHook::default(),
+        closed,
+        move |database| {
+            read_database(database, &seen);
+            Ok(())
+        },
+    );
+    if let Err(error) = result {
+        Parts::lock(parts).unreadable("log", error);
+    }
+}
+
+/// Reads the vote and the log into `parts`. Each result is stored immediately, because a later read
+/// may panic.
+fn read_database(database: &Database, parts: &Mutex<Parts>) {
+    Parts::lock(parts).database_opened = true;
+    match database.meta::<VoteFormat>(MetaKey::Vote) {
+        Ok(vote) => Parts::lock(parts).vote = vote.map(Into::into),
+        Err(error) => Parts::lock(parts).unreadable("vote", error),
+    }
+    let mut log = LogView::default();
+    for (key, target) in [
+        (MetaKey::Purged, &mut log.purged),
+        (MetaKey::Committed, &mut log.committed),
+    ] {
+        match database.meta::<LogIdFormat>(key) {
+            Ok(found) => *target = found.map(|found| entry(found.into())),
+            Err(error) => Parts::lock(parts).unreadable("log", error),
+        }
+    }
+    Parts::lock(parts).log = Some(log);
+    let first = log
+        .purged
+        .map_or(0, |purged| purged.index.saturating_add(1));
+    for found in database.records(first..) {
+        match found {
+            Ok((_, record)) => {
+                let at = Some(entry(record.entry.log_id()));
+                log.first = log.first.or(at);
+                log.last = at;
+                log.records += 1;
+                Parts::lock(parts).log = Some(log);
+            }
+            Err(error) => {
+                let is_one_record = matches!(
+                    error,
+                    StoreError::RecordCorrupt { .. } | StoreError::NewerVersion { .. }
+                );
+                Parts::lock(parts).unreadable("log", error);
+                if !is_one_record {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// The results collected so far.
+#[derive(Debug, Default)]
+struct Parts {
+    /// Whether the database was opened.
+    database_opened: bool,
+    vote: Option<Vote>,
+    log: Option<LogView>,
+    unreadable: Vec<(&'static str, StoreError)>,
+}
+
+impl Parts {
+    fn lock(parts: &Mutex<Self>) -> std::sync::MutexGuard<'_, Self> {
+        parts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that a part is unreadable. Keeps only the first error for each part.
+    fn unreadable(&mut self, part: &'static str, error: StoreError) {
+        if !self.unreadable.iter().any(|(known, _)| *known == part) {
+            self.unreadable.push((part, error));
+        }
+    }
+
+    /// Reads the identity, superblock and snapshot, and builds the report.
+    fn into_inspection(
+        mut self,
+        path: &Path,
+        paths: &Paths,
+        startup_error: Option<StoreError>,
+    ) -> Inspection {
+        let identity = identity::read(path).unwrap_or_else(|error| {
+            self.unreadable("identity", error);
+            None
+        });
+        let slot = if paths.superblock.exists() {
+            superblock::read(&paths.superblock)
+                .map_err(|error| self.unreadable("superblock", error))
+                .ok()
+        } else {
+            None
+        };
+        let (snapshot, state) = self.snapshot(paths, slot.as_ref());
+        let vote = self.vote.map(VoteFormat::from);
+        let superblock_vote = slot.as_ref().and_then(|slot| slot.hard_state.vote);
+        let vote = vote
+            .max(superblock_vote.map(VoteFormat::from))
+            .map(Vote::from);
+        let original = path.join(DATABASE_NAME);
+        let unreadable = |(part, error): (&'static str, StoreError)| UnreadablePart {
+            part,
+            reason: error_chain(&error.with_original_path(&paths.database, &original)),
+        };
+        Inspection {
+            verdict: match startup_error {
+                Some(_) => Verdict::Refused,
+                None => Verdict::Starts,
+            },
+            reason: startup_error.map(|error| error_chain(&error)),
+            identity: identity.map(|(identity, _)| identity_view(identity)),
+            vote: vote.map(vote_view),
+            log: self.log,
+            snapshot,
+            superblock: slot.map(|slot| superblock_view(&slot, &paths.snapshots)),
+            table: state.as_ref().map(table_view),
+            sequences: state.as_ref().map(marks).unwrap_or_default(),
+            unreadable: self.unreadable.into_iter().map(unreadable).collect(),
+        }
+    }
+
+    fn snapshot(
+        &mut self,
+        paths: &Paths,
+        slot: Option<&SuperblockContents>,
+    ) -> (Option<SnapshotView>, Option<State>) {
+        let Some(slot) = slot else {
+            return match newest_snapshot(&paths.snapshots) {
+                Some((path, state)) => {
+                    let last = state.meta.last_log_id.map(entry);
+                    let file = file_name(&path);
+                    (Some(SnapshotView { file, last }), Some(state))
+                }
+                None => (None, None),
+            };
+        };
+        let Some(name) = slot.hard_state.snapshot else {
+            return (None, None);
+        };
+        let view = SnapshotView {
+            file: file_name(&name.path(&paths.snapshots)),
+            last: name.last().map(entry),
+        };
+        match SnapshotFile::recover(&paths.snapshots, name, FeatureLevel::LATEST) {
+            Ok((_, state)) => (Some(view), Some(state)),
+            Err(error) => {
+                self.unreadable("snapshot", error);
+                (Some(view), None)
+            }
+        }
+    }
+}
+
+/// Returns the newest readable snapshot in a directory, whether or not the superblock references
+/// it.
+pub(super) fn newest_snapshot(directory: &Path) -> Option<(PathBuf, State)> {
+    let entries = fs::read_dir(directory).ok()?.flatten();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    paths.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == COMPLETE_EXTENSION)
+    });
+    // File names start with the zero-padded log index, so this sorts by index.
+    paths.sort();
+    paths.into_iter().rev().find_map(|path| {
+        let (state, _) = format::read(File::open(&path).ok()?).ok()?;
+        Some((path, state))
+    })
+}

@@ -1,0 +1,349 @@
+//! The single thread that writes the journal, the database and the superblock.
+//!
+//! The log queues appends, votes, truncations and purges here. The writer uses group commit: all
+//! commands that are queued when the disk becomes free form one group. It writes the group to the
+//! journal, fsyncs, and only then notifies the waiters (I3, durability). For an append, that is
+//! openraft's callback, after which the entry counts toward the quorum. Changes too large for one
+//! fsync are split into several groups, each made durable separately.
+//!
+//! A checkpoint runs when the next group would overflow the journal or the limit of one database
+//! fsync. It commits all journaled groups to the database together, fsyncs it, and then writes a
+//! superblock slot. A purge, a truncation, a new snapshot and shutdown also force a checkpoint.
+//!
+//! Invariants:
+//!
+//! - An append, vote or purge reaches the database before it reaches a slot.
+//! - A truncation runs only after a checkpoint, and reaches the slots before the database.
+//! - After the first error, nothing is written or retried. All pending and future commands fail,
+//!   openraft stops, and the process exits.
+
+mod purge;
+#[cfg(test)]
+mod simulated;
+mod waiter;
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use openraft::storage::IOFlushed;
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+
+use self::waiter::Waiter;
+use super::cache::SharedLog;
+use super::superblock::{HardState, Superblock};
+use crate::formats::{LogIdFormat, VoteFormat};
+use crate::store::db::{Changes, META_BYTES_MAX, MetaKey};
+use crate::store::failure::{FailureSender, WriterFailure};
+use crate::store::snapshot::file::SnapshotName;
+use crate::types::{LogId, TypeConfig, Vote};
+
+/// The maximum number of queued commands. `LogStore` also limits the bytes of queued appends.
+pub(super) const QUEUE_COMMANDS_MAX: usize = 1024;
+
+/// A channel that receives `Ok` once a command is durable, or the error that prevents it.
+pub(super) type Done = oneshot::Sender<io::Result<()>>;
+
+/// A request to the writer. Commands run in queue order.
+pub(crate) enum Command {
+    Append {
+        records: Vec<EncodedRecord>,
+        flushed: IOFlushed<TypeConfig>,
+        /// The append's share of the queue's byte limit, released when the records are written.
+        permit: OwnedSemaphorePermit,
+    },
+    SaveVote {
+        vote: Vote,
+        done: Done,
+    },
+    /// Written with the next group. It needs no fsync of its own, because it only speeds up
+    /// startup.
+    SaveCommitted {
+        committed: LogId,
+    },
+    Truncate {
+        after: Option<LogId>,
+        done: Done,
+    },
+    Purge {
+        upto: LogId,
+    },
+    SetSnapshot {
+        name: SnapshotName,
+        done: Done,
+    },
+}
+
+/// An encoded record.
+pub(crate) struct EncodedRecord {
+    pub(super) log_id: LogId,
+    pub(super) bytes: Bytes,
+}
+
+/// The changes collected for the next journal write, and their waiters.
+#[derive(Default)]
+struct PendingGroup {
+    changes: Changes,
+    waiters: Vec<Waiter>,
+}
+
+/// The changes that are in the journal but not yet in the database.
+#[derive(Default)]
+struct JournaledChanges {
+    changes: Changes,
+    /// The hard state as of these changes.
+    hard_state: HardState,
+}
+
+/// The state of the writer thread.
+pub(crate) struct Writer {
+    shared: Arc<SharedLog>,
+    superblock: Superblock,
+    /// The hard state as it will be once the pending group is durable.
+    hard_state: HardState,
+    /// A commit index that has not been written yet.
+    committed: Option<LogId>,
+    /// Purged records up to this index remain to be removed.
+    remove_upto: Option<u64>,
+    pending: PendingGroup,
+    journaled: JournaledChanges,
+    /// The waiter of the command in progress, whose changes are not all in the pending group yet.
+    current_waiter: Option<Waiter>,
+    failures: FailureSender,
+}
+
+impl Writer {
+    /// Creates a writer that continues from the recovered hard state and resumes any unfinished
+    /// purge.
+    pub(crate) fn new(
+        shared: Arc<SharedLog>,
+        superblock: Superblock,
+        hard_state: HardState,
+        failed: FailureSender,
+    ) -> Self {
+        Self {
+            shared,
+            superblock,
+            hard_state,
+            committed: None,
+            remove_upto: hard_state.purged.map(|purged| purged.index()),
+            pending: PendingGroup::default(),
+            journaled: JournaledChanges {
+                changes: Changes::default(),
+                hard_state,
+            },
+            current_waiter: None,
+            failures: failed,
+        }
+    }
+
+    /// Starts the thread, which exits when all senders are dropped.
+    pub(crate) fn start(self) -> io::Result<mpsc::Sender<Command>> {
+        let (sender, queue) = mpsc::channel(QUEUE_COMMANDS_MAX);
+        #[cfg(test)]
+        if crate::host::is_simulated() {
+            crate::tasks::Tasks::default().spawn(self.run_simulated(queue));
+            return Ok(sender);
+        }
+        std::thread::Builder::new()
+            .name("store-writer".to_owned())
+            .spawn(move || self.run(queue))?;
+        Ok(sender)
+    }
+
+    fn run(mut self, mut queue: mpsc::Receiver<Command>) {
+        let Err(error) = self.serve(&mut queue) else {
+            return;
+        };
+        // Report the failure before notifying waiters, so that the process exits with the root
+        // cause.
+        self.failures.send(&error);
+        let failed = WriterFailure::from(&error);
+        let fail = || Err(io::Error::other(failed.clone()));
+        let waiting = self.pending.waiters.drain(..);
+        for waiting in waiting.chain(self.current_waiter.take()) {
+            waiting.notify(fail());
+        }
+        while let Some(command) = queue.blocking_recv() {
+            if let Some(waiting) = command.into_waiter() {
+                waiting.notify(fail());
+            }
+        }
+        // Closing sled would write and fsync again. Keep the database open until the process exits.
+        loop {
+            std::thread::park();
+        }
+    }
+
+    fn serve(&mut self, queue: &mut mpsc::Receiver<Command>) -> io::Result<()> {
+        // If no record follows the purged ones, remove them all before accepting an append, which
+        // could leave a hole after them.
+        if self.hard_state.last == self.hard_state.purged {
+            self.remove_all_purged()?;
+        }
+        while let Some(first) = self.next_command(queue)? {
+            self.write_group(first, queue)?;
+        }
+        self.close()
+    }
+
+    /// Makes the queued commands durable, then removes one batch of purged records.
+    fn write_group(
+        &mut self,
+        first: Command,
+        queue: &mut mpsc::Receiver<Command>,
+    ) -> io::Result<()> {
+        self.add(first)?;
+        for _ in 1..QUEUE_COMMANDS_MAX {
+            let Ok(command) = queue.try_recv() else {
+                break;
+            };
+            self.add(command)?;
+        }
+        self.flush_pending()?;
+        self.remove_purged_batch()
+    }
+
+    /// Returns the next command, removing purged records while the queue is empty. Returns `None`
+    /// once all senders are dropped.
+    fn next_command(&mut self, queue: &mut mpsc::Receiver<Command>) -> io::Result<Option<Command>> {
+        while self.remove_upto.is_some() {
+            match queue.try_recv() {
+                Ok(command) => return Ok(Some(command)),
+                Err(TryRecvError::Disconnected) => return Ok(None),
+                Err(TryRecvError::Empty) => self.remove_purged_batch()?,
+            }
+        }
+        Ok(queue.blocking_recv())
+    }
+
+    fn add(&mut self, command: Command) -> io::Result<()> {
+        match command {
+            Command::Append {
+                records,
+                flushed,
+                permit,
+            } => {
+                self.current_waiter = Some(Waiter::Append(flushed, permit));
+                self.append(records)
+            }
+            Command::SaveVote { vote, done } => {
+                self.current_waiter = Some(Waiter::Done(done));
+                self.save_vote(vote)
+            }
+            Command::SaveCommitted { committed } => {
+                self.committed = Some(committed);
+                Ok(())
+            }
+            Command::Truncate { after, done } => {
+                self.current_waiter = Some(Waiter::Done(done));
+                self.checkpoint()?;
+                self.truncate(after)
+            }
+            Command::Purge { upto } => self.purge(upto),
+            Command::SetSnapshot { name, done } => {
+                self.current_waiter = Some(Waiter::Done(done));
+                self.checkpoint()?;
+                self.set_snapshot(name)
+            }
+        }?;
+        // If no changes are pending, the command is already durable and its waiter is notified
+        // immediately.
+        self.pending.waiters.extend(self.current_waiter.take());
+        if self.pending.changes.is_empty() {
+            self.notify_waiters();
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, records: Vec<EncodedRecord>) -> io::Result<()> {
+        for EncodedRecord { log_id, bytes } in records {
+            self.make_room(bytes.len())?;
+            self.pending.changes.put_record(log_id.index(), bytes);
+            self.hard_state.last = Some(log_id);
+        }
+        Ok(())
+    }
+
+    fn save_vote(&mut self, vote: Vote) -> io::Result<()> {
+        let format = VoteFormat::from(vote);
+        if Some(format) < self.hard_state.vote.map(Into::into) {
+            return Err(io::Error::other(format!(
+                "I7: the vote would fall to {vote}"
+            )));
+        }
+        self.make_room(META_BYTES_MAX)?;
+        self.pending.changes.put_meta(MetaKey::Vote, &format);
+        self.hard_state.vote = Some(vote);
+        Ok(())
+    }
+
+    fn make_room(&mut self, value_bytes: usize) -> io::Result<()> {
+        if self.pending.changes.has_room(value_bytes) {
+            return Ok(());
+        }
+        self.flush_pending()
+    }
+
+    /// Writes the pending group to the journal and notifies its waiters. Checkpoints first if the
+    /// group does not fit.
+    fn flush_pending(&mut self) -> io::Result<()> {
+        if self.pending.changes.is_empty() {
+            return Ok(());
+        }
+        self.put_committed();
+        let changes = std::mem::take(&mut self.pending.changes);
+        if !self.superblock.has_room(&changes) || !self.journaled.changes.has_room_for(&changes) {
+            self.checkpoint_journal()?;
+        }
+        self.superblock.write_group(&self.hard_state, &changes)?;
+        self.journaled.changes.extend(changes);
+        self.journaled.hard_state = self.hard_state;
+        self.notify_waiters();
+        Ok(())
+    }
+
+    /// Writes the pending group, then moves all journaled changes to the database.
+    fn checkpoint(&mut self) -> io::Result<()> {
+        self.flush_pending()?;
+        self.checkpoint_journal()
+    }
+
+    /// Commits the journaled changes to the database, then writes a slot, which restarts the
+    /// journal.
+    fn checkpoint_journal(&mut self) -> io::Result<()> {
+        let JournaledChanges {
+            changes,
+            hard_state,
+        } = &mut self.journaled;
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.shared.database.commit(std::mem::take(changes))?;
+        self.superblock.write(hard_state)?;
+        if let Some(last) = hard_state.last {
+            self.shared.cache().mark_checkpointed(last);
+        }
+        Ok(())
+    }
+
+    fn put_committed(&mut self) {
+        if let Some(committed) = self.committed.take() {
+            let format = LogIdFormat::from(committed);
+            self.pending.changes.put_meta(MetaKey::Committed, &format);
+        }
+    }
+
+    /// Writes any pending commit index and checkpoints. Called after all senders are dropped.
+    fn close(&mut self) -> io::Result<()> {
+        self.put_committed();
+        self.checkpoint()
+    }
+
+    fn notify_waiters(&mut self) {
+        for waiting in self.pending.waiters.drain(..) {
+            waiting.notify(Ok(()));
+        }
+    }
+}

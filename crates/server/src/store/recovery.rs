@@ -1,0 +1,328 @@
+//! Recovers and verifies the store before the node takes part in Raft again (I7, vote, log and
+//! snapshot never regress).
+//!
+//! sled silently drops data that corruption has made unreadable. The superblock therefore records
+//! what must exist, and the chain of records reveals any gap. Recovery loads the snapshot, replays
+//! the journal into the database, and checks both against the superblock.
+//!
+//! If anything is missing, the node refuses to start and reports what is missing and how to
+//! recover. Corruption is never repaired here.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use openraft::entry::RaftEntry;
+use tokio::sync::oneshot;
+
+use super::db::{Database, MetaKey};
+use super::disk::durable_file;
+use super::disk::identity::{DataDir, Identity, StoreState};
+use super::disk::io_hook::IoHook;
+use super::error::{StoreError, or_nothing};
+use super::log::cache::{LogCache, SharedLog};
+use super::log::superblock::{self, HardState, Owner, Superblock, SuperblockContents};
+use super::snapshot::file::{SnapshotDirectory, SnapshotFile};
+use super::snapshot::format::State;
+use super::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
+use crate::formats::{LogIdFormat, VoteFormat};
+#[cfg(test)]
+use crate::injected_bugs::Bug;
+use crate::table::FeatureLevel;
+use crate::types::{LogId, Vote};
+
+/// A verified store, ready for writing.
+pub(super) struct RecoveredStore {
+    pub(super) shared: Arc<SharedLog>,
+    pub(super) superblock: Superblock,
+    pub(super) persisted: HardState,
+    pub(super) directory: SnapshotDirectory,
+    pub(super) snapshot: Option<SnapshotFile>,
+    pub(super) state: State,
+}
+
+/// The paths of a store's components. `inspect` points `database` at a copy.
+#[derive(Debug, Clone)]
+pub(super) struct Paths {
+    pub(super) superblock: PathBuf,
+    pub(super) database: PathBuf,
+    pub(super) snapshots: PathBuf,
+}
+
+impl Paths {
+    /// Returns the standard paths in a data directory.
+    pub(super) fn of(directory: &Path) -> Self {
+        Self {
+            superblock: directory.join(SUPERBLOCK_NAME),
+            database: directory.join(DATABASE_NAME),
+            snapshots: directory.join(SNAPSHOTS_NAME),
+        }
+    }
+}
+
+/// Opens and verifies a directory's store, or creates one if none ever existed.
+pub(super) fn recover(
+    dir: &DataDir,
+    level_max: FeatureLevel,
+    io_hook: IoHook,
+    closed: oneshot::Sender<()>,
+) -> Result<RecoveredStore, StoreError> {
+    let owner = owner(dir.identity(), dir.path())?;
+    let paths = Paths::of(dir.path());
+    create_if_new(dir, &paths, owner)?;
+    let VerifiedStore {
+        slot,
+        database,
+        cache,
+        snapshot,
+        state,
+    } = check(&paths, (owner, level_max), io_hook.clone(), closed, |_| {})?;
+
+    let mut superblock = Superblock::open(&paths.superblock, &slot, io_hook)?;
+    let directory = SnapshotDirectory::open(&paths.snapshots, slot.hard_state.snapshot)?;
+    let persisted = HardState {
+        vote: cache.vote,
+        last: cache.last,
+        purged: cache.purged,
+        snapshot: slot.hard_state.snapshot,
+    };
+    // Recovery keeps an unacknowledged log tail, so the hard state must cover it from now on. The
+    // journal has been replayed into the database, so this slot may supersede it.
+    superblock
+        .write(&persisted)
+        .map_err(StoreError::io("write", &paths.superblock))?;
+    Ok(RecoveredStore {
+        shared: Arc::new(SharedLog::new(cache, Arc::new(database))),
+        superblock,
+        persisted,
+        directory,
+        snapshot,
+        state,
+    })
+}
+
+/// Returns the owner that the directory's superblock must record.
+pub(super) fn owner(identity: &Identity, directory: &Path) -> Result<Owner, StoreError> {
+    let Some(record) = &identity.formation else {
+        return Err(StoreError::NotInCluster {
+            path: directory.to_path_buf(),
+        });
+    };
+    Ok(Owner {
+        cluster: record.cluster,
+        node: record.node,
+        incarnation: identity.incarnation,
+    })
+}
+
+/// Fails if a directory that is not yet in a cluster has a non-empty database without a superblock,
+/// or a superblock of another incarnation. This must run before joining a cluster, because joining
+/// changes the identity file.
+pub(super) fn check_no_orphan(dir: &DataDir) -> Result<(), StoreError> {
+    let paths = Paths::of(dir.path());
+    if dir.identity().formation.is_some()
+        || detect_store(&paths, dir.store_state())? == StorePresence::Absent
+    {
+        return Ok(());
+    }
+    let found = superblock::read(&paths.superblock)?.owner;
+    let expected = unformed_owner(dir.identity(), found);
+    superblock::check_owner(&paths.superblock, found, expected)
+}
+
+/// Returns the expected owner for a directory that is not yet in a cluster. Only the incarnation is
+/// known, so only the incarnation is compared.
+pub(super) fn unformed_owner(identity: &Identity, found: Owner) -> Owner {
+    Owner {
+        incarnation: identity.incarnation,
+        ..found
+    }
+}
+
+/// Creates a store if none ever existed. Writes the database, the superblock and the flag in the
+/// identity file in that order, each durable before the next. The node cannot vote or acknowledge
+/// entries before the last step.
+fn create_if_new(dir: &DataDir, paths: &Paths, owner: Owner) -> Result<(), StoreError> {
+    let created = dir.store_state() == StoreState::Created;
+    #[cfg(test)]
+    let created = created && (!Bug::WipedNodeVotes.is_injected() || paths.superblock.exists());
+    if created {
+        return Ok(());
+    }
+    if detect_store(paths, StoreState::NeverCreated)? == StorePresence::Absent {
+        remove_unfinished_creation(&paths.database)?;
+        Database::create(&paths.database)?;
+        Superblock::create(&paths.superblock, owner, &HardState::default())?;
+    }
+    dir.mark_store_created()
+}
+
+/// Whether a directory has a store to verify.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StorePresence {
+    Present,
+    /// No store was completed, although a partially created database may exist.
+    Absent,
+}
+
+/// Distinguishes an existing store from an unfinished creation. An unfinished database is always
+/// empty, so a database that has data but no superblock is an error.
+pub(super) fn detect_store(paths: &Paths, state: StoreState) -> Result<StorePresence, StoreError> {
+    if state == StoreState::Created || paths.superblock.exists() {
+        return Ok(StorePresence::Present);
+    }
+    let path = &paths.database;
+    if !path.exists() {
+        return Ok(StorePresence::Absent);
+    }
+    let (closed, _) = oneshot::channel();
+    let found = Database::open(path, IoHook::default(), closed, |database| {
+        let vote = database.meta::<VoteFormat>(MetaKey::Vote)?;
+        Ok(vote.is_some() || database.has_records(..))
+    });
+    let has_data = match &found {
+        Ok((_, holds)) => *holds,
+        Err(
+            StoreError::ValueCorrupt { .. }
+            | StoreError::RecordCorrupt { .. }
+            | StoreError::NewerVersion { .. },
+        ) => true,
+        // Whether the database holds data is unknown, so return the error.
+        Err(StoreError::Io { source, .. }) if source.kind() != io::ErrorKind::NotFound => {
+            return found.map(|_| StorePresence::Present);
+        }
+        Err(StoreError::DatabaseTimeout { .. }) => return found.map(|_| StorePresence::Present),
+        Err(_) => false,
+    };
+    if has_data {
+        return Err(StoreError::DatabaseOrphaned { path: path.clone() });
+    }
+    Ok(StorePresence::Absent)
+}
+
+/// Removes a database whose creation was interrupted by a crash.
+fn remove_unfinished_creation(path: &Path) -> Result<(), StoreError> {
+    if !path.exists() {
+        return Ok(());
+    }
+    fs::remove_dir_all(path).map_err(StoreError::io("remove", path))?;
+    match path.parent() {
+        Some(parent) => {
+            durable_file::sync_directory(parent).map_err(StoreError::io("sync", parent))
+        }
+        None => Ok(()),
+    }
+}
+
+/// A store that passed the startup check.
+pub(super) struct VerifiedStore {
+    pub(super) slot: SuperblockContents,
+    pub(super) database: Database,
+    pub(super) cache: LogCache,
+    pub(super) snapshot: Option<SnapshotFile>,
+    pub(super) state: State,
+}
+
+/// Verifies that everything in the hard state is present.
+///
+/// Checks that do not need the database run first, because sled writes when it opens. `observe` is
+/// called with the database after the journal is replayed and before the log is verified.
+pub(super) fn check(
+    paths: &Paths,
+    (owner, level_max): (Owner, FeatureLevel),
+    io_hook: IoHook,
+    closed: oneshot::Sender<()>,
+    observe: impl FnOnce(&Database) + Send + 'static,
+) -> Result<VerifiedStore, StoreError> {
+    let mut slot = superblock::read(&paths.superblock)?;
+    superblock::check_owner(&paths.superblock, slot.owner, owner)?;
+    let persisted = io_hook.state_to_verify(slot.hard_state);
+    let (snapshot, state) = match persisted.snapshot {
+        Some(name) => {
+            let (file, state) = SnapshotFile::recover(&paths.snapshots, name, level_max)?;
+            (Some(file), state)
+        }
+        None => (None, State::default()),
+    };
+    let groups = std::mem::take(&mut slot.groups);
+    let (database, cache) = Database::open(&paths.database, io_hook, closed, move |database| {
+        database.replay(groups)?;
+        observe(database);
+        check_log(database, persisted)
+    })?;
+    check_log_bounds(persisted, &cache, state.meta.last_log_id)?;
+    Ok(VerifiedStore {
+        slot,
+        database,
+        cache,
+        snapshot,
+        state,
+    })
+}
+
+/// Reads the log above the purge marker, and verifies that each record is intact and links to its
+/// predecessor.
+fn check_log(database: &Database, slot: HardState) -> Result<LogCache, StoreError> {
+    let purged = database
+        .meta::<LogIdFormat>(MetaKey::Purged)?
+        .map(LogId::from);
+    if purged < slot.purged
+        && let Some(persisted) = slot.purged
+    {
+        return Err(StoreError::PurgedBehind {
+            found: or_nothing(purged),
+            promised: persisted,
+        });
+    }
+    let mut cache = LogCache::purged_to(purged);
+    cache.vote = greater_vote(database.meta(MetaKey::Vote)?, slot.vote);
+    cache.committed = database
+        .meta::<LogIdFormat>(MetaKey::Committed)?
+        .map(Into::into);
+    for found in database.records(cache.first()..) {
+        let (bytes, record) = found?;
+        let index = record.entry.index();
+        let broken = StoreError::ChainBroken {
+            index,
+            before: or_nothing(cache.last),
+        };
+        if record.previous != cache.last {
+            return Err(broken);
+        }
+        cache.append(record.entry, bytes).map_err(|_hole| broken)?;
+        cache.mark_all_checkpointed();
+    }
+    Ok(cache)
+}
+
+fn greater_vote(stored: Option<VoteFormat>, persisted: Option<Vote>) -> Option<Vote> {
+    stored.max(persisted.map(Into::into)).map(Into::into)
+}
+
+/// Verifies that the snapshot covers the purged log, and that the log or the snapshot reaches the
+/// last acknowledged entry.
+fn check_log_bounds(
+    slot: HardState,
+    cache: &LogCache,
+    snapshot: Option<LogId>,
+) -> Result<(), StoreError> {
+    if snapshot < cache.purged
+        && let Some(purged) = cache.purged
+    {
+        return Err(StoreError::SnapshotBehind {
+            purged,
+            snapshot: or_nothing(snapshot),
+        });
+    }
+    let found = cache.last.max(snapshot);
+    if found < slot.last
+        && let Some(persisted) = slot.last
+    {
+        return Err(StoreError::LogBehind {
+            found: or_nothing(found),
+            promised: persisted,
+        });
+    }
+    Ok(())
+}

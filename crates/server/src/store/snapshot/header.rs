@@ -1,0 +1,274 @@
+//! The snapshot header: the last log id, the membership, the nodes, and the number of items in each
+//! section. Older versions are converted when they are read.
+//!
+//! The feature level is the header's first field and must stay there in all future versions. A
+//! binary that does not support a version can then still report the level that it would need.
+//!
+//! A new layout is written only once the cluster is at the feature level that introduced it,
+//! because until then a node may be downgraded.
+
+use std::io::{self, Read, Write};
+
+use serde::{Deserialize, Serialize};
+
+use super::format::{SnapshotError, read_required, write_piece};
+use crate::formats::{LogIdFormat, StoredMembershipFormat};
+use crate::store::state_machine::node_infos;
+use crate::table::{FeatureLevel, KnownNode, Table, TableHeader};
+use crate::types::{SnapshotMeta, StoredMembership};
+
+/// The last byte is the format version. This version is written from feature level 3 on.
+pub(super) const MAGIC: &[u8; 8] = b"HWsnap\0\x06";
+/// The version before restore steps and name shares. It has the same header.
+const MAGIC_WITHOUT_NAME_RULES: &[u8; 8] = b"HWsnap\0\x05";
+/// The version before tokens. It is still written below feature level 3 if no token was ever
+/// created.
+const MAGIC_WITHOUT_TOKENS: &[u8; 8] = b"HWsnap\0\x04";
+/// The version before feature levels.
+const MAGIC_WITHOUT_LEVEL: &[u8; 8] = b"HWsnap\0\x03";
+/// The version before node admission. Its nodes are the members.
+const MAGIC_WITHOUT_NODES: &[u8; 8] = b"HWsnap\0\x02";
+/// The version before sessions. It has neither their counts in the header nor their sections.
+const MAGIC_WITHOUT_SESSIONS: &[u8; 8] = b"HWsnap\0\x01";
+/// The membership fits in one log record, and the header is not much larger.
+const HEADER_BYTES_MAX: usize = 128 * 1024;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct HeaderFormat {
+    pub(super) level: FeatureLevel,
+    pub(super) rest: HeaderWithoutLevel,
+    pub(super) tokens: TokensFormat,
+}
+
+/// The number of changes to the tokens so far, and the current number of tokens.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TokensFormat {
+    pub(super) changes: u64,
+    pub(super) count: u64,
+}
+
+/// The header of a snapshot without tokens.
+#[derive(Serialize, Deserialize)]
+struct HeaderWithoutTokens {
+    level: FeatureLevel,
+    rest: HeaderWithoutLevel,
+}
+
+/// The header of a snapshot without a feature level. In later versions these fields follow the
+/// level.
+#[derive(Serialize, Deserialize)]
+pub(super) struct HeaderWithoutLevel {
+    pub(super) last_log_id: Option<LogIdFormat>,
+    pub(super) membership: StoredMembershipFormat,
+    pub(super) table: TableFormat,
+    pub(super) nodes: NodesFormat,
+    pub(super) sequences: u64,
+    pub(super) sessions: u64,
+    pub(super) keys: u64,
+}
+
+/// The table's header without its feature level.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct TableFormat {
+    epoch: u64,
+    state_time_ms: u64,
+}
+
+impl From<TableHeader> for TableFormat {
+    fn from(header: TableHeader) -> Self {
+        Self {
+            epoch: header.epoch,
+            state_time_ms: header.state_time_ms,
+        }
+    }
+}
+
+/// The next node id to assign, and the nodes that already have one.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct NodesFormat {
+    pub(super) next: u64,
+    pub(super) known: Vec<(u64, KnownNode)>,
+}
+
+/// The header of a snapshot without admitted nodes.
+#[derive(Deserialize)]
+struct HeaderWithoutNodes {
+    last_log_id: Option<LogIdFormat>,
+    membership: StoredMembershipFormat,
+    table: TableFormat,
+    sequences: u64,
+    sessions: u64,
+    keys: u64,
+}
+
+/// The header of a snapshot without sessions.
+#[derive(Deserialize)]
+struct HeaderWithoutSessions {
+    last_log_id: Option<LogIdFormat>,
+    membership: StoredMembershipFormat,
+    table: TableFormat,
+    sequences: u64,
+}
+
+impl From<HeaderWithoutSessions> for HeaderWithoutNodes {
+    fn from(older: HeaderWithoutSessions) -> Self {
+        Self {
+            last_log_id: older.last_log_id,
+            membership: older.membership,
+            table: older.table,
+            sequences: older.sequences,
+            sessions: 0,
+            keys: 0,
+        }
+    }
+}
+
+impl TryFrom<HeaderWithoutNodes> for HeaderWithoutLevel {
+    type Error = SnapshotError;
+
+    fn try_from(older: HeaderWithoutNodes) -> Result<Self, SnapshotError> {
+        Ok(Self {
+            last_log_id: older.last_log_id,
+            nodes: NodesFormat::from_membership(&older.membership)?,
+            membership: older.membership,
+            table: older.table,
+            sequences: older.sequences,
+            sessions: older.sessions,
+            keys: older.keys,
+        })
+    }
+}
+
+impl NodesFormat {
+    pub(super) fn from_table(table: &Table) -> Self {
+        let known = table.nodes().iter();
+        Self {
+            next: table.nodes().next(),
+            known: known.map(|(id, node)| (*id, node.clone())).collect(),
+        }
+    }
+
+    /// Derives the nodes from the membership, for versions before node admission, in which only
+    /// members had ids.
+    fn from_membership(membership: &StoredMembershipFormat) -> Result<Self, SnapshotError> {
+        let membership: StoredMembership = membership
+            .clone()
+            .try_into()
+            .map_err(SnapshotError::Membership)?;
+        let mut table = Table::default();
+        table.set_members(node_infos(membership.membership()));
+        Ok(Self::from_table(&table))
+    }
+}
+
+impl From<HeaderWithoutLevel> for HeaderFormat {
+    fn from(rest: HeaderWithoutLevel) -> Self {
+        HeaderWithoutTokens {
+            level: FeatureLevel::FIRST,
+            rest,
+        }
+        .into()
+    }
+}
+
+impl From<HeaderWithoutTokens> for HeaderFormat {
+    fn from(HeaderWithoutTokens { level, rest }: HeaderWithoutTokens) -> Self {
+        Self {
+            level,
+            rest,
+            tokens: TokensFormat::default(),
+        }
+    }
+}
+
+impl HeaderFormat {
+    /// Writes the magic and the header, in the oldest of versions 4 to 6 that supports the content.
+    pub(super) fn write(self, file: &mut impl Write) -> io::Result<()> {
+        if self.has_name_rules() {
+            file.write_all(MAGIC)?;
+            return write_piece(file, &self);
+        }
+        if self.tokens != TokensFormat::default() {
+            file.write_all(MAGIC_WITHOUT_NAME_RULES)?;
+            return write_piece(file, &self);
+        }
+        let Self { level, rest, .. } = self;
+        file.write_all(MAGIC_WITHOUT_TOKENS)?;
+        write_piece(file, &HeaderWithoutTokens { level, rest })
+    }
+
+    /// Returns whether restore steps and name shares follow the tokens.
+    pub(super) fn has_name_rules(&self) -> bool {
+        FeatureLevel::NEW_NAMES <= self.level
+    }
+
+    pub(super) fn table(&self) -> TableHeader {
+        let TableFormat {
+            epoch,
+            state_time_ms,
+        } = self.rest.table;
+        TableHeader {
+            epoch,
+            state_time_ms,
+            level: self.level,
+        }
+    }
+
+    pub(super) fn into_meta(self) -> Result<SnapshotMeta, SnapshotError> {
+        let membership = self.rest.membership.try_into();
+        Ok(SnapshotMeta {
+            last_log_id: self.rest.last_log_id.map(Into::into),
+            last_membership: membership.map_err(SnapshotError::Membership)?,
+        })
+    }
+}
+
+/// Reads the feature level of a snapshot in any format version, including newer ones.
+pub(super) fn read_level(file: &mut impl Read) -> Result<FeatureLevel, SnapshotError> {
+    let ([kind @ .., first], [found_kind @ .., found]) = (*MAGIC_WITHOUT_TOKENS, read_magic(file)?);
+    if found_kind != kind {
+        return Err(SnapshotError::Format);
+    }
+    if found < first {
+        return Ok(FeatureLevel::FIRST);
+    }
+    let mut bytes = [0; size_of::<u32>()];
+    // Skip the header's length, then read its first field.
+    file.read_exact(&mut bytes)
+        .and_then(|()| file.read_exact(&mut bytes))
+        .map_err(SnapshotError::Read)?;
+    FeatureLevel::from_number(u32::from_le_bytes(bytes)).ok_or(SnapshotError::Format)
+}
+
+/// Reads the header in any supported format version. Fails if the feature level is unsupported.
+pub(super) fn read(file: &mut impl Read) -> Result<HeaderFormat, SnapshotError> {
+    let older = match &read_magic(file)? {
+        MAGIC | MAGIC_WITHOUT_NAME_RULES => {
+            let header: HeaderFormat = read_required::<_, HEADER_BYTES_MAX>(file)?;
+            FeatureLevel::LATEST.check(header.level)?;
+            return Ok(header);
+        }
+        MAGIC_WITHOUT_TOKENS => {
+            let older: HeaderWithoutTokens = read_required::<_, HEADER_BYTES_MAX>(file)?;
+            FeatureLevel::LATEST.check(older.level)?;
+            return Ok(older.into());
+        }
+        MAGIC_WITHOUT_LEVEL => read_required::<_, HEADER_BYTES_MAX>(file)?,
+        MAGIC_WITHOUT_NODES => HeaderWithoutLevel::try_from(read_required::<
+            HeaderWithoutNodes,
+            HEADER_BYTES_MAX,
+        >(file)?)?,
+        MAGIC_WITHOUT_SESSIONS => {
+            let older = read_required::<HeaderWithoutSessions, HEADER_BYTES_MAX>(file)?;
+            HeaderWithoutNodes::from(older).try_into()?
+        }
+        _ => return Err(SnapshotError::Format),
+    };
+    Ok(older.into())
+}
+
+fn read_magic(file: &mut impl Read) -> Result<[u8; MAGIC.len()], SnapshotError> {
+    let mut magic = [0; MAGIC.len()];
+    file.read_exact(&mut magic).map_err(SnapshotError::Read)?;
+    Ok(magic)
+}

@@ -1,0 +1,154 @@
+//! Manages the current snapshot: builds new ones in the background and records them in the
+//! superblock.
+//!
+//! The current snapshot is only ever replaced by a newer one (I7, the snapshot never regresses).
+//! The old file is released only after the superblock durably references the new one.
+
+pub(super) mod file;
+pub(super) mod format;
+mod header;
+pub(super) mod receiver;
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use openraft::RaftSnapshotBuilder;
+use openraft::storage::Snapshot;
+use openraft::type_config::alias::SnapshotOf;
+use tokio::sync::{mpsc, oneshot};
+
+use self::file::{SnapshotDirectory, SnapshotFile};
+use self::format::State;
+use super::failure::FailureSender;
+use super::log::writer::Command;
+use crate::host;
+use crate::types::{LogId, TypeConfig};
+
+/// A builder that writes a point-in-time state to a file while the state machine keeps applying
+/// entries.
+#[derive(Debug)]
+pub(crate) struct SnapshotBuilder {
+    state: State,
+    snapshots: SnapshotManager,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotFile;
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotFile>> {
+        // Move the state, so that any data that only this copy holds is freed on the background
+        // thread.
+        let state = std::mem::take(&mut self.state);
+        let directory = self.snapshots.directory.clone();
+        let file = host::in_background("snapshot", move || directory.build(&state))
+            .await
+            .flatten()
+            .inspect_err(|error| self.snapshots.failures.send(error))?;
+        Ok(to_raft_snapshot(self.snapshots.set_current(file).await?))
+    }
+}
+
+/// The current snapshot and the means to replace it. Clones share the same state.
+#[derive(Debug, Clone)]
+pub(super) struct SnapshotManager {
+    directory: SnapshotDirectory,
+    queue: mpsc::Sender<Command>,
+    current: CurrentSnapshot,
+    /// Serializes replacements, so that an older snapshot never replaces a newer one.
+    replace_lock: Arc<tokio::sync::Mutex<()>>,
+    pub(super) failures: FailureSender,
+}
+
+impl SnapshotManager {
+    pub(super) fn new(
+        directory: SnapshotDirectory,
+        current: Option<SnapshotFile>,
+        queue: mpsc::Sender<Command>,
+        failures: FailureSender,
+    ) -> Self {
+        Self {
+            directory,
+            queue,
+            current: CurrentSnapshot(Arc::new(Mutex::new(current))),
+            replace_lock: Arc::default(),
+            failures,
+        }
+    }
+
+    /// Returns a builder for a snapshot of `state`.
+    pub(super) fn builder(&self, state: State) -> SnapshotBuilder {
+        SnapshotBuilder {
+            state,
+            snapshots: self.clone(),
+        }
+    }
+
+    /// Returns a handle that always refers to the current snapshot.
+    pub(super) fn current(&self) -> CurrentSnapshot {
+        self.current.clone()
+    }
+
+    /// Durably makes `file` the current snapshot unless the current one is at least as new, and
+    /// returns the current snapshot. A slow build can finish after a newer snapshot was installed.
+    pub(super) async fn set_current(&self, file: SnapshotFile) -> io::Result<SnapshotFile> {
+        let _guard = self.replace_lock.lock().await;
+        if let Some(current) = self.current.file()
+            && file.name().last() <= current.name().last()
+        {
+            return Ok(current);
+        }
+        let writer_stopped = || io::Error::other("the store's writer has ended");
+        let (done, reply) = oneshot::channel();
+        // Keep the file from here on. Even if the reply is lost, the superblock may reference it.
+        file.keep();
+        let command = Command::SetSnapshot {
+            name: file.name(),
+            done,
+        };
+        self.queue
+            .send(command)
+            .await
+            .map_err(|_closed| writer_stopped())?;
+        reply.await.map_err(|_closed| writer_stopped())??;
+        let before = self.current.lock().replace(file.clone());
+        if let Some(before) = before {
+            before.release();
+            // Dropping the last handle deletes the file, which takes milliseconds if it is large.
+            host::blocking(move || drop(before)).await?;
+        }
+        Ok(file)
+    }
+}
+
+/// A shared handle to the snapshot that the superblock currently references.
+#[derive(Debug, Clone)]
+pub(crate) struct CurrentSnapshot(Arc<Mutex<Option<SnapshotFile>>>);
+
+impl CurrentSnapshot {
+    /// Returns the snapshot's last log id.
+    pub(super) fn last(&self) -> Option<LogId> {
+        self.lock().as_ref().and_then(|file| file.name().last())
+    }
+
+    /// Returns the snapshot's size in bytes, or 0 if there is none.
+    pub(super) fn length(&self) -> u64 {
+        self.lock().as_ref().map_or(0, SnapshotFile::length)
+    }
+
+    pub(super) fn file(&self) -> Option<SnapshotFile> {
+        self.lock().clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<SnapshotFile>> {
+        // No code panics while holding this lock.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Wraps a snapshot file in openraft's snapshot type.
+pub(super) fn to_raft_snapshot(file: SnapshotFile) -> SnapshotOf<TypeConfig, SnapshotFile> {
+    Snapshot {
+        meta: file.meta().clone(),
+        snapshot: file,
+    }
+}

@@ -1,0 +1,407 @@
+//! Measures how fast each sequence is used, by comparing its high-water mark with a sample from a
+//! few minutes earlier.
+//!
+//! Advances and imports also raise marks, but they grant nothing and are excluded. A backup
+//! includes the measured growth, so that the operator who restores it can estimate how many values
+//! were granted afterwards.
+//!
+//! A sample holds only names and marks. Keeping a clone of the table instead would force the state
+//! machine to copy every part that it changes, and both copies would stay in memory.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use highwater_common::sequence::SequenceName;
+use imbl::OrdMap;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::TableReader;
+use crate::host;
+use crate::store::backup::MarkGrowth;
+use crate::table::{Sequence, Table};
+
+/// The sampling interval. Rates are measured against the second-newest sample, so they cover the
+/// last 5 to 10 minutes: long enough to smooth bursts and short enough to be current.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5 * 60);
+
+/// The ratio of the current rate to the daily mean above which usage is a spike. A spike suggests a
+/// broken or compromised client.
+const SPIKE_FACTOR: f64 = 10.0;
+/// The minimum number of values between two samples for a spike, however quiet the sequence was
+/// before.
+const SPIKE_VALUES_MIN: u64 = 100_000;
+/// The period of the mean rate. Spikes are reported only after `MEAN_TIME_MIN` of sampling, because
+/// a node started at night has not yet seen daytime load.
+const MEAN_TIME: Duration = Duration::from_secs(24 * 60 * 60);
+const MEAN_TIME_MIN: Duration = Duration::from_secs(6 * 60 * 60);
+/// The maximum number of spikes reported per sample.
+const SPIKES_MAX: usize = 16;
+
+/// The shortest measurement window. One lease in a very short time does not give a meaningful rate.
+const WINDOW_MIN: Duration = Duration::from_secs(1);
+
+/// A tracker that samples high-water marks to compute usage rates. Clones share the samples.
+#[derive(Debug, Clone)]
+pub(crate) struct RateTracker {
+    tables: TableReader,
+    samples: Arc<Mutex<Samples>>,
+}
+
+/// Up to two of the latest samples.
+#[derive(Debug, Default)]
+struct Samples {
+    before: Option<Sample>,
+    last: Option<Sample>,
+}
+
+#[derive(Debug, Clone)]
+struct Sample {
+    at: Instant,
+    /// The time since the first sample.
+    age: Duration,
+    marks: Marks,
+    spikes: Arc<[UsageSpike]>,
+}
+
+/// The marks of all sequences that have one, sorted by name.
+type Marks = Arc<Vec<(SequenceName, Mark)>>;
+
+#[derive(Debug, Clone, Copy)]
+struct Mark {
+    /// The mark's growth since the sequence's start value, excluding skipped values.
+    net_growth: u64,
+    /// The mean values granted per second over the last day, or since sampling began if that is
+    /// shorter.
+    mean: f32,
+}
+
+/// The distance by which advances and imports have raised each mark since the node started. These
+/// values were never granted. Clones share structure.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SkippedValues(OrdMap<SequenceName, u64>);
+
+impl SkippedValues {
+    /// Records an entry that raised the mark from `before` without granting values.
+    pub(super) fn add(&mut self, name: SequenceName, sequence: &Sequence, before: Option<u64>) {
+        let distance = rise(sequence, before);
+        if 0 < distance {
+            let skipped = self.0.entry(name).or_default();
+            *skipped = skipped.saturating_add(distance);
+        }
+    }
+
+    /// Returns the mark's growth since the start value, excluding skipped values. Returns `None` if
+    /// the sequence has no mark.
+    fn net_growth(&self, name: &SequenceName, sequence: &Sequence) -> Option<u64> {
+        sequence.high?;
+        let skipped = self.0.get(name).copied().unwrap_or(0);
+        Some(rise(sequence, None).saturating_sub(skipped))
+    }
+}
+
+/// A sequence that is being used much faster than usual.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct UsageSpike {
+    pub(crate) sequence: SequenceName,
+    /// The current rate, in values per second.
+    pub(crate) now: f64,
+    /// The mean rate over the last day, in values per second.
+    pub(crate) mean: f64,
+}
+
+impl RateTracker {
+    /// Creates a tracker for the sequences in `tables`.
+    pub(crate) fn new(tables: TableReader) -> Self {
+        Self {
+            tables,
+            samples: Arc::default(),
+        }
+    }
+
+    /// Samples the marks forever. Waits for recovery first, because replaying the log at startup
+    /// would look like usage.
+    pub(crate) async fn run(self, mut recovered: watch::Receiver<bool>) {
+        // A closed channel means that the node is shutting down.
+        if recovered.wait_for(|recovered| *recovered).await.is_err() {
+            return;
+        }
+        loop {
+            // Read the skipped values before the table. An advance between the two reads is missed
+            // in this sample, but is not counted as usage later.
+            let (at, skipped, table) = (
+                Instant::now(),
+                self.tables.skipped_values(),
+                self.tables.table(),
+            );
+            let last = self.lock().last.clone();
+            // Sample in the background, because a large table is slow to scan. If no thread is
+            // available, the next sample covers both intervals.
+            let sampling = host::in_background("pace", move || sample(at, &table, &skipped, last));
+            if let Ok(sample) = sampling.await {
+                self.lock().push(sample);
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Returns the recent growth of each sequence in `table`. The result is empty during the first
+    /// second of sampling.
+    pub(crate) fn growth(&self, table: &Table) -> MarkGrowth {
+        let Some(rates) = self.rates() else {
+            return MarkGrowth::default();
+        };
+        let mut then = rates.baseline.marks_in_order();
+        let net_growth = |(name, sequence): (&SequenceName, Sequence)| {
+            let rise = rates.rise(name, &sequence, then(name));
+            (0 < rise).then(|| (name.clone(), rise))
+        };
+        MarkGrowth {
+            window_ms: u64::try_from(rates.window.as_millis()).unwrap_or(u64::MAX),
+            by_name: table.iter().filter_map(net_growth).collect(),
+        }
+    }
+
+    /// Returns the current rates, or `None` during the first second of sampling.
+    ///
+    /// Call this after reading the table that the rates will be applied to, so that they account
+    /// for every advance in that table.
+    pub(crate) fn rates(&self) -> Option<Rates> {
+        let then = self.lock().oldest()?;
+        let window = then.at.elapsed();
+        (WINDOW_MIN <= window).then(|| Rates {
+            baseline: then,
+            skipped: self.tables.skipped_values(),
+            window,
+        })
+    }
+
+    /// Returns the usage spikes found by the latest sample.
+    pub(crate) fn spikes(&self) -> Arc<[UsageSpike]> {
+        let last = self.lock().last.clone();
+        last.map_or_else(Arc::default, |last| last.spikes)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Samples> {
+        // No code panics while holding this lock.
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Samples {
+    fn push(&mut self, sample: Sample) {
+        self.before = self.last.replace(sample);
+    }
+
+    fn oldest(&self) -> Option<Sample> {
+        self.before.as_ref().or(self.last.as_ref()).cloned()
+    }
+}
+
+impl Sample {
+    fn mark(&self, name: &SequenceName) -> Option<Mark> {
+        let place = self.marks.binary_search_by(|(then, _)| then.cmp(name));
+        self.marks.get(place.ok()?).map(|(_, mark)| *mark)
+    }
+
+    /// Returns a lookup function that scans forward instead of searching. The caller must pass
+    /// names in ascending order.
+    fn marks_in_order(&self) -> impl FnMut(&SequenceName) -> Option<Mark> {
+        let mut rest = self.marks.iter().peekable();
+        move |name| {
+            while rest.next_if(|(then, _)| then < name).is_some() {}
+            rest.next_if(|(then, _)| then == name)
+                .map(|(_, mark)| *mark)
+        }
+    }
+}
+
+/// The growth rates of the high-water marks over the last few minutes.
+#[derive(Debug)]
+pub(crate) struct Rates {
+    baseline: Sample,
+    skipped: SkippedValues,
+    window: Duration,
+}
+
+impl Rates {
+    /// Returns the growth per second of one sequence's mark.
+    pub(crate) fn rate(&self, name: &SequenceName, sequence: &Sequence) -> f64 {
+        self.per_second(self.rise(name, sequence, self.baseline.mark(name)))
+    }
+
+    /// Returns a faster rate lookup for a caller that iterates over a table in name order.
+    pub(crate) fn in_order(&self) -> impl FnMut(&SequenceName, &Sequence) -> f64 {
+        let mut then = self.baseline.marks_in_order();
+        move |name, sequence| self.per_second(self.rise(name, sequence, then(name)))
+    }
+
+    fn rise(&self, name: &SequenceName, sequence: &Sequence, then: Option<Mark>) -> u64 {
+        let now = self.skipped.net_growth(name, sequence).unwrap_or(0);
+        now.saturating_sub(then.map_or(0, |then| then.net_growth))
+    }
+
+    fn per_second(&self, rise: u64) -> f64 {
+        float(rise) / self.window.as_secs_f64()
+    }
+}
+
+/// Samples the current marks, and compares them with the previous sample to update means and detect
+/// spikes.
+fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Sample>) -> Sample {
+    let elapsed = last.as_ref().map_or(Duration::ZERO, |last| at - last.at);
+    let age = last
+        .as_ref()
+        .map_or(Duration::ZERO, |last| last.age + elapsed);
+    // Use an arithmetic mean for the first day, then an exponentially weighted one.
+    let weight = elapsed.as_secs_f64() / age.clamp(Duration::from_secs(1), MEAN_TIME).as_secs_f64();
+    let mut before = last.as_ref().map(Sample::marks_in_order);
+    let mut spikes = Vec::new();
+    let marked = table.iter().filter_map(|(name, sequence)| {
+        let net_growth = skipped.net_growth(name, &sequence)?;
+        let Some(then) = before.as_mut().and_then(|mark| mark(name)) else {
+            return Some((
+                name.clone(),
+                Mark {
+                    net_growth,
+                    mean: 0.0,
+                },
+            ));
+        };
+        let granted = net_growth.saturating_sub(then.net_growth) / sequence.settings.increment();
+        let (now, mean) = (float(granted) / elapsed.as_secs_f64(), f64::from(then.mean));
+        if MEAN_TIME_MIN <= age
+            && SPIKE_VALUES_MIN <= granted
+            && mean * SPIKE_FACTOR < now
+            && spikes.len() < SPIKES_MAX
+        {
+            let sequence = name.clone();
+            spikes.push(UsageSpike {
+                sequence,
+                now,
+                mean,
+            });
+        }
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "a mean for a comparison by ten"
+        )]
+        let mean = (mean + (now - mean) * weight) as f32;
+        Some((name.clone(), Mark { net_growth, mean }))
+    });
+    // Preallocate: the list can reach tens of megabytes, and growing it would copy it.
+    let mut marks = Vec::with_capacity(table.len());
+    marks.extend(marked);
+    Sample {
+        at,
+        age,
+        marks: Arc::new(marks),
+        spikes: spikes.into(),
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a rate: 53 bits are plenty")]
+fn float(number: u64) -> f64 {
+    number as f64
+}
+
+/// Returns the mark's growth since `before`, or since just below the start value if `before` is
+/// `None`.
+fn rise(sequence: &Sequence, before: Option<u64>) -> u64 {
+    let Some(high) = sequence.high else {
+        return 0;
+    };
+    let below_first = sequence.settings.start().saturating_sub(1);
+    high.saturating_sub(before.unwrap_or(below_first))
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_common::sequence::Settings;
+
+    use super::*;
+
+    fn table(high: u64) -> Table {
+        let mut table = Table::default();
+        let sequence = Sequence {
+            settings: Settings::default(),
+            high: Some(high),
+            last_grant_index: None,
+            retired: false,
+        };
+        table.restore("s".parse().unwrap(), sequence);
+        table
+    }
+
+    #[test]
+    fn rate_above_ten_times_daily_mean_is_a_spike() {
+        let (mut last, mut high) = (None, 0);
+        let start = Instant::now();
+        let mut samples = 0;
+        let mut rise = |by| {
+            high += by;
+            samples += 1;
+            let new = sample(
+                start + INTERVAL * samples,
+                &table(high),
+                &SkippedValues::default(),
+                last.take(),
+            );
+            last = Some(new.clone());
+            new.spikes.to_vec()
+        };
+
+        for _ in 0..12 {
+            assert_eq!(rise(10_000), []);
+        }
+        assert_eq!(rise(200_000), [], "no day is known yet");
+        for _ in 0..85 {
+            assert_eq!(rise(10_000), []);
+        }
+        assert_eq!(rise(90_000), []);
+        let spikes = rise(200_000);
+
+        let [
+            UsageSpike {
+                sequence,
+                now,
+                mean,
+            },
+        ] = &spikes[..]
+        else {
+            panic!("{spikes:?}");
+        };
+        assert_eq!(sequence.as_str(), "s");
+        assert!((666.0..667.0).contains(now), "{now}");
+        assert!((33.0..50.0).contains(mean), "{mean}");
+        assert_eq!(rise(10_000), []);
+    }
+
+    #[test]
+    fn reported_spikes_are_limited() {
+        let names = (0..2 * SPIKES_MAX).map(|number| format!("s{number}"));
+        let names: Vec<SequenceName> = names.map(|name| name.parse().unwrap()).collect();
+        let all = |high| {
+            let mut all = table(0);
+            let one = table(high);
+            let (_, one) = one.iter().next().unwrap();
+            for name in &names {
+                all.restore(name.clone(), one.clone());
+            }
+            all
+        };
+        let (start, skipped) = (Instant::now(), SkippedValues::default());
+        let quiet = sample(start, &all(1), &skipped, None);
+        let quiet = sample(start + MEAN_TIME, &all(2), &skipped, Some(quiet));
+
+        let loud = sample(
+            start + MEAN_TIME * 2,
+            &all(1_000_000),
+            &skipped,
+            Some(quiet),
+        );
+        let spikes = loud.spikes;
+
+        assert_eq!(spikes.len(), SPIKES_MAX);
+    }
+}

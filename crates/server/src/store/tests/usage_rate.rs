@@ -1,0 +1,152 @@
+//! Tests that usage rates cover only the last few minutes, and nothing from before recovery
+//! completed.
+
+use std::time::Duration;
+
+use highwater_common::sequence::Settings;
+use tokio::sync::watch;
+
+use super::fixture::*;
+use crate::store::Store;
+use crate::store::backup::MarkGrowth;
+use crate::store::state_machine::usage_rate::{INTERVAL, RateTracker};
+use crate::table::{Command, ImportPart, NamedSettings};
+
+/// Applies an advance of sequence `s`.
+async fn advance(store: &mut Store, index: u64, to: u64) {
+    let sequence = name("s");
+    let command = Command::Advance { sequence, to };
+    apply(store, [entry_of(1, index, vec![command])]).await;
+}
+
+async fn lease(store: &mut Store, index: u64, text: &str, count: u64) {
+    let (sequence, count) = (name(text), count.try_into().unwrap());
+    let command = Command::Grant { sequence, count };
+    apply(store, [entry_of(1, index, vec![command])]).await;
+}
+
+async fn create(store: &mut Store, index: u64, text: &str, start: u64) {
+    let settings = Settings::new(start, 1, 1_000_000, Settings::MAX_LEASE_DEFAULT).unwrap();
+    let sequence = name(text);
+    let command = Command::Create { sequence, settings };
+    apply(store, [entry_of(1, index, vec![command])]).await;
+}
+
+/// Starts a rate tracker for a node that has completed recovery.
+fn tracking(store: &Store) -> (RateTracker, tokio::task::JoinSet<()>) {
+    let tracker = RateTracker::new(store.tables.clone());
+    let (_recovered, recovery) = watch::channel(true);
+    let mut tracking = tokio::task::JoinSet::new();
+    tracking.spawn(tracker.clone().run(recovery));
+    (tracker, tracking)
+}
+
+#[tokio::test(start_paused = true)]
+async fn growth_covers_last_5_to_10_minutes() {
+    let (_guard, mut store) = new_store();
+    create(&mut store, 1, "s", 1).await;
+    advance(&mut store, 2, 100).await;
+    let tracker = RateTracker::new(store.tables.clone());
+    assert_eq!(
+        tracker.growth(&store.tables.table()),
+        MarkGrowth::default(),
+        "nothing is known yet"
+    );
+    let (recovered, recovery) = watch::channel(false);
+    let mut tracking = tokio::task::JoinSet::new();
+    tracking.spawn(tracker.clone().run(recovery));
+    tokio::time::sleep(INTERVAL * 3).await;
+    assert_eq!(
+        tracker.growth(&store.tables.table()),
+        MarkGrowth::default(),
+        "not recovered"
+    );
+
+    recovered.send_replace(true);
+    tokio::time::sleep(Duration::from_millis(999)).await;
+    assert_eq!(
+        tracker.growth(&store.tables.table()),
+        MarkGrowth::default(),
+        "no time to measure in"
+    );
+    tokio::time::sleep(Duration::from_millis(59_001)).await;
+    lease(&mut store, 3, "s", 300).await;
+    create(&mut store, 4, "new", 50).await;
+    create(&mut store, 5, "idle", 50).await;
+    lease(&mut store, 6, "new", 2).await;
+
+    let growth = tracker.growth(&store.tables.table());
+    assert_eq!(growth.window_ms, 60_000);
+    let expected = [(name("s"), 300), (name("new"), 2)];
+    assert_eq!(growth.by_name, expected.into());
+
+    // The third sample evicts the first.
+    tokio::time::sleep(INTERVAL * 2).await;
+    lease(&mut store, 7, "s", 1).await;
+    let growth = tracker.growth(&store.tables.table());
+    assert_eq!(growth.window_ms, 60_000 + 300_000);
+    assert_eq!(growth.by_name, [(name("s"), 1)].into());
+}
+
+// Otherwise an operator who migrates a counter would be warned that the sequence will be exhausted
+// within seconds.
+#[tokio::test(start_paused = true)]
+async fn advances_and_imports_do_not_count_as_usage() {
+    let (_guard, mut store) = new_store();
+    create(&mut store, 1, "s", 1).await;
+    advance(&mut store, 2, 1000).await;
+    let (tracker, _tracking) = tracking(&store);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+
+    lease(&mut store, 3, "s", 30).await;
+    advance(&mut store, 4, 500_000).await;
+    let part = |text, at_least| ImportPart {
+        sequence: name(text),
+        settings: Settings::default(),
+        named: NamedSettings([false; 5]),
+        at_least,
+    };
+    let parts = [part("s", 700_000), part("new", 700_000)];
+    let parts = parts.to_vec().try_into().unwrap();
+    apply(
+        &mut store,
+        [entry_of(1, 5, vec![Command::Import { parts }])],
+    )
+    .await;
+    lease(&mut store, 6, "new", 20).await;
+
+    for looks in 0..3 {
+        let table = store.tables.table();
+        let expected = match looks {
+            0 | 1 => vec![(name("s"), 30), (name("new"), 20)],
+            _ => vec![],
+        };
+        assert_eq!(
+            tracker.growth(&table).by_name,
+            expected.into_iter().collect(),
+            "{looks}"
+        );
+        assert_eq!(table.get(&name("s")).unwrap().high, Some(700_000));
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn ordered_rates_handle_skipped_and_new_names() {
+    let (_guard, mut store) = new_store();
+    for (index, text) in [(1, "a"), (3, "c")] {
+        create(&mut store, index, text, 1).await;
+        lease(&mut store, index + 1, text, 100 * index).await;
+    }
+    let (tracker, _tracking) = tracking(&store);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    create(&mut store, 5, "b", 1).await;
+    lease(&mut store, 6, "b", 20).await;
+    lease(&mut store, 7, "c", 50).await;
+
+    let (table, rates) = (store.tables.table(), tracker.rates().unwrap());
+    let mut rate = rates.in_order();
+    let found = table.iter().skip(1).map(|(name, one)| rate(name, &one));
+
+    assert_eq!(found.collect::<Vec<_>>(), [2.0, 5.0]);
+}

@@ -1,0 +1,170 @@
+//! The reasons for which the table rejects a command. A rejected command changes nothing (I5).
+//!
+//! These types are stored and sent with a positional codec: changing the order or type of a field
+//! or variant changes the format.
+
+use std::fmt;
+
+use highwater_common::sequence::{IdForm, RangeCount};
+use serde::{Deserialize, Serialize};
+
+/// The reason why the table rejected a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Refusal {
+    /// The sequence was never created. A typo must not start a second id space.
+    #[error("no such sequence: create it first")]
+    UnknownSequence,
+    /// The sequence exists with different settings.
+    #[error("the sequence exists with other settings")]
+    SequenceExists,
+    /// The count exceeds the sequence's `max_lease`.
+    #[error("a lease of {requested} values is too large: lease at most {limit} at once")]
+    LeaseTooLarge {
+        /// The requested count.
+        requested: RangeCount,
+        /// The sequence's `max_lease`.
+        limit: RangeCount,
+    },
+    /// The requested range does not fit entirely at or below `max_value`.
+    #[error("{requested} values do not fit: {left} are left up to max_value")]
+    Exhausted {
+        /// The requested count.
+        requested: RangeCount,
+        /// The number of values that remain.
+        left: u32,
+    },
+    /// The requested mark is above `max_value`.
+    #[error("cannot advance to {to}: max_value is {max_value}")]
+    AboveMaximum {
+        /// The requested mark.
+        to: u64,
+        /// The sequence's maximum.
+        max_value: u64,
+    },
+    /// The sequence is retired. It keeps its mark and grants nothing.
+    #[error("the sequence is retired: create it again, and it continues above its mark")]
+    Retired,
+    /// `start` and `increment` cannot change, because they define the values of all grants.
+    #[error("{setting} is {fixed} for the sequence's whole life: it cannot become {requested}")]
+    ImmutableSetting {
+        setting: FixedSetting,
+        /// The current value.
+        fixed: u64,
+        /// The requested value.
+        requested: u64,
+    },
+    /// The requested maximum is on the other side of 2^53 − 1, which would change the JSON type of
+    /// the ids.
+    #[error("max_value cannot become {max_value}: {}", id_form_advice(*id_form))]
+    FormFixed {
+        /// The requested maximum.
+        max_value: u64,
+        /// The sequence's current JSON form.
+        id_form: IdForm,
+    },
+    /// The requested maximum is below the high-water mark.
+    #[error("max_value {max_value} is below the high-water mark: use {high} or more")]
+    BelowGranted {
+        /// The requested maximum.
+        max_value: u64,
+        /// The high-water mark.
+        high: u64,
+    },
+    /// The requested maximum is below `start`, so no value could be granted.
+    #[error("max_value {max_value} is below start {start}: no value could be granted")]
+    BelowStart {
+        /// The requested maximum.
+        max_value: u64,
+        /// The sequence's first value.
+        start: u64,
+    },
+    /// The table is full. Retired sequences count, because their marks are kept permanently.
+    #[error("the cluster holds {limit} sequences, retired ones among them: use one that is there")]
+    TooManySequences { limit: u64 },
+    /// The idempotency key was used for a different request.
+    #[error("the request key was used for another request: use a new key for each")]
+    KeyReused,
+    /// The store of idempotency keys is full, and the oldest keys are too recent to evict: their
+    /// requests may still be retried.
+    #[error("{limit} keyed grants of the last {seconds} s are kept already")]
+    TooManyKeys {
+        /// The maximum number of grants stored for keys.
+        limit: u64,
+        /// The minimum time for which a key is retained.
+        seconds: u64,
+    },
+    /// The cluster has the maximum number of nodes.
+    #[error("the cluster knows {limit} nodes, and no more fit: remove one that is not needed")]
+    TooManyNodes { limit: u64 },
+    /// The range was taken from a window that has since closed.
+    #[error("the sequence was changed since the values were taken for this lease")]
+    WindowClosed,
+    /// The presented token has been revoked.
+    #[error("{UNAUTHENTICATED}")]
+    Revoked,
+    /// A different token has this name.
+    #[error("the token exists: rotate it to give it another secret, or use another name")]
+    TokenExists,
+    /// The secret belongs to another token, or is this token's previous secret.
+    #[error("the secret is known already: make a new one for each token and rotation")]
+    TokenReused,
+    /// No token has this name.
+    #[error("no such token")]
+    UnknownToken,
+    /// The cluster has the maximum number of tokens.
+    #[error(
+        "the cluster holds {limit} tokens, expired ones among them: revoke one that is not needed"
+    )]
+    TooManyTokens { limit: u64 },
+    /// A restore would exhaust a new sequence.
+    #[error(
+        "the cluster was restored, and this sequence may have granted ids up to {high}: none are left below max_value {max_value}"
+    )]
+    RestoreExhausts {
+        /// The mark that the sequence would get.
+        high: u64,
+        /// Its `max_value`.
+        max_value: u64,
+    },
+    /// The token has used its share of the name table.
+    #[error("this token may create at most {limit} sequences")]
+    NameShareExceeded {
+        /// The token's limit.
+        limit: u64,
+    },
+    /// The remaining space in the name table is reserved for admins.
+    #[error("only an admin token may create sequences beyond the first {limit}")]
+    NamesReserved {
+        /// The table size at which the reserve begins.
+        limit: u64,
+    },
+}
+
+/// The message for every authentication failure. It does not give the reason, which would help an
+/// attacker who guesses tokens.
+pub(crate) const UNAUTHENTICATED: &str = "this needs a token, and none that is valid now was shown";
+
+/// A setting that cannot be altered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum FixedSetting {
+    /// The first value.
+    Start,
+    /// The step between consecutive values.
+    Increment,
+}
+
+impl fmt::Display for FixedSetting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Start => "start",
+            Self::Increment => "increment",
+        })
+    }
+}
+
+fn id_form_advice(id_form: IdForm) -> &'static str {
+    match id_form {
+        IdForm::Number => "the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below",
+        IdForm::Text => "the sequence's ids are JSON strings, so stay above 2^53 - 1",
+    }
+}

@@ -1,0 +1,149 @@
+//! The commands that a pending restore or a name share affects, and those that change these rules.
+
+use highwater_common::sequence::{SequenceName, Settings, TokenName};
+
+use super::EntryApplier;
+use crate::table::state::sequence::{Advance, Sequence};
+use crate::table::{
+    Changes, FeatureLevel, ImportOutcome, ImportPart, NameShare, Outcome, Refusal, RequestKey,
+    TokenId, WindowParts,
+};
+
+impl EntryApplier<'_> {
+    pub(super) fn create(
+        &mut self,
+        name: &SequenceName,
+        settings: &Settings,
+    ) -> Result<Outcome, Refusal> {
+        let new = self.table.new_sequence(name, *settings);
+        let created = self.change(name, |found| {
+            let fresh = found.retired;
+            if fresh {
+                // After the backup, the old cluster may have created the name again with a higher
+                // `start`.
+                let restored_high = new.clone()?.high;
+                found.revive(*settings)?;
+                found.high = found.high.max(restored_high);
+            } else if found.settings != *settings {
+                return Err(Refusal::SequenceExists);
+            }
+            Ok((fresh, found.clone()))
+        });
+        let (fresh, sequence) = match created {
+            Err(Refusal::UnknownSequence) => {
+                self.table.check_capacity(0)?;
+                let sequence = new?;
+                self.put(name, sequence.clone());
+                (true, sequence)
+            }
+            created => created?,
+        };
+        Ok(Outcome::Created { fresh, sequence })
+    }
+
+    pub(super) fn alter(
+        &mut self,
+        name: &SequenceName,
+        changes: &Changes,
+    ) -> Result<Outcome, Refusal> {
+        let steps = self.table.restore_steps.pending().to_vec();
+        self.change(name, |found| {
+            let max_value = found.settings.max_value();
+            found.active()?.alter(changes)?;
+            if max_value < found.settings.max_value() {
+                found.skip_widened_range(&steps);
+            }
+            let sequence = found.clone();
+            Ok(Outcome::Altered { sequence })
+        })
+    }
+
+    pub(super) fn import(&mut self, part: &ImportPart) -> Result<ImportOutcome, Refusal> {
+        let steps = self.table.restore_steps.for_name(&part.sequence).to_vec();
+        let raise = |sequence: &mut Sequence| -> Result<Advance, Refusal> {
+            let mut raised = sequence.clone();
+            let previous = raised.advance(part.at_least)?.previous;
+            // The old cluster may have run the same import after the backup, and granted ids above
+            // `at_least`.
+            raised.replay(&steps, Some(part.at_least))?;
+            *sequence = raised;
+            Ok(Advance {
+                previous,
+                high: sequence.high,
+            })
+        };
+        let advanced = self.change(&part.sequence, |found| {
+            let found = found.active()?;
+            if !part.matches_settings(&found.settings) {
+                return Err(Refusal::SequenceExists);
+            }
+            Ok((raise(found)?, found.settings.id_form()))
+        });
+        let fresh = advanced == Err(Refusal::UnknownSequence);
+        let (Advance { previous, high }, id_form) = if fresh {
+            self.table.check_capacity(0)?;
+            let mut sequence = Sequence::new(part.settings);
+            let advance = raise(&mut sequence)?;
+            self.put(&part.sequence, sequence);
+            (advance, part.settings.id_form())
+        } else {
+            advanced?
+        };
+        self.table.set_window(&part.sequence, None);
+        Ok(ImportOutcome::Done {
+            fresh,
+            previous,
+            high,
+            id_form,
+        })
+    }
+
+    /// Grants leases that carry a token, and charges the names they create to that token.
+    pub(super) fn grant_all_with_token(
+        &mut self,
+        token: TokenId,
+        key: Option<RequestKey>,
+        parts: &WindowParts,
+        create: Option<&Settings>,
+    ) -> Result<Outcome, Refusal> {
+        self.table.tokens.check(token)?;
+        // Below this level, older versions apply the same command without counting, and all
+        // replicas must agree (determinism, I8).
+        let is_counted = create.is_some() && FeatureLevel::NEW_NAMES <= self.table.header.level;
+        let names = if is_counted {
+            self.table.missing_names(parts)
+        } else {
+            0
+        };
+        let mut charge = None;
+        if 0 < names
+            && let Some(token) = self.table.non_admin_token(token)
+        {
+            charge = Some((token.clone(), self.table.charged_share(token, names)?));
+        }
+        let outcome = self.grant_from_windows(key, parts, create);
+        if let (Some((token, share)), Outcome::GrantedAll { .. }) = (charge, &outcome) {
+            self.table.set_name_share(&token, Some(share));
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn limit_names(
+        &mut self,
+        token: &TokenName,
+        limit: u64,
+    ) -> Result<Outcome, Refusal> {
+        self.table.tokens.get(token).ok_or(Refusal::UnknownToken)?;
+        let share = NameShare {
+            limit,
+            ..self.table.name_share(token)
+        };
+        self.table.set_name_share(token, Some(share));
+        Ok(Outcome::NamesLimited(share))
+    }
+
+    pub(super) fn finish_restore(&mut self) -> Outcome {
+        let changed = self.table.clear_restore_steps(None);
+        Outcome::RestoreFinished { changed }
+    }
+}

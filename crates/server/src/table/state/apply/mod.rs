@@ -1,0 +1,368 @@
+//! Applies one log entry to the table.
+//!
+//! [`Table::apply`] passes each batch of the entry to an [`EntryApplier`]. The applier uses the
+//! batch's session to skip duplicates, executes the commands in order, and returns their outcomes.
+//! It also replays the stored reply for a known idempotency key, closes the windows of changed
+//! sequences, and keeps the state hash current.
+
+mod create;
+
+#[cfg(test)]
+use std::collections::BTreeMap;
+#[cfg(test)]
+use std::hash::{BuildHasher, RandomState};
+
+use highwater_common::sequence::{RangeCount, SequenceName, Settings};
+
+use super::Table;
+use super::sequence::{Advance, Sequence};
+use super::sessions::BatchAction;
+use super::staged_grants::StagedGrants;
+#[cfg(test)]
+use crate::table::EntryOutcome;
+use crate::table::{
+    Batch, BatchOutcome, BatchResult, Command, EntryId, FeatureLevel, GrantPart, ImportOutcome,
+    KeyedReply, NodeInfo, Origin, Outcome, Refusal, RequestKey, SessionId, TokenChange, Window,
+    WindowParts, WindowRange,
+};
+
+/// The state of applying one entry.
+pub(super) struct EntryApplier<'table> {
+    table: &'table mut Table,
+    entry: EntryId,
+    /// The most recently changed sequence. Deferring its hash update lets consecutive grants of one
+    /// sequence share a single update.
+    pending: Option<PendingChange>,
+}
+
+/// A changed sequence whose hash update is pending.
+struct PendingChange {
+    name: SequenceName,
+    /// The state before the first change, or `None` if the sequence is new.
+    before: Option<Sequence>,
+    now: Sequence,
+}
+
+impl<'table> EntryApplier<'table> {
+    pub(super) fn new(table: &'table mut Table, entry: EntryId) -> Self {
+        Self {
+            table,
+            entry,
+            pending: None,
+        }
+    }
+
+    /// Applies the pending change to the state hash and the set of cached names. Must be called at
+    /// the end of the entry.
+    pub(super) fn flush(&mut self) {
+        if let Some(PendingChange { name, before, now }) = self.pending.take()
+            && before.as_ref() != Some(&now)
+        {
+            self.table
+                .update_derived_state(&name, before.as_ref(), Some(&now));
+        }
+    }
+
+    /// Applies the batches in a random order, for the injected bug `HashOrder`.
+    #[cfg(test)]
+    pub(super) fn apply_in_hash_order(mut self, batches: &[Batch]) -> EntryOutcome {
+        let hasher = RandomState::new();
+        let mut indexes: Vec<usize> = (0..batches.len()).collect();
+        indexes.sort_by_key(|index| hasher.hash_one(index));
+        let outcomes: BTreeMap<_, _> = indexes
+            .into_iter()
+            .map(|index| (index, self.apply_batch(&batches[index])))
+            .collect();
+        self.flush();
+        EntryOutcome {
+            batches: outcomes.into_values().collect(),
+        }
+    }
+
+    /// Applies a batch, unless its session shows that it is a duplicate or stale.
+    pub(super) fn apply_batch(&mut self, batch: &Batch) -> BatchOutcome {
+        if batch.session == SessionId::NONE {
+            return BatchOutcome::Applied(self.apply_commands(batch));
+        }
+        let Table { sessions, sum, .. } = &mut *self.table;
+        match sessions.classify(batch, sum) {
+            BatchAction::Stale => BatchOutcome::Stale,
+            BatchAction::Replay(result) => BatchOutcome::Applied(result),
+            BatchAction::Apply => {
+                let result = self.apply_commands(batch);
+                let Table { sessions, sum, .. } = &mut *self.table;
+                sessions.store_result(batch, result.clone(), sum);
+                BatchOutcome::Applied(result)
+            }
+        }
+    }
+
+    fn apply_commands(&mut self, batch: &Batch) -> BatchResult {
+        let commands = batch.commands.iter();
+        BatchResult {
+            entry: self.entry,
+            outcomes: commands
+                .map(|command| self.apply_command(command))
+                .collect(),
+        }
+    }
+
+    /// Applies a command, and closes the windows of the sequences that it changes.
+    pub(super) fn apply_command(&mut self, command: &Command) -> Outcome {
+        let outcome = self.execute(command);
+        // An import can be partly rejected, so it closes windows itself, part by part.
+        let is_atomic = !matches!(command, Command::Import { .. });
+        if is_atomic && !self.table.windows.is_empty() && !outcome.is_unchanged() {
+            command.for_each_closed_window(|name| self.table.set_window(name, None));
+        }
+        outcome
+    }
+
+    fn execute(&mut self, command: &Command) -> Outcome {
+        let done = match command {
+            Command::Grant { sequence, count } => self.grant(sequence, *count),
+            Command::Create { sequence, settings } => self.create(sequence, settings),
+            Command::Advance { sequence, to } => self.advance(sequence, *to),
+            Command::Alter { sequence, changes } => self.alter(sequence, changes),
+            Command::Retire { sequence } => self.retire(sequence),
+            Command::GrantAll { parts, create } => {
+                return self.grant_all(parts.iter().map(without_window), create.as_ref());
+            }
+            Command::GrantAllKeyed { key, parts, create } => {
+                let grants = parts.iter().count();
+                return self.with_idempotency_key(*key, grants, |applier| {
+                    applier.grant_all(parts.iter().map(without_window), create.as_ref())
+                });
+            }
+            Command::GrantFromWindows { key, parts, create } => {
+                return self.grant_from_windows(*key, parts, create.as_ref());
+            }
+            Command::Reserve { sequence, count } => self.reserve(sequence, *count),
+            Command::AdvanceKeyed { key, sequence, to } => {
+                return self.with_idempotency_key(*key, 1, |applier| {
+                    let advanced = applier.advance(sequence, *to);
+                    advanced.unwrap_or_else(Outcome::Refused)
+                });
+            }
+            Command::OpenSession { origin } => Ok(self.open_session(*origin)),
+            Command::Admit { node } => self.admit(node),
+            Command::Import { parts } => {
+                let parts = parts.iter().map(|part| self.import(part));
+                return Outcome::Imported {
+                    parts: parts
+                        .map(|done| done.unwrap_or_else(ImportOutcome::Refused))
+                        .collect(),
+                };
+            }
+            Command::RaiseLevel { to } => Ok(self.raise_level(*to)),
+            Command::Token(change) => self.change_token(change),
+            Command::GrantWithToken {
+                token,
+                sequence,
+                count,
+            } => {
+                let valid = self.table.tokens.check(*token);
+                valid.and_then(|()| self.grant(sequence, *count))
+            }
+            Command::GrantAllWithToken {
+                token,
+                key,
+                parts,
+                create,
+            } => self.grant_all_with_token(*token, *key, parts, create.as_ref()),
+            Command::FinishRestore => Ok(self.finish_restore()),
+            Command::LimitNames { token, limit } => self.limit_names(token, *limit),
+        };
+        done.unwrap_or_else(Outcome::Refused)
+    }
+
+    fn grant(&mut self, name: &SequenceName, count: RangeCount) -> Result<Outcome, Refusal> {
+        let index = self.entry.index;
+        let granted = self.change(name, |found| found.active()?.grant(index, count));
+        granted.map(Outcome::Granted)
+    }
+
+    fn advance(&mut self, name: &SequenceName, to: u64) -> Result<Outcome, Refusal> {
+        self.change(name, |found| {
+            let Advance { previous, high } = found.active()?.advance(to)?;
+            Ok(Outcome::Advanced {
+                previous,
+                high,
+                id_form: found.settings.id_form(),
+            })
+        })
+    }
+
+    fn retire(&mut self, name: &SequenceName) -> Result<Outcome, Refusal> {
+        self.change(name, |found| {
+            found.retire();
+            let sequence = found.clone();
+            Ok(Outcome::Retired { sequence })
+        })
+    }
+
+    fn reserve(&mut self, name: &SequenceName, count: RangeCount) -> Result<Outcome, Refusal> {
+        let index = self.entry.index;
+        let reserved = self.change(name, |found| found.active()?.reserve(index, count))?;
+        let first = reserved.range.first();
+        self.table.set_window(name, Some(Window { index, first }));
+        Ok(Outcome::Reserved(reserved))
+    }
+
+    fn grant_from_windows(
+        &mut self,
+        key: Option<RequestKey>,
+        parts: &WindowParts,
+        create: Option<&Settings>,
+    ) -> Outcome {
+        let with_taken = || parts.iter().map(|part| (&part.part, part.taken.as_ref()));
+        match key {
+            Some(key) => self.with_idempotency_key(key, parts.iter().len(), |applier| {
+                applier.grant_all(with_taken(), create)
+            }),
+            None => self.grant_all(with_taken(), create),
+        }
+    }
+
+    fn grant_all<'part>(
+        &mut self,
+        parts: impl Iterator<Item = (&'part GrantPart, Option<&'part WindowRange>)>,
+        create: Option<&Settings>,
+    ) -> Outcome {
+        let index = self.entry.index;
+        let mut staged = StagedGrants::default();
+        let mut grants = Vec::new();
+        for (position, (GrantPart { sequence, count }, taken)) in (0..).zip(parts) {
+            let found = staged.working_copy(self.table, sequence, create);
+            let granted = found.and_then(|found| match taken {
+                None => found.active()?.grant(index, *count),
+                Some(taken) => {
+                    let window = self.table.windows.get(sequence);
+                    found
+                        .active()?
+                        .grant_from_window(index, *count, (taken, window))
+                }
+            });
+            match granted {
+                Ok(grant) => grants.push(grant),
+                Err(refusal) => return Outcome::RefusedAt { position, refusal },
+            }
+        }
+        for (name, sequence) in staged.copies {
+            self.put(name, sequence);
+        }
+        Outcome::GrantedAll { grants }
+    }
+
+    /// Runs `work` and stores its reply under `key`, or replays the stored reply if the key is
+    /// known. A rejection is not stored, so the client can retry with the same key.
+    fn with_idempotency_key(
+        &mut self,
+        key: RequestKey,
+        grants: usize,
+        work: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome {
+        let now_ms = self.table.header.state_time_ms;
+        match self.table.keys.find(key) {
+            Ok(None) => {}
+            Ok(Some(stored)) => {
+                return Outcome::Replayed {
+                    entry: stored.entry,
+                    reply: stored.reply.clone(),
+                };
+            }
+            Err(refusal) => return Outcome::Refused(refusal),
+        }
+        if let Err(refusal) = self.table.keys.check_capacity(grants, now_ms) {
+            return Outcome::Refused(refusal);
+        }
+        let outcome = work(self);
+        let reply = match &outcome {
+            Outcome::GrantedAll { grants } => KeyedReply::Granted(grants.clone()),
+            Outcome::Advanced {
+                previous,
+                high,
+                id_form,
+            } => KeyedReply::Advanced {
+                previous: *previous,
+                high: *high,
+                id_form: *id_form,
+            },
+            _ => return outcome,
+        };
+        let Table { keys, sum, .. } = &mut *self.table;
+        keys.insert(key, (self.entry, now_ms), reply, sum);
+        outcome
+    }
+
+    fn open_session(&mut self, origin: Origin) -> Outcome {
+        let Table { sessions, sum, .. } = &mut *self.table;
+        let id = SessionId::opened_at(self.entry.index);
+        Outcome::Opened {
+            session: sessions.open(origin, id, sum),
+        }
+    }
+
+    fn admit(&mut self, node: &NodeInfo) -> Result<Outcome, Refusal> {
+        let Table { nodes, sum, .. } = &mut *self.table;
+        nodes.admit(node, sum).map(|id| Outcome::Admitted { id })
+    }
+
+    fn change_token(&mut self, change: &TokenChange) -> Result<Outcome, Refusal> {
+        let Table { tokens, sum, .. } = &mut *self.table;
+        tokens.change(change, sum)?;
+        if let TokenChange::Revoke { name } = change {
+            self.table.set_name_share(name, None);
+        }
+        Ok(Outcome::TokensChanged)
+    }
+
+    fn raise_level(&mut self, to: FeatureLevel) -> Outcome {
+        let header = &mut self.table.header;
+        header.level = header.level.max(to);
+        Outcome::LevelRaised {
+            level: header.level,
+        }
+    }
+
+    /// Runs `work` on a sequence and records the change. `work` must leave the sequence unchanged
+    /// if it fails.
+    fn change<T>(
+        &mut self,
+        name: &SequenceName,
+        work: impl FnOnce(&mut Sequence) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let changed = self.table.sequences.change(name, |found| {
+            let before = found.clone();
+            work(found).map(|done| (done, before, found.clone()))
+        });
+        let (done, before, now) = changed.ok_or(Refusal::UnknownSequence)??;
+        self.record_change(name, Some(before), now);
+        Ok(done)
+    }
+
+    fn put(&mut self, name: &SequenceName, sequence: Sequence) {
+        let now = sequence.clone();
+        let before = self.table.sequences.insert(name.clone(), sequence);
+        if before.is_none() {
+            self.table.clear_restore_steps(Some(name));
+        }
+        self.record_change(name, before, now);
+    }
+
+    fn record_change(&mut self, name: &SequenceName, before: Option<Sequence>, now: Sequence) {
+        match &mut self.pending {
+            Some(pending) if pending.name == *name => pending.now = now,
+            _ => {
+                self.flush();
+                let name = name.clone();
+                self.pending = Some(PendingChange { name, before, now });
+            }
+        }
+    }
+}
+
+/// Pairs a lease with no window range, so that it gets the next values above the mark.
+fn without_window(part: &GrantPart) -> (&GrantPart, Option<&WindowRange>) {
+    (part, None)
+}

@@ -1,0 +1,190 @@
+//! The advances and floors that restores leave behind for names that were not in the backup.
+//!
+//! The old cluster may have created such a name after the backup and granted ids from it. When the
+//! name is created again, its mark is raised as if it had been in the backup without a grant
+//! (uniqueness, I1). This state exists only from feature level 3 on.
+//!
+//! These types are stored with a positional codec: changing the order or type of a field or variant
+//! changes the format.
+
+use highwater_common::sequence::{SequenceName, Settings};
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use super::{Sequence, Table};
+use crate::table::state_hash::Part;
+use crate::table::{FeatureLevel, Refusal};
+
+/// How far a restore advances a sequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Skip {
+    /// By this distance.
+    Distance(u64),
+    /// By [`Skip::PERCENT`] of the sequence's remaining ids.
+    Percent,
+}
+
+impl Skip {
+    /// Leaves the mark unchanged.
+    pub(crate) const NONE: Self = Self::Distance(0);
+    /// The size of [`Skip::Percent`]: 9 × 10^14 ids with default settings, and 90% of any sequence
+    /// stays usable.
+    pub const PERCENT: u64 = 10;
+
+    /// Returns the distance for a sequence with these settings and this mark.
+    pub fn distance(self, settings: &Settings, high: Option<u64>) -> u64 {
+        match self {
+            Self::Distance(distance) => distance,
+            Self::Percent => {
+                let ids =
+                    (settings.remaining_above(high) * u128::from(Self::PERCENT)).div_ceil(100);
+                let ids = u64::try_from(ids).unwrap_or(u64::MAX);
+                ids.saturating_mul(settings.increment().get())
+            }
+        }
+    }
+}
+
+/// The effect of one restore on one sequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreStep {
+    /// The advance.
+    pub(crate) skip: Skip,
+    /// The lowest mark after the restore.
+    pub(crate) floor: Option<u64>,
+}
+
+impl RestoreStep {
+    /// Returns the highest of the mark, the advanced mark and the floor.
+    ///
+    /// The result may exceed `max_value`, because the old cluster may have raised `max_value` after
+    /// the backup.
+    pub(crate) fn raise(self, settings: &Settings, high: Option<u64>) -> Option<u64> {
+        let distance = self.skip.distance(settings, high);
+        // A mark can be far below `start`, and grants begin at `start`.
+        let from = high.unwrap_or(0).max(settings.start().saturating_sub(1));
+        let advanced = (0 < distance).then(|| from.saturating_add(distance));
+        high.max(advanced).max(self.floor)
+    }
+}
+
+/// One step per restore, oldest first: a restored cluster can be backed up and restored again.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RestoreSteps {
+    /// Apply to every name without steps of its own, until the operator finishes the restore.
+    pending: Vec<RestoreStep>,
+    /// The steps of names that have a floor. They are kept until the name is created.
+    named: OrdMap<SequenceName, Vec<RestoreStep>>,
+}
+
+impl RestoreSteps {
+    /// Returns whether creating a sequence is unaffected by restores.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.named.is_empty()
+    }
+
+    /// Returns the steps for names without a floor.
+    pub fn pending(&self) -> &[RestoreStep] {
+        &self.pending
+    }
+
+    /// Returns the steps that apply to this name.
+    pub(super) fn for_name(&self, name: &SequenceName) -> &[RestoreStep] {
+        self.named.get(name).unwrap_or(&self.pending)
+    }
+
+    /// Iterates in order over the names that have a floor and do not exist yet.
+    pub(crate) fn names(&self) -> impl ExactSizeIterator<Item = &SequenceName> {
+        self.named.keys()
+    }
+
+    /// Iterates over all steps, in the form that [`Table::push_restore_step`] takes.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Option<&SequenceName>, RestoreStep)> {
+        let pending = self.pending.iter().map(|step| (None, *step));
+        let named = self.named.iter();
+        let named =
+            named.flat_map(|(name, steps)| steps.iter().map(move |step| (Some(name), *step)));
+        pending.chain(named)
+    }
+}
+
+impl Table {
+    /// Returns the steps that apply to names created from now on.
+    pub fn restore_steps(&self) -> &RestoreSteps {
+        &self.restore_steps
+    }
+
+    /// Appends a step for one name, or for all other names. Raises the feature level to the one
+    /// that stores steps.
+    pub(crate) fn push_restore_step(&mut self, name: Option<&SequenceName>, step: RestoreStep) {
+        self.header.level = self.header.level.max(FeatureLevel::NEW_NAMES);
+        let steps = match name {
+            Some(name) => self.restore_steps.named.entry(name.clone()).or_default(),
+            None => &mut self.restore_steps.pending,
+        };
+        self.sum.add(Part::RestoreStep(name, steps.len(), step));
+        steps.push(step);
+    }
+
+    /// Removes the steps of one name, or those for all other names. Returns whether there were any.
+    pub(super) fn clear_restore_steps(&mut self, name: Option<&SequenceName>) -> bool {
+        let steps = match name {
+            Some(name) => self.restore_steps.named.remove(name).unwrap_or_default(),
+            None => std::mem::take(&mut self.restore_steps.pending),
+        };
+        for (position, step) in steps.iter().enumerate() {
+            self.sum.remove(Part::RestoreStep(name, position, *step));
+        }
+        !steps.is_empty()
+    }
+
+    /// Returns the sequence that creating this name would produce.
+    ///
+    /// # Errors
+    /// [`Refusal::RestoreExhausts`] if the steps leave no id.
+    pub(super) fn new_sequence(
+        &self,
+        name: &SequenceName,
+        settings: Settings,
+    ) -> Result<Sequence, Refusal> {
+        let mut sequence = Sequence::new(settings);
+        sequence.replay(self.restore_steps.for_name(name), None)?;
+        Ok(sequence)
+    }
+}
+
+impl Sequence {
+    /// Raises the mark as if the backup had held this sequence with the mark `from`. Repeating the
+    /// call changes nothing.
+    ///
+    /// # Errors
+    /// [`Refusal::RestoreExhausts`] if that would leave no id. The mark is unchanged then, because
+    /// it could never be lowered again.
+    pub(super) fn replay(
+        &mut self,
+        steps: &[RestoreStep],
+        from: Option<u64>,
+    ) -> Result<(), Refusal> {
+        let raised = steps
+            .iter()
+            .fold(from, |high, step| step.raise(&self.settings, high));
+        let Some(high) = raised.filter(|_| self.high.max(from) < raised) else {
+            return Ok(());
+        };
+        if self.settings.next_above(raised).is_none() {
+            let max_value = self.settings.max_value();
+            return Err(Refusal::RestoreExhausts { high, max_value });
+        }
+        self.high = raised;
+        Ok(())
+    }
+
+    /// Skips a percentage of the range that a higher `max_value` has opened. The old cluster may
+    /// have used that range, and a percentage of the narrower range does not cover it. A fixed
+    /// distance was already applied in full.
+    pub(super) fn skip_widened_range(&mut self, steps: &[RestoreStep]) {
+        for step in steps.iter().filter(|step| step.skip == Skip::Percent) {
+            self.high = step.raise(&self.settings, self.high);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Staging for commands with several leases. Each lease sees the effect of those before it, and the
+//! table changes only if all succeed.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use highwater_common::sequence::{SequenceName, Settings};
+
+use super::Table;
+use super::sequence::Sequence;
+use crate::table::Refusal;
+
+/// Working copies of the sequences that a command leases from. They are written to the table only
+/// if no lease is rejected.
+#[derive(Default)]
+pub(super) struct StagedGrants<'part> {
+    pub(super) copies: BTreeMap<&'part SequenceName, Sequence>,
+    /// The number of copies that are not in the table yet.
+    new_count: usize,
+}
+
+impl<'part> StagedGrants<'part> {
+    /// Returns the working copy of a sequence. On first use, copies it from the table or
+    /// auto-creates it with the settings in `create`.
+    pub(super) fn working_copy(
+        &mut self,
+        table: &Table,
+        name: &'part SequenceName,
+        create: Option<&Settings>,
+    ) -> Result<&mut Sequence, Refusal> {
+        let slot = match self.copies.entry(name) {
+            Entry::Occupied(copied) => return Ok(copied.into_mut()),
+            Entry::Vacant(slot) => slot,
+        };
+        let copy = match (table.get(name), create) {
+            (Some(found), _) => found,
+            (None, Some(settings)) => {
+                table.check_capacity(self.new_count)?;
+                self.new_count += 1;
+                table.new_sequence(name, *settings)?
+            }
+            (None, None) => return Err(Refusal::UnknownSequence),
+        };
+        Ok(slot.insert(copy))
+    }
+}

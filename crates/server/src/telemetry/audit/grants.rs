@@ -1,0 +1,192 @@
+//! The grant log (`--grant-log FILE`): each range that this node returned and the client that
+//! received it, as one JSON object per line. It lets an operator find out which client received a
+//! given id.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use highwater_common::sequence::SequenceName;
+use serde::Serialize;
+
+use super::event::json_line;
+use super::file::RotatingFile;
+use super::queue::{LogRecord, Queue};
+
+/// Maximum records queued for the writer: a few seconds of traffic on a busy node.
+const RECORDS_MAX: usize = 65_536;
+/// Maximum size of one file: about 2 million grants. Eight rotated files are kept as well.
+const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// A handle to the grant log. Clones share the log. The default handle discards records.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GrantLog(Option<Arc<Queue<GrantRecord>>>);
+
+/// The grants of one request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct GrantRecord {
+    /// The ranges, in request order.
+    pub(crate) grants: Vec<GrantedRange>,
+    /// The client that received them.
+    pub(crate) requester: Requester,
+}
+
+/// The fields of a log line that describe the range.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct GrantedRange {
+    pub(crate) sequence: SequenceName,
+    /// The lowest value.
+    pub(crate) first: u64,
+    /// The highest value.
+    pub(crate) last: u64,
+    /// The step between consecutive values.
+    pub(crate) increment: u64,
+    /// The index of the Raft entry that granted the range or reserved its window.
+    pub(crate) index: u64,
+}
+
+/// The fields of a log line that describe the client and its request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Requester {
+    /// The client's address.
+    pub(crate) from: Option<SocketAddr>,
+    /// The name of the client's token, if the node requires tokens.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) token: Option<String>,
+    /// The client's `X-Request-Id`, if it sent one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) request_id: Option<String>,
+    /// Whether the response replayed an earlier one with the same idempotency key.
+    pub(crate) replayed: bool,
+}
+
+impl GrantLog {
+    /// Opens the log at `path`, creating the file if necessary, and starts its writer thread.
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let file = RotatingFile::open_with_limit(path, FILE_BYTES_MAX)?;
+        let (queue, writer) = Queue::new(RECORDS_MAX, file);
+        writer.start()?;
+        Ok(Self(Some(Arc::new(queue))))
+    }
+
+    /// Returns true if a grant log is configured.
+    pub(crate) const fn is_enabled(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Queues a record without blocking.
+    pub(crate) fn record(&self, record: GrantRecord) {
+        if let Some(queue) = &self.0 {
+            queue.push(record);
+        }
+    }
+
+    /// Waits until all queued records are written, but gives up if the disk hangs.
+    pub(crate) async fn flush(&self) {
+        if let Some(queue) = &self.0 {
+            queue.flush().await;
+        }
+    }
+}
+
+/// The line that stands in for dropped records.
+#[derive(Serialize)]
+struct Missing {
+    /// The number of dropped records, one per request.
+    missing: u64,
+}
+
+impl LogRecord for GrantRecord {
+    const NAME: &'static str = "grant-log";
+
+    /// Encodes one line per range.
+    fn lines(&self, at: SystemTime) -> io::Result<String> {
+        #[derive(Serialize)]
+        struct Line<'a> {
+            #[serde(flatten)]
+            given: &'a GrantedRange,
+            #[serde(flatten)]
+            asked: &'a Requester,
+        }
+
+        let asked = &self.requester;
+        let lines = self.grants.iter();
+        lines
+            .map(|given| json_line(at, &Line { given, asked }))
+            .collect()
+    }
+
+    fn gap_line(at: SystemTime, missing: u64, _refusals: u64) -> io::Result<String> {
+        json_line(at, &Missing { missing })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn record(first: u64) -> GrantRecord {
+        let given = |sequence: &str, first| GrantedRange {
+            sequence: sequence.parse().unwrap(),
+            first,
+            last: first + 9,
+            increment: 1,
+            index: 7,
+        };
+        GrantRecord {
+            grants: vec![given("a", first), given("b", 1)],
+            requester: Requester {
+                request_id: Some("r".to_owned()),
+                ..Requester::default()
+            },
+        }
+    }
+
+    #[tokio::test]
+    async fn each_range_is_logged_with_its_requester() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("grants");
+        let log = GrantLog::open(&path).unwrap();
+
+        log.record(record(1));
+        log.record(record(11));
+        log.flush().await;
+
+        let text = std::fs::read_to_string(&path).unwrap();
+        let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
+        let lines: Vec<Value> = lines.collect();
+        assert_eq!(lines.len(), 4);
+        assert_eq!(
+            (&lines[2]["sequence"], &lines[2]["first"]),
+            (&"a".into(), &11.into())
+        );
+        assert_eq!(
+            (&lines[2]["last"], &lines[2]["request_id"]),
+            (&20.into(), &"r".into())
+        );
+        assert!(lines[0]["at"].as_str().unwrap().ends_with('Z'));
+    }
+
+    #[test]
+    fn full_queue_drops_and_counts_records_without_blocking() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("grants");
+        let file = RotatingFile::open_with_limit(&path, u64::MAX).unwrap();
+        let (queue, writer) = Queue::new(RECORDS_MAX, file);
+        let log = GrantLog(Some(Arc::new(queue)));
+        for first in 0..RECORDS_MAX as u64 + 3 {
+            log.record(record(first));
+        }
+
+        drop(log);
+        writer.run();
+
+        let text = std::fs::read_to_string(&path).unwrap();
+        assert!(text.lines().next().unwrap().ends_with("\"missing\":3}"));
+        assert_eq!(text.lines().count(), 1 + 2 * RECORDS_MAX);
+    }
+}

@@ -1,0 +1,157 @@
+//! The node's load over the last few seconds, as shown in the cluster status.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::Metrics;
+use super::timings::Counts;
+
+/// How often the counters are sampled.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Number of samples kept. Rates cover the time between the first and the last.
+const SAMPLES: usize = 6;
+
+/// A summary of a node's recent load. It is sent to peers, so changing a field's order or type
+/// requires a new protocol version.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Load {
+    /// Seconds since the node started.
+    pub(crate) uptime_seconds: u64,
+    /// Ranges granted per second.
+    pub(crate) grants_per_second: u64,
+    /// Values granted per second.
+    pub(crate) ids_per_second: u64,
+    /// Error responses per second.
+    pub(crate) refusals_per_second: u64,
+    /// Median lease latency in microseconds.
+    pub(crate) p50_us: Option<u64>,
+    /// 99th percentile of lease latency in microseconds.
+    pub(crate) p99_us: Option<u64>,
+    /// Median fsync latency in microseconds.
+    pub(crate) sync_us: Option<u64>,
+}
+
+/// A sampler that derives recent rates from the node's counters. Clones share the samples.
+#[derive(Debug, Clone)]
+pub(crate) struct LoadSampler {
+    metrics: Metrics,
+    started: Instant,
+    samples: Arc<Mutex<VecDeque<Sample>>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    at: Instant,
+    grants: u64,
+    ids: u64,
+    refusals: u64,
+    requests: Counts,
+    syncs: Counts,
+}
+
+impl LoadSampler {
+    /// Creates a sampler and starts counting uptime.
+    pub(crate) fn new(metrics: Metrics) -> Self {
+        Self {
+            metrics,
+            started: Instant::now(),
+            samples: Arc::default(),
+        }
+    }
+
+    /// Samples the counters until the node stops.
+    pub(crate) async fn run(self) {
+        let mut ticks = interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let sample = self.sample();
+            let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+            samples.push_back(sample);
+            if SAMPLES < samples.len() {
+                samples.pop_front();
+            }
+        }
+    }
+
+    /// Returns the recent load. During the first second, only the uptime is set.
+    pub(crate) fn load(&self) -> Load {
+        let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = Load {
+            uptime_seconds: self.started.elapsed().as_secs(),
+            ..Load::default()
+        };
+        let (Some(first), Some(last)) = (samples.front(), samples.back()) else {
+            return idle;
+        };
+        let millis = u64::try_from((last.at - first.at).as_millis()).unwrap_or(u64::MAX);
+        if millis == 0 {
+            return idle;
+        }
+        let rate = |now: u64, then: u64| now.saturating_sub(then).saturating_mul(1_000) / millis;
+        let requests = last.requests.since(&first.requests);
+        Load {
+            grants_per_second: rate(last.grants, first.grants),
+            ids_per_second: rate(last.ids, first.ids),
+            refusals_per_second: rate(last.refusals, first.refusals),
+            p50_us: requests.quantile(500),
+            p99_us: requests.quantile(990),
+            sync_us: last.syncs.since(&first.syncs).quantile(500),
+            ..idle
+        }
+    }
+
+    fn sample(&self) -> Sample {
+        let (grants, ids, refusals) = self.metrics.leases.counts();
+        Sample {
+            at: Instant::now(),
+            grants,
+            ids,
+            refusals,
+            requests: self.metrics.leases.requests().counts(),
+            syncs: self.metrics.disk_syncs.counts(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+    use crate::tasks::poll_until_blocked;
+
+    #[tokio::test(start_paused = true)]
+    async fn load_covers_only_the_last_few_seconds() {
+        let metrics = Metrics::default();
+        let sampler = LoadSampler::new(metrics.clone());
+        let mut sampling = pin!(sampler.clone().run());
+        poll_until_blocked(sampling.as_mut()).await;
+        assert_eq!(sampler.load(), Load::default());
+        metrics
+            .leases
+            .granted(1_000, 5_000, Duration::from_micros(150));
+        metrics.leases.refused("exhausted");
+
+        tokio::time::advance(INTERVAL).await;
+        poll_until_blocked(sampling.as_mut()).await;
+
+        let load = sampler.load();
+        assert_eq!((load.uptime_seconds, load.grants_per_second), (1, 1_000));
+        assert_eq!((load.ids_per_second, load.refusals_per_second), (5_000, 1));
+        assert_eq!((load.p50_us, load.sync_us), (Some(200), None));
+
+        for _ in 0..SAMPLES {
+            tokio::time::advance(INTERVAL).await;
+            poll_until_blocked(sampling.as_mut()).await;
+        }
+        assert_eq!(
+            (sampler.load().grants_per_second, sampler.load().p99_us),
+            (0, None)
+        );
+    }
+}

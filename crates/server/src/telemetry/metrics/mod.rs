@@ -1,0 +1,161 @@
+//! The node's metrics. Each component updates its own counters, and `/metrics` encodes them on
+//! demand.
+//!
+//! Counters start at 0 with the process. Each label has a fixed set of values or a named limit on
+//! their number (bounded resources, I9).
+
+mod gauges;
+mod leases;
+mod load;
+mod raft;
+mod timings;
+mod windows;
+
+use std::sync::Arc;
+
+use prometheus_client::encoding::text::{encode_eof, encode_registry};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::Registry;
+
+pub(crate) use self::gauges::{GaugeSet, Label};
+pub(crate) use self::leases::LeaseMetrics;
+pub(crate) use self::load::{Load, LoadSampler};
+pub(crate) use self::raft::RaftMetrics;
+pub(crate) use self::timings::Timings;
+pub(crate) use self::windows::{Loss, WindowMetrics};
+
+/// The content type of the OpenMetrics text format.
+pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// All metrics of one node. Clones share the counters.
+#[derive(Debug, Clone)]
+pub(crate) struct Metrics {
+    registry: Arc<Registry>,
+    /// Grants and errors returned by this node.
+    pub(crate) leases: LeaseMetrics,
+    /// Commits, forwarded batches and leader changes.
+    pub(crate) raft: RaftMetrics,
+    /// Latency of durable disk writes.
+    pub(crate) disk_syncs: Timings,
+    /// Values reserved and lost in cache windows.
+    pub(crate) windows: WindowMetrics,
+    certificates: Family<[(&'static str, &'static str); 1], Gauge>,
+}
+
+impl Metrics {
+    /// Sets the expiry time of the certificate at `port`, in seconds since the Unix epoch.
+    pub(crate) fn set_certificate_expiry(&self, port: &'static str, at: i64) {
+        self.certificates.get_or_create(&[("port", port)]).set(at);
+    }
+
+    /// Encodes the registered metrics and `gauges` in the OpenMetrics text format.
+    #[expect(
+        clippy::expect_used,
+        reason = "only a writer can fail, and a string takes whatever is written"
+    )]
+    pub(crate) fn text(&self, gauges: &GaugeSet) -> String {
+        let mut text = String::new();
+        let written = encode_registry(&mut text, &self.registry)
+            .and_then(|()| encode_registry(&mut text, gauges.registry()))
+            .and_then(|()| encode_eof(&mut text));
+        written.expect("a string takes whatever is written");
+        text
+    }
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let mut registry = Registry::with_prefix(PREFIX);
+        let version = [("version", env!("CARGO_PKG_VERSION"))];
+        registry.register("build", "The program", Info::new(version));
+        let leases = LeaseMetrics::default();
+        leases.register(&mut registry);
+        let raft = RaftMetrics::default();
+        raft.register(&mut registry);
+        let disk_syncs = Timings::default();
+        registry.register(
+            "disk_sync_duration_seconds",
+            "From a write to the disk's word that it is durable",
+            disk_syncs.clone(),
+        );
+        let windows = WindowMetrics::default();
+        windows.register(&mut registry);
+        let certificates = Family::default();
+        registry.register(
+            "certificate_expiry_timestamp_seconds",
+            "When the certificate that this node shows at a port ends, in seconds since 1970",
+            certificates.clone(),
+        );
+        Self {
+            registry: Arc::new(registry),
+            leases,
+            raft,
+            disk_syncs,
+            windows,
+            certificates,
+        }
+    }
+}
+
+/// The prefix of all metric names.
+const PREFIX: &str = "highwater";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_are_encoded_as_openmetrics() {
+        let metrics = Metrics::default();
+        metrics.windows.reserved(1_000);
+        metrics.windows.lost(Loss::Command, 900);
+        metrics.windows.lost(Loss::Command, 90);
+
+        let text = metrics.text(&GaugeSet::new());
+
+        let version = env!("CARGO_PKG_VERSION");
+        for line in [
+            "# TYPE highwater_build info",
+            &format!("highwater_build_info{{version=\"{version}\"}} 1"),
+            "# TYPE highwater_window_values_reserved counter",
+            "highwater_window_values_reserved_total 1000",
+            "# TYPE highwater_window_values_lost counter",
+            "highwater_window_values_lost_total{reason=\"command\"} 990",
+            "highwater_window_values_lost_total{reason=\"leadership\"} 0",
+        ] {
+            assert!(text.lines().any(|other| other == line), "{line}\n{text}");
+        }
+        assert!(text.ends_with("# EOF\n"), "{text}");
+    }
+
+    #[test]
+    fn every_histogram_has_an_infinite_bucket() {
+        let text = Metrics::default().text(&GaugeSet::new());
+
+        let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        let histograms = types.filter_map(|line| line.strip_suffix(" histogram"));
+        let histograms: Vec<&str> = histograms.collect();
+        assert!(!histograms.is_empty());
+        for name in histograms {
+            let bucket = format!("{name}_bucket{{le=\"+Inf\"}} 0\n");
+            assert!(text.contains(&bucket), "{name}");
+        }
+    }
+
+    #[test]
+    fn every_loss_reason_is_exported_at_startup_and_documented() {
+        let text = Metrics::default().text(&GaugeSet::new());
+        let docs = include_str!("../../../../../docs/cached-sequences.md");
+
+        for loss in Loss::ALL {
+            let (name, metric) = (loss.name(), "highwater_window_values_lost_total");
+            assert!(
+                text.contains(&format!("{metric}{{reason=\"{name}\"}} 0\n")),
+                "{text}"
+            );
+            assert!(docs.contains(&format!("\n| `{name}` | ")), "{name}");
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! `highwater restore`: turns a backup into the data directory of the first node of a new cluster.
+//!
+//! The old cluster may have granted ids after the backup. The subcommand therefore restores nothing
+//! until the operator says how far to raise the high-water marks and confirms that the old cluster
+//! is stopped.
+
+mod advice;
+mod floors;
+mod warnings;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::Number;
+use highwater_server::config::{API_LISTEN_DEFAULT, ConfigError, PEER_LISTEN_DEFAULT};
+use highwater_server::offline::{Backup, RaisePolicy, RestoreSummary, restore};
+use highwater_server::table::Sequence;
+use highwater_server::telemetry::audit::{AuditFile, Event};
+use highwater_server::types::Address;
+use rustix::process::getuid;
+use serde::Serialize;
+
+use self::advice::Advice;
+use self::floors::Floor;
+use self::warnings::Warnings;
+use super::error::{CliError, Exit};
+use super::output::{Output, Table, or_dash};
+use super::serve::address;
+
+const EXAMPLES: &str = "\
+Examples:
+  highwater restore photos.backup --data-dir ./restored
+                                     shows what it holds, and refuses
+  highwater restore photos.backup --data-dir ./restored \\
+      --advance-suggested --old-cluster-is-stopped
+  highwater restore photos.backup --data-dir ./restored \\
+      --floor photos=5120000 --floors other-floors.csv --old-cluster-is-stopped
+  highwater serve --data-dir ./restored --require-init
+
+The backup lacks the ids granted after it, so every sequence must be raised: by
+--advance-suggested (an estimate), by --advance-by, or to a --floor such as the
+highest id in your tables. If a sequence has an advance and a floor, the higher
+result applies. Use --no-advance only if nothing was granted after the backup.
+
+The backup also lacks the sequences created after it. The restored cluster
+advances every new sequence until you run highwater cluster finish-restore.
+
+Exit codes: 0 restored, 1 the backup is damaged, cut off or of a later version,
+2 what has to be decided was not, or cannot be, 4 DIR is not empty";
+
+/// Maximum number of sequences in text output.
+const SHOWN_MAX: usize = 50;
+/// Maximum number of floors listed individually in the audit log.
+const FLOORS_LOGGED_MAX: usize = 1_000;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// The backup
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// The data directory to make: empty, or not there
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Where workers are to reach the node; 127.0.0.1:7101 by default
+    #[arg(long, value_name = "ADDR")]
+    listen: Option<Address>,
+    /// Where its peers are to reach it; 127.0.0.1:7201 by default
+    #[arg(long, value_name = "ADDR")]
+    peer_listen: Option<Address>,
+    /// Raise every sequence by this distance, even beyond its max_value
+    #[arg(long, value_name = "N")]
+    advance_by: Option<u64>,
+    /// Raise each sequence by its suggested advance: at least 10% of its remaining ids
+    #[arg(long, conflicts_with = "advance_by")]
+    advance_suggested: bool,
+    /// Raise a sequence at least to this value, even if it is not in the backup; may be repeated
+    #[arg(long = "floor", value_name = "NAME=VALUE")]
+    floors: Vec<Floor>,
+    /// The same from a file, a line NAME,VALUE for each sequence
+    #[arg(long = "floors", value_name = "FILE")]
+    floors_file: Option<PathBuf>,
+    /// Raise nothing: the old cluster granted nothing after the backup
+    #[arg(long, conflicts_with_all = ["advance_by", "advance_suggested", "floors", "floors_file"])]
+    no_advance: bool,
+    /// Do not advance new sequences: every sequence of the old cluster is in the backup or has a floor
+    #[arg(long)]
+    all_sequences_known: bool,
+    /// No node of the old cluster runs, nor will again
+    #[arg(long)]
+    old_cluster_is_stopped: bool,
+    /// Tell in this file what was restored, by whom and how far it was raised: a node's audit log
+    #[arg(long, value_name = "FILE", env = "HIGHWATER_AUDIT_LOG")]
+    audit_log: Option<PathBuf>,
+}
+
+pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
+    let name = args.file.display().to_string();
+    let file = File::open(&args.file).map_err(|source| CliError::Open { name, source })?;
+    let backup = Backup::read(file, &args.file)?;
+    let raise = args.raise(&backup)?;
+    let (Some(raise), true) = (&raise, args.old_cluster_is_stopped) else {
+        let advice = Advice::of(&backup);
+        output.data(advice.text(), &advice)?;
+        if let Some(raise) = &raise
+            && let Ok(raised) = raise.apply(&backup.table)
+        {
+            Warnings::new(&backup.table, &raised, raise).print(output);
+        }
+        return Err(args.undecided(raise.as_ref()));
+    };
+    let addresses = (
+        advertisable_address(&args.listen, API_LISTEN_DEFAULT)?,
+        advertisable_address(&args.peer_listen, PEER_LISTEN_DEFAULT)?,
+    );
+    // Open the audit log first, so that an unwritable log fails before anything is restored.
+    let mut log = match &args.audit_log {
+        Some(path) => Some((path, AuditFile::open(path).map_err(write_error(path))?)),
+        None => None,
+    };
+    let restored = restore(&args.data_dir, &backup, raise, addresses)?;
+    let report = Report::new(&args, &backup, &restored, raise);
+    output.data(report.text(), &report)?;
+    report.warnings.print(output);
+    if let Some((path, log)) = &mut log {
+        let event = args.event(raise, &restored);
+        log.append(&event).map_err(write_error(path))?;
+    }
+    Ok(Exit::Ok)
+}
+
+impl Args {
+    /// Returns how to raise the high-water marks, or `None` if no option specifies it.
+    fn raise(&self, backup: &Backup) -> Result<Option<RaisePolicy>, CliError> {
+        if self.no_advance {
+            let by = Some(0);
+            return Ok(Some(RaisePolicy {
+                by,
+                ..RaisePolicy::default()
+            }));
+        }
+        let mut floors = BTreeMap::new();
+        let from_file = match &self.floors_file {
+            Some(path) => floors::read(path)?,
+            None => Vec::new(),
+        };
+        for Floor { name, value } in self.floors.iter().cloned().chain(from_file) {
+            let floor: &mut u64 = floors.entry(name).or_default();
+            *floor = value.max(*floor);
+        }
+        let by = self.advance_by;
+        let estimates = self
+            .advance_suggested
+            .then(|| Advice::of(backup).estimates());
+        let is_specified = by.is_some() || estimates.is_some() || !floors.is_empty();
+        Ok(is_specified.then_some(RaisePolicy {
+            by,
+            estimates,
+            floors,
+            all_sequences_known: self.all_sequences_known,
+        }))
+    }
+
+    /// Builds the audit log event for this restore.
+    fn event(&self, raise: &RaisePolicy, restored: &RestoreSummary) -> Event {
+        let floors = raise.floors.iter().take(FLOORS_LOGGED_MAX);
+        Event::Restored {
+            uid: getuid().as_raw(),
+            backup: self.file.display().to_string(),
+            cluster: restored.cluster.to_string(),
+            epoch: restored.table.header().epoch,
+            advance_by: raise.by,
+            advance_suggested: self.advance_suggested,
+            floors: floors.map(|(name, floor)| (name.clone(), *floor)).collect(),
+            floors_count: raise.floors.len(),
+        }
+    }
+
+    fn undecided(&self, raise: Option<&RaisePolicy>) -> CliError {
+        let how_far = "how far the sequences are to be raised above the backup (--advance-suggested, --advance-by N, --floor NAME=VALUE or \
+            --floors FILE; --no-advance only where nothing was granted after it)";
+        let stopped = "that no node of the old cluster runs any more (--old-cluster-is-stopped)";
+        let missing = match (raise, self.old_cluster_is_stopped) {
+            (None, false) => format!("{how_far}, and {stopped}"),
+            (None, true) => how_far.to_owned(),
+            (Some(_), _) => stopped.to_owned(),
+        };
+        CliError::Undecided { missing }
+    }
+}
+
+fn write_error(path: &Path) -> impl Fn(io::Error) -> CliError {
+    let path = path.to_path_buf();
+    move |source| CliError::Write {
+        path: path.clone(),
+        source,
+    }
+}
+
+/// Returns an address that can be advertised to other nodes. Rejects port 0.
+fn advertisable_address(given: &Option<Address>, default: &str) -> Result<Address, CliError> {
+    let address = address(given, default)?;
+    if address.port() == 0 {
+        return Err(ConfigError::NoPort { address }.into());
+    }
+    Ok(address)
+}
+
+/// The result of a restore.
+#[derive(Debug, Serialize)]
+struct Report {
+    cluster: String,
+    epoch: u64,
+    data_dir: String,
+    sequences: Vec<Row>,
+    /// Whether new sequences are advanced until the operator finishes the restore.
+    pending: bool,
+    #[serde(flatten)]
+    warnings: Warnings,
+}
+
+/// One sequence in the preview or the report.
+#[derive(Debug, Serialize)]
+struct Row {
+    sequence: SequenceName,
+    /// The high-water mark in the backup.
+    high: Option<Number>,
+    /// The next value that the restored cluster grants.
+    next: Option<Number>,
+    retired: bool,
+}
+
+/// The column headings for [`Row::cells`].
+const HEADING: [&str; 4] = ["SEQUENCE", "LAST IN BACKUP", "NEXT", "RETIRED"];
+
+impl Row {
+    /// Builds the row for a sequence whose high-water mark in the backup is `high`.
+    fn of((name, sequence): (&SequenceName, &Sequence), high: Option<u64>) -> Self {
+        let settings = &sequence.settings;
+        let number = |value| Number::new(value, settings.id_form());
+        Self {
+            sequence: name.clone(),
+            high: high.map(number),
+            next: settings.next_above(sequence.high).map(number),
+            retired: sequence.retired,
+        }
+    }
+
+    fn cells(&self) -> [String; 4] {
+        let retired = if self.retired { "yes" } else { "no" };
+        [
+            self.sequence.to_string(),
+            or_dash(self.high),
+            or_dash(self.next),
+            retired.to_owned(),
+        ]
+    }
+}
+
+impl Report {
+    fn new(args: &Args, backup: &Backup, restored: &RestoreSummary, raise: &RaisePolicy) -> Self {
+        let row = |(name, sequence)| {
+            let before = backup.table.get(name).and_then(|before| before.high);
+            Row::of((name, &sequence), before)
+        };
+        Self {
+            cluster: restored.cluster.to_string(),
+            epoch: restored.table.header().epoch,
+            data_dir: args.data_dir.display().to_string(),
+            sequences: restored.table.iter().map(row).collect(),
+            pending: !restored.table.restore_steps().pending().is_empty(),
+            warnings: Warnings::new(&backup.table, &restored.table, raise),
+        }
+    }
+
+    fn text(&self) -> String {
+        let shown = self.sequences.iter().take(SHOWN_MAX);
+        let table = shown.fold(Table::new().row(HEADING), |table, row| {
+            table.row(row.cells())
+        });
+        let Self {
+            cluster,
+            epoch,
+            data_dir,
+            ..
+        } = self;
+        let mut more = more(self.sequences.len());
+        more.push_str("\ntake a new backup before workers connect: restoring this one again would repeat their ids");
+        if self.pending {
+            more.push_str(
+                "\nnew sequences are advanced too, until you run highwater cluster finish-restore",
+            );
+        }
+        format!(
+            "{table}{more}\nrestored as cluster {cluster}, epoch {epoch}: highwater serve --data-dir {data_dir} --cluster-id {cluster}"
+        )
+    }
+}
+
+/// Returns the note about sequences omitted from text output.
+fn more(sequences: usize) -> String {
+    match sequences.saturating_sub(SHOWN_MAX) {
+        0 => String::new(),
+        more => format!("and {more} more: --json shows all\n"),
+    }
+}

@@ -1,0 +1,263 @@
+//! `highwater top`: a live view of the cluster in the terminal. With `--json`, it prints one object
+//! per refresh.
+
+mod draw;
+mod events;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use highwater_client::{Client, ClientError, Consistency, ListQuery};
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::{ClusterBody, SequenceBody};
+use highwater_harness::interrupted;
+use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use serde::Serialize;
+use tokio::runtime::Runtime;
+use tokio::sync::watch::{Receiver, Sender, channel};
+use tokio::time::{Instant, sleep_until};
+
+use super::args::{Connect, parse_duration};
+use super::error::{CliError, Exit};
+use super::output::{Format, Output, PipeState};
+use super::screen::Screen;
+
+const EXAMPLES: &str = "\
+Examples:
+  highwater top
+  highwater top --url http://127.0.0.1:7102
+  highwater top --interval 10s --json >> cluster.ndjson    an object a look
+  highwater top --json | head -n 1
+
+q or Ctrl-C ends it. Nodes show the same in a browser, at their address.";
+
+/// The largest page size that nodes accept.
+const PAGE: NonZeroU32 = NonZeroU32::new(1_000).unwrap();
+/// Interval between queries for sequences near exhaustion, which make a node scan all sequences.
+/// Used only if the sequences do not fit in one page.
+const NEAR_END_INTERVAL: Duration = Duration::from_secs(60);
+/// Number of sequences kept. More than a screen has lines.
+const SHOWN_MAX: usize = 100;
+/// Number of load samples kept. More than a chart has columns.
+const LOADS_MAX: usize = 300;
+/// Minimum refresh interval. Each refresh queries all members.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// From one look to the next, 100ms or more
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_interval)]
+    interval: Duration,
+    /// Only the sequences whose names begin so
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<SequenceName>,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = parse_duration(text).map_err(|error| error.to_string())?;
+    if interval < INTERVAL_MIN {
+        return Err(format!("{text} is too often: use 100ms or more"));
+    }
+    Ok(interval)
+}
+
+/// The state of the cluster at one refresh.
+#[derive(Debug, Clone, Serialize)]
+struct Sample {
+    cluster: ClusterBody,
+    /// Sorted by time to exhaustion, soonest first.
+    sequences: Vec<SequenceBody>,
+}
+
+/// Polls the cluster for samples.
+struct Poller {
+    client: Client,
+    prefix: Option<SequenceName>,
+    /// The sequences near exhaustion and when they were fetched. Used only if the sequences do not
+    /// fit in one page.
+    near_end: (Vec<SequenceBody>, Option<Instant>),
+}
+
+impl Poller {
+    fn new(client: Client, prefix: Option<SequenceName>) -> Self {
+        Self {
+            client,
+            prefix,
+            near_end: (Vec::new(), None),
+        }
+    }
+
+    async fn sample(&mut self) -> Result<Sample, ClientError> {
+        // Use local reads, so that the display also works without a leader.
+        let reads = self.client.reads(Consistency::Local);
+        let page = ListQuery {
+            prefix: self.prefix.clone(),
+            limit: Some(PAGE),
+            ..ListQuery::default()
+        };
+        let (cluster, listed) =
+            tokio::try_join!(self.client.cluster(), reads.list_sequences(&page))?;
+        let (near_end, since) = &mut self.near_end;
+        if listed.next.is_some() && since.is_none_or(|since| NEAR_END_INTERVAL <= since.elapsed()) {
+            let query = ListQuery {
+                near_end: true,
+                ..page
+            };
+            *near_end = reads.list_sequences(&query).await?.sequences;
+            *since = Some(Instant::now());
+        }
+        let known = near_end.iter().cloned().chain(listed.sequences);
+        Ok(Sample {
+            cluster,
+            sequences: sort_by_exhaustion(known),
+        })
+    }
+}
+
+/// Sorts the active sequences by time to exhaustion, then by usage, and keeps the first
+/// `SHOWN_MAX`. If a name appears twice, the later entry wins.
+fn sort_by_exhaustion(known: impl Iterator<Item = SequenceBody>) -> Vec<SequenceBody> {
+    let known = known.map(|sequence| (sequence.sequence.clone(), sequence));
+    let known: BTreeMap<SequenceName, SequenceBody> = known.collect();
+    let mut sequences: Vec<SequenceBody> = known.into_values().collect();
+    sequences.retain(|sequence| !sequence.retired);
+    let seconds_left = |sequence: &SequenceBody| match sequence.next {
+        None => 0,
+        Some(_) => sequence.exhausted_in_seconds.unwrap_or(u64::MAX),
+    };
+    sequences.sort_by(|one, other| {
+        let fullest = other.used_ratio.total_cmp(&one.used_ratio);
+        seconds_left(one).cmp(&seconds_left(other)).then(fullest)
+    });
+    sequences.truncate(SHOWN_MAX);
+    sequences
+}
+
+pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
+    let poller = Poller::new(args.connect.client()?, args.prefix.clone());
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .map_err(|source| CliError::Runtime { source })?;
+    if output.format() == Format::Json {
+        runtime.block_on(args.print(poller, output))?;
+    } else {
+        args.show(poller, &runtime)?;
+        // Do not wait for an in-flight poll.
+        runtime.shutdown_background();
+    }
+    Ok(Exit::Ok)
+}
+
+impl Args {
+    /// Prints samples as JSON until standard output is closed.
+    async fn print(&self, mut poller: Poller, output: &Output) -> Result<(), CliError> {
+        loop {
+            let next = Instant::now() + self.interval;
+            let sample = poller.sample().await?;
+            if output.line(&sample)? == PipeState::Closed {
+                return Ok(());
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    /// Displays samples in the terminal until the user quits or a signal arrives.
+    fn show(&self, poller: Poller, runtime: &Runtime) -> Result<(), CliError> {
+        let entered = runtime.enter();
+        // Install the signal handlers before entering raw mode, so that a signal cannot leave the
+        // terminal in that mode.
+        let interrupted = interrupted();
+        drop(entered);
+        let screen = Screen::enter().ok_or_else(|| {
+            CliError::usage("there is no terminal to show it on: --json prints an object a look")
+        })?;
+        let (updates, dashboard) = channel(Dashboard::default());
+        let (client, interval) = (poller.client.clone(), self.interval);
+        runtime.spawn(async move {
+            tokio::select! {
+                () = interrupted => {}
+                () = poll_loop(poller, interval, &updates) => {}
+                () = events::follow(&client, interval, &updates) => {}
+            }
+        });
+        event_loop(screen, &dashboard).map_err(|source| CliError::Output { source })
+    }
+}
+
+/// The state that the screen displays.
+#[derive(Debug, Clone, Default)]
+struct Dashboard {
+    sample: Option<Sample>,
+    /// The error from the latest poll, if it failed.
+    last_error: Option<String>,
+    /// The load at recent refreshes, newest first.
+    loads: VecDeque<Load>,
+    /// Newest first.
+    events: VecDeque<String>,
+}
+
+/// The combined load of all nodes.
+#[derive(Debug, Clone, Copy, Default)]
+struct Load {
+    grants_per_second: u64,
+    /// The highest p99 latency of any node.
+    p99: Duration,
+}
+
+impl Dashboard {
+    fn add(&mut self, sample: Sample) {
+        let members = || sample.cluster.members.iter();
+        let rates = members().filter_map(|member| member.grants_per_second);
+        let p99 =
+            members().filter_map(|member| Duration::try_from_secs_f64(member.p99_ms? / 1e3).ok());
+        self.loads.push_front(Load {
+            grants_per_second: rates.fold(0, u64::saturating_add),
+            p99: p99.max().unwrap_or_default(),
+        });
+        self.loads.truncate(LOADS_MAX);
+        self.sample = Some(sample);
+        self.last_error = None;
+    }
+}
+
+async fn poll_loop(mut poller: Poller, interval: Duration, updates: &Sender<Dashboard>) {
+    loop {
+        let next = Instant::now() + interval;
+        let sample = poller.sample().await;
+        updates.send_modify(|dashboard| match sample {
+            Ok(sample) => dashboard.add(sample),
+            Err(error) => dashboard.last_error = Some(error.to_string()),
+        });
+        sleep_until(next).await;
+    }
+}
+
+fn event_loop(mut screen: Screen, dashboard: &Receiver<Dashboard>) -> io::Result<()> {
+    // The channel closes when a signal stops the polling task.
+    while dashboard.has_changed().is_ok() {
+        let now = dashboard.borrow().clone();
+        screen.draw(|frame, colours| draw::draw(frame, &now, colours))?;
+        if screen.keys()?.into_iter().any(is_quit_key) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the key quits. In raw mode, Ctrl-C arrives as a key press instead of a signal.
+fn is_quit_key(key: KeyEvent) -> bool {
+    match key.code {
+        KeyCode::Char('c' | 'd') => key.modifiers.contains(KeyModifiers::CONTROL),
+        KeyCode::Char('q') | KeyCode::Esc => true,
+        _ => false,
+    }
+}

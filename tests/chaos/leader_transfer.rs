@@ -1,0 +1,125 @@
+//! Tests leadership transfer on request, and that a failed transfer causes no client errors.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use highwater::chaos::{ClusterSize, Connection, FlowFault, RawAnswer};
+use serde_json::{Value, json};
+
+use crate::lease_load::{self, LeaseLoad};
+use crate::settings::setting;
+use crate::test_cluster::{TestCluster, WAIT_TIMEOUT};
+
+/// Requests a leadership transfer at the node with this URL.
+async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
+    let mut connection = Connection::open(url).await.unwrap();
+    let path = "/v1/cluster/transfer-leader";
+    let answer = connection.ask("POST", path, &body.to_string()).await;
+    let answer = answer.unwrap();
+    let body = serde_json::from_slice(&answer.body).unwrap();
+    (answer, body)
+}
+
+// Values keep increasing while leadership rotates through the nodes.
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_under_load_moves_leadership_to_the_target() {
+    let mut world = TestCluster::with_cached().await;
+    let urls = world.cluster.urls();
+    let (crowd, of_cached) = (
+        LeaseLoad::start(&urls, 4),
+        LeaseLoad::start_cached(&urls, 4),
+    );
+
+    for round in 0..setting("FAILOVER_TRANSFERS").unwrap_or(12) {
+        crowd.wait_until_granted(20).await;
+        of_cached.wait_until_granted(20).await;
+        let (asked, to) = (&urls[round % 2], round % 3 + 1);
+        let (answer, body) = transfer(asked, &json!({ "to": to })).await;
+        assert_eq!((answer.status, body), (200, json!({ "leader": to })));
+        assert_eq!(world.leader().await, u64::try_from(to).unwrap());
+    }
+    let before = world.leader().await;
+    let (_, anybody) = transfer(&urls[0], &json!({})).await;
+    let now = anybody["leader"].as_u64().unwrap();
+    assert_ne!(now, before);
+    assert_eq!(world.leader().await, now);
+
+    let (answer, nobody) = transfer(&urls[0], &json!({ "to": 9 })).await;
+    assert_eq!(
+        (answer.status, &nobody["code"]),
+        (404, &json!("unknown_voter"))
+    );
+    assert_eq!(nobody["outcome"], "not_applied");
+    let taken = crowd.stop().await;
+    world.check(lease_load::values(&taken)).await;
+    lease_load::check_order(of_cached.stop().await);
+}
+
+// With openraft's own transfer, the leader stops serving if its successor never takes over.
+// Highwater's leader must continue.
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_to_unresponsive_node_keeps_the_leader() {
+    let mut world = TestCluster::new().await;
+    let leader = world.leader().await;
+    let stopped = leader % 3 + 1;
+    let url = world.url(leader);
+    world.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();
+    let crowd = LeaseLoad::start(std::slice::from_ref(&url), 4);
+    crowd.wait_until_granted(20).await;
+
+    let (refused, body) = transfer(&url, &json!({ "to": stopped })).await;
+
+    assert_eq!(
+        (refused.status, &body["code"]),
+        (503, &json!("no_successor"))
+    );
+    let told = format!("no other voter is fit to lead: node {stopped} does not answer");
+    assert_eq!(body["detail"], told);
+    crowd.wait_until_granted(100).await;
+    assert_eq!(world.leader().await, leader);
+    world.cluster.thaw(stopped).unwrap();
+    let taken = crowd.stop().await;
+    world.check(lease_load::values(&taken)).await;
+}
+
+// The cluster must keep serving however far the target lags, and whether or not it eventually takes
+// over.
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_to_lagging_voter_keeps_cluster_available() {
+    let mut world = TestCluster::with_network(ClusterSize::Three).await;
+    let bytes_per_second = NonZeroU64::new(20_000).unwrap();
+    let faults = [
+        FlowFault::Delay(Duration::from_millis(25)),
+        FlowFault::Delay(Duration::from_millis(200)),
+        FlowFault::Throttle { bytes_per_second },
+        FlowFault::Hold,
+    ];
+    let mut values = Vec::new();
+    for fault in faults {
+        let leader = world.leader().await;
+        let lags = leader % 3 + 1;
+        let crowd = LeaseLoad::start(&[world.url(leader)], 8);
+        crowd.wait_until_granted(50).await;
+        world.network().set_to(lags, fault);
+        crowd.wait_until_granted(50).await;
+
+        let (answer, body) = transfer(&world.url(leader), &json!({ "to": lags })).await;
+
+        // 504 means that the target was told to take over and had not done so by the deadline. It
+        // may still do so.
+        assert!(
+            [200, 503, 504].contains(&answer.status),
+            "{fault:?}: {body}"
+        );
+        if answer.status == 504 {
+            assert_eq!(body["outcome"], "unknown");
+        }
+        crowd.wait_until_granted(50).await;
+        world.network().heal();
+        world.all_ready().await;
+        crowd.wait_until_granted(50).await;
+        values.extend(lease_load::values(&crowd.stop().await));
+    }
+
+    world.check(values).await;
+}

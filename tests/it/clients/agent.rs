@@ -1,0 +1,434 @@
+//! Tests of `highwater agent`, which serves ids to local programs from a buffer, even during a
+//! cluster outage.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+
+use highwater::chaos::{ClusterSize, LocalCluster};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+use tempfile::tempdir;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::process::Child;
+use tokio::time::timeout;
+
+use crate::support::cluster::{
+    HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, client, create_sequence, program, send,
+};
+use crate::support::node::{assert_fails_with, highwater_command, run_to_exit, usage_failure};
+
+const TEXT: &[&str] = &["accept: text/plain"];
+
+/// A running agent process.
+pub(crate) struct Agent {
+    child: Child,
+    pub(crate) address: String,
+}
+
+impl Agent {
+    pub(crate) async fn start(urls: &[String], arguments: &[&str]) -> Self {
+        let urls = urls.join(",");
+        let common = ["agent", "--timeout", "300ms", "--url", &urls];
+        Self::spawn(common.iter().chain(arguments)).await
+    }
+
+    async fn spawn(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
+        let mut child = highwater_command(arguments).spawn().unwrap();
+        let mut address = String::new();
+        let mut out = BufReader::new(child.stdout.take().unwrap());
+        let read = timeout(WAIT_TIMEOUT, out.read_line(&mut address)).await;
+        read.expect("it tells where it listens").unwrap();
+        let address = address.trim().to_owned();
+        Self { child, address }
+    }
+
+    /// Starts an agent for `cluster` on a free port.
+    async fn for_cluster(cluster: &LocalCluster) -> Self {
+        Self::start(&cluster.urls(), &["--listen", "127.0.0.1:0"]).await
+    }
+
+    async fn post(&self, path: &str, body: &str, headers: &[&str]) -> HttpResponse {
+        let url = format!("{}/v1/sequences/{path}", self.address);
+        send("POST", &url, body, headers).await
+    }
+
+    /// Takes `count` ids of `sequence`.
+    async fn next(&self, sequence: &str, count: u32) -> Vec<u64> {
+        let path = format!("{sequence}/next?count={count}");
+        let answer = self.post(&path, "", TEXT).await;
+        assert_eq!(answer.status, 200, "{}", answer.text);
+        answer.text.lines().map(|id| id.parse().unwrap()).collect()
+    }
+
+    async fn ready(&self) -> HttpResponse {
+        send("GET", &format!("{}/readyz", self.address), "", &[]).await
+    }
+
+    /// Sends SIGTERM and returns the agent's standard error and exit code.
+    async fn stop(mut self) -> (String, Option<i32>) {
+        let pid = i32::try_from(self.child.id().unwrap()).unwrap();
+        kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
+        let mut said = String::new();
+        let mut errors = self.child.stderr.take().unwrap();
+        errors.read_to_string(&mut said).await.unwrap();
+        let ended = timeout(WAIT_TIMEOUT, self.child.wait()).await;
+        (said, ended.expect("it ends").unwrap().code())
+    }
+}
+
+/// Starts a one-node cluster and creates the sequence `p`.
+async fn one_node(directory: &Path) -> LocalCluster {
+    let mut cluster = LocalCluster::create(directory, ClusterSize::One, program()).unwrap();
+    cluster.start_all().unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    create_sequence(&cluster, "p").await;
+    cluster
+}
+
+#[tokio::test]
+async fn serves_requested_count_as_text_or_json() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+
+    assert_eq!(agent.post("p/next", "", TEXT).await.text, "1\n");
+    assert_eq!(agent.post("p/next?count=2", "", TEXT).await.text, "2\n3\n");
+    let answer = agent.post("p/next", r#"{"count":2}"#, &[]).await;
+    assert_eq!(answer.json(), json!({"sequence": "p", "ids": [4, 5]}));
+    let live = send("GET", &format!("{}/livez", agent.address), "", &[]).await;
+    assert_eq!((live.status, live.text.as_str()), (200, "ok\n"));
+    let ready = agent.ready().await;
+    let remaining = json!([{"sequence": "p", "remaining": 95}]);
+    let expected = json!({"ready": true, "cluster_reachable": true, "sequences": remaining});
+    assert_eq!((ready.status, ready.json()), (200, expected));
+
+    let (said, code) = agent.stop().await;
+    assert_eq!(
+        (said.as_str(), code),
+        ("95 values of p are unused\n", Some(0))
+    );
+}
+
+#[tokio::test]
+async fn shutdown_does_not_wait_for_partial_request() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+    assert_eq!(agent.next("p", 1).await, [1]);
+    let address = agent.address.trim_start_matches("http://");
+    let mut half = TcpStream::connect(address).await.unwrap();
+    half.write_all(b"POST /v1/sequences/p/next HTTP/1.1\r\ncontent-length: 10\r\n\r\n{")
+        .await
+        .unwrap();
+    // A response to this later request shows that the agent has accepted the connection above.
+    assert_eq!(agent.next("p", 1).await, [2]);
+
+    let (said, code) = agent.stop().await;
+
+    assert_eq!(
+        (said.as_str(), code),
+        ("98 values of p are unused\n", Some(0))
+    );
+}
+
+#[tokio::test]
+async fn ids_are_strings_when_max_value_exceeds_2_pow_53() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let url = format!("{}/v1/sequences/large", cluster.urls()[0]);
+    let created = send("PUT", &url, r#"{"max_value":"18446744073709551615"}"#, &[]).await;
+    assert_eq!(created.status, 201, "{}", created.text);
+    let agent = Agent::for_cluster(&cluster).await;
+
+    let answer = agent.post("large/next", "", &[]).await;
+
+    assert_eq!(answer.json()["ids"], json!(["1"]));
+}
+
+#[tokio::test]
+async fn lease_is_forwarded_with_idempotency_key() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+    let keyed = ["idempotency-key: order-17", TEXT[0]];
+
+    let first = agent.post("p/leases?count=3", "", &keyed).await;
+    let again = agent.post("p/leases", r#"{"count":3}"#, &keyed).await;
+    let other = agent.post("p/leases", "", &[]).await;
+
+    assert_eq!((first.status, first.text.as_str()), (201, "1 3\n"));
+    assert_eq!(again.text, "1 3\n");
+    assert_eq!(other.json()["first"], 4);
+    assert_eq!(other.json()["epoch"], 1, "{}", other.text);
+}
+
+#[tokio::test]
+async fn serves_buffer_during_outage_then_fails_and_recovers() {
+    let directory = tempdir().unwrap();
+    let mut cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+    let mut all = agent.next("p", 10).await;
+    cluster.kill(&[1]).await.unwrap();
+
+    all.extend(agent.next("p", 90).await);
+
+    let ready = agent.ready().await;
+    assert_eq!(ready.status, 503, "{}", ready.text);
+    assert_eq!(ready.json()["cluster_reachable"], false);
+    let refused = agent.post("p/next", "", &[]).await;
+    assert_eq!(refused.status, 503, "{}", refused.text);
+    assert_eq!(refused.field("code"), "unavailable");
+    assert_eq!(refused.field("outcome"), "not_applied");
+    assert_eq!(refused.headers["retry-after"], "1");
+    cluster.start_all().unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    all.extend(wait_for_next(&agent).await);
+    assert_eq!(agent.ready().await.status, 200);
+    assert!(all.is_sorted_by(|one, next| one < next), "{all:?}");
+    assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 101);
+}
+
+/// Retries until the agent returns an id of `p`.
+async fn wait_for_next(agent: &Agent) -> Vec<u64> {
+    let until = std::time::Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let answer = agent.post("p/next", "", TEXT).await;
+        if answer.status == 200 {
+            return vec![answer.text.trim().parse().unwrap()];
+        }
+        assert!(std::time::Instant::now() < until, "{}", answer.text);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[tokio::test]
+async fn stays_ready_during_outage_while_ids_are_buffered() {
+    let directory = tempdir().unwrap();
+    let mut cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+    agent.next("p", 1).await;
+    cluster.kill(&[1]).await.unwrap();
+
+    let ready = agent.ready().await;
+
+    assert_eq!(ready.status, 200, "{}", ready.text);
+    assert_eq!(ready.json()["cluster_reachable"], false);
+}
+
+#[tokio::test]
+async fn discard_makes_the_agent_follow_an_advance() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+    assert_eq!(wait_for_next(&agent).await, [1]);
+    let url = format!("{}/v1/sequences/p/advance", cluster.urls()[0]);
+    assert_eq!(send("POST", &url, r#"{"to":5000}"#, &[]).await.status, 200);
+
+    let discarded = agent.post("p/discard", "", &[]).await;
+
+    assert_eq!(discarded.json(), json!({"sequence": "p", "discarded": 99}));
+    assert_eq!(wait_for_next(&agent).await, [5_001]);
+    assert_eq!(agent.post("unused/discard", "", TEXT).await.text, "0\n");
+}
+
+#[tokio::test]
+async fn agent_and_cli_reject_two_clusters_unless_one_is_pinned() {
+    let directories = [(); 2].map(|()| tempdir().unwrap());
+    let (other, own) = tokio::join!(
+        one_node(directories[0].path()),
+        one_node(directories[1].path())
+    );
+    let urls = [other.urls(), own.urls()].concat().join(",");
+    let id = client(&own).cluster().await.unwrap().cluster;
+    let start = async |more: &[&str]| {
+        let common = ["agent", "--listen", "127.0.0.1:0", "--url", &urls];
+        Agent::spawn(common.iter().chain(more)).await
+    };
+
+    let rejected = start(&[]).await.post("p/next", "", &[]).await;
+    let cli = run_to_exit(highwater_command(["lease", "p", "1", "--url", &urls])).await;
+    let pinned = start(&["--cluster-id", &id]).await;
+
+    assert_eq!(rejected.status, 409, "{}", rejected.text);
+    assert_eq!(rejected.field("code"), "cluster_mismatch");
+    let stderr = String::from_utf8(cli.stderr).unwrap();
+    assert_eq!(cli.status.code(), Some(4), "{stderr}");
+    assert!(stderr.contains(&id), "{stderr}");
+    let granted = pinned.post("p/leases", "", &[]).await;
+    assert_eq!(
+        (granted.field("cluster"), granted.field("first")),
+        (id, "1".to_owned())
+    );
+}
+
+/// Invalid requests: path under `/v1/sequences` and body, then the expected status, error code and
+/// part of the detail.
+const INVALID_REQUESTS: &[(&str, &str, u16, &str, &str)] = &[
+    ("q/next", "", 404, "unknown_sequence", "no such sequence"),
+    ("q/leases", "", 404, "unknown_sequence", "no such sequence"),
+    ("a%20b/discard", "", 400, "invalid_name", "' ' at byte 1"),
+    ("a%20b/next", "", 400, "invalid_name", "' ' at byte 1"),
+    (
+        "p/next?count=0",
+        "",
+        400,
+        "invalid_count",
+        "0 is not a count",
+    ),
+    (
+        "p/next?count=-1",
+        "",
+        400,
+        "invalid_count",
+        "\"-1\" is not a count",
+    ),
+    (
+        "p/next?count=100001",
+        "",
+        400,
+        "invalid_count",
+        "count 100001 is not 1 to 100000",
+    ),
+    (
+        "p/next?count=1",
+        r#"{"count":1}"#,
+        400,
+        "invalid_count",
+        "twice",
+    ),
+    (
+        "p/next?number=1",
+        "",
+        400,
+        "invalid_count",
+        "unknown field `number`",
+    ),
+    (
+        "p/next",
+        r#"{"number":1}"#,
+        400,
+        "invalid_body",
+        "unknown field `number`",
+    ),
+    ("p/next", "{", 400, "invalid_body", "EOF"),
+    (
+        "p/leases?count=1000001",
+        "",
+        400,
+        "invalid_count",
+        "1000000",
+    ),
+    ("p", "", 404, "unknown_path", "an agent serves"),
+];
+
+#[tokio::test]
+async fn invalid_requests_get_problem_documents() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+
+    for (path, body, status, code, detail) in INVALID_REQUESTS {
+        let answer = agent.post(path, body, &[]).await;
+
+        let told = (answer.status, answer.field("code"));
+        assert_eq!(
+            told,
+            (*status, (*code).to_owned()),
+            "{path}: {}",
+            answer.text
+        );
+        assert!(
+            answer.field("detail").contains(detail),
+            "{path}: {}",
+            answer.text
+        );
+        assert_eq!(answer.field("outcome"), "not_applied");
+        let kind = &answer.headers["content-type"];
+        assert_eq!(kind, "application/problem+json");
+    }
+    let keyed = agent
+        .post("p/leases", "", &["idempotency-key: \u{e4}"])
+        .await;
+    assert_eq!(
+        (keyed.status, keyed.field("code")),
+        (400, "invalid_key".to_owned())
+    );
+    let url = format!("{}/v1/sequences/p/next", agent.address);
+    let read = send("GET", &url, "", &[]).await;
+    assert_eq!(
+        (read.status, read.field("code")),
+        (405, "method_not_allowed".to_owned())
+    );
+    let long = "x".repeat(64 * 1024 + 1);
+    assert_eq!(agent.post("p/next", &long, &[]).await.status, 413);
+    assert_eq!(
+        agent.next("p", 1).await,
+        [1],
+        "nothing of this took a value"
+    );
+}
+
+#[tokio::test]
+async fn unix_socket_is_owner_only_and_removed_on_exit() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let socket = directory.path().join("agent.sock");
+    let path = socket.to_str().unwrap();
+    // Leave a stale socket file, as a killed agent would.
+    drop(UnixListener::bind(&socket).unwrap());
+    let agent = Agent::start(&cluster.urls(), &["--socket", path]).await;
+
+    let curl = tokio::process::Command::new("curl")
+        .args(["-sS", "-X", "POST", "-H", TEXT[0], "--unix-socket", path])
+        .arg("http://agent/v1/sequences/p/next?count=2")
+        .output()
+        .await
+        .unwrap();
+
+    assert_eq!(agent.address, path);
+    assert_eq!(String::from_utf8(curl.stdout).unwrap(), "1\n2\n");
+    let mode = fs::metadata(&socket).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+    assert_fails_with(
+        |more| highwater_command(["agent", "--socket", path].iter().chain(more)),
+        &crate::support::node::runtime_failure(
+            "cannot_listen",
+            format!("the agent cannot listen on {path}: address in use"),
+        ),
+    )
+    .await;
+    assert_eq!(agent.stop().await.1, Some(0));
+    assert!(!socket.exists());
+}
+
+#[tokio::test]
+async fn rejects_non_loopback_address_and_non_socket_path() {
+    let directory = tempdir().unwrap();
+    let file = directory.path().join("notes");
+    fs::write(&file, "kept").unwrap();
+    let path = file.to_str().unwrap();
+
+    assert_fails_with(
+        |more| highwater_command(["agent", "--listen", "0.0.0.0:0"].iter().chain(more)),
+        &usage_failure(
+            "cannot_listen",
+            "0.0.0.0:0 is reached from other machines, and an agent asks nobody who they are: listen on 127.0.0.1, [::1] \
+             or --socket",
+        ),
+    )
+    .await;
+    assert_fails_with(
+        |more| highwater_command(["agent", "--socket", path].iter().chain(more)),
+        &usage_failure(
+            "cannot_listen",
+            &format!("{path} is there already and is no socket: name another path"),
+        ),
+    )
+    .await;
+    assert_eq!(fs::read_to_string(&file).unwrap(), "kept");
+}

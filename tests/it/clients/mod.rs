@@ -1,0 +1,7 @@
+//! The Rust and Python clients, the agent and the examples, against real nodes.
+
+pub(crate) mod agent;
+mod examples;
+mod fork;
+mod handles;
+pub(crate) mod python;

@@ -1,0 +1,128 @@
+//! Runs the Python client's tests, including those against a real cluster, and a multithreaded
+//! workload during which leaders are killed.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, program, rounds, three_nodes};
+use crate::support::node::run_to_exit;
+
+const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
+
+/// Builds a `python3` command that can import the client, and that runs in `directory` against
+/// `urls`.
+pub(crate) fn python(directory: &Path, urls: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new("python3");
+    command.args(arguments).current_dir(directory);
+    command.env("PYTHONPATH", CLIENT).env("HIGHWATER_URL", urls);
+    command.env("PYTHONDONTWRITEBYTECODE", "1");
+    command.kill_on_drop(true);
+    command
+}
+
+#[tokio::test]
+async fn python_client_test_suite_passes() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = three_nodes(directory.path()).await;
+
+    let arguments = ["-m", "unittest", "-v"];
+    let mut tests = python(Path::new(CLIENT), "", &arguments);
+    tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
+    let said = run_to_exit(tests).await;
+
+    let report = String::from_utf8_lossy(&said.stderr);
+    assert!(said.status.success(), "{report}");
+    assert!(!report.contains("skipped"), "{report}");
+}
+
+#[tokio::test]
+async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    create_sequence(&cluster, "photos").await;
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/python_workers.py");
+    let mut workers = python(directory.path(), &cluster.urls().join(","), &[script]);
+    workers.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut workers = workers.spawn().unwrap();
+    let (mut stdin, stdout) = (workers.stdin.take().unwrap(), workers.stdout.take());
+    let mut lines = BufReader::new(stdout.unwrap()).lines();
+    let line = timeout(WAIT_TIMEOUT, lines.next_line())
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(line.as_deref(), Some("begun"));
+
+    for _ in 0..rounds("HIGHWATER_TEST_PYTHON_KILLS", 1) {
+        let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+        cluster.kill(&[leader]).await.unwrap();
+        cluster.leader(WAIT_TIMEOUT).await.unwrap();
+        cluster.start(&[leader]).unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    }
+    stdin.write_all(b"stop\n").await.unwrap();
+
+    let line = timeout(WAIT_TIMEOUT, lines.next_line())
+        .await
+        .unwrap()
+        .unwrap();
+    let taken: u64 = line.expect("it says how many").parse().unwrap();
+    assert!(workers.wait().await.unwrap().success());
+    assert!(100 < taken, "{taken} ids");
+}
+
+/// Runs the named Python integration tests, which start their own nodes.
+async fn assert_passes(tests: &str) {
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/python");
+    let mut command = python(Path::new(directory), "", &["-m", "unittest", "-v", tests]);
+    command.env("HIGHWATER_TEST_PROGRAM", program().path);
+
+    let output = run_to_exit(command).await;
+
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}");
+    assert!(!report.contains("Ran 0 tests"), "{report}");
+}
+
+#[tokio::test]
+async fn ranges_shrink_to_fit_limits() {
+    assert_passes("test_sequences.Limits").await;
+}
+
+#[tokio::test]
+async fn buffer_follows_sequence_changes() {
+    assert_passes("test_sequences.Changes").await;
+}
+
+#[tokio::test]
+async fn client_uses_only_one_cluster() {
+    assert_passes("test_clusters").await;
+}
+
+#[tokio::test]
+async fn prefork_workers_get_distinct_ids() {
+    assert_passes("test_runtimes.PreforkServers").await;
+}
+
+#[tokio::test]
+async fn client_works_under_gevent_without_tls() {
+    assert_passes("test_runtimes.Gevent.test_without_tls").await;
+}
+
+#[tokio::test]
+async fn client_works_under_gevent_with_tls() {
+    assert_passes("test_runtimes.Gevent.test_with_tls").await;
+}
+
+#[tokio::test]
+async fn client_works_under_eventlet_without_tls() {
+    assert_passes("test_runtimes.Eventlet.test_without_tls").await;
+}
+
+#[tokio::test]
+async fn client_works_under_eventlet_with_tls() {
+    assert_passes("test_runtimes.Eventlet.test_with_tls").await;
+}

@@ -1,0 +1,5 @@
+//! The shipped deployment files and scripts.
+
+mod compose;
+mod deploy;
+mod scripts;

@@ -1,0 +1,63 @@
+//! Tests of `scripts/cluster`, used as the README describes.
+
+use std::path::Path;
+use std::process::Command;
+
+use highwater::RangeCount;
+use highwater::chaos::{ClusterSize, LocalCluster};
+
+use crate::support::cluster;
+
+/// The script must find its nodes whatever the binary is called.
+const BINARY: &str = "candidate";
+
+/// Runs the script with the test's own cluster file, and returns its standard output.
+fn script(directory: &Path, arguments: &[&str]) -> String {
+    let said = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/cluster"))
+        .args(arguments)
+        .env("HIGHWATER_BIN", directory.join(BINARY))
+        .env("HIGHWATER_CLUSTER", directory.join("cluster.toml"))
+        .env("HIGHWATER_DATA", directory.join("data"))
+        .output()
+        .unwrap();
+    let (out, err) = (
+        String::from_utf8_lossy(&said.stdout),
+        String::from_utf8_lossy(&said.stderr),
+    );
+    assert!(said.status.success(), "{arguments:?}: {out}{err}");
+    out.into_owned()
+}
+
+#[tokio::test]
+async fn cluster_script_starts_kills_restarts_and_stops_nodes() {
+    let directory = tempfile::tempdir().unwrap();
+    // This provides only the cluster file and free ports. The script starts the nodes.
+    let cluster =
+        LocalCluster::create(directory.path(), ClusterSize::Three, cluster::program()).unwrap();
+    let binary = directory.path().join(BINARY);
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_highwater"), binary).unwrap();
+
+    script(directory.path(), &["up"]);
+    script(directory.path(), &["up"]);
+    let sequence = cluster::create_sequence(&cluster, "p").await;
+    let client = cluster::client(&cluster);
+    let before = client.lease(&sequence, RangeCount::ONE).await.unwrap();
+    script(directory.path(), &["kill", "1"]);
+    script(directory.path(), &["restart", "1"]);
+    let status = script(directory.path(), &["status"]);
+    let after = client.lease(&sequence, RangeCount::ONE).await.unwrap();
+    script(directory.path(), &["down"]);
+
+    assert!(before.last() < after.first());
+    for word in ["leader", "follower"] {
+        assert!(status.contains(word), "{status}");
+    }
+    assert_eq!(
+        client
+            .lease(&sequence, RangeCount::ONE)
+            .await
+            .unwrap_err()
+            .outcome(),
+        highwater::wire::ProblemOutcome::NotApplied
+    );
+}

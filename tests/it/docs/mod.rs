@@ -1,0 +1,7 @@
+//! Runs the examples in the documentation.
+
+mod clients;
+mod migrating;
+pub(crate) mod pages;
+mod range_size;
+mod scaling;

@@ -1,0 +1,277 @@
+//! Runs the shell examples in the README and the docs, and checks their documented output. Also has
+//! the helpers that other documentation tests use.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use highwater::chaos::{ClusterSize, LocalCluster};
+use tokio::time::{sleep, timeout};
+
+use crate::support::cluster::{self, POLL_INTERVAL, WAIT_TIMEOUT, three_nodes};
+use crate::support::node::{Node, lease_photos, os_args, serve_args, wait_until_ready, with_args};
+
+/// A documented command and its output.
+#[derive(Debug, PartialEq)]
+struct Example {
+    /// The heading of the enclosing section.
+    section: String,
+    command: String,
+    /// `None` for a command that runs until it is stopped.
+    output: Option<String>,
+}
+
+/// Parses the `console` and `sh` blocks of a page, in order. A line that starts with `> ` continues
+/// a command.
+fn examples(page: &str) -> Vec<Example> {
+    let mut found: Vec<Example> = Vec::new();
+    let mut section = "";
+    let mut block = None;
+    let mut indentation = 0;
+    for whole in page.lines() {
+        let line = whole.trim_start();
+        match (block, line) {
+            (None, "```console" | "```sh") => {
+                block = line.strip_prefix("```");
+                indentation = whole.len() - line.len();
+            }
+            (Some(_), "```") => block = None,
+            (Some(kind), line) => {
+                let command = line.strip_prefix("$ ").filter(|_| kind == "console");
+                match (command.or((kind == "sh").then_some(line)), found.last_mut()) {
+                    (Some(command), _) => found.push(Example {
+                        section: section.to_owned(),
+                        command: command.to_owned(),
+                        output: (kind == "console").then(String::new),
+                    }),
+                    (
+                        None,
+                        Some(Example {
+                            command,
+                            output: Some(output),
+                            ..
+                        }),
+                    ) => match line.strip_prefix("> ") {
+                        Some(more) => {
+                            command.push('\n');
+                            command.push_str(more);
+                        }
+                        None => {
+                            output.push_str(whole.get(indentation..).unwrap_or(line));
+                            output.push('\n');
+                        }
+                    },
+                    (None, _) => panic!("output without a command: {line}"),
+                }
+            }
+            (None, line) => section = line.strip_prefix("## ").unwrap_or(section),
+        }
+    }
+    found
+}
+
+/// Returns each command in a page's `console` blocks with its documented output.
+pub(crate) fn console_examples(page: &str) -> Vec<(String, String)> {
+    let examples = examples(page).into_iter();
+    let console_examples = examples.filter_map(|example| Some((example.command, example.output?)));
+    console_examples.collect()
+}
+
+/// Runs a shell command in `directory` against `urls`, and returns its standard output and standard
+/// error.
+pub(crate) fn run(directory: &Path, urls: &str, command: &str) -> (String, String) {
+    let binary = env!("CARGO_BIN_EXE_highwater");
+    let script = format!("highwater() {{ {binary} \"$@\"; }}; {command}");
+    let said = Command::new("sh")
+        .args(["-c", &script])
+        .env("HIGHWATER_URL", urls)
+        .current_dir(directory)
+        .output()
+        .unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (text(said.stdout), text(said.stderr))
+}
+
+pub(crate) fn assert_prints(directory: &Path, url: &str, command: &str, output: &str) {
+    let (printed, said) = run(directory, url, command);
+    assert_eq!(printed, output, "{command}: {said}");
+}
+
+/// Asserts that a command prints `output`. Retries a status command until it does, and runs any
+/// other command once.
+async fn wait_until_printed(directory: &Path, (command, output): (&str, &str), urls: &str) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let only_shows = ["member list", "cluster status"]
+        .iter()
+        .any(|verb| command.contains(verb));
+    loop {
+        let (printed, said) = run(directory, urls, command);
+        if printed == output {
+            return;
+        }
+        let waits = only_shows && Instant::now() < deadline;
+        assert!(waits, "{command} printed {printed}: {said}");
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Runs the commands of a page in `directory` against `urls`. Adds each node that the page starts
+/// to `nodes`, with its data directory.
+pub(crate) async fn run_page(
+    page: &str,
+    directory: &Path,
+    urls: &str,
+    nodes: &mut Vec<(PathBuf, Node)>,
+) {
+    for (command, output) in console_examples(page) {
+        let Some(arguments) = command.strip_suffix(" &") else {
+            wait_until_printed(directory, (&command, &output), urls).await;
+            if command.starts_with("kill ") {
+                let killed = |path: &Path| {
+                    let path = path.strip_prefix(directory).unwrap();
+                    command.contains(&format!("{}/ready.json", path.display()))
+                };
+                wait_until_exited(nodes, killed).await;
+            }
+            continue;
+        };
+        let arguments = arguments.strip_prefix("highwater ").unwrap();
+        let data = directory.join("data");
+        let arguments = arguments.replace("data/", &format!("{}/", data.display()));
+        let arguments: Vec<&str> = arguments.split(' ').collect();
+        let at = arguments.iter().position(|word| *word == "--data-dir");
+        let data_dir = PathBuf::from(arguments[at.unwrap() + 1]);
+        let log = directory.join(format!("{}.log", nodes.len()));
+        nodes.push((data_dir.clone(), Node::start(&log, os_args(&arguments))));
+        wait_until_ready(&data_dir).await;
+    }
+}
+
+/// Waits for the selected nodes to exit, as a reader of the page would before running the next
+/// command.
+async fn wait_until_exited(nodes: &mut [(PathBuf, Node)], is_selected: impl Fn(&Path) -> bool) {
+    for (_, node) in nodes.iter_mut().filter(|(path, _)| is_selected(path)) {
+        let ended = timeout(WAIT_TIMEOUT, node.child.wait()).await;
+        ended.expect("it ends").unwrap();
+    }
+}
+
+#[tokio::test]
+async fn readme_examples_print_documented_output() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster =
+        LocalCluster::create(directory.path(), ClusterSize::Three, cluster::program()).unwrap();
+    cluster.start_all().unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let url = cluster.urls().remove(0);
+
+    let console_examples = console_examples(include_str!("../../../README.md"));
+
+    assert!(6 <= console_examples.len(), "the page has its examples");
+    for (command, output) in console_examples {
+        let command = command.replace("http://127.0.0.1:7101", &url);
+        assert_prints(directory.path(), &url, &command, &output);
+    }
+}
+
+/// Returns a page's code blocks in this language.
+fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+    let fence = format!("```{language}\n");
+    let parts = page.split(fence.as_str()).skip(1);
+    parts
+        .map(|part| part.split("```").next().unwrap())
+        .collect()
+}
+
+#[test]
+fn readme_programs_match_tested_examples() {
+    let readme = include_str!("../../../README.md");
+    let clients = include_str!("../../../docs/clients.md");
+    let example = include_str!("../../../examples/worker.rs");
+    let (_about, example) = example.split_once("\n\n").unwrap();
+
+    assert_eq!(blocks(readme, "rust"), [example]);
+    assert_eq!(blocks(clients, "rust")[0], example);
+    assert_eq!(blocks(readme, "python"), blocks(clients, "python")[..1]);
+}
+
+#[tokio::test]
+async fn chaos_page_examples_print_documented_output() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = three_nodes(directory.path()).await;
+    let urls = cluster.urls();
+
+    let console_examples = console_examples(include_str!("../../../docs/chaos.md"));
+
+    assert_eq!(console_examples.len(), 3, "the page has its commands");
+    for (command, output) in console_examples {
+        let command = command.replace("http://127.0.0.1:7101", &urls.join(","));
+        assert_prints(directory.path(), &urls.join(","), &command, &output);
+    }
+}
+
+#[tokio::test]
+async fn restore_page_examples_print_documented_output() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let mut cluster = three_nodes(path).await;
+    lease_photos(&cluster.urls()).await;
+    let mut url = cluster.urls().remove(0);
+    // Link the data directory to the path that the page uses.
+    std::fs::create_dir(path.join("data")).unwrap();
+    std::os::unix::fs::symlink(cluster.data_dir(1).unwrap(), path.join("data/1")).unwrap();
+    let mut served = None;
+
+    for example in examples(include_str!("../../../docs/backup-and-restore.md")) {
+        let Example {
+            section,
+            command,
+            output,
+        } = &example;
+        if section == "Restore" && cluster.pid(1).is_some() {
+            cluster.kill(&[1, 2, 3]).await.unwrap();
+        }
+        match output {
+            Some(output) => assert_prints(path, &url, command, output),
+            None => {
+                assert_eq!(
+                    command,
+                    "highwater serve --data-dir ./restored --require-init"
+                );
+                let data_dir = path.join("restored");
+                let arguments = with_args(serve_args(&data_dir), &["--require-init"]);
+                served = Some(Node::start(&path.join("restored.log"), arguments));
+                url = wait_until_ready(&data_dir).await;
+            }
+        }
+    }
+
+    assert!(served.is_some(), "the page serves what it restored");
+}
+
+#[tokio::test]
+async fn load_page_examples_print_documented_output() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+
+    let console_examples = console_examples(include_str!("../../../docs/load.md"));
+
+    assert_eq!(console_examples.len(), 2, "the page has its examples");
+    for (command, output) in console_examples {
+        assert_prints(directory.path(), &url, &command, &output);
+    }
+}
+
+#[test]
+fn verifying_page_examples_print_documented_output() {
+    let directory = tempfile::tempdir().unwrap();
+
+    let console_examples = console_examples(include_str!("../../../docs/verifying.md"));
+
+    assert!(6 <= console_examples.len(), "the page has its examples");
+    for (command, output) in console_examples {
+        assert_prints(directory.path(), "", &command, &output);
+    }
+}

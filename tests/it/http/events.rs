@@ -1,0 +1,120 @@
+//! Tests of the `/v1/events` stream: its events, resuming with `Last-Event-ID`, and closing at
+//! shutdown.
+
+use reqwest::Response;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::support::cluster::{WAIT_TIMEOUT, three_nodes, wait_for_leader_change};
+use crate::support::node::{Node, serve_args, wait_until_ready};
+
+/// An open event stream and its unparsed input.
+struct Events {
+    stream: Response,
+    text: String,
+}
+
+impl Events {
+    async fn open(url: &str, after: Option<&str>) -> Self {
+        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let mut request = http.get(format!("{url}/v1/events"));
+        if let Some(id) = after {
+            request = request.header("Last-Event-ID", id);
+        }
+        let stream = request.send().await.unwrap();
+        assert_eq!(stream.headers()["content-type"], "text/event-stream");
+        let text = String::new();
+        Self { stream, text }
+    }
+
+    /// Returns the next event with its id, or `None` at the end of the stream.
+    async fn next(&mut self) -> Option<(String, Value)> {
+        loop {
+            if let Some((event, rest)) = self.text.split_once("\n\n") {
+                let field = |name| event.lines().find_map(|line| line.strip_prefix(name));
+                let told = field("id: ").zip(field("data: "));
+                let told = told.map(|(id, data)| (id.to_owned(), serde_json::from_str(data)));
+                self.text = rest.to_owned();
+                if let Some((id, data)) = told {
+                    return Some((id, data.unwrap()));
+                }
+                // A keep-alive, not an event.
+                continue;
+            }
+            let more = timeout(WAIT_TIMEOUT, self.stream.chunk()).await;
+            let more = more.expect("something comes").unwrap()?;
+            self.text.push_str(std::str::from_utf8(&more).unwrap());
+        }
+    }
+
+    /// Skips to the next event of this kind and returns it with its id.
+    async fn until(&mut self, kind: &str) -> (String, Value) {
+        loop {
+            let (id, event) = self.next().await.expect(kind);
+            if event["event"] == kind {
+                return (id, event);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn stream_reports_lifecycle_and_resumes_from_last_event_id() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+
+    let mut events = Events::open(&url, None).await;
+    let (first, started) = events.next().await.unwrap();
+    let (_, leader) = events.next().await.unwrap();
+    assert_eq!(
+        (&started["event"], &started["node"]),
+        (&"started".into(), &1.into())
+    );
+    assert_eq!(
+        (&leader["event"], &leader["leader"]),
+        (&"leader".into(), &1.into())
+    );
+
+    let mut again = Events::open(&url, Some(&first)).await;
+    assert_eq!(again.next().await.unwrap().1, leader);
+
+    assert!(node.terminate().await.success());
+    events.until("draining").await;
+    assert!(events.next().await.is_none());
+}
+
+#[tokio::test]
+async fn stream_reports_member_unreachable_then_reachable() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let gone = leader % 3 + 1;
+    let mut events = Events::open(&cluster.url(leader).unwrap(), None).await;
+
+    cluster.kill(&[gone]).await.unwrap();
+    while events.until("member_unreachable").await.1["node"] != gone {}
+
+    cluster.start(&[gone]).unwrap();
+    while events.until("member_reachable").await.1["node"] != gone {}
+}
+
+#[tokio::test]
+async fn stream_reports_new_leader_and_removed_member() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let gone = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let mut events = Events::open(&cluster.url(gone % 3 + 1).unwrap(), None).await;
+    while events.until("leader").await.1["leader"] != gone {}
+
+    cluster.kill(&[gone]).await.unwrap();
+    wait_for_leader_change(&mut cluster, gone).await;
+
+    let (_, next) = events.until("leader").await;
+    assert_ne!(next["leader"], gone);
+    let client = crate::support::cluster::client(&cluster);
+    client.members().remove(gone).await.unwrap();
+    let (_, left) = events.until("member_left").await;
+    assert_eq!(left["node"], gone);
+}

@@ -1,0 +1,15 @@
+//! The HTTP API.
+
+mod bad_input;
+mod bad_requests;
+mod boundaries;
+mod cached;
+mod column_types;
+mod events;
+mod idempotency;
+mod import;
+mod isolation;
+pub(crate) mod openapi;
+mod operations;
+mod overload;
+mod responses;

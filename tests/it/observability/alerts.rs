@@ -1,0 +1,65 @@
+//! Checks of the alert rules and the dashboard: the rules pass their `promtool` tests, and both use
+//! only documented metrics.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+const ALERTS: &str = include_str!("../../../cluster/deploy/prometheus/alerts.yml");
+const DASHBOARD: &str = include_str!("../../../cluster/deploy/grafana/highwater.json");
+
+/// Returns the metric names in `text`.
+fn metrics(text: &str) -> BTreeSet<&str> {
+    let is_other = |sign: char| !(sign.is_ascii_alphanumeric() || sign == '_');
+    let words = text.split(is_other);
+    let metrics = words.filter(|word| word.starts_with("highwater_"));
+    // Reduce a histogram's three series to its base name.
+    let parts = ["_bucket", "_sum", "_count"];
+    let whole = metrics.map(|name| {
+        parts
+            .iter()
+            .fold(name, |name, part| name.trim_end_matches(part))
+    });
+    whole.collect()
+}
+
+#[test]
+fn alerts_and_dashboard_use_only_documented_metrics() {
+    let exported = metrics(include_str!("../../../docs/metrics.md"));
+
+    for (name, text) in [("alerts", ALERTS), ("dashboard", DASHBOARD)] {
+        let asked = metrics(text);
+        assert!(10 < asked.len(), "{name}: {asked:?}");
+        let unknown: Vec<_> = asked.difference(&exported).collect();
+        assert!(unknown.is_empty(), "{name}: {unknown:?}");
+    }
+    serde_json::from_str::<serde_json::Value>(DASHBOARD).unwrap();
+}
+
+#[test]
+fn each_alert_has_its_runbook() {
+    let page = include_str!("../../../docs/alerts.md");
+    let headings = page.lines().filter_map(|line| line.strip_prefix("## "));
+    let alerts = ALERTS
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "));
+    let alerts: Vec<&str> = alerts.collect();
+
+    assert_eq!(headings.collect::<Vec<_>>(), alerts);
+    for alert in alerts {
+        let link = format!("runbook_url: docs/alerts.md#{}\n", alert.to_lowercase());
+        assert_eq!(ALERTS.matches(&link).count(), 1, "{link}");
+    }
+}
+
+#[test]
+fn alert_rules_pass_promtool_tests() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/deploy/prometheus");
+
+    let mut promtool = Command::new("promtool");
+    promtool
+        .args(["test", "rules", "alerts.test.yml"])
+        .current_dir(folder);
+    let tested = promtool.output().unwrap();
+
+    assert!(tested.status.success(), "{tested:?}");
+}

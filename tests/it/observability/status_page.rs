@@ -1,0 +1,128 @@
+//! Tests of the status page in a real browser, against a real cluster.
+
+use std::path::Path;
+
+use highwater::RangeCount;
+use highwater::chaos::{ClusterSize, LocalCluster};
+use serde_json::Value;
+use tokio::task::JoinSet;
+
+use crate::support::browser::Page;
+use crate::support::cluster::{self, WAIT_TIMEOUT, create_sequence, program};
+
+/// Starts three nodes with these flags. The heartbeat is slow, because the browser uses much of a
+/// small machine.
+async fn start_cluster(directory: &Path, settings: &[&str]) -> LocalCluster {
+    let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program()).unwrap();
+    cluster.serve_with(&[settings, &["--heartbeat-ms", "200"]].concat());
+    cluster.start_all().unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    cluster
+}
+
+#[tokio::test]
+async fn page_shows_live_state_and_fails_over() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = start_cluster(directory.path(), &[]).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let own = leader % 3 + 1;
+    let mut page = Page::open(&cluster.url(own).unwrap()).await;
+
+    let leads = format!("Node {leader}");
+    page.wait_for("#leader .answer", |text| text == leads).await;
+    page.wait_for("#loss .answer", |text| text == "Yes, one")
+        .await;
+    page.wait_for("#disk .answer", |text| text == "Yes").await;
+    page.wait_for("#events", |text| text.contains(&format!("{leads} leads")))
+        .await;
+
+    let seconds = "[0, 75, 600, 9180, 93600, 31557600, 4e9, null]";
+    let words =
+        format!("import('/page/words.js').then(words => {seconds}.map(words.duration).join())");
+    assert_eq!(
+        page.run(&words).await,
+        "0 s,1 min 15 s,10 min,2 hours 33 min,1 day 2 hours,1 year,> 100 years,–"
+    );
+
+    // The page shows the activity of other clients.
+    let albums = create_sequence(&cluster, "albums").await;
+    page.wait_for("#sequences", |text| text.contains("albums"))
+        .await;
+    let client = cluster::client(&cluster);
+    let mut load = JoinSet::new();
+    load.spawn(
+        async move { while client.lease(&albums, RangeCount::constant(1)).await.is_ok() {} },
+    );
+    page.wait_for(".charts", |text| {
+        let granted = text.split("granted ").nth(1);
+        granted.is_some_and(|granted| granted.starts_with(|digit| ('1'..='9').contains(&digit)))
+    })
+    .await;
+    drop(load);
+
+    cluster.kill(&[leader]).await.unwrap();
+    let next = page
+        .wait_for("#leader .answer", |text| {
+            text.starts_with("Node") && text != leads
+        })
+        .await;
+    page.wait_for("#loss .answer", |text| text == "No").await;
+    page.wait_for("#events", |text| text.contains(&format!("{next} leads")))
+        .await;
+    page.wait_for("#events", |text| {
+        text.contains(&format!("{leads} does not answer"))
+    })
+    .await;
+    assert_eq!(page.errors, [Value::Null; 0]);
+    assert_csp_enforced(&mut page).await;
+
+    // When the node that serves the page dies, the browser moves to another member's page.
+    cluster.start(&[leader]).unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    page.wait_for("#loss .answer", |text| text == "Yes, one")
+        .await;
+    cluster.kill(&[own]).await.unwrap();
+
+    let gone = format!("Node {own} stopped answering.");
+    page.wait_for("#trouble", |text| text.starts_with(&gone))
+        .await;
+    page.wait_for("#leader .answer", |text| text.starts_with("Node"))
+        .await;
+}
+
+#[tokio::test]
+async fn page_requires_token_and_keeps_it_only_in_tab() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("admin.token");
+    let asks_for_tokens = ["--admin-token-file", file.to_str().unwrap()];
+    let cluster = start_cluster(directory.path(), &asks_for_tokens).await;
+    let token = std::fs::read_to_string(&file).unwrap();
+
+    let mut page = Page::open(&cluster.urls()[0]).await;
+    page.wait_for("#token-form", |text| text.contains("asks for a token"))
+        .await;
+    assert_eq!(page.text("#cluster").await, "");
+    let give = |token: &str| {
+        let value = format!("document.querySelector('#token').value = {token:?};");
+        format!("{value} document.querySelector('#token-form button').click()")
+    };
+    page.run(&give(&token)).await;
+
+    page.wait_for("#leader .answer", |text| text.starts_with("Node"))
+        .await;
+    page.wait_for("#events", |text| text.contains("leads"))
+        .await;
+    let elsewhere = "localStorage.length + document.cookie + location.hash + location.search";
+    assert_eq!(page.run(elsewhere).await, "0", "only the tab keeps it");
+}
+
+/// Asserts that the content security policy blocks an injected script and style, and that `Page`
+/// records both violations.
+async fn assert_csp_enforced(page: &mut Page) {
+    let script = "const script = document.createElement('script'); script.textContent = 'ran = 1'; \
+        document.body.append(script); document.body.setAttribute('style', 'color: red'); typeof ran";
+
+    assert_eq!(page.run(script).await, "undefined");
+    page.run("0").await;
+    assert_eq!(page.errors.len(), 2, "{:?}", page.errors);
+}

@@ -1,0 +1,10 @@
+//! Bootstrap, membership, restarts and feature levels.
+
+mod bootstrap;
+mod crash;
+mod feature_levels;
+mod formation;
+mod join;
+mod members;
+mod quorum;
+mod restarts;

@@ -1,0 +1,10 @@
+//! Authentication, TLS, quotas and the audit log.
+
+mod admin_address;
+mod audit;
+mod cross_site;
+mod quotas;
+mod secrets;
+mod sequence_limits;
+mod tls;
+mod tokens;

@@ -1,0 +1,87 @@
+//! Tests of quotas: per token, and per sequence name prefix on one node.
+
+use highwater::TokenSecret;
+use serde_json::json;
+
+use crate::support::cluster::{HttpResponse, send};
+use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
+
+async fn send_with_token(
+    url: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+    token: &str,
+) -> HttpResponse {
+    let header = format!("Authorization: Bearer {token}");
+    send(method, &format!("{url}{path}"), body, &[&header]).await
+}
+
+/// Asserts a quota error, and returns its detail and whether it is retryable.
+#[track_caller]
+fn quota_error(answer: &HttpResponse) -> (String, bool) {
+    assert_eq!(answer.status, 429, "{}", answer.text);
+    let told = ["code", "outcome"].map(|field| answer.field(field));
+    assert_eq!(told, ["quota", "not_applied"]);
+    let retryable = answer.json()["retryable"].as_bool().unwrap();
+    assert_eq!(answer.headers.contains_key("retry-after"), retryable);
+    (answer.field("detail"), retryable)
+}
+
+#[tokio::test]
+async fn token_and_prefix_quotas_reject_only_excess_leases() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let file = directory.path().join("admin.token");
+    let quota = "photos* ids_per_second=1 lease_max=40";
+    let file = file.to_str().unwrap();
+    let more = ["--admin-token-file", file, "--quota", quota];
+    let _node = Node::start(
+        &directory.path().join("log"),
+        with_args(serve_args(&data_dir), &more),
+    );
+    let url = wait_until_ready(&data_dir).await;
+    let admin = std::fs::read_to_string(file).unwrap().trim().to_owned();
+    for name in ["photos.1", "photos.2", "albums"] {
+        let path = format!("/v1/sequences/{name}");
+        assert_eq!(
+            send_with_token(&url, "PUT", &path, "", &admin).await.status,
+            201
+        );
+    }
+    let worker = TokenSecret::generate();
+    let body = json!({
+        "hash": blake3::hash(worker.reveal().as_bytes()).to_string(),
+        "scopes": ["lease:albums"],
+        "limits": {"requests_per_second": 1, "lease_max": 10},
+    });
+    let made = send_with_token(&url, "PUT", "/v1/tokens/w", &body.to_string(), &admin).await;
+    assert_eq!(made.status, 200, "{}", made.text);
+    let lease = async |name: &str, count: u32, token: &str| {
+        let path = format!("/v1/sequences/{name}/leases?count={count}");
+        send_with_token(&url, "POST", &path, "", token).await
+    };
+
+    let too_large = lease("albums", 11, worker.reveal()).await;
+    let too_often = lease("albums", 1, worker.reveal()).await;
+    let others = lease("albums", 11, &admin).await;
+    let prefix = [("photos.1", 41), ("photos.1", 40), ("photos.2", 40)];
+    let mut of_prefix = Vec::new();
+    for (name, count) in prefix {
+        of_prefix.push(lease(name, count, &admin).await);
+    }
+
+    let lease_at_most = |count: u32, most: u32| {
+        let text =
+            format!("a lease of {count} values is too large here: lease at most {most} at once");
+        (text, false)
+    };
+    assert_eq!(quota_error(&too_large), lease_at_most(11, 10));
+    let text = "more than 1 requests a second".to_owned();
+    assert_eq!(quota_error(&too_often), (text, true));
+    assert_eq!((others.status, &*others.field("first")), (201, "1"), "I5");
+    assert_eq!(quota_error(&of_prefix[0]), lease_at_most(41, 40));
+    assert_eq!(of_prefix[1].field("first"), "1", "I5");
+    let text = "more than 1 values a second".to_owned();
+    assert_eq!(quota_error(&of_prefix[2]), (text, true));
+}

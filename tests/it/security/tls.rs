@@ -1,0 +1,507 @@
+//! Tests of clusters secured with TLS and peer authentication: failover, rejection of
+//! unauthenticated peers, and rotation of certificates and secrets under load.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
+use highwater::client::Client;
+use highwater::wire::CreateBody;
+use highwater::{RangeCount, SequenceName};
+use tokio::process::Command;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::clients::agent::Agent;
+use crate::clients::python::python;
+use crate::commands::basics::highwater;
+use crate::docs::pages::{assert_prints, console_examples};
+use crate::support::cluster::{WAIT_TIMEOUT, program, send};
+use crate::support::node::{
+    Node, assert_fails_with, highwater_command, os_args, serve_args, usage_failure, wait_until,
+    wait_until_ready, with_args,
+};
+
+/// A directory of certificates, generated as the security page describes.
+struct Certificates {
+    directory: PathBuf,
+}
+
+impl Certificates {
+    fn new(directory: &Path) -> Self {
+        let certificates = Self {
+            directory: directory.to_owned(),
+        };
+        certificates.run_cert(&["ca"]);
+        certificates.issue_node_cert();
+        certificates
+    }
+
+    fn run_cert(&self, arguments: &[&str]) {
+        let directory = self.directory.to_str().unwrap();
+        let made = highwater(&[&["cert"], arguments, &["--force", "--dir", directory]].concat());
+        assert_eq!(made.exit, 0, "{}", made.err);
+    }
+
+    fn issue_node_cert(&self) {
+        self.run_cert(&["node", "127.0.0.1", "--name", "node"]);
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.directory.join(name).to_str().unwrap().to_owned()
+    }
+
+    /// Returns the flags that enable TLS on the API.
+    fn api_flags(&self) -> Vec<String> {
+        let (certificate, key) = (self.path("node.crt"), self.path("node.key"));
+        vec!["--tls-cert".into(), certificate, "--tls-key".into(), key]
+    }
+
+    /// Returns the flags that enable mutual TLS between peers.
+    fn peer_flags(&self) -> Vec<String> {
+        let files = [("cert", "node.crt"), ("key", "node.key"), ("ca", "ca.crt")];
+        let flags = files.map(|(flag, name)| [format!("--peer-tls-{flag}"), self.path(name)]);
+        flags.concat()
+    }
+}
+
+/// Atomically writes an owner-only cluster secret file, and returns the flags that use it.
+pub(crate) fn write_secret(path: &Path, lines: &[&str]) -> Vec<String> {
+    let text: String = lines.iter().map(|line| line.repeat(32) + "\n").collect();
+    let new = path.with_extension("new");
+    fs::write(&new, text).unwrap();
+    let owners = std::os::unix::fs::PermissionsExt::from_mode(0o600);
+    fs::set_permissions(&new, owners).unwrap();
+    fs::rename(&new, path).unwrap();
+    let path = path.to_str().unwrap();
+    vec!["--cluster-secret-file".into(), path.into()]
+}
+
+/// Three nodes with TLS on the API and with peer authentication.
+struct SecuredCluster {
+    cluster: LocalCluster,
+    certificates: Certificates,
+    directory: tempfile::TempDir,
+}
+
+fn p() -> SequenceName {
+    "p".parse().unwrap()
+}
+
+impl SecuredCluster {
+    async fn new(peers: impl FnOnce(&Certificates) -> Vec<String>) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let certificates = Certificates::new(&directory.path().join("certs"));
+        let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program());
+        let mut cluster = cluster.unwrap();
+        let authorities = certificates.path("ca.crt");
+        cluster.call_over_tls(authorities.as_ref()).unwrap();
+        let settings = [certificates.api_flags(), peers(&certificates)].concat();
+        let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
+        cluster.serve_with(&settings);
+        cluster.start_all().unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        let world = Self {
+            cluster,
+            certificates,
+            directory,
+        };
+        let (client, settings) = (world.client(), CreateBody::default());
+        client.create_sequence(&p(), &settings).await.unwrap();
+        world
+    }
+
+    /// Returns a new client, which has no open connections.
+    fn client(&self) -> Client {
+        client(self.cluster.urls(), &self.certificates.path("ca.crt"))
+    }
+
+    async fn lease(&self, count: u64) -> u64 {
+        let count = RangeCount::try_from(count).unwrap();
+        self.client().lease(&p(), count).await.unwrap().last()
+    }
+
+    fn log(&self, node: u64) -> String {
+        let log = self.directory.path().join(format!("node-{node}.log"));
+        fs::read_to_string(log).unwrap()
+    }
+
+    /// Waits until all reachable members have the same state hash, and returns the term and that
+    /// hash.
+    async fn state(&self) -> (u64, String) {
+        let client = self.client();
+        let mut state = None;
+        wait_until("all hold one state", async || {
+            let cluster = client.cluster().await.unwrap();
+            let answering = cluster.members.iter();
+            let answering = answering.filter(|member| member.reachable == Some(true));
+            let mut hashes: Vec<_> = answering.map(|member| &member.state_hash).collect();
+            hashes.dedup();
+            let [Some(hash)] = hashes[..] else {
+                return false;
+            };
+            state = Some((cluster.term, hash.clone()));
+            true
+        })
+        .await;
+        state.unwrap()
+    }
+
+    /// Waits until each node has logged at least `times` reloads of a certificate or secret.
+    async fn wait_until_reloaded(&self, times: usize) {
+        wait_until("the nodes use what is new", async || {
+            let renewed = |node| {
+                self.log(node)
+                    .matches("new certificate or secret in use")
+                    .count()
+            };
+            (1..=3).all(|node| times <= renewed(node))
+        })
+        .await;
+    }
+
+    /// Restarts the nodes one at a time, so that all peer connections are new.
+    async fn rolling_restart(&mut self) {
+        for node in 1..=3 {
+            self.cluster.terminate(&[node], WAIT_TIMEOUT).await.unwrap();
+            self.cluster.start(&[node]).unwrap();
+            self.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        }
+    }
+}
+
+fn client(urls: Vec<String>, authorities: &str) -> Client {
+    let nodes = Client::builder().nodes(urls).ca_certificate(authorities);
+    // An election may be slow on a busy machine, which is not an error.
+    nodes.deadline(WAIT_TIMEOUT).build().unwrap()
+}
+
+/// Kills the leader, and asserts that a single client sees only a delay.
+async fn assert_survives_leader_loss(mut world: SecuredCluster) {
+    assert_eq!(world.lease(3).await, 3);
+    let leader = world.cluster.leader(WAIT_TIMEOUT).await.unwrap();
+
+    world.cluster.kill(&[leader]).await.unwrap();
+
+    assert_eq!(world.lease(4).await, 7);
+    world.cluster.start_all().unwrap();
+    world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(world.lease(1).await, 8);
+    // The leader may not have reconnected to the restarted node yet.
+    wait_until("each member says that it is protected", async || {
+        let shown = world.client().cluster().await.unwrap();
+        let insecure = shown.members.iter().map(|member| member.insecure);
+        insecure.eq([Some(false); 3])
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn mutual_tls_cluster_survives_leader_loss() {
+    assert_survives_leader_loss(SecuredCluster::new(Certificates::peer_flags).await).await;
+}
+
+#[tokio::test]
+async fn shared_secret_cluster_survives_leader_loss() {
+    let secret =
+        |certificates: &Certificates| write_secret(&certificates.directory.join("secret"), &["s"]);
+    assert_survives_leader_loss(SecuredCluster::new(secret).await).await;
+}
+
+/// Workers that lease over both new and reused connections until they are stopped. Any error fails
+/// the test.
+struct Load {
+    leases: Arc<AtomicU64>,
+    stop: CancellationToken,
+    workers: JoinSet<()>,
+}
+
+impl Load {
+    fn start(world: &SecuredCluster) -> Self {
+        let (leases, stop) = (Arc::<AtomicU64>::default(), CancellationToken::new());
+        let mut workers = JoinSet::new();
+        for _ in 0..2 {
+            let (leases, stop) = (Arc::clone(&leases), stop.clone());
+            let (urls, file) = (world.cluster.urls(), world.certificates.path("ca.crt"));
+            workers.spawn(async move {
+                let kept = client(urls.clone(), &file);
+                while !stop.is_cancelled() {
+                    let new = client(urls.clone(), &file);
+                    for client in [&new, &kept] {
+                        client.lease(&p(), RangeCount::ONE).await.unwrap();
+                        leases.fetch_add(1, Ordering::Relaxed);
+                    }
+                }
+            });
+        }
+        Self {
+            leases,
+            stop,
+            workers,
+        }
+    }
+
+    /// Stops the workers. Asserts that the number of leases equals the number of values granted, so
+    /// no response was lost.
+    async fn stop_and_verify(mut self, world: &SecuredCluster) {
+        self.stop.cancel();
+        while let Some(ended) = self.workers.join_next().await {
+            ended.unwrap();
+        }
+        let leases = self.leases.load(Ordering::Relaxed);
+        assert!(20 < leases, "{leases}");
+        assert_eq!(world.lease(1).await, leases + 1);
+    }
+}
+
+#[tokio::test]
+async fn certificates_and_ca_rotate_under_load_without_errors() {
+    let mut world = SecuredCluster::new(Certificates::peer_flags).await;
+    let load = Load::start(&world);
+    let certificates = &world.certificates;
+    let file = certificates.path("ca.crt");
+    let old = fs::read_to_string(&file).unwrap();
+
+    // Replace the file atomically, so that no reader sees a partial write.
+    let trust = |text: &str| {
+        let new = format!("{file}.new");
+        fs::write(&new, text).unwrap();
+        fs::rename(&new, &file).unwrap();
+    };
+    let other = Certificates::new(&world.directory.path().join("other"));
+    let new = fs::read_to_string(other.path("ca.crt")).unwrap();
+    trust(&format!("{old}{new}"));
+    world.wait_until_reloaded(1).await;
+    for name in ["node.crt", "node.key"] {
+        fs::rename(other.path(name), certificates.path(name)).unwrap();
+    }
+    // Both listeners reload the certificate, and each logs it.
+    world.wait_until_reloaded(3).await;
+    trust(&new);
+    world.wait_until_reloaded(4).await;
+    world.rolling_restart().await;
+
+    load.stop_and_verify(&world).await;
+}
+
+#[tokio::test]
+async fn cluster_secret_rotates_under_load_without_errors() {
+    let secret =
+        |certificates: &Certificates| write_secret(&certificates.directory.join("secret"), &["a"]);
+    let mut world = SecuredCluster::new(secret).await;
+    let file = world.certificates.directory.join("secret");
+    let load = Load::start(&world);
+
+    write_secret(&file, &["a", "b"]);
+    world.wait_until_reloaded(1).await;
+    write_secret(&file, &["b"]);
+    world.wait_until_reloaded(2).await;
+    world.rolling_restart().await;
+
+    load.stop_and_verify(&world).await;
+}
+
+#[tokio::test]
+async fn unauthenticated_peer_changes_neither_term_nor_state() {
+    let mut world = SecuredCluster::new(Certificates::peer_flags).await;
+    world.lease(5).await;
+    // The impostor has node 3's data directory but not its credentials.
+    world.cluster.kill(&[3]).await.unwrap();
+    world.lease(1).await;
+    let before = world.state().await;
+    let path = world.directory.path();
+    let other = Certificates::new(&path.join("other"));
+    let cluster_file = path.join("cluster.toml");
+    let data_dir = world.cluster.data_dir(3).unwrap().to_owned();
+
+    for (name, shown) in [
+        ("plain", Vec::new()),
+        ("secret", write_secret(&path.join("secret"), &["s"])),
+        ("other", other.peer_flags()),
+    ] {
+        let log = path.join(format!("{name}.log"));
+        let arguments = os_args(&["serve", "--node", "3", "--heartbeat-ms", "10", "--cluster"]);
+        let mut arguments = arguments;
+        arguments.push(cluster_file.clone().into());
+        arguments.extend(["--data-dir".into(), data_dir.clone().into()]);
+        arguments.extend(shown.iter().map(Into::into));
+        let stranger = Node::start(&log, arguments);
+        wait_until("both others refuse it", async || {
+            2 <= stranger.log().matches("peer unreachable").count()
+        })
+        .await;
+        stranger.kill().await;
+
+        assert_eq!(world.state().await, before, "{name}");
+    }
+
+    assert!(world.log(1).contains("peer refused"));
+    world.cluster.start(&[3]).unwrap();
+    world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(world.lease(1).await, 7);
+}
+
+#[tokio::test]
+async fn world_readable_key_or_secret_is_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let certificates = Certificates::new(directory.path());
+    let secret = write_secret(&directory.path().join("secret"), &["s"]);
+    for (file, arguments) in [
+        ("node.key", certificates.api_flags()),
+        ("node.key", certificates.peer_flags()),
+        ("secret", secret),
+    ] {
+        let path = certificates.path(file);
+        let readable = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+        fs::set_permissions(&path, readable).unwrap();
+        let data_dir = directory.path().join("data");
+        let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+        let refusal = usage_failure(
+            "not_protected",
+            &format!(
+                "{path} is secret, and others than its owner may read it (mode 644): chmod 600 {path}"
+            ),
+        );
+
+        let command = |more: &[&str]| {
+            highwater_command(with_args(
+                with_args(serve_args(&data_dir), &arguments),
+                more,
+            ))
+        };
+        assert_fails_with(command, &refusal).await;
+        assert!(!data_dir.exists());
+    }
+}
+
+#[tokio::test]
+async fn security_page_tls_examples_print_documented_output() {
+    let directory = tempfile::tempdir().unwrap();
+    let ports = ClaimedPort::claim(8).unwrap();
+    let at = |index: usize| ports[index].address().to_string();
+    let page = include_str!("../../../docs/security.md");
+    let (_, page) = page.split_once("\n## TLS\n").unwrap();
+    let (page, _) = page.split_once("\n## Audit log\n").unwrap();
+    let mut cluster = "[cluster]\nname = \"local\"\n".to_owned();
+    for id in 1..=3 {
+        let (api, peer) = (at(id - 1), at(id + 2));
+        let node = format!("[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n");
+        cluster.push_str(&node);
+    }
+    fs::write(directory.path().join("cluster.toml"), cluster).unwrap();
+    let mut nodes = Vec::new();
+
+    for (command, output) in console_examples(page) {
+        let command = command.replace("127.0.0.1:7101", &at(6));
+        let Some(arguments) = command.strip_suffix(" &") else {
+            assert_prints(directory.path(), &at(0), &command, &output);
+            continue;
+        };
+        let arguments = arguments.strip_prefix("highwater ").unwrap();
+        if arguments.contains("--node 1 ") {
+            // The page continues with a different cluster.
+            nodes.clear();
+        }
+        let mut node = highwater_command(arguments.split(' '));
+        if !arguments.contains("--cluster ") {
+            node.args(["--listen", &at(6), "--peer-listen", &at(7)]);
+        }
+        nodes.push(node.current_dir(directory.path()).spawn().unwrap());
+    }
+
+    assert_eq!(nodes.len(), 3, "the page has its nodes");
+    let ready = fs::read_to_string(directory.path().join("ready")).unwrap();
+    assert!(
+        ready.ends_with(" leads, and 3 of 3 voters answer\n"),
+        "{ready}"
+    );
+}
+
+#[tokio::test]
+async fn clients_lease_over_tls_and_cli_rejects_untrusted_ca() {
+    let world = SecuredCluster::new(Certificates::peer_flags).await;
+    let (urls, file) = (
+        world.cluster.urls().join(","),
+        world.certificates.path("ca.crt"),
+    );
+    let lease = |more: &[&str]| highwater(&[&["lease", "p", "2"], more].concat());
+
+    assert_eq!(lease(&["--url", &urls, "--ca-cert", &file]).out, "1 2\n");
+    let unbelieved = lease(&["--url", &urls, "--timeout", "500ms"]);
+    let plain = lease(&["--url", &urls.replace("https", "http")]);
+    let script = "import highwater\nprint(highwater.Client().lease('p', 2).first)\n\
+        try: highwater.Client(ca_file='none.crt')\nexcept OSError: print('refused')";
+    let mut python = python(world.directory.path(), &urls, &["-c", script]);
+    let said = combined_output(python.env("HIGHWATER_CA_CERT", &file)).await;
+    let arguments = ["--listen", "127.0.0.1:0", "--ca-cert", &file];
+    let agent = Agent::start(&world.cluster.urls(), &arguments).await;
+    let next = format!("{}/v1/sequences/p/next", agent.address);
+    wait_until("the agent gives values", async || {
+        send("POST", &next, "", &[]).await.status == 200
+    })
+    .await;
+
+    assert_eq!(unbelieved.exit, 8);
+    let reason = "could not be reached (its certificate is from an unknown authority)";
+    assert!(unbelieved.err.contains(reason), "{}", unbelieved.err);
+    assert_eq!(plain.exit, 2);
+    let way_out = "write https:// in the node's address";
+    assert!(plain.err.contains(way_out), "{}", plain.err);
+    assert_eq!(said, "3\nrefused\n");
+}
+
+async fn combined_output(command: &mut Command) -> String {
+    let output = timeout(WAIT_TIMEOUT, command.output()).await;
+    let output = output.expect("it ends by itself").unwrap();
+    let said = String::from_utf8(output.stdout).unwrap();
+    format!("{said}{}", String::from_utf8(output.stderr).unwrap())
+}
+
+#[test]
+fn cert_rejects_overwrite_url_and_mismatched_ca_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let certificates = Certificates::new(directory.path());
+    let place = certificates.path("");
+    let node = |more: &[&str]| highwater(&[&["cert", "node", "--dir", &place], more].concat());
+
+    let there = node(&["127.0.0.1", "--name", "node"]);
+    let address = node(&["http://n1.example:7101", "--name", "other"]);
+    let other = Certificates::new(&directory.path().join("other"));
+    fs::copy(other.path("ca.crt"), certificates.path("ca.crt")).unwrap();
+    let of_two = node(&["127.0.0.1", "--name", "other"]);
+
+    assert_eq!(there.exit, 4, "{}", there.err);
+    assert_eq!(address.exit, 2, "{}", address.err);
+    assert!(address.err.contains("leave out ports and http://"));
+    assert_eq!(of_two.exit, 2, "{}", of_two.err);
+    assert!(
+        of_two
+            .err
+            .contains(" is not the key of the certificate in "),
+        "{}",
+        of_two.err
+    );
+    assert!(!Path::new(&certificates.path("other.crt")).exists());
+}
+
+#[tokio::test]
+async fn insecure_node_warns_in_log_and_status() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let arguments = ["serve", "--insecure", "--listen", "0.0.0.0:0"];
+    let mut arguments = with_args(os_args(&arguments), &["--peer-listen", "127.0.0.1:0"]);
+    arguments.extend(["--data-dir".into(), data_dir.clone().into()]);
+
+    let node = Node::start(&directory.path().join("log"), arguments);
+    let url = wait_until_ready(&data_dir).await;
+
+    assert!(node.log().contains("this node is insecure"));
+    let shown = highwater(&["cluster", "status", "--json", "--url", &url]);
+    assert!(shown.out.contains("\"insecure\":true"), "{}", shown.out);
+    let shown = highwater(&["cluster", "status", "--url", &url]);
+    let line = "node 1 runs with --insecure: whoever reaches it may do anything\n";
+    assert!(shown.out.contains(line), "{}", shown.out);
+}

@@ -1,0 +1,298 @@
+//! Tests of `highwater backup`, which writes a complete file from any node or leaves no file.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
+use std::path::Path;
+
+use highwater::RangeCount;
+use serde_json::Value;
+
+use crate::commands::basics::highwater;
+use crate::support::cluster::{self, send, three_nodes};
+use crate::support::node::{
+    Node, assert_fails_with, highwater_command, lease_photos, os_args, populated_data_dir,
+    runtime_failure, serve_args, wait_until, wait_until_ready,
+};
+
+/// Takes a backup from the node at `url` and returns the command's JSON output.
+pub(crate) fn take_backup(url: &str, file: &Path) -> Value {
+    let file = file.to_str().unwrap();
+    let said = highwater(&["backup", file, "--url", url, "--json"]);
+    assert_eq!((said.exit, said.err.as_str()), (0, ""), "{}", said.out);
+    serde_json::from_str(&said.out).unwrap()
+}
+
+/// Returns the backup summary that `restore` prints when its required flags are missing.
+fn restore_preview(file: &Path) -> Value {
+    let file = file.to_str().unwrap();
+    let said = highwater(&["restore", file, "--data-dir", "/nowhere", "--json"]);
+    assert_eq!(said.exit, 2, "{}", said.err);
+    serde_json::from_str(&said.out).unwrap()
+}
+
+/// Returns the name and high-water mark of each sequence in a backup.
+fn marks(file: &Path) -> Vec<(String, Value)> {
+    let restore_preview = restore_preview(file);
+    let rows = restore_preview["sequences"].as_array().unwrap().iter();
+    rows.map(|row| {
+        (
+            row["sequence"].as_str().unwrap().to_owned(),
+            row["high"].clone(),
+        )
+    })
+    .collect()
+}
+
+/// Starts a node, leases from it, and returns it with its URL.
+async fn start_node_with_lease(directory: &Path) -> (Node, String) {
+    let data_dir = directory.join("data");
+    let node = Node::start(&directory.join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    lease_photos(std::slice::from_ref(&url)).await;
+    (node, url)
+}
+
+/// Returns the sorted file names in `directory`.
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap();
+    let name = |entry: fs::DirEntry| entry.file_name().into_string().unwrap();
+    let mut names: Vec<String> = entries.map(|entry| name(entry.unwrap())).collect();
+    names.sort();
+    names
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_from_any_node_includes_all_acknowledged_grants() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(cluster::WAIT_TIMEOUT).await.unwrap();
+    let sequence = cluster::create_sequence(&cluster, "photos").await;
+    let client = cluster::client(&cluster);
+    for (id, url) in (1..).zip(cluster.urls()) {
+        let grant = client
+            .lease(&sequence, RangeCount::constant(100))
+            .await
+            .unwrap();
+        let file = files.path().join(format!("{id}.backup"));
+
+        let told = take_backup(&url, &file);
+
+        assert_eq!(told["cluster"], grant.cluster());
+        assert_eq!(told["epoch"], 1);
+        assert!(grant.index() <= told["index"].as_u64().unwrap(), "{told}");
+        assert_eq!(told["bytes"], fs::metadata(&file).unwrap().len());
+        let marks = marks(&file);
+        assert_eq!(
+            marks,
+            [("photos".to_owned(), grant.last().into())],
+            "{id}, led by {leader}"
+        );
+    }
+    assert_eq!(names(files.path()), ["1.backup", "2.backup", "3.backup"]);
+}
+
+// Its backup could miss grants that the other nodes have made since (I6, linearizable reads).
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_fails_without_quorum() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    lease_photos(&cluster.urls()).await;
+    cluster.kill(&[1, 2]).await.unwrap();
+    let file = directory.path().join("photos.backup");
+    let (path, url) = (file.to_str().unwrap(), &cluster.urls()[2]);
+
+    let said = highwater(&["backup", path, "--url", url, "--timeout", "2s"]);
+
+    assert_eq!(said.exit, 8, "{}", said.err);
+    assert!(said.err.contains("no_leader"), "{}", said.err);
+    assert!(!file.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_file_is_replaced_only_with_force() {
+    let guard = tempfile::tempdir().unwrap();
+    let (_node, url) = start_node_with_lease(guard.path()).await;
+    let file = guard.path().join("photos.backup");
+    fs::write(&file, "mine").unwrap();
+    let path = file.to_str().unwrap();
+
+    let refused = highwater(&["backup", path, "--url", &url]);
+    let forced = highwater(&["backup", path, "--url", &url, "--force"]);
+
+    assert_eq!(refused.exit, 4);
+    assert_eq!(
+        refused.err,
+        format!(
+            "highwater: {path} is there already\n  do: choose another name, or replace it with --force\n"
+        )
+    );
+    assert_eq!(forced.exit, 0, "{}", forced.err);
+    assert!(
+        forced
+            .out
+            .starts_with(&format!("{path}: 1 sequences of cluster ")),
+        "{}",
+        forced.out
+    );
+    assert_eq!(marks(&file), [("photos".to_owned(), 3.into())]);
+}
+
+/// Starts a stub server that sends `answer` in response to one request, and returns its URL.
+fn start_one_shot_stub(answer: Vec<u8>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            let mut byte = [0];
+            stream.read_exact(&mut byte).unwrap();
+            head.extend(byte);
+        }
+        stream.write_all(&answer).unwrap();
+    });
+    format!("http://{address}")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn truncated_download_leaves_existing_file_untouched() {
+    let guard = tempfile::tempdir().unwrap();
+    let data_dir = populated_data_dir(guard.path(), "data").await;
+    let whole = guard.path().join("whole.backup");
+    let from_dir = ["--from-dir", data_dir.to_str().unwrap()];
+    let path = whole.to_str().unwrap();
+    assert_eq!(
+        highwater(&[&["backup", path], &from_dir[..]].concat()).exit,
+        0
+    );
+    let bytes = fs::read(&whole).unwrap();
+    let files = guard.path().join("files");
+    fs::create_dir(&files).unwrap();
+    let file = files.join("photos.backup");
+    fs::write(&file, "mine").unwrap();
+    let path = file.to_str().unwrap();
+    let answer = |announced: usize, sent: usize| {
+        let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {announced}\r\n\r\n");
+        [head.as_bytes(), &bytes[..sent]].concat()
+    };
+
+    for (answer, exit, line) in [
+        (answer(bytes.len(), 100), 8, "lost the connection"),
+        (answer(100, 100), 1, "damaged or cut off"),
+    ] {
+        let url = start_one_shot_stub(answer);
+        let said = highwater(&["backup", path, "--force", "--url", &url, "--timeout", "1s"]);
+
+        assert_eq!(said.exit, exit, "{}", said.err);
+        assert!(said.err.contains(line), "{}", said.err);
+        assert_eq!(fs::read_to_string(&file).unwrap(), "mine");
+        assert_eq!(names(&files), ["photos.backup"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_rejects_corrupt_or_newer_backup() {
+    let guard = tempfile::tempdir().unwrap();
+    let data_dir = populated_data_dir(guard.path(), "data").await;
+    let file = guard.path().join("photos.backup");
+    let path = file.to_str().unwrap();
+    let arguments = ["backup", path, "--from-dir", data_dir.to_str().unwrap()];
+    assert_eq!(highwater(&arguments).exit, 0);
+    let bytes = fs::read(&file).unwrap();
+    let mut flipped = bytes.clone();
+    flipped[bytes.len() / 2] ^= 8;
+    let mut later = bytes[..bytes.len() - 32].to_vec();
+    later[7] = u8::MAX;
+    later.extend(blake3::hash(&later).as_bytes());
+    let damaged = "it is damaged or cut off, its checksum does not match: use another backup";
+    let restored = guard.path().join("restored");
+
+    for (content, line) in [
+        (flipped, damaged),
+        (bytes[..bytes.len() - 1].to_vec(), damaged),
+        (Vec::new(), damaged),
+        (later, "it was written by a later version: use that one"),
+        (
+            b"CREATE SEQUENCE photos START 1 INCREMENT 1;".to_vec(),
+            "it is no backup of Highwater's, or damaged where it begins",
+        ),
+    ] {
+        fs::write(&file, content).unwrap();
+        let command = |more: &[&str]| {
+            let target = restored.to_str().unwrap();
+            let arguments = os_args(&["restore", path, "--data-dir", target, "--no-advance"]);
+            highwater_command(
+                arguments
+                    .into_iter()
+                    .chain(os_args(&["--old-cluster-is-stopped"]))
+                    .chain(os_args(more)),
+            )
+        };
+
+        assert_fails_with(
+            command,
+            &runtime_failure("invalid_backup", format!("{path}: {line}")),
+        )
+        .await;
+
+        assert!(!restored.exists(), "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_does_not_grow_with_idempotency_keys() {
+    let guard = tempfile::tempdir().unwrap();
+    let (_node, url) = start_node_with_lease(guard.path()).await;
+    let bytes = |name: &str| {
+        take_backup(&url, &guard.path().join(name))["bytes"]
+            .as_u64()
+            .unwrap()
+    };
+    let before = bytes("before");
+    for number in 0..20 {
+        let leases = format!("{url}/v1/sequences/photos/leases");
+        let key = format!("Idempotency-Key: {number}");
+        assert_eq!(send("POST", &leases, "", &[&key]).await.status, 201);
+    }
+
+    let after = bytes("after");
+
+    // A backup excludes idempotency keys and session replies. It may grow by the usage rate of the
+    // one sequence that was leased from.
+    assert!(after - before < 64, "{before} {after}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_suggests_advance_from_usage_rate_in_backup() {
+    let guard = tempfile::tempdir().unwrap();
+    let (_node, url) = start_node_with_lease(guard.path()).await;
+    let file = guard.path().join("photos.backup");
+    let largest = format!("{url}/v1/sequences/photos/leases?count=1000000");
+    let photos = format!("{url}/v1/sequences/photos");
+
+    // A node has no usage rate during its first second.
+    wait_until("rates are known", async || {
+        assert_eq!(send("POST", &largest, "", &[]).await.status, 201);
+        let path = file.to_str().unwrap();
+        let said = highwater(&["backup", path, "--force", "--url", &url]);
+        assert_eq!(said.exit, 0, "{}", said.err);
+        !restore_preview(&file)["window_seconds"].is_null()
+    })
+    .await;
+
+    // With one id left, only the rate can lead to a larger suggestion.
+    let high = send("GET", &photos, "", &[]).await.json()["high"].as_u64();
+    let narrow = format!("{{\"max_value\":{}}}", high.unwrap() + 1);
+    assert_eq!(send("PATCH", &photos, &narrow, &[]).await.status, 200);
+    fs::remove_file(&file).unwrap();
+    take_backup(&url, &file);
+    wait_until("the suggestion grows with the age", async || {
+        1_000_000
+            < restore_preview(&file)["sequences"][0]["suggested_advance"]
+                .as_u64()
+                .unwrap()
+    })
+    .await;
+}

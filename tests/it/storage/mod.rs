@@ -1,0 +1,12 @@
+//! Durability, disk faults, backups and stored formats.
+
+mod backup;
+mod compat;
+mod corruption;
+mod directory_lost;
+mod disk_full;
+mod fsync;
+pub(crate) mod inspect;
+pub(crate) mod restore;
+mod restore_advance;
+mod sync_errors;

@@ -1,0 +1,351 @@
+//! Tests that a restore does not repeat the ids of sequences that were created or changed after the
+//! backup.
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use super::backup::take_backup;
+use super::restore::run_restore;
+use crate::commands::basics::{CliOutput, highwater};
+use crate::support::cluster::{send, wait_for_convergence};
+use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
+
+const MILLION: [&str; 2] = ["--advance-by", "1000000"];
+
+/// One node with auto-create, which each restore replaces.
+struct Drill {
+    directory: tempfile::TempDir,
+    node: Option<Node>,
+    url: String,
+    restores: u32,
+}
+
+impl Drill {
+    /// Starts a node, runs these commands and takes a backup.
+    async fn with_backup_after(commands: &[&str]) -> Self {
+        let mut drill = Self {
+            directory: tempfile::tempdir().unwrap(),
+            node: None,
+            url: String::new(),
+            restores: 0,
+        };
+        drill.start().await;
+        for command in commands {
+            drill.run(command);
+        }
+        drill.back_up();
+        drill
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        let name = format!("{name}-{}", self.restores);
+        self.directory.path().join(name)
+    }
+
+    async fn start(&mut self) {
+        let arguments = with_args(serve_args(&self.path("data")), &["--auto-create"]);
+        self.node = Some(Node::start(&self.path("log"), arguments));
+        self.url = wait_until_ready(&self.path("data")).await;
+    }
+
+    async fn stop(&mut self) {
+        if let Some(node) = self.node.take() {
+            assert!(node.terminate().await.success());
+        }
+    }
+
+    fn back_up(&self) {
+        take_backup(&self.url, &self.path("backup"));
+    }
+
+    async fn restore(&mut self, choices: &[&str]) -> CliOutput {
+        self.stop().await;
+        let backup = self.path("backup");
+        self.restores += 1;
+        let said = run_restore(&backup, &self.path("data"), choices);
+        assert_eq!(said.exit, 0, "{}", said.err);
+        self.start().await;
+        said
+    }
+
+    fn try_run(&self, command: &str) -> CliOutput {
+        let arguments: Vec<&str> = command.split(' ').chain(["--url", &self.url]).collect();
+        highwater(&arguments)
+    }
+
+    fn run(&self, command: &str) -> String {
+        let said = self.try_run(command);
+        assert_eq!(said.exit, 0, "{command}: {}", said.err);
+        said.out
+    }
+
+    fn next(&self, name: &str) -> u64 {
+        let range = self.run(&format!("lease {name}"));
+        range.split(' ').next().unwrap().parse().unwrap()
+    }
+
+    fn json(&self, command: &str) -> Value {
+        serde_json::from_str(&self.run(&format!("{command} --json"))).unwrap()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn advance_and_floor_are_not_cut_at_the_max_value_of_the_backup() {
+    let mut drill = Drill::with_backup_after(&[
+        "sequence create advanced --max-value 100",
+        "lease advanced 90",
+        "sequence create floored --max-value 100",
+    ])
+    .await;
+
+    drill
+        .restore(&["--advance-by", "1000", "--floor", "floored=5000"])
+        .await;
+
+    assert_eq!(drill.try_run("lease advanced").exit, 5);
+    let too_low = drill.try_run("sequence alter advanced --max-value 500");
+    assert!(too_low.err.contains("1090"), "{}", too_low.err);
+    for (name, next) in [("advanced", 1_091), ("floored", 5_001)] {
+        drill.run(&format!("sequence alter {name} --max-value 9000"));
+        assert_eq!(drill.next(name), next);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn advance_counts_from_start_if_the_mark_is_below_it() {
+    let mut drill = Drill::with_backup_after(&[
+        "lease moved 5",
+        "sequence retire moved",
+        "sequence create moved --start 5000001",
+    ])
+    .await;
+
+    drill.restore(&MILLION).await;
+
+    assert_eq!(drill.next("moved"), 6_000_001);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sequence_recreated_with_other_settings_is_advanced_from_its_new_start() {
+    let mut drill = Drill::with_backup_after(&["lease moved 5"]).await;
+
+    drill.restore(&MILLION).await;
+    drill.run("sequence retire moved");
+    drill.run("sequence create moved --start 5000001 --increment 2");
+
+    assert_eq!(drill.next("moved"), 6_000_001);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_way_to_create_a_sequence_applies_the_advance_until_the_restore_is_finished() {
+    let mut drill = Drill::with_backup_after(&[]).await;
+    drill.restore(&MILLION).await;
+    let marks = json!([{"sequence": "imported", "at_least": 7}]);
+
+    drill.run("sequence create put");
+    let import = format!("{}/v1/sequences", drill.url);
+    assert_eq!(
+        send("POST", &import, &marks.to_string(), &[]).await.status,
+        200
+    );
+    let small = format!("{}/v1/sequences/small", drill.url);
+    let rejected = send("PUT", &small, r#"{"max_value":99}"#, &[]).await;
+
+    for name in ["put", "auto-created"] {
+        assert_eq!(drill.next(name), 1_000_001, "{name}");
+    }
+    assert_eq!(drill.next("imported"), 1_000_008);
+    assert_eq!(rejected.field("code"), "exhausted");
+    let status = drill.run("cluster status");
+    assert!(
+        status.contains("restore pending: new sequences are advanced by 1000000 until"),
+        "{status}"
+    );
+    assert_eq!(drill.json("cluster finish-restore")["changed"], true);
+    assert_eq!(drill.json("cluster finish-restore")["changed"], false);
+    assert_eq!(drill.json("cluster status")["restore"], Value::Null);
+    drill.run("sequence create small --max-value 99");
+    assert_eq!(drill.next("small"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_import_is_advanced_once_from_its_own_mark() {
+    let mut drill = Drill::with_backup_after(&["lease known"]).await;
+    drill.restore(&MILLION).await;
+    let url = format!("{}/v1/sequences", drill.url);
+    let marks = json!([
+        {"sequence": "known", "at_least": 900_000},
+        {"sequence": "new", "at_least": 5_000_000},
+    ]);
+
+    for _ in 0..2 {
+        assert_eq!(
+            send("POST", &url, &marks.to_string(), &[]).await.status,
+            200
+        );
+    }
+
+    assert_eq!(drill.next("known"), 1_900_001);
+    assert_eq!(drill.next("new"), 6_000_001);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn widening_after_a_suggested_advance_skips_a_percentage_of_the_new_range() {
+    let mut drill = Drill::with_backup_after(&["sequence create tickets --max-value 1000"]).await;
+    drill.restore(&["--advance-suggested"]).await;
+
+    for _ in 0..2 {
+        drill.run("sequence alter tickets --max-value 1000100");
+    }
+
+    assert_eq!(drill.next("tickets"), 100_101);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pending_advance_survives_a_restart_a_join_and_further_restores() {
+    let mut drill = Drill::with_backup_after(&[]).await;
+    drill
+        .restore(&["--advance-by", "100", "--floor", "floored=5000"])
+        .await;
+
+    drill.stop().await;
+    drill.start().await;
+    let joins = with_args(serve_args(&drill.path("joined")), &["--join", &drill.url]);
+    let joined = Node::start(&drill.path("joined.log"), joins);
+    wait_until_ready(&drill.path("joined")).await;
+    assert_eq!(drill.next("first"), 101);
+    wait_for_convergence(&drill.url).await;
+    joined.kill().await;
+
+    drill.back_up();
+    drill.restore(&["--advance-by", "20"]).await;
+    drill.stop().await;
+    let (backup, data) = (drill.path("backup"), drill.path("data"));
+    let saved = highwater(&[
+        "backup",
+        backup.to_str().unwrap(),
+        "--from-dir",
+        data.to_str().unwrap(),
+    ]);
+    assert_eq!(saved.exit, 0, "{}", saved.err);
+    drill.restore(&["--no-advance"]).await;
+
+    assert_eq!(drill.next("second"), 121);
+    assert_eq!(drill.next("floored"), 5_021);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn floor_of_an_unknown_name_is_reported_and_applies_when_the_name_is_created() {
+    let mut drill = Drill::with_backup_after(&["lease photos"]).await;
+
+    let floors = [
+        "--floor",
+        "photos=9",
+        "--floor",
+        "albums=500",
+        "--floor",
+        "phtos=9",
+    ];
+    let said = drill.restore(&floors).await;
+
+    assert!(
+        said.err
+            .contains("no sequence for these floors: albums, phtos\n"),
+        "{}",
+        said.err
+    );
+    drill.run("sequence create albums --increment 2");
+    assert_eq!(drill.next("albums"), 501);
+    drill.run("sequence create unlisted --max-value 1000");
+    assert_eq!(drill.next("unlisted"), 101);
+    assert_eq!(
+        drill.json("cluster finish-restore")["unused_floor_names"],
+        json!(["phtos"])
+    );
+    assert_eq!(drill.next("phtos"), 10);
+    assert_eq!(drill.json("cluster status")["restore"], Value::Null);
+
+    let lines: Vec<String> = (0..300).map(|number| format!("f{number},1")).collect();
+    let file = drill.path("floors");
+    std::fs::write(&file, lines.join("\n")).unwrap();
+    drill.back_up();
+    drill
+        .restore(&["--advance-by", "0", "--floors", file.to_str().unwrap()])
+        .await;
+    let finished = drill.json("cluster finish-restore");
+    assert_eq!(finished["unused_floors"], 300);
+    assert_eq!(
+        finished["unused_floor_names"].as_array().unwrap().len(),
+        100
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_names_every_sequence_that_it_exhausts() {
+    let mut drill = Drill::with_backup_after(&["lease large"]).await;
+    let names: Vec<String> = (100..160).map(|number| format!("s{number}")).collect();
+    for name in &names {
+        let url = format!("{}/v1/sequences/{name}", drill.url);
+        assert_eq!(
+            send("PUT", &url, r#"{"max_value":99}"#, &[]).await.status,
+            201
+        );
+    }
+    let backup = drill.path("backup");
+    std::fs::remove_file(&backup).unwrap();
+    drill.back_up();
+
+    let text = drill.restore(&MILLION).await;
+    let json = run_restore(
+        &backup,
+        &drill.path("json"),
+        &[&MILLION[..], &["--json"]].concat(),
+    );
+
+    let line = format!("warning: this restore exhausts: {}\n", names.join(", "));
+    assert!(text.err.starts_with(&line), "{}", text.err);
+    let report: Value = serde_json::from_str(&json.out).unwrap();
+    assert_eq!(report["exhausted"], json!(names));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn suggested_advance_skips_a_share_of_each_sequence() {
+    let mut drill = Drill::with_backup_after(&[
+        "sequence create photos",
+        "sequence create even --start 2 --increment 2 --max-value 2000",
+        "sequence create full --max-value 1000",
+        "sequence advance full 900",
+    ])
+    .await;
+
+    let said = drill.restore(&["--advance-suggested"]).await;
+
+    assert!(
+        said.err.contains("suggested advance of: even, full\n"),
+        "{}",
+        said.err
+    );
+    assert_eq!(drill.next("even"), 202);
+    assert_eq!(drill.next("full"), 911);
+    for name in ["photos", "new"] {
+        assert_eq!(drill.next(name), 900_719_925_474_101, "{name}");
+    }
+    // The skipped ids must not count as a rate: the next suggestion would exhaust the sequence.
+    let rate = || drill.json("sequence show new")["ids_per_second"].as_f64();
+    wait_until("the node has measured a rate", async || rate().is_some()).await;
+    assert!(rate().unwrap() < 1e6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_with_all_sequences_known_keeps_the_feature_level() {
+    let mut drill = Drill::with_backup_after(&["lease photos"]).await;
+
+    drill
+        .restore(&["--advance-by", "100", "--all-sequences-known"])
+        .await;
+
+    assert_eq!((drill.next("photos"), drill.next("new")), (102, 1));
+    assert_eq!(drill.json("cluster finish-restore")["changed"], false);
+    assert_eq!(drill.json("cluster status")["feature_level"], 1);
+}

@@ -1,0 +1,151 @@
+//! Test helper that drives a page in headless Chromium through the [DevTools
+//! protocol](https://chromedevtools.github.io/devtools-protocol/) over a pipe.
+
+use std::process::Stdio;
+use std::time::Instant;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::time::{sleep, timeout};
+
+use super::cluster::{POLL_INTERVAL, WAIT_TIMEOUT};
+
+/// Chromium reads commands from file descriptor 3 and writes responses to 4.
+const LAUNCH_SCRIPT: &str = r#"exec chromium "$@" 3<&0 4>&1 </dev/null >&2"#;
+const ARGUMENTS: [&str; 8] = [
+    "--headless",
+    "--no-sandbox",
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--no-first-run",
+    "--remote-debugging-pipe",
+    // Names for the tests' own servers. No other name resolves.
+    "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    "--no-proxy-server",
+];
+
+/// A page in its own browser process.
+pub(crate) struct Page {
+    _browser: Child,
+    commands: ChildStdin,
+    responses: BufReader<ChildStdout>,
+    last_id: u64,
+    session: Value,
+    /// Errors and warnings from the page's scripts, content security policy and requests, as
+    /// DevTools event parameters.
+    pub(crate) errors: Vec<Value>,
+    _profile: TempDir,
+}
+
+impl Page {
+    /// Starts a browser and navigates to `url`.
+    pub(crate) async fn open(url: &str) -> Self {
+        let profile = tempfile::tempdir().unwrap();
+        let mut browser = Command::new("sh")
+            .args(["-c", LAUNCH_SCRIPT, "sh"])
+            .args(ARGUMENTS)
+            .arg(format!("--user-data-dir={}", profile.path().display()))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let mut page = Self {
+            commands: browser.stdin.take().unwrap(),
+            responses: BufReader::new(browser.stdout.take().unwrap()),
+            _browser: browser,
+            last_id: 0,
+            session: Value::Null,
+            errors: Vec::new(),
+            _profile: profile,
+        };
+        let target = page
+            .call("Target.createTarget", json!({"url": "about:blank"}))
+            .await;
+        let target = json!({"targetId": target["targetId"], "flatten": true});
+        let attached = page.call("Target.attachToTarget", target).await;
+        page.session = attached["sessionId"].clone();
+        for domain in ["Log.enable", "Runtime.enable", "Page.enable"] {
+            page.call(domain, json!({})).await;
+        }
+        page.call("Page.navigate", json!({"url": url})).await;
+        page
+    }
+
+    /// Sends a command, and waits for its result.
+    async fn call(&mut self, method: &str, params: Value) -> Value {
+        self.last_id += 1;
+        let mut command = json!({"id": self.last_id, "method": method, "params": params});
+        if !self.session.is_null() {
+            command["sessionId"] = self.session.clone();
+        }
+        let command = format!("{command}\0");
+        self.commands.write_all(command.as_bytes()).await.unwrap();
+        loop {
+            let mut said = Vec::new();
+            let read = self.responses.read_until(0, &mut said);
+            timeout(WAIT_TIMEOUT, read).await.expect(method).unwrap();
+            assert_eq!(said.pop(), Some(0), "chromium has ended: is it installed?");
+            let said: Value = serde_json::from_slice(&said).unwrap();
+            if said["id"] == self.last_id {
+                // A command sent during navigation returns no result, or this error.
+                if said["error"]["message"] != "Inspected target navigated or closed" {
+                    assert_eq!(said["error"], Value::Null, "{method}");
+                }
+                return said["result"].clone();
+            }
+            if is_error_or_warning(&said) {
+                self.errors.push(said["params"].clone());
+            }
+        }
+    }
+
+    /// Evaluates a script and returns its value, awaiting it if it is a promise. Returns null
+    /// during navigation.
+    pub(crate) async fn run(&mut self, script: &str) -> Value {
+        let params = json!({"expression": script, "returnByValue": true, "awaitPromise": true});
+        self.call("Runtime.evaluate", params).await["result"]["value"].clone()
+    }
+
+    /// Returns the visible text of the first element that matches `selector`.
+    pub(crate) async fn text(&mut self, selector: &str) -> String {
+        let script = format!(
+            "(found => found?.checkVisibility() ? found.innerText : '')(document.querySelector({selector:?}))"
+        );
+        let text = self.run(&script).await;
+        text.as_str().unwrap_or_default().to_owned()
+    }
+
+    /// Waits until the text at `selector` satisfies `is_right`, and returns it.
+    pub(crate) async fn wait_for(
+        &mut self,
+        selector: &str,
+        is_right: impl Fn(&str) -> bool,
+    ) -> String {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            let text = self.text(selector).await;
+            if is_right(&text) {
+                return text;
+            }
+            let (is_late, complaints) = (deadline < Instant::now(), &self.errors);
+            assert!(!is_late, "{selector} says {text:?}, and {complaints:?}");
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn is_error_or_warning(said: &Value) -> bool {
+    let params = &said["params"];
+    match said["method"].as_str() {
+        Some("Runtime.exceptionThrown") => true,
+        Some("Runtime.consoleAPICalled") => {
+            params["type"] == "error" || params["type"] == "warning"
+        }
+        Some("Log.entryAdded") => params["entry"]["level"] != "verbose",
+        _ => false,
+    }
+}

@@ -1,0 +1,337 @@
+//! Test helpers for a single `highwater` process: building its command line, starting and stopping
+//! it, and checking its errors and its data directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Output, Stdio};
+
+use highwater::RangeCount;
+use highwater::chaos::ClaimedPort;
+use highwater::client::{Client, Grant};
+use highwater::wire::CreateBody;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use super::cluster::{POLL_INTERVAL, WAIT_TIMEOUT};
+
+/// Builds a `highwater` command with these arguments. It does not inherit `HIGHWATER_*` variables
+/// from the test's environment.
+pub(crate) fn highwater_command<S: AsRef<OsStr>>(
+    arguments: impl IntoIterator<Item = S>,
+) -> Command {
+    wrapped_command(&[], arguments)
+}
+
+/// Builds a `highwater` command that runs under another program: `wrapper highwater arguments`.
+pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
+    wrapper: &[String],
+    arguments: impl IntoIterator<Item = S>,
+) -> Command {
+    let binary = env!("CARGO_BIN_EXE_highwater").to_owned();
+    let os_args: Vec<&String> = wrapper.iter().chain([&binary]).collect();
+    let mut command = Command::new(os_args[0]);
+    command
+        .args(&os_args[1..])
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("HIGHWATER_") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// Returns the arguments for `serve` on free ports.
+pub(crate) fn serve_args(data_dir: &Path) -> Vec<OsString> {
+    let mut arguments = ["serve", "--listen", "127.0.0.1:0"]
+        .map(OsString::from)
+        .to_vec();
+    arguments.extend(["--peer-listen", "127.0.0.1:0", "--data-dir"].map(Into::into));
+    arguments.push(data_dir.into());
+    arguments
+}
+
+/// Appends `more` to `arguments`.
+pub(crate) fn with_args(mut arguments: Vec<OsString>, more: &[&str]) -> Vec<OsString> {
+    arguments.extend(more.iter().map(Into::into));
+    arguments
+}
+
+pub(crate) fn os_args(arguments: &[&str]) -> Vec<OsString> {
+    arguments.iter().map(Into::into).collect()
+}
+
+/// The exit code and error that a failing command must produce.
+#[derive(Debug, PartialEq)]
+pub(crate) struct ExpectedFailure {
+    pub(crate) exit: i32,
+    /// The error code in `--json` output.
+    pub(crate) code: &'static str,
+    pub(crate) line: String,
+}
+
+/// Returns an expected failure with exit code 1.
+pub(crate) fn runtime_failure(code: &'static str, line: String) -> ExpectedFailure {
+    ExpectedFailure {
+        exit: 1,
+        code,
+        line,
+    }
+}
+
+/// Returns an expected failure with exit code 2.
+pub(crate) fn usage_failure(code: &'static str, line: &str) -> ExpectedFailure {
+    ExpectedFailure {
+        exit: 2,
+        code,
+        line: line.to_owned(),
+    }
+}
+
+pub(crate) async fn run_to_exit(mut command: Command) -> Output {
+    let output = timeout(WAIT_TIMEOUT, command.output()).await;
+    output.expect("it ends by itself").unwrap()
+}
+
+/// Runs a command with and without `--json`. Asserts that both runs report `expected` on standard
+/// error and print nothing else.
+pub(crate) async fn assert_fails_with(
+    command: impl Fn(&[&str]) -> Command,
+    expected: &ExpectedFailure,
+) {
+    let text = run_to_exit(command(&[])).await;
+    let json = run_to_exit(command(&["--json"])).await;
+
+    let ExpectedFailure { exit, code, line } = expected;
+    let said = String::from_utf8(text.stderr).unwrap();
+    assert_eq!(said, format!("highwater: {line}\n"));
+    assert_eq!(text.status.code(), Some(*exit), "{said}");
+    assert_eq!(text.stdout, b"", "{said}");
+    let said = String::from_utf8(json.stderr).unwrap();
+    let error: Value =
+        serde_json::from_str(&said).unwrap_or_else(|error| panic!("{error}: {said}"));
+    assert_eq!(error["error"]["text"], *line);
+    assert_eq!(error["error"]["exit"], *exit, "{said}");
+    assert_eq!(error["error"]["code"], *code, "{said}");
+    assert_eq!(json.status.code(), Some(*exit), "{said}");
+    assert_eq!(json.stdout, b"", "{said}");
+}
+
+/// Returns every path under `path` with its mode and contents. The contents of a symlink are its
+/// target.
+pub(crate) fn read_tree(path: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
+    let mut found = BTreeMap::new();
+    let mut open = vec![path.to_path_buf()];
+    while let Some(at) = open.pop() {
+        let metadata = fs::symlink_metadata(&at).unwrap();
+        let content = if metadata.is_symlink() {
+            fs::read_link(&at)
+                .unwrap()
+                .into_os_string()
+                .into_encoded_bytes()
+        } else if metadata.is_dir() {
+            open.extend(
+                fs::read_dir(&at)
+                    .unwrap()
+                    .map(|entry| entry.unwrap().path()),
+            );
+            Vec::new()
+        } else {
+            fs::read(&at).unwrap()
+        };
+        found.insert(at, (metadata.permissions().mode(), content));
+    }
+    found
+}
+
+/// Asserts that the tree under `path` still equals `before`.
+#[track_caller]
+pub(crate) fn assert_unchanged(path: &Path, before: &BTreeMap<PathBuf, (u32, Vec<u8>)>) {
+    let after = read_tree(path);
+    let names: BTreeSet<&PathBuf> = before.keys().chain(after.keys()).collect();
+    let differ = |name: &&PathBuf| before.get(*name) != after.get(*name);
+    let changed: Vec<&PathBuf> = names.into_iter().filter(differ).collect();
+    assert!(
+        changed.is_empty(),
+        "what was to stay as it was is changed: {changed:?}"
+    );
+}
+
+/// Copies a directory recursively.
+pub(crate) fn copy_tree(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy_tree(&entry.path(), &target);
+        } else {
+            fs::copy(entry.path(), target).unwrap();
+        }
+    }
+}
+
+/// A node process, killed on drop.
+pub(crate) struct Node {
+    pub(crate) child: Child,
+    pub(crate) stderr: PathBuf,
+}
+
+impl Node {
+    /// Starts a node whose standard error goes to a file.
+    pub(crate) fn start<S: AsRef<OsStr>>(
+        stderr: &Path,
+        arguments: impl IntoIterator<Item = S>,
+    ) -> Self {
+        let log = fs::File::create(stderr).unwrap();
+        let child = highwater_command(arguments).stderr(log).spawn().unwrap();
+        let stderr = stderr.to_path_buf();
+        Self { child, stderr }
+    }
+
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(&self.stderr).unwrap()
+    }
+
+    /// Waits until `text` occurs exactly `times` times in the node's log.
+    pub(crate) async fn wait_until_logged(&self, text: &str, times: usize) {
+        wait_until(text, async || self.log().matches(text).count() == times).await;
+    }
+
+    /// Waits until the node has this file or directory open.
+    pub(crate) async fn wait_until_opened(&mut self, path: &Path) {
+        let files = format!("/proc/{}/fd", self.child.id().unwrap());
+        wait_until("it is opened", async || {
+            if let Some(status) = self.child.try_wait().unwrap() {
+                panic!("the node ended by itself, {status}: {}", self.log());
+            }
+            let mut files = fs::read_dir(&files).into_iter().flatten().flatten();
+            files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == path))
+        })
+        .await;
+    }
+
+    /// Waits until the node exits with code 1, and returns its log.
+    pub(crate) async fn wait_until_failed(mut self) -> String {
+        let Ok(status) = timeout(WAIT_TIMEOUT, self.child.wait()).await else {
+            panic!("the node keeps running: {}", self.log());
+        };
+        assert_eq!(status.unwrap().code(), Some(1), "{}", self.log());
+        self.log()
+    }
+
+    /// Sends SIGTERM and waits for the node to exit.
+    pub(crate) async fn terminate(self) -> ExitStatus {
+        self.stop_with(Signal::TERM).await
+    }
+
+    /// Sends `signal` and waits for the node to exit.
+    pub(crate) async fn stop_with(mut self, signal: Signal) -> ExitStatus {
+        let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
+        kill_process(pid, signal).unwrap();
+        let Ok(run_to_exit) = timeout(WAIT_TIMEOUT, self.child.wait()).await else {
+            panic!("{signal:?} does not end the node: {}", self.log());
+        };
+        run_to_exit.unwrap()
+    }
+
+    /// Kills the node with SIGKILL.
+    pub(crate) async fn kill(mut self) {
+        self.child.kill().await.unwrap();
+    }
+}
+
+/// Polls until `holds` returns `true`. Panics with `what` on timeout.
+pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+    while !holds().await {
+        assert!(std::time::Instant::now() < deadline, "in vain: {what}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the node with this data directory is ready, and returns its URL.
+pub(crate) async fn wait_until_ready(data_dir: &Path) -> String {
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let file = data_dir.join("ready.json");
+    let mut url = String::new();
+    wait_until("the node is ready", async || {
+        let Ok(text) = fs::read_to_string(&file) else {
+            return false;
+        };
+        let ready: Value = serde_json::from_str(&text).unwrap();
+        url = format!("http://{}", ready["api"].as_str().unwrap());
+        let answer = http.get(format!("{url}/readyz")).send().await;
+        answer.is_ok_and(|answer| answer.status().is_success())
+    })
+    .await;
+    url
+}
+
+/// Creates `photos` if necessary and leases three values from it.
+pub(crate) async fn lease_photos(urls: &[String]) -> Grant {
+    let client = Client::builder().nodes(urls).build().unwrap();
+    let name = "photos".parse().unwrap();
+    client
+        .create_sequence(&name, &CreateBody::default())
+        .await
+        .unwrap();
+    client.lease(&name, RangeCount::constant(3)).await.unwrap()
+}
+
+/// Runs a node, leases from it once and stops it. Returns its data directory.
+pub(crate) async fn populated_data_dir(directory: &Path, name: &str) -> PathBuf {
+    let data_dir = directory.join(name);
+    let node = Node::start(&directory.join("made.log"), serve_args(&data_dir));
+    lease_photos(&[wait_until_ready(&data_dir).await]).await;
+    assert!(node.terminate().await.success());
+    data_dir
+}
+
+/// Starts a node with `ports[0]` as its API port and `ports[1]` as its peer port.
+pub(crate) fn start_on_ports(ports: &[ClaimedPort], log: &Path, data_dir: &Path) -> Node {
+    let (api, peer) = (
+        ports[0].address().to_string(),
+        ports[1].address().to_string(),
+    );
+    let mut arguments = os_args(&[
+        "serve",
+        "--listen",
+        &api,
+        "--peer-listen",
+        &peer,
+        "--data-dir",
+    ]);
+    arguments.push(data_dir.into());
+    Node::start(log, arguments)
+}
+
+/// Writes a cluster file for these node ids. The ports stay claimed until the result is dropped.
+#[must_use]
+pub(crate) fn cluster_file(path: &Path, ids: &[u64]) -> Vec<ClaimedPort> {
+    let ports = ClaimedPort::claim(2 * ids.len()).unwrap();
+    let mut text = "[cluster]\nname = \"local\"\n".to_owned();
+    for (id, ports) in ids.iter().zip(ports.chunks(2)) {
+        let (api, peer) = (ports[0].address(), ports[1].address());
+        text.push_str(&format!(
+            "[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n"
+        ));
+    }
+    fs::write(path, text).unwrap();
+    ports
+}
+
+/// Returns the arguments for `serve` as node `node` of the cluster in `file`.
+pub(crate) fn member_args(file: &Path, node: u64, data_dir: &Path) -> Vec<OsString> {
+    let mut arguments = os_args(&["serve", "--node", &node.to_string(), "--cluster"]);
+    arguments.extend([file.into(), "--data-dir".into(), data_dir.into()]);
+    arguments
+}

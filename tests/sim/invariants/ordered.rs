@@ -1,8 +1,0 @@
-//! Ordering (I2): a lease requested after a grant was received returns higher values.
-
-use super::CheckedRun;
-use crate::history::ViolationKind;
-
-pub(super) fn violations(judged: &CheckedRun<'_>) -> Vec<String> {
-    judged.violations_of(&[ViolationKind::Order])
-}
