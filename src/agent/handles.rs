@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use highwater_client::{Client, OpenError, Sequence};
 use highwater_common::sequence::{Range, SequenceName};
+use highwater_common::sync::IgnorePoison as _;
 use tokio::task::JoinSet;
 
 use super::error::RequestError;
@@ -112,7 +113,7 @@ impl Handles {
     }
 
     fn open(&self) -> MutexGuard<'_, BTreeMap<SequenceName, Entry>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().ignore_poison()
     }
 }
 

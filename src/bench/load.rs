@@ -4,11 +4,12 @@
 use std::panic::resume_unwind;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use highwater_client::ClientError;
 use highwater_common::sequence::{RangeCount, SequenceName};
+use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, consume_budget};
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -136,7 +137,7 @@ impl Run {
 
     fn tally(&self) -> MutexGuard<'_, Tally> {
         // Poisoning can be ignored: a panic in any task ends the run.
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tally.lock().ignore_poison()
     }
 
     /// Sends each request's due time to the clients when that time arrives.

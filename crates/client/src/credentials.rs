@@ -2,9 +2,10 @@
 //! can be rotated without restarting the worker.
 
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock};
+use std::sync::RwLock;
 
 use highwater_common::secrets::{self, SecretError, TokenSecret};
+use highwater_common::sync::IgnorePoison as _;
 use reqwest::header::HeaderValue;
 
 /// The client's token, if it has one.
@@ -53,10 +54,7 @@ impl Credentials {
 
     /// Returns the value of the `Authorization` header.
     pub(crate) fn authorization(&self) -> Option<HeaderValue> {
-        self.authorization
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.authorization.read().ignore_poison().clone()
     }
 
     /// Reloads the token file after a node rejected a token. Returns whether the file holds a
@@ -68,10 +66,7 @@ impl Credentials {
         let Some(Ok(token)) = token else { return false };
         let reloaded = header(&token);
         let has_changed = reloaded.as_ref() != rejected;
-        *self
-            .authorization
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = reloaded;
+        *self.authorization.write().ignore_poison() = reloaded;
         has_changed
     }
 }

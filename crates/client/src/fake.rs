@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName, Settings};
+use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::{
     AdvanceBody, AdvancedBody, CreateBody, GrantBody, GrantsBody, KEY_HEADER, LeaseBody,
     LeasePartBody, Number, Problem, ProblemOutcome, REPLAYED_HEADER, SequenceBody,
@@ -124,7 +125,7 @@ impl FakeCluster {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 }
 

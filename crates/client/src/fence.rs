@@ -9,9 +9,10 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use highwater_common::sequence::SequenceName;
+use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::GrantBody;
 
 use crate::{ClientError, Grant};
@@ -184,7 +185,7 @@ impl Fence {
 
     fn lock(&self) -> MutexGuard<'_, FenceState> {
         // Poisoning is harmless, because no update can panic halfway.
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock().ignore_poison()
     }
 }
 

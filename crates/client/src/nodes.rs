@@ -7,9 +7,10 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
+use highwater_common::sync::IgnorePoison as _;
 use rand::Rng;
 use reqwest::Url;
 use tokio::time::Instant;
@@ -183,7 +184,7 @@ impl Nodes {
     /// Returns the nodes that a call may use: the known nodes, except those of another cluster.
     pub(crate) fn usable(&self) -> Arc<NodeList> {
         let known = self.known();
-        let excluded = self.excluded.read().unwrap_or_else(PoisonError::into_inner);
+        let excluded = self.excluded.read().ignore_poison();
         if excluded.is_empty() {
             return known;
         }
@@ -203,7 +204,7 @@ impl Nodes {
     /// Replaces the set of nodes that belong to another cluster.
     pub(crate) fn exclude(&self, nodes: Vec<NodeUrl>) {
         let excluded = self.excluded.write();
-        *excluded.unwrap_or_else(PoisonError::into_inner) = nodes;
+        *excluded.ignore_poison() = nodes;
     }
 
     /// Makes sticky calls begin at this node.
@@ -215,7 +216,7 @@ impl Nodes {
 
     /// Returns the configured nodes, followed by the learned ones.
     pub(crate) fn known(&self) -> Arc<NodeList> {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read().ignore_poison();
         Arc::clone(&known)
     }
 
@@ -239,7 +240,7 @@ impl Nodes {
                 known.rest.push(member);
             }
         }
-        *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(known);
+        *self.known.write().ignore_poison() = Arc::new(known);
     }
 
     /// Returns the node order for one call.

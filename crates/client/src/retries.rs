@@ -5,9 +5,10 @@
 //! (GCRA) of ITU-T I.371. A single timestamp records how far the retries are ahead of the allowed
 //! rate.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
 /// The burst size. It is large because all in-flight calls of a worker retry together when a node
@@ -26,7 +27,7 @@ pub(crate) struct RetryLimiter {
 impl RetryLimiter {
     /// Reserves one retry and returns the earliest time at which it may be sent.
     pub(crate) fn reserve(&self, now: Instant) -> Instant {
-        let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut full_at = self.full_at.lock().ignore_poison();
         let next = full_at.map_or(now, |full_at| full_at.max(now)) + RETRY_INTERVAL;
         *full_at = Some(next);
         let burst = RETRY_INTERVAL * RETRIES_MAX;

@@ -2,8 +2,10 @@
 
 use std::convert::Infallible;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use highwater_common::sync::IgnorePoison as _;
 
 use crate::cluster_check::{CheckLock, ClusterCheck};
 use crate::connections::{Connections, Security};
@@ -88,7 +90,7 @@ impl Client {
     /// Returns the calling process's background thread, and starts it if necessary.
     pub(crate) fn background(&self) -> Result<Arc<Background>, OpenError> {
         let background = self.state().background.lock();
-        let mut background = background.unwrap_or_else(PoisonError::into_inner);
+        let mut background = background.ignore_poison();
         Ok(Arc::clone(match &*background {
             Some(background) => background,
             None => background.insert(Background::start(self)?),

@@ -4,5 +4,6 @@
 
 pub mod secrets;
 pub mod sequence;
+pub mod sync;
 pub mod trust;
 pub mod wire;

@@ -6,7 +6,7 @@ use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock, RwLock};
 use std::time::SystemTime;
 
 use rustls::client::WebPkiServerVerifier;
@@ -18,6 +18,8 @@ use rustls::{
     AlertDescription, CertificateError, DigitallySignedStruct, Error as TlsError, RootCertStore,
     SignatureScheme,
 };
+
+use crate::sync::IgnorePoison as _;
 
 /// The maximum size of a certificate file. A full system CA bundle has a few hundred KiB.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -146,9 +148,7 @@ impl CaFileVerifier {
 
     fn verifier(&self) -> Arc<WebPkiServerVerifier> {
         // Clone in one statement, so that the read lock is released before the write lock is taken.
-        let known = (self.current.read())
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let known = (self.current.read()).ignore_poison().clone();
         if known.file_version == file_version(&self.path) {
             return known.verifier;
         }
@@ -158,7 +158,7 @@ impl CaFileVerifier {
             return known.verifier;
         };
         let verifier = Arc::clone(&new.verifier);
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *self.current.write().ignore_poison() = new;
         verifier
     }
 }

@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use highwater_common::sync::IgnorePoison as _;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::flow::{Flow, FlowFault};
@@ -50,7 +51,7 @@ impl Flows {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), Flow>> {
         // No code panics while holding this lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 
@@ -73,7 +74,7 @@ impl Callers {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
         // No code panics while holding this lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 

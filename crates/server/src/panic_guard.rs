@@ -11,7 +11,9 @@ use std::cell::Cell;
 use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
+
+use highwater_common::sync::IgnorePoison as _;
 
 /// The prefix of sled's thread names.
 const SLED_THREADS: &str = "sled-";
@@ -94,7 +96,7 @@ impl Drop for Guard {
 }
 
 fn caught() -> MutexGuard<'static, Option<String>> {
-    CAUGHT.lock().unwrap_or_else(PoisonError::into_inner)
+    CAUGHT.lock().ignore_poison()
 }
 
 fn describe(info: &PanicHookInfo<'_>) -> String {

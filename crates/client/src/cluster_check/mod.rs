@@ -9,8 +9,9 @@
 
 mod probe;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
+use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::ProblemCode;
 use tokio::time::{Instant, timeout_at};
 
@@ -80,7 +81,7 @@ impl ClusterCheck {
 
     fn status(&self) -> Option<MutexGuard<'_, Status>> {
         let status = self.status.as_ref()?.lock();
-        Some(status.unwrap_or_else(PoisonError::into_inner))
+        Some(status.ignore_poison())
     }
 }
 

@@ -2,9 +2,10 @@
 //! refill task.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use highwater_common::sequence::{Range, RangeCount, SequenceName};
+use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -77,9 +78,7 @@ impl Handle {
     }
 
     pub(super) async fn close(&self) -> Vec<Range> {
-        let running = (self.refill.lock())
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let running = (self.refill.lock()).ignore_poison().take();
         let (Some(running), Some(final_cursor)) = (running, self.supply.close()) else {
             return Vec::new();
         };

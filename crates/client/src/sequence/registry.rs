@@ -1,9 +1,10 @@
 //! A client's open handles by sequence name, so that a change to a sequence reaches their buffers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use highwater_common::sequence::{Range, SequenceName};
+use highwater_common::sync::IgnorePoison as _;
 
 use super::supply::Supply;
 
@@ -53,7 +54,7 @@ impl Registry {
     }
 
     fn lock(&self) -> MutexGuard<'_, Supplies> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 

@@ -5,10 +5,11 @@
 
 use std::mem;
 use std::num::NonZeroU64;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
+use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::{Notify, oneshot};
 
 use super::buffer::{Allocation, Buffer, Cursor, Empty, Piece};
@@ -285,11 +286,11 @@ impl Supply {
     }
 
     fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock().ignore_poison()
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock().ignore_poison()
     }
 }
 

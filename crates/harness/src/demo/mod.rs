@@ -13,9 +13,10 @@ mod stats;
 pub mod view;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use highwater_common::sync::IgnorePoison as _;
 use highwater_history::{Checker, GapRule, Report, Source, Verdict};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -162,5 +163,5 @@ async fn record(
 
 /// Locks the statistics. Ignores poisoning, because a panic exits the process.
 fn lock_stats(stats: &Mutex<Stats>) -> std::sync::MutexGuard<'_, Stats> {
-    stats.lock().unwrap_or_else(PoisonError::into_inner)
+    stats.lock().ignore_poison()
 }

@@ -4,10 +4,11 @@
 //! snapshots go to Raft, and forwarded batches go to the proposer's queue.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use highwater_common::sync::IgnorePoison as _;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
@@ -37,11 +38,11 @@ impl LastAppend {
     }
 
     pub(super) fn at(&self) -> Option<Instant> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock().ignore_poison()
     }
 
     fn touch(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.lock().ignore_poison() = Some(Instant::now());
     }
 }
 

@@ -6,12 +6,13 @@
 //! leave the log's size in bytes unbounded: the first with large batches, the second with one slow
 //! or hanging disk.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::ready;
 use futures::stream::{once, select};
 use futures::{Stream, StreamExt};
+use highwater_common::sync::IgnorePoison as _;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::NetworkError;
 use tokio::time::sleep;
@@ -192,6 +193,6 @@ impl StreamProgress {
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<Option<LogId>>> {
         // No code panics while holding this lock.
-        self.matched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.matched.lock().ignore_poison()
     }
 }

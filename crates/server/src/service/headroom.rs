@@ -6,10 +6,11 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use highwater_common::sequence::SequenceName;
+use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, sleep};
 
 use crate::consensus::Consensus;
@@ -174,11 +175,7 @@ impl HeadroomMonitor {
 
     /// Returns the cached scan if it is still valid, and otherwise scans all sequences.
     pub(crate) async fn overview(&self) -> Arc<Overview> {
-        let last = self
-            .last
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let last = self.last.lock().ignore_poison().clone();
         if let Some(last) = last.filter(|last| Instant::now() < last.until) {
             return last.overview;
         }
@@ -191,7 +188,7 @@ impl HeadroomMonitor {
             overview: Arc::clone(&overview),
             until: Instant::now() + started.elapsed() * SCAN_CACHE_FACTOR,
         };
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(cached);
+        *self.last.lock().ignore_poison() = Some(cached);
         overview
     }
 

@@ -10,8 +10,9 @@
 //! A node sees only its own requests. It assumes that every other member has admitted as many.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
+use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::ProblemOutcome;
 use tokio::time::Instant;
 
@@ -112,7 +113,7 @@ impl KeyShares {
     /// Returns true if the next entry is likely to find space for `ranges` more ranges in the
     /// table.
     pub(super) fn has_room(&self, table: &Table, ranges: usize) -> bool {
-        lock(&self.state).stored(table) + ranges <= KEY_GRANTS_MAX
+        self.state.lock().ignore_poison().stored(table) + ranges <= KEY_GRANTS_MAX
     }
 
     fn admit<'a>(
@@ -123,7 +124,10 @@ impl KeyShares {
     ) -> Option<Charge<'a>> {
         let members = table.nodes().iter().filter(|(_, node)| node.member);
         let members = members.count().max(1);
-        let (mut state, mut used) = (lock(&self.state), lock(&usage.0));
+        let (mut state, mut used) = (
+            self.state.lock().ignore_poison(),
+            usage.0.lock().ignore_poison(),
+        );
         let second = self.second();
         let own = used.total(second, RECENT_SECONDS) + ranges;
         let pending = state.in_flight + state.unknown.total(second, UNKNOWN_SECONDS) + ranges;
@@ -172,14 +176,18 @@ impl Charge<'_> {
         };
         self.is_unknown = false;
         if !is_stored {
-            lock(&self.usage.0).remove(self.second, self.ranges);
+            self.usage
+                .0
+                .lock()
+                .ignore_poison()
+                .remove(self.second, self.ranges);
         }
     }
 }
 
 impl Drop for Charge<'_> {
     fn drop(&mut self) {
-        let mut state = lock(&self.shares.state);
+        let mut state = self.shares.state.lock().ignore_poison();
         state.in_flight -= self.ranges;
         if self.is_unknown {
             state.unknown.add(self.shares.second(), self.ranges);
@@ -206,11 +214,6 @@ impl PerSecond {
             *sum -= count;
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while the lock is held.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

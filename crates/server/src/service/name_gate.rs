@@ -4,12 +4,13 @@
 //! like older versions, so this node checks the admin reserve before it proposes, and raises the
 //! level once the table is large.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use highwater_common::sequence::TokenName;
+use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::{SequenceLimitBody, SetSequenceLimitBody};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
@@ -73,10 +74,7 @@ impl NameGate {
             return false;
         }
         // Nothing panics while the lock is held.
-        let mut last = self
-            .last_raise
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_raise.lock().ignore_poison();
         let due = last.is_none_or(|last| RAISE_INTERVAL <= last.elapsed());
         if due {
             *last = Some(Instant::now());

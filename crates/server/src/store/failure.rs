@@ -1,8 +1,9 @@
 //! Carries a fatal store error to the task that exits the process.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::oneshot;
 
 use crate::table::{FeatureLevel, UnsupportedLevel};
@@ -48,7 +49,7 @@ impl FailureSender {
     }
 
     fn send_first(&self, failure: StoreFailure) {
-        let first = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let first = self.0.lock().ignore_poison().take();
         if let Some(first) = first {
             // If the receiver is gone, the process is already exiting.
             first.send(failure).ok();

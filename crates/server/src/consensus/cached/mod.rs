@@ -20,9 +20,10 @@ mod pause;
 mod sequence_windows;
 mod windows;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::future::join_all;
+use highwater_common::sync::IgnorePoison as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
@@ -107,7 +108,7 @@ impl WindowCache {
 
     fn windows(&self) -> MutexGuard<'_, Windows> {
         // No code panics while holding this lock.
-        self.windows.lock().unwrap_or_else(PoisonError::into_inner)
+        self.windows.lock().ignore_poison()
     }
 
     async fn next_requests(&self) -> (Leadership, Vec<ReservationRequest>) {

@@ -11,11 +11,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
+use highwater_common::sync::IgnorePoison as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
@@ -234,7 +235,7 @@ struct Waiters {
 impl Waiters {
     fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<u64, oneshot::Sender<Bytes>>>> {
         // No operation under this lock can leave the map inconsistent.
-        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.senders.lock().ignore_poison()
     }
 
     fn register(&self, id: u64) -> Result<oneshot::Receiver<Bytes>, SendError> {

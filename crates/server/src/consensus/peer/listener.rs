@@ -13,9 +13,10 @@ use std::fmt::Display;
 use std::io;
 use std::mem::discriminant;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -213,10 +214,7 @@ impl<S: PeerService> PeerAcceptor<S> {
         // with every attempt.
         let key = format!("{peer} {:?}", discriminant(reason));
         // No code panics while holding this lock.
-        let mut log_throttle = self
-            .log_throttle
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut log_throttle = self.log_throttle.lock().ignore_poison();
         if log_throttle.is_due(&key, Instant::now()) {
             warn!(%peer, error = %reason, "peer refused");
             self.audit_refusal(peer, reason);

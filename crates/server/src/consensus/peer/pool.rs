@@ -4,8 +4,9 @@
 //! peer's RPC server. A failed call is always classified as either not sent or of unknown outcome.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::frame::Limits;
@@ -243,18 +244,12 @@ impl Peers {
 
     fn address_book(&self) -> MutexGuard<'_, AddressBook> {
         // No code panics while holding this lock.
-        self.shared
-            .address_book
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shared.address_book.lock().ignore_poison()
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Member, Arc<Link>)>> {
         // No operation under this lock can leave the map inconsistent.
-        self.shared
-            .links
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shared.links.lock().ignore_poison()
     }
 }
 

@@ -15,8 +15,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use highwater_common::sync::IgnorePoison as _;
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::StreamAppendError;
 use serde::{Deserialize, Serialize};
@@ -332,14 +333,12 @@ impl RollbackGuard {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerState>> {
         // No code panics while holding this lock.
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock().ignore_poison()
     }
 
     fn duplicate_since(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
         // No code panics while holding this lock.
-        self.duplicate_since
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.duplicate_since.lock().ignore_poison()
     }
 }
 

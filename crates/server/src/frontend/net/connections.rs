@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
+use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tower_service::Service;
@@ -124,7 +125,7 @@ fn evict_longest_idle(open: &BTreeMap<u64, Arc<ConnectionState>>) -> Option<u64>
 impl Shared {
     fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ConnectionState>>> {
         // Nothing panics while the lock is held.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().ignore_poison()
     }
 
     fn next(&self) -> u64 {
@@ -189,10 +190,7 @@ impl ConnectionPermit {
             return Ok(());
         }
         // Nothing panics while the lock is held, and only this connection takes it.
-        let mut token_permit = self
-            .token_permit
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut token_permit = self.token_permit.lock().ignore_poison();
         if !token_permit
             .as_ref()
             .is_some_and(|token_permit| token_permit.belongs_to(quota))

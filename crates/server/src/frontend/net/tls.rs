@@ -2,12 +2,13 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::to_bytes;
 use axum::response::IntoResponse;
+use highwater_common::sync::IgnorePoison as _;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, copy, sink};
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
@@ -51,11 +52,7 @@ impl TlsAcceptor {
     /// or if newer handshakes evict this one.
     pub(crate) async fn accept(&self, stream: TrackedStream) -> io::Result<Stream> {
         // Nothing panics while the lock is held.
-        let cancellation = self
-            .handshakes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .begin();
+        let cancellation = self.handshakes.lock().ignore_poison().begin();
         let _guard = cancellation.clone().drop_guard();
         let opened = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream));
         match cancellation.run_until_cancelled(opened).await {

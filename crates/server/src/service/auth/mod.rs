@@ -15,7 +15,7 @@ mod token_cache;
 
 use std::fmt;
 use std::future::{Ready, ready};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 use axum::extract::Request;
 use axum::handler::Handler;
@@ -24,6 +24,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
+use highwater_common::sync::IgnorePoison as _;
 use smol_str::SmolStr;
 use tokio::time::Instant;
 
@@ -89,20 +90,12 @@ impl Authenticator {
     /// Returns the token cache, rebuilding it first if the table's tokens have changed.
     pub(crate) fn token_cache(&self, tables: &TableReader) -> Arc<TokenCache> {
         // Nothing panics while the lock is held.
-        let known = Arc::clone(
-            &self
-                .token_cache
-                .read()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        let known = Arc::clone(&self.token_cache.read().ignore_poison());
         if known.changes() == tables.token_changes() {
             return known;
         }
         let known = Arc::new(known.rebuild(&tables.tokens()));
-        *self
-            .token_cache
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Arc::clone(&known);
+        *self.token_cache.write().ignore_poison() = Arc::clone(&known);
         known
     }
 }

@@ -5,10 +5,11 @@
 //! blocked.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use highwater_common::sync::IgnorePoison as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -154,10 +155,7 @@ impl IoTimer {
     }
 
     fn timer_state(&self) -> MutexGuard<'_, TimerState> {
-        self.0
-            .timer_state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.timer_state.lock().ignore_poison()
     }
 }
 

@@ -10,8 +10,9 @@ pub(super) mod report;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use highwater_common::sync::IgnorePoison as _;
 use openraft::entry::RaftEntry;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
@@ -245,7 +246,7 @@ struct Parts {
 
 impl Parts {
     fn lock(parts: &Mutex<Self>) -> std::sync::MutexGuard<'_, Self> {
-        parts.lock().unwrap_or_else(PoisonError::into_inner)
+        parts.lock().ignore_poison()
     }
 
     /// Records that a part is unreadable. Keeps only the first error for each part.

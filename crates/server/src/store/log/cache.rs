@@ -10,8 +10,9 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use highwater_common::sync::IgnorePoison as _;
 use openraft::entry::RaftEntry;
 
 use super::size::{LogSpan, RecordSizes};
@@ -81,7 +82,7 @@ impl SharedLog {
     /// Locks the cache. No caller panics while modifying it, so a poisoned lock still holds
     /// consistent data.
     pub(crate) fn cache(&self) -> MutexGuard<'_, LogCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().ignore_poison()
     }
 }
 

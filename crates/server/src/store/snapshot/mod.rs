@@ -10,8 +10,9 @@ mod header;
 pub(super) mod receiver;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use highwater_common::sync::IgnorePoison as _;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::Snapshot;
 use openraft::type_config::alias::SnapshotOf;
@@ -141,7 +142,7 @@ impl CurrentSnapshot {
 
     fn lock(&self) -> MutexGuard<'_, Option<SnapshotFile>> {
         // No code panics while holding this lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 

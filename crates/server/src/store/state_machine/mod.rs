@@ -13,10 +13,11 @@ pub(super) mod usage_rate;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use futures::{Stream, StreamExt as _};
 use highwater_common::sequence::SequenceName;
+use highwater_common::sync::IgnorePoison as _;
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -140,9 +141,7 @@ impl TableReader {
 
     fn lock_state_hashes(&self) -> MutexGuard<'_, VecDeque<(u64, StateHash)>> {
         // No code panics while holding this lock.
-        self.state_hashes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.state_hashes.lock().ignore_poison()
     }
 
     /// Returns how far marks were raised without granting values.
@@ -152,9 +151,7 @@ impl TableReader {
 
     fn lock_skipped_values(&self) -> MutexGuard<'_, SkippedValues> {
         // No code panics while holding this lock.
-        self.skipped_values
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.skipped_values.lock().ignore_poison()
     }
 
     #[cfg(test)]
@@ -169,12 +166,12 @@ impl TableReader {
 
     fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         // The lock is poisoned only by a violated invariant, and that panic exits the process.
-        read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.state.read().ignore_poison())
     }
 
     /// Modifies the state under the write lock.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write().ignore_poison();
         let changed = change(&mut state);
         let token_changes = state.table.tokens().changes();
         self.token_changes.store(token_changes, Ordering::Release);

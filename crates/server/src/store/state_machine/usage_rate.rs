@@ -8,10 +8,11 @@
 //! A sample holds only names and marks. Keeping a clone of the table instead would force the state
 //! machine to copy every part that it changes, and both copies would stay in memory.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use highwater_common::sequence::SequenceName;
+use highwater_common::sync::IgnorePoison as _;
 use imbl::OrdMap;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -184,7 +185,7 @@ impl RateTracker {
 
     fn lock(&self) -> MutexGuard<'_, Samples> {
         // No code panics while holding this lock.
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+        self.samples.lock().ignore_poison()
     }
 }
 

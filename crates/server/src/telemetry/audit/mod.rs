@@ -11,8 +11,10 @@ mod queue;
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
+
+use highwater_common::sync::IgnorePoison as _;
 
 pub use self::event::Event;
 pub(crate) use self::event::RequestRecord;
@@ -98,7 +100,7 @@ impl Audit {
 impl Log {
     fn admit_refusal(&self) -> bool {
         // Nothing panics while the lock is held.
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = self.refusals.lock().ignore_poison();
         refusals.try_acquire(Instant::now())
     }
 }

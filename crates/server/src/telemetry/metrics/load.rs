@@ -1,9 +1,10 @@
 //! The node's load over the last few seconds, as shown in the cluster status.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use highwater_common::sync::IgnorePoison as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -70,7 +71,7 @@ impl LoadSampler {
         loop {
             ticks.tick().await;
             let sample = self.sample();
-            let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut samples = self.samples.lock().ignore_poison();
             samples.push_back(sample);
             if SAMPLES < samples.len() {
                 samples.pop_front();
@@ -80,7 +81,7 @@ impl LoadSampler {
 
     /// Returns the recent load. During the first second, only the uptime is set.
     pub(crate) fn load(&self) -> Load {
-        let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        let samples = self.samples.lock().ignore_poison();
         let idle = Load {
             uptime_seconds: self.started.elapsed().as_secs(),
             ..Load::default()

@@ -13,9 +13,10 @@ mod quorum;
 
 use std::collections::BTreeSet;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use highwater_common::sync::IgnorePoison as _;
 use openraft::ServerState;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -97,13 +98,11 @@ impl LeaderCheck {
     }
 
     fn last_success(&self) -> MutexGuard<'_, Option<Instant>> {
-        let last = self.0.last_success.lock();
-        last.unwrap_or_else(PoisonError::into_inner)
+        self.0.last_success.lock().ignore_poison()
     }
 
     fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
-        let waiters = self.0.waiters.lock();
-        waiters.unwrap_or_else(PoisonError::into_inner)
+        self.0.waiters.lock().ignore_poison()
     }
 }
 
