@@ -174,16 +174,10 @@ impl Client {
             }
             sleep_until(candidate.not_before).await;
             history.attempts += 1;
-            let attempt_budget = attempt_budget(rotation.others(), history.attempts, deadline);
+            let budget = attempt_budget(rotation.others(), history.attempts, deadline);
             let authorization = shared.credentials.authorization();
-            let exchange = self.attempt(
-                (&request, &authorization),
-                attempt_budget,
-                candidate.url,
-                deadline,
-            );
-            let exchange = exchange.await;
-            let retry_after = match exchange {
+            let attempt = self.attempt((&request, &authorization), budget, candidate.url, deadline);
+            let retry_after = match attempt.await {
                 AttemptOutcome::Success(response) => {
                     rotation.record_response(candidate);
                     return Ok(response);

@@ -45,6 +45,9 @@ pub enum Security {
 impl Security {
     /// Returns a TLS configuration that trusts the CAs in the given file, or the system trust store
     /// if there is no file.
+    ///
+    /// # Errors
+    /// [`BuildError`] if the CA file is unusable or TLS cannot be configured.
     pub fn tls(ca_file: Option<&Path>) -> Result<Self, BuildError> {
         let config = ClientConfig::builder_with_provider(trust::provider());
         let config = config
@@ -93,6 +96,9 @@ impl Connections {
 
     /// Creates pools that open a new connection for each request, because an idle connection may
     /// lead to a process that has exited.
+    ///
+    /// # Errors
+    /// [`BuildError::Http`] if the HTTP client cannot be built.
     pub fn without_keep_alive(deadline: Duration, security: &Security) -> Result<Self, BuildError> {
         Self::with_idle(0, deadline, security)
     }
@@ -126,6 +132,9 @@ impl Connections {
     }
 
     /// Sends a request and waits for the response headers.
+    ///
+    /// # Errors
+    /// Fails if the connection cannot be opened, or breaks before the response headers arrive.
     pub async fn send(&self, request: Request) -> Result<Response, SendError> {
         match &self.https {
             Some(https) if request.url().scheme() == "https" => {

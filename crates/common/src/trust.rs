@@ -54,7 +54,10 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)
 }
 
-/// Reads a whole file. Fails if it is larger than `FILE_BYTES_MAX`.
+/// Reads a whole file.
+///
+/// # Errors
+/// Fails if the file cannot be read or is larger than `FILE_BYTES_MAX`.
 pub fn read_bounded(mut file: File) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.by_ref().take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
@@ -138,7 +141,10 @@ struct LoadedCaFile {
 }
 
 impl CaFileVerifier {
-    /// Loads the file. Fails if it contains no valid CA certificate.
+    /// Loads the file.
+    ///
+    /// # Errors
+    /// [`TrustError`] if the file cannot be read or contains no valid CA certificate.
     pub fn open(path: &Path) -> Result<Self, TrustError> {
         Ok(Self {
             path: path.to_owned(),

@@ -37,6 +37,9 @@ pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
 }
 
 /// Reads a secret file and parses it as a token.
+///
+/// # Errors
+/// [`SecretError`] if the file is unreadable, is accessible to other users, or holds no token.
 pub fn read_token(path: &Path) -> Result<TokenSecret, SecretError> {
     let text = read(path)?;
     text.parse().map_err(|source| SecretError::NoToken {
@@ -47,6 +50,9 @@ pub fn read_token(path: &Path) -> Result<TokenSecret, SecretError> {
 
 /// Returns the token in a file. If the file does not exist, creates it with a new token and
 /// owner-only permissions.
+///
+/// # Errors
+/// As for [`read_token`], and [`SecretError::Unwritable`] if the file cannot be created.
 pub fn read_or_create_token(path: &Path) -> Result<TokenSecret, SecretError> {
     match read_token(path) {
         Err(SecretError::Unreadable { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -72,6 +78,9 @@ pub struct StagedSecret {
 
 impl StagedSecret {
     /// Writes the secret to a temporary file and fsyncs it.
+    ///
+    /// # Errors
+    /// [`SecretError::Unwritable`] if the file cannot be written.
     pub fn write(path: &Path, secret: &str) -> Result<Self, SecretError> {
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{:016x}", rand::random::<u64>()));
@@ -87,14 +96,19 @@ impl StagedSecret {
         Ok(staged)
     }
 
-    /// Installs the secret at its destination. Fails if the destination exists, and leaves that
-    /// file unchanged.
+    /// Installs the secret at its destination, without replacing an existing file.
+    ///
+    /// # Errors
+    /// [`SecretError::Unwritable`] if the destination exists or cannot be created.
     pub fn install(self) -> Result<(), SecretError> {
         // Unlike a rename, a hard link never replaces an existing file.
         fs::hard_link(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
     }
 
     /// Atomically replaces the destination, so that a reader sees either the old or the new secret.
+    ///
+    /// # Errors
+    /// [`SecretError::Unwritable`] if the temporary file cannot be renamed.
     pub fn replace(self) -> Result<(), SecretError> {
         fs::rename(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
     }

@@ -38,6 +38,9 @@ pub struct ColumnOverflow {
 
 impl ColumnType {
     /// Returns `max_value` if one is given, and otherwise the largest value of the type.
+    ///
+    /// # Errors
+    /// [`ColumnOverflow`] if `max_value` does not fit the type.
     pub fn limit(self, max_value: Option<u64>) -> Result<u64, ColumnOverflow> {
         let limit = self.max_value;
         match max_value {

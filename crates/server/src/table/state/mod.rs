@@ -175,6 +175,10 @@ impl Table {
     }
 
     /// Returns the number of sequences, including retired ones.
+    #[expect(
+        clippy::len_without_is_empty,
+        reason = "a table without sequences still has other state"
+    )]
     pub fn len(&self) -> usize {
         self.sequences.len()
     }
