@@ -1,166 +1,192 @@
-//! Checks the import rules against the source: each layer may reference only the layers that its
-//! row allows.
+//! Checks the import rules inside the server crate and the root package. Cargo enforces the order
+//! of the crates.
 //!
-//! The check covers every path that starts with `crate`, `self`, `super`, or a name introduced by a
-//! `use` or `mod` in the same file. Files are read as tokens, so comments and strings are ignored.
-//! `lib.rs` is exempt, and a name that it re-exports counts as a reference to the module that
-//! defines it.
+//! Files are read as tokens, so comments and strings are ignored. Test code, `lib.rs` and `main.rs`
+//! may import anything.
+//!
+//! Each row of a table has a layer's name, its modules, and what it may import:
+//!
+//! - A module includes its submodules, except those that have their own row.
+//! - A path that starts with `::` is in another crate. Crates without a row are unrestricted.
+//! - An import names a layer in an earlier row, which rules out cycles. It includes the layers
+//!   nested in that name: `consensus` includes `consensus::peer`.
+//! - An import may instead name one type, such as `consensus::Consensus`, from any row.
 #![expect(clippy::unwrap_used, reason = "a broken checkout should stop the test")]
 
 mod source;
 
 use std::collections::BTreeMap;
 
-use source::references::References;
+/// The layers of the server crate, lowest first.
+///
+/// `cross_site` is the only module below the front ends that uses an HTTP crate, because the
+/// configuration holds the allowed origins. The row `frontend` may import nothing, so a new front
+/// end needs its own row.
+const SERVER: &str = "
+http_crates     | ::axum ::http ::http_body ::tower_service |
+client          | ::highwater_client |
+injected_bugs   | injected_bugs      |
+table           | table              | injected_bugs
+cross_site      | cross_site         | http_crates
+config          | config types       | table cross_site
+shared          | codec formats host panic_guard security tasks telemetry | table config
+store           | store              | injected_bugs table config shared
+consensus::peer | consensus::peer    | injected_bugs table config shared store
+consensus       | consensus          | injected_bugs table config shared store consensus::peer
+batcher         | batcher            | injected_bugs table config shared store consensus
+service         | service            | injected_bugs table config shared store consensus batcher
+frontend::net   | frontend::net      | http_crates table config shared service
+frontend::http  | frontend::http     | http_crates table cross_site config shared store consensus service frontend::net
+frontend        | frontend           |
+node            | node offline       | http_crates client table cross_site config shared store consensus batcher service frontend
+fuzzing         | fuzzing            | shared store consensus frontend
+";
 
-/// One row per layer: its name, its modules, and the layers it may import, which must be in earlier
-/// rows. A module includes its submodules, except those that have their own row (`server`,
-/// `server::store`).
-const LAYERS: &str = "
-guard     | panic_guard        |
-planted   | planted            |
-secrets   | secrets            |
-sequence  | sequence           | planted
-wire      | wire               | sequence
-history   | history            | sequence
-trust     | trust              |
-browsers  | browsers           |
-client    | client             | secrets sequence wire trust
-agent     | agent              | sequence wire browsers client
-node      | server::types server::formats server::codec server::host server::tasks server::config server::telemetry server::metrics server::events server::trace server::audit server::protection | secrets sequence trust browsers
-store     | server::store     | guard planted sequence node
-consensus | server::consensus | planted sequence node store
-batcher   | server::batcher   | planted sequence node store consensus
-api       | server::api       | secrets sequence wire trust browsers node store consensus batcher
-server    | server server::bootstrap server::engine server::error server::joining server::listening server::offline server::open_files server::sockets server::supervisor | secrets sequence wire browsers client node store consensus batcher api
-fuzzing   | fuzzing           | sequence wire history node store consensus api
-chaos     | chaos             | secrets sequence wire history client
-bench     | bench             | sequence wire client
-cli       | cli               | guard secrets sequence wire history trust browsers client agent node server chaos bench
-main      | main               | cli
+/// The layers of the root package, lowest first.
+const ROOT: &str = "
+history            | ::highwater_history            |
+harness            | ::highwater_harness            |
+server::cross_site | ::highwater_server::cross_site |
+server             | ::highwater_server             |
+agent              | agent                          | server::cross_site
+bench              | bench                          |
+cli                | cli                            | history harness server agent bench
+public_api         | chaos client fuzzing history wire | history harness server
 ";
 
 struct Layers {
     /// The layer of each module.
-    modules: BTreeMap<String, String>,
-    imports: BTreeMap<String, Vec<String>>,
+    modules: BTreeMap<&'static str, &'static str>,
+    /// The allowed imports of each layer.
+    imports: BTreeMap<&'static str, Vec<&'static str>>,
 }
 
 impl Layers {
-    fn parse(table: &str) -> Self {
+    fn parse(table: &'static str) -> Self {
         let mut layers = Self {
             modules: BTreeMap::new(),
             imports: BTreeMap::new(),
         };
         for row in table.lines().filter(|row| !row.is_empty()) {
-            let [layer, modules, imports] = row.split('|').collect::<Vec<_>>().try_into().unwrap();
-            let imports: Vec<_> = imports.split_whitespace().map(str::to_owned).collect();
+            let cells: Vec<_> = row.split('|').map(str::trim).collect();
+            let [layer, modules, imports] = cells.try_into().unwrap();
+            let imports: Vec<_> = imports.split_whitespace().collect();
             for import in &imports {
                 assert!(
-                    layers.imports.contains_key(import),
-                    "{import} is not above: {row}"
+                    layers.imports.contains_key(import) || import.contains(char::is_uppercase),
+                    "{layer} imports {import}, which is not in an earlier row"
                 );
             }
-            let layer = layer.trim().to_owned();
-            assert!(
-                layers.imports.insert(layer.clone(), imports).is_none(),
-                "twice: {row}"
-            );
-            for word in modules.split_whitespace() {
-                let twice = layers.modules.insert(word.to_owned(), layer.clone());
-                assert!(twice.is_none(), "{word} has two layers");
+            let previous = layers.imports.insert(layer, imports);
+            assert!(previous.is_none(), "{layer} has two rows");
+            for module in modules.split_whitespace() {
+                let previous = layers.modules.insert(module, layer);
+                assert!(previous.is_none(), "{module} is in two layers");
             }
         }
         layers
     }
 
-    fn may_import(&self, layer: &str, other: &str) -> bool {
-        layer == other
-            || self
-                .imports
-                .get(layer)
-                .unwrap()
-                .iter()
-                .any(|import| import == other)
+    /// Returns the layer of the longest listed module that contains this path.
+    fn layer_of(&self, path: &str) -> Option<&'static str> {
+        let mut modules = self.modules.iter().rev();
+        modules.find_map(|(module, layer)| is_within(path, module).then_some(*layer))
     }
 
-    /// Returns the longest listed module that contains this path, and its layer. For example,
-    /// `server::store` takes precedence over `server`.
-    fn owner(&self, path: &str) -> Option<(&String, &String)> {
+    /// Returns whether `layer` may import `path`, which is in the layer `other`.
+    fn may_import(&self, layer: &str, other: &str, path: &str) -> bool {
+        let mut imports = self.imports.get(layer).unwrap().iter();
+        layer == other || imports.any(|import| is_within(other, import) || is_within(path, import))
+    }
+
+    /// Returns one line for each violation in a file. `file` is relative to the crate's `src`.
+    fn violations(&self, file: &str, text: &str) -> Vec<String> {
+        if source::is_test_file(file) || ["lib.rs", "main.rs"].contains(&file) {
+            return Vec::new();
+        }
+        let module = module_of(file);
+        let Some(layer) = self.layer_of(&module) else {
+            return vec![format!(
+                "{file} is in no layer: add {module} to the table in tests/layers.rs"
+            )];
+        };
+        let check = |(line, path): (usize, String)| match self.layer_of(&path) {
+            None if path.starts_with("::") => None,
+            None => Some(format!("{file}:{line}: `{path}` is in no layer")),
+            Some(other) if self.may_import(layer, other, &path) => None,
+            Some(other) => Some(format!(
+                "{file}:{line}: {layer} must not import {other}: `{path}`"
+            )),
+        };
+        let paths = source::references::scan(text, &module);
+        paths.into_iter().filter_map(check).collect()
+    }
+
+    /// Returns one line for each listed module that is not among these files.
+    fn missing_modules(&self, files: &[&str]) -> Vec<String> {
+        let existing: Vec<_> = files.iter().copied().map(module_of).collect();
         self.modules
-            .iter()
-            .rev()
-            .find(|(module, _)| is_within(path, module))
-    }
-
-    /// Returns the layer of a source file. A module whose submodules have their own rows, such as
-    /// `server`, covers only its own file.
-    fn layer_of_file(&self, path: &str) -> Option<&str> {
-        let (owner, layer) = self.owner(path)?;
-        let is_split = self
-            .modules
             .keys()
-            .any(|other| other != owner && is_within(other, owner));
-        (path == owner || !is_split).then_some(layer)
+            .filter(|module| !module.starts_with("::") && !existing.iter().any(|m| m == *module))
+            .map(|module| format!("{module} is in the table but has no file"))
+            .collect()
     }
 }
 
-/// Returns whether a path is inside a module: `server::store` is inside `server`, but `server_name`
-/// is not.
+/// Returns the module path of a file: `store::log` for `store/log/mod.rs`.
+fn module_of(file: &str) -> String {
+    let stem = file.trim_end_matches(".rs").trim_end_matches("/mod");
+    stem.replace('/', "::")
+}
+
+/// Returns whether a path is inside a module: `store::log` is inside `store`, but `store_name` is
+/// not.
 fn is_within(path: &str, module: &str) -> bool {
     path.strip_prefix(module)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
-/// Returns one line for each violation in a tree of source files.
-fn violations(layers: &Layers, tree: &BTreeMap<String, String>) -> Vec<String> {
-    let mut found = Vec::new();
-    for module in layers.modules.keys() {
-        let stem = format!("src/{}", module.replace("::", "/"));
-        let files = [format!("{stem}.rs"), format!("{stem}/mod.rs")];
-        if !files.iter().any(|file| tree.contains_key(file)) {
-            found.push(format!(
-                "{stem} is missing: {module} has a row without a file"
-            ));
-        }
+fn assert_obeys(table: &'static str, folder: &str) {
+    let layers = Layers::parse(table);
+    let texts = source::rust_files(&[folder]);
+    let files = texts.keys().map(|file| file.strip_prefix(folder).unwrap());
+    let files: Vec<_> = files.collect();
+
+    let mut found = layers.missing_modules(&files);
+    for (file, text) in files.iter().zip(texts.values()) {
+        found.extend(layers.violations(file, text));
     }
-    let mut roots: BTreeMap<_, _> = layers
-        .modules
-        .keys()
-        .map(|module| (module.clone(), module.clone()))
-        .collect();
-    roots.extend(References::scan(tree.get("src/lib.rs").unwrap(), "").names);
-    for (file, text) in tree.iter().filter(|(file, _)| *file != "src/lib.rs") {
-        let module = file
-            .trim_start_matches("src/")
-            .trim_end_matches(".rs")
-            .trim_end_matches("/mod");
-        let module = module.replace('/', "::");
-        let Some(layer) = layers.layer_of_file(&module) else {
-            found.push(format!(
-                "{file} belongs to no layer: give {module} its place in the table"
-            ));
-            continue;
-        };
-        for (line, path) in References::scan(text, &module).paths {
-            let (head, tail) = path.split_at(path.find("::").unwrap_or(path.len()));
-            let target = roots.get(head).map(|root| format!("{root}{tail}"));
-            let owner = target.as_deref().and_then(|target| layers.owner(target));
-            match owner.map(|(_, layer)| layer) {
-                None => found.push(format!("{file}:{line}: `{path}` is in no layer")),
-                Some(other) if layers.may_import(layer, other) => {}
-                Some(other) => found.push(format!(
-                    "{file}:{line}: {layer} may not name {other}: `{path}`"
-                )),
-            }
-        }
-    }
-    found
+
+    assert!(found.is_empty(), "in {folder}:\n{}", found.join("\n"));
 }
 
 #[test]
-fn source_files_import_only_allowed_layers() {
-    let found = violations(&Layers::parse(LAYERS), &source::rust_files(&["src"]));
+fn server_modules_import_only_allowed_layers() {
+    assert_obeys(SERVER, "crates/server/src/");
+}
 
-    assert!(found.is_empty(), "\n{}", found.join("\n"));
+#[test]
+fn root_modules_import_only_allowed_layers() {
+    assert_obeys(ROOT, "src/");
+}
+
+/// Checks the table itself, so that the row of a new front end cannot let it bypass `service`.
+#[test]
+fn front_end_rows_follow_the_front_end_rules() {
+    let layers = Layers::parse(SERVER);
+    let rows = layers.imports.iter();
+
+    for (layer, imports) in rows.filter(|(layer, _)| is_within(layer, "frontend")) {
+        for import in imports {
+            let is_allowed = match import.split("::").collect::<Vec<_>>()[..] {
+                ["consensus" | "store", ..] => *layer == "frontend::http",
+                ["frontend", "net", ..] => true,
+                // Leaf and TinyId run over the HTTP listener and middleware.
+                ["frontend", "http", ..] => ["frontend::leaf", "frontend::tinyid"].contains(layer),
+                ["batcher" | "frontend", ..] => false,
+                _ => true,
+            };
+            assert!(is_allowed, "the row of {layer} must not allow {import}");
+        }
+    }
 }

@@ -15,7 +15,7 @@ fn benchmark_tables_and_plot_match_data() {
     let scale = report::scale(&run);
     let plot = report::plot(&run);
 
-    let hint = "run scripts/bench page";
+    let hint = "the page does not match docs/benchmarks.json: run `scripts/bench page`";
     assert!(!tables.is_empty());
     assert!(
         include_str!("../../docs/benchmarks.md").contains(&tables),

@@ -1,214 +1,188 @@
-//! Tests the layer check itself. It must find every form of violation injected into a small source
-//! tree, and report nothing else.
+//! Tests the layer check itself. It must find every kind of violation, and report nothing else.
 
-use std::collections::BTreeMap;
+use crate::{Layers, ROOT, SERVER};
 
-use crate::{Layers, violations};
+/// Asserts that `text` has exactly one violation, on its second line.
+#[track_caller]
+fn assert_reported(table: &'static str, file: &str, text: &str, message: &str) {
+    let found = Layers::parse(table).violations(file, text);
 
-/// Each case has a file, source text with a violation on its second line, and the expected message.
-const VIOLATIONS: &[(&str, &str, &str)] = &[
-    (
-        "server/store/mod",
-        "\nuse crate::server::api::Router;",
-        "store may not name api",
-    ),
-    (
-        "server/store/mod",
-        "\nuse super::api;",
-        "store may not name api",
-    ),
-    (
-        "server/store/mod",
-        "\nuse super::*;",
-        "store may not name server",
-    ),
-    (
-        "server/store/log",
-        "\nuse super::super::api::Router;",
-        "store may not name api",
-    ),
-    (
-        "server/store/log",
-        "\nuse crate::{Name, server::{types, api as a}};",
-        "store may not name api",
-    ),
-    (
-        "server/store/log",
-        "\nfn f() -> Vec<crate::server::api::Router> {}",
-        "store may not name api",
-    ),
-    (
-        "server/store/log",
-        "mod tests {\nuse super::super::super::api; }",
-        "store may not name api",
-    ),
-    (
-        "server/types",
-        "\nimpl From<super::store::Log> for T {}",
-        "node may not name store",
-    ),
-    (
-        "server/types",
-        "macro_rules! m { () => {\n $crate::wire::x() } }",
-        "node may not name wire",
-    ),
-    (
-        "server/types",
-        "\nstruct T(pub crate::Wire);",
-        "node may not name wire",
-    ),
-    (
-        "sequence/mod",
-        "\nuse super::wire;",
-        "sequence may not name wire",
-    ),
-    (
-        "sequence/mod",
-        "\nuse crate::server as s;",
-        "sequence may not name server",
-    ),
-    (
-        "main",
-        "use highwater::server as s;fn f() {\ns::store::open() }",
-        "main may not name store",
-    ),
-    (
-        "main",
-        "use highwater::server::{self};fn f() {\nserver::api::f() }",
-        "main may not name api",
-    ),
-    (
-        "wire",
-        "\nuse crate::elsewhere::X;",
-        "`elsewhere::X` is in no layer",
-    ),
-    ("wire", "\nuse crate::*;", "`` is in no layer"),
-];
-
-/// Source text that resembles a violation but is allowed.
-const ALLOWED: &[(&str, &str)] = &[
-    (
-        "server/store/log",
-        "use super::Log; use super::super::types::X; use self::inner::Y;",
-    ),
-    (
-        "server/store/log",
-        "use crate::{Name, sequence::{self, Table}}; use std::{io, ::fs};",
-    ),
-    (
-        "server/store/log",
-        "mod tests { use super::*; use super::super::Log; }",
-    ),
-    (
-        "server/store/log",
-        "// crate::server::api\n/* super::super::api */ /// [`crate::wire`]\nfn f() {}",
-    ),
-    (
-        "server/store/log",
-        r##"const S: &str = "crate::server::api"; const R: &str = r#"crate::wire"#;"##,
-    ),
-    (
-        "server/store/log",
-        "pub(in crate::server) fn f() {} pub(super) fn g() {} fn h() { x.api::<T>() }",
-    ),
-    (
-        "server/api",
-        "use crate::wire::Body; use super::store::{Log, log::Tail}; fn f(server: u8) {}",
-    ),
-    (
-        "server/mod",
-        "mod types; mod store; mod api; fn f() { api::serve(store::open()) }",
-    ),
-    (
-        "main",
-        "mod inner { use crate::X; } fn main() { highwater::server::run() }",
-    ),
-];
-
-/// Returns the violations in a small valid tree after `file` is given this text.
-fn violations_with(file: &str, text: &str) -> Vec<String> {
-    let layers = Layers::parse(
-        "
-sequence | sequence       |
-wire     | wire           | sequence
-node     | server::types  | sequence
-store    | server::store  | sequence node
-api      | server::api    | sequence wire node store
-server   | server         | sequence wire node store api
-chaos    | chaos          | wire
-main     | main           | server
-",
+    let expected = format!("{file}:2: {message}");
+    assert!(
+        matches!(&found[..], [only] if only.starts_with(&expected)),
+        "{text}: {found:?}"
     );
-    let lib =
-        "mod sequence; pub mod wire; mod server; pub use {sequence::Name, wire::Body as Wire};";
-    let mut tree: BTreeMap<_, _> = ["main", "sequence/mod", "wire", "server/mod", "server/types"]
-        .into_iter()
-        .chain([
-            "server/store/mod",
-            "server/store/log",
-            "server/api",
-            "chaos/mod",
-        ])
-        .map(|stem| (format!("src/{stem}.rs"), String::new()))
-        .collect();
-    tree.insert("src/lib.rs".to_owned(), lib.to_owned());
-    tree.insert(file.to_owned(), text.to_owned());
-    violations(&layers, &tree)
+}
+
+#[track_caller]
+fn assert_allowed(table: &'static str, file: &str, text: &str) {
+    let found = Layers::parse(table).violations(file, text);
+
+    assert_eq!(found, [""; 0], "{text}");
 }
 
 #[test]
 fn every_form_of_upward_import_is_reported() {
-    for (stem, text, offence) in VIOLATIONS {
-        let found = violations_with(&format!("src/{stem}.rs"), text);
-
-        let [found] = &found[..] else {
-            panic!("{text}: {found:?}")
-        };
-        assert!(
-            found.contains(&format!("src/{stem}.rs:2: ")),
-            "{text}: {found}"
-        );
-        assert!(found.contains(offence), "{text}: {found}");
+    for text in [
+        "\nuse crate::service::Service;",
+        "\nuse super::super::service;",
+        "\nuse crate::service::*;",
+        "\nuse crate::{table::Table, service::{auth as a}};",
+        "\nfn f() -> Vec<crate::service::Service> {}",
+        "\nimpl From<super::super::service::Service> for T {}",
+        "\nstruct T(pub crate::service::Service);",
+        "mod inner {\nuse super::super::super::service; }",
+        "macro_rules! m { () => {\n $crate::service::f() } }",
+        "#[cfg(not(test))]\nuse crate::service;",
+        "#[cfg(test)] use crate::node;\nuse crate::service;",
+        "#[cfg(test)] fn f() {}\nuse crate::service;",
+        "struct T { #[cfg(test)] a: A,\nb: crate::service::B }",
+    ] {
+        let message = "store must not import service";
+        assert_reported(SERVER, "store/log.rs", text, message);
     }
+}
+
+#[test]
+fn import_through_an_alias_is_reported() {
+    for text in [
+        "use crate::consensus as c; fn f() {\nc::peer::g() }",
+        "use crate::consensus::{self}; fn f() {\nconsensus::peer::g() }",
+    ] {
+        let table = "rest | consensus store |\npeer | consensus::peer |";
+        assert_reported(table, "store.rs", text, "rest must not import peer");
+    }
+}
+
+#[test]
+fn path_in_no_layer_is_reported() {
+    let check = |text, message| assert_reported(SERVER, "store/mod.rs", text, message);
+
+    check("\nuse crate::other::X;", "`other::X` is in no layer");
+    check("\nuse crate::*;", "`` is in no layer");
+    check("\nuse super::*;", "`` is in no layer");
 }
 
 #[test]
 fn allowed_imports_comments_and_strings_are_not_reported() {
-    for (stem, text) in ALLOWED {
-        assert_eq!(
-            violations_with(&format!("src/{stem}.rs"), text),
-            [""; 0],
-            "{text}"
-        );
+    for text in [
+        "use super::Log; use super::super::types::X; use self::inner::Y;",
+        "use crate::{codec, table::{self, Table}}; use std::{io, ::fs};",
+        "mod inner { use super::*; use super::super::Log; }",
+        "// crate::service\n/* super::super::service */ /// [`crate::node`]\nfn f() {}",
+        r##"const S: &str = "crate::service"; const R: &str = r#"http::Uri"#;"##,
+        "pub(in crate::service) fn f() {} pub(super) fn g() {} fn h() { x.service::<T>() }",
+        "fn f(http: u8, service: u8) -> u8 { http + service }",
+        "mod http; fn f() { http::g() }",
+    ] {
+        assert_allowed(SERVER, "store/log.rs", text);
     }
 }
 
 #[test]
+fn test_code_may_import_anything() {
+    let text = "use crate::node; use axum::Router;";
+
+    for file in ["sim/run.rs", "store/tests/a.rs", "table/tests.rs"] {
+        assert_allowed(SERVER, file, text);
+    }
+    let inline = format!("#[cfg(test)] mod tests {{ {text} }}");
+    assert_allowed(SERVER, "table/mod.rs", &inline);
+}
+
+#[test]
+fn http_crate_in_or_below_service_is_reported() {
+    for (file, layer) in [("service/lease.rs", "service"), ("tasks.rs", "shared")] {
+        for text in [
+            "\nuse axum::Router;",
+            "\nuse http as h;",
+            "\nuse ::http::StatusCode;",
+            "\nuse {std::io, http_body::Body};",
+            "\nimpl tower_service::Service<R> for T {}",
+        ] {
+            let message = format!("{layer} must not import http_crates");
+            assert_reported(SERVER, file, text, &message);
+        }
+    }
+    assert_allowed(SERVER, "frontend/http/mod.rs", "use axum::Router;");
+}
+
+#[test]
+fn front_end_that_bypasses_service_is_reported() {
+    for (layer, other) in [
+        ("frontend::http", "batcher"),
+        ("frontend::net", "batcher"),
+        ("frontend::net", "consensus"),
+        ("frontend::net", "store"),
+    ] {
+        let file = format!("{}/mod.rs", layer.replace("::", "/"));
+        let message = format!("{layer} must not import {other}");
+        assert_reported(SERVER, &file, &format!("\nuse crate::{other};"), &message);
+    }
+    let text = "use crate::{consensus::peer, store, service};";
+    assert_allowed(SERVER, "frontend/http/mod.rs", text);
+}
+
+#[test]
+fn import_of_another_front_end_is_reported() {
+    let check = |file, text, message| assert_reported(SERVER, file, text, message);
+
+    let message = "frontend must not import frontend::http";
+    check("frontend/new/mod.rs", "\nuse super::http::X;", message);
+    let message = "frontend::net must not import frontend::http";
+    check("frontend/net/mod.rs", "\nuse super::http::X;", message);
+    let message = "frontend::http must not import frontend";
+    check("frontend/http/mod.rs", "\nuse super::new::X;", message);
+}
+
+#[test]
+fn peer_import_of_other_consensus_modules_is_reported() {
+    for text in ["\nuse super::Consensus;", "\nuse super::read::X;"] {
+        let message = "consensus::peer must not import consensus";
+        assert_reported(SERVER, "consensus/peer/mod.rs", text, message);
+    }
+}
+
+#[test]
+fn subfolder_row_may_import_one_type_of_a_later_row() {
+    let table = "a::b | a::b | a::Handle\na | a | a::b";
+
+    assert_allowed(table, "a/b.rs", "use super::Handle;");
+    let message = "a::b must not import a";
+    assert_reported(table, "a/b.rs", "\nuse super::Other;", message);
+}
+
+#[test]
+fn agent_may_import_only_cross_site_from_the_server() {
+    let file = "agent/mod.rs";
+
+    assert_allowed(ROOT, file, "use highwater_server::cross_site::X;");
+    let text = "\nuse highwater_server::node;";
+    assert_reported(ROOT, file, text, "agent must not import server");
+}
+
+#[test]
 fn file_without_layer_and_layer_without_file_are_reported() {
-    let stray = violations_with("src/server/cache.rs", "");
-    assert_eq!(
-        stray,
-        ["src/server/cache.rs belongs to no layer: give server::cache its place in the table"]
-    );
+    let layers = Layers::parse("table | table |\nstore | store ::sled | table");
 
-    let layers = Layers::parse("sequence | sequence |\nserver | server | sequence");
-    let tree =
-        [("src/lib.rs", ""), ("src/server.rs", "")].map(|(f, t)| (f.to_owned(), t.to_owned()));
-    let missing = violations(&layers, &tree.into());
     assert_eq!(
-        missing,
-        ["src/sequence is missing: sequence has a row without a file"]
+        layers.violations("cache.rs", ""),
+        ["cache.rs is in no layer: add cache to the table in tests/layers.rs"]
+    );
+    assert_eq!(
+        layers.missing_modules(&["store/mod.rs"]),
+        ["table is in the table but has no file"]
     );
 }
 
 #[test]
-#[should_panic(expected = "wire is not above")]
+#[should_panic(expected = "table imports store, which is not in an earlier row")]
 fn row_importing_later_row_is_rejected() {
-    Layers::parse("sequence | sequence | wire\nwire | wire |");
+    Layers::parse("table | table | store\nstore | store |");
 }
 
 #[test]
-#[should_panic(expected = "wire has two layers")]
+#[should_panic(expected = "store is in two layers")]
 fn module_in_two_rows_is_rejected() {
-    Layers::parse("sequence | sequence wire |\nwire | wire |");
+    Layers::parse("table | table store |\nstore | store |");
 }

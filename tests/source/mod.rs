@@ -11,6 +11,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+/// Returns whether a whole file is test code: a `tests.rs`, a file in a `tests` folder, or part of
+/// the server's simulation.
+pub(crate) fn is_test_file(file: &str) -> bool {
+    let is_test_name = |name| ["tests.rs", "tests", "sim"].contains(&name);
+    file.split('/').any(is_test_name)
+}
+
 /// Returns the text of every Rust file under these folders, keyed by its path from the repository
 /// root.
 pub(crate) fn rust_files(folders: &[&str]) -> BTreeMap<String, String> {

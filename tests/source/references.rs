@@ -4,12 +4,25 @@ use std::collections::BTreeMap;
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-/// The names that a file imports and the paths that it uses. Both are relative to the crate root,
-/// whose own path is empty.
-pub(crate) struct References {
-    pub(crate) names: BTreeMap<String, String>,
-    /// Each path with its line number.
-    pub(crate) paths: Vec<(usize, String)>,
+/// Returns the paths that a module references outside `#[cfg(test)]`, each with its line number.
+///
+/// A path in this crate is relative to the crate root, whose own path is empty. Any other path
+/// starts with `::`.
+pub(crate) fn scan(text: &str, module: &str) -> Vec<(usize, String)> {
+    let mut scanner = Scanner::default();
+    // Scan twice, because a name can be used above the line that imports it.
+    for _ in 0..2 {
+        scanner.paths.clear();
+        scanner.walk(text.parse().unwrap(), module);
+    }
+    scanner.paths
+}
+
+#[derive(Default)]
+struct Scanner {
+    /// The path of each name that the file declares with `mod` or imports from this crate.
+    names: BTreeMap<String, String>,
+    paths: Vec<(usize, String)>,
 }
 
 /// One path as written in the source. A grouped `use` yields several.
@@ -19,32 +32,17 @@ struct SourcePath {
     alias: String,
 }
 
-impl References {
-    /// Scans the text of one module. `main` is a separate crate, which refers to the library as
-    /// `highwater`.
-    pub(crate) fn scan(text: &str, module: &str) -> Self {
-        let mut references = Self {
-            names: BTreeMap::new(),
-            paths: Vec::new(),
-        };
-        if module == "main" {
-            references
-                .names
-                .insert("highwater".to_owned(), String::new());
-        }
-        // Scan twice, because a name can be used above the line that imports it.
-        for _ in 0..2 {
-            references.paths.clear();
-            references.walk(text.parse().unwrap(), module);
-        }
-        references
-    }
-
+impl Scanner {
     fn walk(&mut self, tokens: TokenStream, module: &str) {
         let tokens: Vec<_> = tokens.into_iter().collect();
         let mut rest = tokens.as_slice();
         while let Some((token, after)) = rest.split_first() {
             rest = match (token, after) {
+                (hash, [TokenTree::Group(attribute), after @ ..])
+                    if is_punct(hash, '#') && is_cfg_test(attribute.stream()) =>
+                {
+                    skip_item(after)
+                }
                 (TokenTree::Ident(word), [TokenTree::Group(group), after @ ..])
                     if word == "pub" && is_visibility(group.stream()) =>
                 {
@@ -71,16 +69,19 @@ impl References {
                 }
                 (TokenTree::Ident(_), _) => {
                     let (tree, after) = read_path(rest, &[]);
-                    for written in tree {
+                    // A single word is a local name, or was recorded where it was imported.
+                    for written in tree.into_iter().filter(|written| 1 < written.path.len()) {
                         self.resolve(&written, module);
                     }
                     after
                 }
-                // Skip the rest of a path whose head was already read, or a path with a leading
-                // `::`.
-                (colon, [second, TokenTree::Ident(_), after @ ..])
+                // A path with a leading `::`, or the rest of one after generic arguments.
+                (colon, [second, TokenTree::Ident(_), ..])
                     if is_punct(colon, ':') && is_punct(second, ':') =>
                 {
+                    let (tree, after) = read_path(after.split_at(1).1, &[]);
+                    tree.iter()
+                        .for_each(|written| self.record_external(written));
                     after
                 }
                 (TokenTree::Group(group), _) => {
@@ -92,15 +93,20 @@ impl References {
         }
     }
 
-    /// Resolves and records a path if it leads into this crate.
+    /// Records a path. Returns it, relative to the crate root, if it leads into this crate.
     fn resolve(&mut self, written: &SourcePath, module: &str) -> Option<String> {
         let (head, mut rest) = written.path.split_first()?;
         let mut target = match head.as_str() {
-            "crate" if module == "main" || module.starts_with("main::") => "main".to_owned(),
             "crate" => String::new(),
             "self" => module.to_owned(),
             "super" => parent(module),
-            name => self.names.get(name)?.clone(),
+            name => {
+                let Some(target) = self.names.get(name) else {
+                    self.record_external(written);
+                    return None;
+                };
+                target.clone()
+            }
         };
         while let Some((_, after)) = rest.split_first().filter(|(next, _)| *next == "super") {
             target = parent(&target);
@@ -110,6 +116,26 @@ impl References {
         self.paths.push((written.line, target.clone()));
         Some(target)
     }
+
+    fn record_external(&mut self, written: &SourcePath) {
+        let path = format!("::{}", written.path.join("::"));
+        self.paths.push((written.line, path));
+    }
+}
+
+fn is_cfg_test(attribute: TokenStream) -> bool {
+    attribute.to_string().replace(' ', "") == "cfg(test)"
+}
+
+/// Skips an item, statement or field: everything through the first `;`, `,` or block. If that stops
+/// early, the rest is checked like any other code.
+fn skip_item(tokens: &[TokenTree]) -> &[TokenTree] {
+    let is_end = |token: &TokenTree| match token {
+        TokenTree::Group(group) => group.delimiter() == Delimiter::Brace,
+        _ => is_punct(token, ';') || is_punct(token, ','),
+    };
+    let end = tokens.iter().position(is_end);
+    tokens.split_at(end.map_or(tokens.len(), |end| end + 1)).1
 }
 
 /// Reads one path, or a tree such as `a::{b, c::d as e}`. Returns the paths and the remaining

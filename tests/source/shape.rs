@@ -2,15 +2,14 @@
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-use super::rust_files;
+use super::{is_test_file, rust_files};
 
-/// The maximum number of lines before a file's tests, so that it can be read in one sitting.
+/// The maximum number of lines before a file's tests, not counting comments.
 const LINES_MAX: usize = 400;
 
-/// Splits a file into its code and its tests. A `tests.rs`, or a file in a `tests` folder, is all
-/// tests.
+/// Splits a file into its code and its tests.
 fn split_tests<'t>(file: &str, text: &'t str) -> (&'t str, &'t str) {
-    if file.starts_with("tests/") || file.contains("/tests/") || file.ends_with("tests.rs") {
+    if is_test_file(file) {
         return ("", text);
     }
     let tests_start = text.match_indices("\n#[cfg(test)]\n").find(|(at, _)| {
@@ -24,19 +23,20 @@ fn split_tests<'t>(file: &str, text: &'t str) -> (&'t str, &'t str) {
 
 fn violations(file: &str, text: &str) -> Vec<String> {
     let (code, tests) = split_tests(file, text);
-    let lines = code.lines().count();
+    let is_comment = |line: &str| line.trim_start().starts_with("//");
+    let lines = code.lines().filter(|line| !is_comment(line)).count();
     let mut found = Vec::new();
     if lines > LINES_MAX {
         found.push(format!(
-            "{file} has {lines} lines before its tests: {LINES_MAX} at most"
+            "{file} has {lines} lines of code, and the limit is {LINES_MAX}: split it by subject"
         ));
     }
     let first_line = code.matches('\n').count();
     walk(
         tests.parse().unwrap(),
         &mut FunctionContext::default(),
-        &mut |line, offence| {
-            found.push(format!("{file}:{}: {offence}", first_line + line));
+        &mut |line, message| {
+            found.push(format!("{file}:{}: {message}", first_line + line));
         },
     );
     found
@@ -69,7 +69,7 @@ fn walk(tokens: TokenStream, context: &mut FunctionContext, found: &mut dyn FnMu
                 if words.starts_with("ignore") {
                     found(
                         line,
-                        "an ignored test proves nothing: run it or remove it".to_owned(),
+                        "this test is ignored: enable it or remove it".to_owned(),
                     );
                 }
                 if words.contains("start_paused = true") {
@@ -87,8 +87,8 @@ fn walk(tokens: TokenStream, context: &mut FunctionContext, found: &mut dyn FnMu
                     && !context.function.starts_with("wait_") =>
             {
                 let function = &context.function;
-                let way_out = "poll in a `wait_…` with a deadline, or pause the clock";
-                found(line, format!("{function} sleeps: {way_out}"));
+                let fix = "poll with a deadline in a function named `wait_*`, or pause the clock";
+                found(line, format!("{function} sleeps: {fix}"));
             }
             _ => {}
         }
@@ -100,7 +100,7 @@ fn walk(tokens: TokenStream, context: &mut FunctionContext, found: &mut dyn FnMu
 
 #[test]
 fn files_are_short_and_no_test_sleeps_or_is_ignored() {
-    let files = rust_files(&["src", "tests", "bench/src"]);
+    let files = rust_files(&["src", "crates", "tests", "bench/src"]);
     let found: Vec<_> = files
         .iter()
         .flat_map(|(file, text)| violations(file, text))
@@ -114,15 +114,18 @@ fn long_file_ignored_test_and_sleep_are_reported() {
     let long = "\n".repeat(LINES_MAX + 1);
     assert_eq!(violations("src/a.rs", &long).len(), 1);
     assert_eq!(violations("src/a/tests.rs", &long).len(), 0);
+    assert_eq!(violations("crates/server/src/sim/a.rs", &long).len(), 0);
+    let comments = "    /// A comment.\n".repeat(LINES_MAX + 1);
+    assert_eq!(violations("src/a.rs", &comments).len(), 0);
     let declared = format!("\n#[cfg(test)]\nmod tests;\n{long}");
     assert_eq!(violations("src/a.rs", &declared).len(), 1);
 
     let tests = "fn f() { sleep(d) }\n#[cfg(test)]\nmod tests {\n#[ignore = \"slow\"]\nfn g() { t::sleep(d) }\n}";
     let [ignored, sleeps] = &violations("src/a.rs", tests)[..] else {
-        panic!("want two offences")
+        panic!("expected two violations")
     };
     assert!(
-        ignored.starts_with("src/a.rs:4: an ignored test"),
+        ignored.starts_with("src/a.rs:4: this test is ignored"),
         "{ignored}"
     );
     assert!(sleeps.starts_with("src/a.rs:5: g sleeps"), "{sleeps}");
