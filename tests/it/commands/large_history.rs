@@ -84,7 +84,7 @@ fn write_history(path: &Path, grants: u64) -> std::io::Result<()> {
 }
 
 /// Waits until the process exits, and returns the last sample of its peak memory.
-async fn peak_memory_until_exit(child: &mut Child, patience: Duration) -> u64 {
+async fn wait_for_peak_memory(child: &mut Child, patience: Duration) -> u64 {
     let pid = child.id().unwrap();
     let mut peak = 0;
     let ended = async {
@@ -116,7 +116,7 @@ async fn verify_checks_large_history_in_bounded_memory() {
 
     // Allow 1 minute, plus 1 ms per grant.
     let patience = WAIT_TIMEOUT + Duration::from_millis(grants);
-    let peak = peak_memory_until_exit(&mut verify, patience).await;
+    let peak = wait_for_peak_memory(&mut verify, patience).await;
 
     let status = verify.wait().await.unwrap();
     println!(
