@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::forward::{LeaderError, LeaderReply};
+use super::forward::LeaderError;
+use super::peer::messages::{LeaderReply, LevelRefusal, LevelReply};
 use super::{Call, Consensus, ReadIndexReply, Reply};
 use crate::table::FeatureLevel;
 use crate::types::{Member, NodeId};
@@ -20,27 +20,6 @@ use crate::types::{Member, NodeId};
 /// Maximum time for querying the nodes' feature levels.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The reason why the feature level cannot be raised.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("feature level {level} is needed, and {}", describe_lacking(lacking))]
-pub(crate) struct LevelRefusal {
-    /// The required level.
-    pub(crate) level: FeatureLevel,
-    /// The nodes that lack the level, each with its highest supported level, or `None` if it did
-    /// not reply.
-    pub(crate) lacking: BTreeMap<NodeId, Option<FeatureLevel>>,
-}
-
-fn describe_lacking(lacking: &BTreeMap<NodeId, Option<FeatureLevel>>) -> String {
-    let lacking = lacking.iter().map(|(node, known)| match known {
-        Some(known) => format!("node {node} knows levels up to {known}"),
-        None => format!("node {node} does not answer"),
-    });
-    lacking.collect::<Vec<_>>().join(", ")
-}
-
-/// The leader's reply to a feature level check.
-pub(crate) type LevelReply = LeaderReply<(), LevelRefusal>;
 /// The failure of a feature level check.
 pub(crate) type LevelError = LeaderError<LevelRefusal>;
 

@@ -5,27 +5,11 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::peer::messages::LeaderReply;
 use super::{Call, CallError, Consensus, Leader, Reply, left_ms};
 use crate::types::NodeId;
-
-/// A node's reply to a leader-only call.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum LeaderReply<D, R> {
-    /// The operation succeeded.
-    Done(D),
-    /// The node is not the leader and changed nothing.
-    NotLeader,
-    /// The leader rejected the operation and changed nothing.
-    Refused(R),
-    /// The operation may still take effect.
-    Unknown { reason: String },
-    /// The node started the operation and is no longer the leader. The next leader must continue
-    /// it.
-    Started,
-}
 
 /// The failure of a leader-only operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -47,28 +47,24 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub(crate) use bootstrap::cluster_id_check::cluster_mismatch;
-pub(crate) use bootstrap::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use bootstrap::initial_members::{InitialMembers, MemberAddresses};
 pub(crate) use bootstrap::{FormationError, form, initialize};
-#[cfg(test)]
-pub(crate) use cached::CachedReplies;
-pub(crate) use cached::{CachedLease, CachedReply, ValueUse};
 pub(crate) use feature_level::LevelError;
-#[cfg(test)]
-pub(crate) use feature_level::LevelRefusal;
 pub(crate) use inbound::Inbound;
 pub(crate) use leadership::transfer::LeaderTransferError;
 pub(crate) use membership::MemberError;
-pub(crate) use membership::change::{MemberChange, MemberChangeOutcome, MemberRefusal};
-pub(crate) use monitor::cluster_status::{ClusterView, MemberView};
 pub(crate) use monitor::divergence::DivergenceError;
 pub(crate) use monitor::progress::Progress;
+pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;
 pub(crate) use peer::log_throttle::LogThrottle;
 pub(crate) use peer::messages::{
-    Call, ForwardReply, LeaderTransferRefusal, NodeStatus, ReadIndexReply, Reply,
+    CachedLease, CachedReply, Call, ClusterView, ForwardReply, LeaderTransferRefusal, MemberChange,
+    MemberChangeOutcome, MemberRefusal, MemberView, NodeStatus, ReadIndexReply, Reply, ValueUse,
 };
+#[cfg(test)]
+pub(crate) use peer::messages::{CachedReplies, LevelRefusal};
 pub(crate) use peer::pool::{CallError, LocalNode, Peers};
 pub(crate) use peer::rollback_guard::{BootInfo, DurablePosition, RejectedByPeer};
 pub(crate) use proposer::Proposer;
@@ -81,10 +77,10 @@ use self::cached::WindowCache;
 use self::inbound::LastAppend;
 use self::leadership::disk_failover::DiskFailover;
 use self::leadership::transfer::ProposalLock;
+use self::peer::append::LagLimit;
 use self::raft_config::raft_config;
 use self::read::leader_check::LeaderCheck;
 use self::read::limiter::ReadLimiter;
-use self::retention::LagLimit;
 use crate::config::Timing;
 use crate::store::{Disk, LogSize, LogStore, StateMachine, TableReader};
 use crate::table::FeatureLevel;
@@ -154,7 +150,8 @@ impl Consensus {
     ) -> Result<Self, ConsensusError> {
         let config = Arc::new(raft_config(timing, retention)?);
         let level_max = machine.level_max();
-        let network = peers.network(Some(LagLimit::new(log_size.clone(), retention)));
+        let lag_limit = LagLimit::new(log_size.clone(), retention.kept, retention.lag);
+        let network = peers.network(Some(lag_limit));
         machine.hold_log_for_transfers(log_size.clone(), retention.lag.bytes);
         let raft = Raft::build(peers.node(), config, network, log, machine).await?;
         disk.measure(metrics.disk_syncs.clone());

@@ -15,7 +15,6 @@
 //! log.
 
 pub(super) mod cluster_id_check;
-pub(super) mod foreign_dials;
 pub(super) mod initial_members;
 
 use std::collections::BTreeMap;

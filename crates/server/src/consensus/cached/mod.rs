@@ -24,24 +24,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::future::join_all;
 use highwater_common::sync::IgnorePoison as _;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
-
-pub(crate) use self::sequence_windows::ValueUse;
 
 use highwater_common::sequence::SequenceName;
 
 use self::sequence_windows::{ProposalOutcome, ReservationResult};
 use self::windows::{ReservationRequest, TakeResult, Windows};
+use super::peer::messages::{CachedLease, CachedReplies, CachedReply, ValueUse};
 use super::{Consensus, ForwardReply, ForwardedBatch};
 use crate::codec;
-use crate::formats::LeadershipFormat;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::table::{
-    Batch, BatchHash, Command, EntryId, Grant, GrantPart, Refusal, SessionId, TokenId,
-};
+use crate::table::{Batch, BatchHash, Command, Refusal, SessionId};
 use crate::telemetry::metrics::{Loss, WindowMetrics};
 use crate::types::{Leadership, NodeId};
 
@@ -50,45 +45,6 @@ const RESERVATIONS_MAX: usize = 256;
 /// Maximum number of windows that may open for a command without serving it. Each of them can
 /// discard the previous one.
 const COMMAND_WINDOWS_MAX: usize = 4;
-
-/// A lease request for a cached sequence.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CachedLease {
-    /// The sequence and the number of values.
-    pub(crate) part: GrantPart,
-    /// The purpose of the values.
-    pub(crate) value_use: ValueUse,
-    /// The token that the client presented, if tokens are required.
-    pub(crate) token: Option<TokenId>,
-}
-
-/// The result of a cached lease. Only `Granted` hands out values.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum CachedReply {
-    /// The values, and the entry that reserved their window.
-    Granted(Grant, EntryId),
-    /// The lease must be granted through the log: the sequence is not cached, or its windows are
-    /// too contended for a command.
-    NotCached,
-    /// The lease or its reservation was rejected.
-    Refused(Refusal),
-    /// This node is not the leader, or did not reserve a window in time.
-    NotTaken,
-    /// No window can be reserved because the disk is full.
-    DiskFull,
-    /// Values were taken, but the leadership was not confirmed. The values are lost.
-    Unconfirmed,
-}
-
-/// The leader's replies to leases that another node forwarded.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CachedReplies {
-    /// One reply per lease, in request order.
-    pub(crate) per_lease: Vec<CachedReply>,
-    /// If set, values taken for a response are valid only if the forwarding node has seen no
-    /// leadership later than this one. It must check that after it receives the replies.
-    pub(crate) leadership_to_confirm: Option<LeadershipFormat>,
-}
 
 /// A handle to the leader's windows. Clones share them.
 #[derive(Debug, Clone)]

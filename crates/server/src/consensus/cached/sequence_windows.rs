@@ -9,18 +9,9 @@ use std::mem;
 use highwater_common::sequence::{Range, RangeCount};
 use tokio::sync::watch;
 
+use crate::consensus::peer::messages::ValueUse;
 use crate::table::{EntryId, Grant, Outcome, Refusal, Reservation};
 use crate::telemetry::metrics::{Loss, WindowMetrics};
-
-/// The purpose for which values are taken from a window.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) enum ValueUse {
-    /// The values are returned to the client once the window's leadership is confirmed.
-    Response,
-    /// The values go into a command, which is applied only if their reservation is still the latest
-    /// one at that point in the log.
-    Command,
-}
 
 /// The result sent to requests that wait for a window.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,10 +16,11 @@ use highwater_common::sequence::{RangeCount, SequenceName};
 use tokio::sync::watch;
 
 use super::sequence_windows::{
-    PendingReservation, ProposalOutcome, ReservationResult, SequenceWindows, ValueUse,
+    PendingReservation, ProposalOutcome, ReservationResult, SequenceWindows,
 };
+use crate::consensus::peer::messages::ValueUse;
 #[cfg(test)]
-use super::{CachedLease, CachedReply};
+use crate::consensus::peer::messages::{CachedLease, CachedReply};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::table::{

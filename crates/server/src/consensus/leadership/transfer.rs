@@ -16,8 +16,10 @@ use openraft::raft::TransferLeaderRequest;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
-use crate::consensus::forward::{LeaderError, LeaderReply};
-use crate::consensus::peer::messages::{LeaderTransferRefusal, TransferLeaderReply};
+use crate::consensus::forward::LeaderError;
+use crate::consensus::peer::messages::{
+    LeaderTransferRefusal, LeaderTransferReply, TransferLeaderReply,
+};
 use crate::consensus::{Call, Consensus, Leader, Reply};
 use crate::store::DiskState;
 use crate::types::{Leadership, LogId, Member, NodeId};
@@ -92,8 +94,6 @@ pub(crate) enum TransferError {
     },
 }
 
-/// The leader's reply to a transfer request. On success it contains the new leader.
-pub(crate) type LeaderTransferReply = LeaderReply<NodeId, LeaderTransferRefusal>;
 /// The failure of a transfer request.
 pub(crate) type LeaderTransferError = LeaderError<LeaderTransferRefusal>;
 

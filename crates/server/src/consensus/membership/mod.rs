@@ -8,7 +8,6 @@
 //! openraft changes voters through a joint membership. If a leader fails between the two steps, the
 //! next leader's reconciler finishes the change.
 
-pub(super) mod change;
 mod reconciler;
 
 use std::collections::BTreeSet;
@@ -20,10 +19,12 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use tokio::time::{Instant, timeout_at};
 
-use self::change::{MemberChange, MemberChangeOutcome, MemberRefusal};
-use super::forward::{LeaderError, LeaderReply};
+use super::forward::LeaderError;
 use super::leadership::transfer::TransferError;
-use super::monitor::cluster_status::{ClusterView, MemberView};
+use super::peer::messages::{
+    ClusterView, LeaderReply, MemberChange, MemberChangeOutcome, MemberRefusal, MemberReply,
+    MemberView,
+};
 use super::{Call, Consensus, ReadIndexReply, Reply};
 use crate::types::{Member, NodeId, StoredMembership};
 
@@ -33,8 +34,6 @@ pub(super) const LAG_MAX: u64 = 16;
 /// Maximum time for checking which members are reachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The leader's reply to a [`MemberChange`].
-pub(crate) type MemberReply = LeaderReply<MemberChangeOutcome, MemberRefusal>;
 /// The failure of a membership change.
 pub(crate) type MemberError = LeaderError<MemberRefusal>;
 

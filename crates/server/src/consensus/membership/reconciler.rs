@@ -11,8 +11,8 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep};
 
-use super::change::{MemberChange, MemberChangeOutcome};
 use super::{FormerVoters, MemberError};
+use crate::consensus::peer::messages::{MemberChange, MemberChangeOutcome};
 use crate::consensus::peer::rollback_guard::RejectedByPeer;
 use crate::consensus::{Call, Consensus, Leader, Reply, left_ms};
 use crate::types::{Member, NodeId};

@@ -4,50 +4,13 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::config::Exposure;
-use crate::consensus::peer::messages::LogStatus;
+use crate::consensus::peer::messages::{ClusterView, LogStatus, MemberView};
 use crate::consensus::{Call, Consensus, Leader, NodeStatus, ReadError, Reply, left_ms};
 use crate::store::LogSpan;
 use crate::types::{Member, NodeId};
-
-/// The cluster as seen by the leader, or by the queried node if no leader is available.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterView {
-    /// The leader.
-    pub(crate) leader: Option<NodeId>,
-    /// The term of the view.
-    pub(crate) term: u64,
-    /// All members.
-    pub(crate) members: BTreeMap<NodeId, MemberView>,
-}
-
-/// One node in a [`ClusterView`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct MemberView {
-    /// The member's addresses and incarnation.
-    pub(crate) member: Member,
-    /// Whether the member is a voter.
-    pub(crate) votes: bool,
-    /// Whether the member replied to the leader's status query, or `None` without a leader.
-    pub(crate) reachable: Option<bool>,
-    /// The last index known to be durable on the member.
-    pub(crate) matched: Option<u64>,
-    /// The leader's last index.
-    pub(crate) leader_last: Option<u64>,
-    /// The status that the member reported.
-    pub(crate) status: Option<NodeStatus>,
-}
-
-impl MemberView {
-    /// Returns the number of the leader's entries that the member lacks.
-    pub(crate) fn lag(&self) -> Option<u64> {
-        let last = self.leader_last?;
-        Some(last.saturating_sub(self.matched?))
-    }
-}
 
 impl Consensus {
     /// Returns the leader's view of the cluster, or this node's own if no leader replies before the

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::cluster_status::ClusterView;
+use crate::consensus::peer::messages::ClusterView;
 use crate::consensus::{Consensus, NodeStatus};
 use crate::table::StateHash;
 use crate::types::{LogId, NodeId};

@@ -14,9 +14,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::handshake::{PeerIdentity, PeerRefusal};
-use super::messages::{Call, ForwardReply, NodeStatus, ReadIndexReply, Reply};
+use super::messages::{Call, ClusterView, ForwardReply, NodeStatus, ReadIndexReply, Reply};
 use super::rollback_guard::{BootInfo, PeerProcessGuard};
-use crate::consensus::monitor::cluster_status::ClusterView;
 use crate::store::{SnapshotFile, SnapshotInbox};
 use crate::telemetry::trace::Span;
 use crate::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};

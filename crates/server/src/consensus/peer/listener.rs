@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
+use super::foreign_dials::ForeignDials;
 use super::frame::{Connection, Limits};
 use super::handler::PeerService;
 use super::handshake::{
@@ -32,7 +33,6 @@ use super::probe::{Probe, ProbeReply};
 use super::rollback_guard::PeerProcessGuard;
 use super::{append, rpc_server, snapshot_transfer};
 use crate::config::Timing;
-use crate::consensus::bootstrap::foreign_dials::ForeignDials;
 use crate::host::{Socket, SocketListener};
 use crate::security::{HandshakeLimiter, PeerAuth, PeerAuthError};
 use crate::store::Identity;

@@ -2,6 +2,7 @@
 
 pub(super) mod append;
 pub(super) mod channel;
+pub(super) mod foreign_dials;
 pub(super) mod frame;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod fuzzing;

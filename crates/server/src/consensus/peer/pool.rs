@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout_at};
 
+use super::append::LagLimit;
 use super::frame::Limits;
 use super::handshake::{PeerHello, PeerIdentity, Purpose};
 use super::link::Link;
@@ -16,7 +17,6 @@ use super::messages::{Call, Reply};
 use super::raft_network::Network;
 use super::rollback_guard::{BootInfo, RollbackGuard};
 use crate::config::{Exposure, Timing};
-use crate::consensus::retention::LagLimit;
 use crate::security::PeerAuth;
 use crate::tasks::Tasks;
 use crate::types::{ClusterId, Incarnation, Member, NodeId};

@@ -22,14 +22,13 @@ use openraft::raft::{
 };
 use tokio::time::Instant;
 
-use super::append::{self, Append, AppendResult};
+use super::append::{self, Append, AppendResult, LagLimit, StreamProgress};
 use super::handler::Snapshot;
 use super::handshake::{PeerIdentity, Purpose};
 use super::link::{Link, Retry};
 use super::messages::{Call, Reply};
 use super::pool::{CallError, Peers};
 use super::snapshot_transfer;
-use crate::consensus::retention::{LagLimit, StreamProgress};
 use crate::store::SnapshotFile;
 use crate::types::{Address, Member, NodeId, TypeConfig, Vote};
 

@@ -6,8 +6,6 @@ use openraft::{Config, Raft, ServerState, SnapshotPolicy};
 
 use super::memory::{MemoryLog, MemoryMachine, Snapshots};
 use super::*;
-use crate::consensus::ClusterView;
-use crate::consensus::leadership::transfer::LeaderTransferReply;
 use crate::consensus::peer::messages::{Call, Reply};
 use crate::types::Proposal;
 

@@ -2,7 +2,7 @@
 
 use super::stored::{Cluster, StoredNode, cluster, stored_leader};
 use super::*;
-use crate::consensus::feature_level::LevelRefusal;
+use crate::consensus::peer::messages::LevelRefusal;
 use crate::consensus::{LevelError, Retention};
 use crate::table::{Command, NodeInfo};
 

@@ -2,7 +2,7 @@
 
 use super::stored::cluster;
 use super::*;
-use crate::consensus::forward::LeaderReply;
+use crate::consensus::peer::messages::LeaderReply;
 use crate::consensus::{MemberChange, MemberChangeOutcome, MemberError, MemberRefusal};
 
 #[tokio::test(flavor = "multi_thread")]

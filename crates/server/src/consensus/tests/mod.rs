@@ -37,8 +37,6 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use super::ForeignDials;
-use super::leadership::transfer::LeaderTransferReply;
-use super::monitor::cluster_status::ClusterView;
 use super::peer::frame::{Connection, Limits};
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
 use super::peer::handshake::{
@@ -46,7 +44,9 @@ use super::peer::handshake::{
 };
 use super::peer::link::Link;
 use super::peer::listener::Listener;
-use super::peer::messages::{Call, LogStatus, NodeStatus, ReadIndexReply, Reply};
+use super::peer::messages::{
+    Call, ClusterView, LeaderTransferReply, LogStatus, NodeStatus, ReadIndexReply, Reply,
+};
 use super::peer::pool::{LocalNode, Peers};
 use super::peer::rollback_guard::{BootInfo, PeerProcessGuard, RollbackGuard};
 use crate::config::{Exposure, Timing};

@@ -13,16 +13,13 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::codec;
-use crate::consensus::cached::{CachedLease, CachedReplies, CachedReply, ValueUse};
-use crate::consensus::feature_level::{LevelRefusal, LevelReply};
-use crate::consensus::leadership::transfer::LeaderTransferReply;
-use crate::consensus::membership::MemberReply;
 use crate::consensus::peer::append::{Append, AppendReply};
 use crate::consensus::peer::handshake::{
     Hello, HelloReply, PeerHello, PeerIdentity, PeerRefusal, Purpose,
 };
 use crate::consensus::peer::messages::{
-    Call, ForwardReply, LeaderTransferRefusal, PROTOCOL_VERSION, Reply,
+    CachedLease, CachedReplies, CachedReply, Call, ForwardReply, LeaderTransferRefusal,
+    LeaderTransferReply, LevelRefusal, LevelReply, MemberReply, PROTOCOL_VERSION, Reply, ValueUse,
 };
 use crate::consensus::peer::probe::{Probe, ProbeReply};
 use crate::consensus::peer::rollback_guard::DurablePosition;

@@ -10,6 +10,7 @@
 //! for as long as Raft accepts the requests. Once Raft rejects a request, no further request of
 //! that stream is passed to Raft.
 
+mod lag_limit;
 mod sender;
 
 use std::collections::VecDeque;
@@ -25,8 +26,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-pub(crate) use self::sender::AppendResult;
-pub(super) use self::sender::{receive, send};
+pub(crate) use self::lag_limit::LagLimit;
+pub(super) use self::lag_limit::StreamProgress;
+pub(super) use self::sender::{AppendResult, receive, send};
 
 use super::channel::write;
 use super::frame::{

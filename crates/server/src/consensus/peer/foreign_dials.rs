@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::frame::Limits;
+use super::handshake::PeerHello;
 use crate::config::Timing;
-use crate::consensus::peer::frame::Limits;
-use crate::consensus::peer::handshake::PeerHello;
 use crate::store::{ForeignDial, Identity};
 
 /// The latest dial from another cluster that passed peer authentication. Clones share it.

@@ -1,8 +1,13 @@
 //! The RPC messages that peers exchange after the handshake.
 //!
 //! Highwater defines its own wire types because openraft's change between versions and the codec is
-//! positional. Any change to the order or type of a field or variant here is a new protocol
-//! version. Appends are a stream, not calls, and are defined in the `append` module.
+//! positional. Any change to the order or type of a field or variant in this folder is a new
+//! protocol version. Appends are a stream, not calls, and are defined in the `append` module.
+
+mod cached;
+mod leader;
+mod membership;
+mod status;
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -10,16 +15,14 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::cached::{CachedLease, CachedReplies};
-use crate::consensus::feature_level::LevelReply;
-use crate::consensus::leadership::transfer::LeaderTransferReply;
-use crate::consensus::membership::MemberReply;
-use crate::consensus::membership::change::MemberChange;
-use crate::consensus::monitor::cluster_status::ClusterView;
+pub(crate) use self::cached::{CachedLease, CachedReplies, CachedReply, ValueUse};
+pub(crate) use self::leader::{
+    LeaderReply, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal, LevelReply, MemberReply,
+};
+pub(crate) use self::membership::{MemberChange, MemberChangeOutcome, MemberRefusal};
+pub(crate) use self::status::{ClusterView, LogStatus, MemberView, NodeStatus};
 use crate::formats::{LeadershipFormat, LogIdFormat, VoteFormat};
-use crate::store::DiskState;
-use crate::table::{BatchResult, FeatureLevel, StateHash};
-use crate::telemetry::metrics::Load;
+use crate::table::{BatchResult, FeatureLevel};
 use crate::telemetry::trace::Span;
 use crate::types::{Member, NodeId, TypeConfig};
 
@@ -135,20 +138,6 @@ pub(crate) enum Reply {
     LatestLeadership(LeadershipFormat),
 }
 
-/// The reason why the leader rejected a leadership transfer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum LeaderTransferRefusal {
-    /// The requested successor is not a voter.
-    #[error("node {to} is no voter of this cluster")]
-    NotVoter {
-        /// The requested successor.
-        to: NodeId,
-    },
-    /// No eligible voter was able to take over.
-    #[error("{reason}")]
-    NoEligibleVoter { reason: String },
-}
-
 /// The result of a forwarded batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ForwardReply {
@@ -187,44 +176,6 @@ pub(crate) enum ReadIndexReply {
     },
     /// No quorum confirmed the leadership in time.
     Unconfirmed,
-}
-
-/// The status that a node reports about itself.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeStatus {
-    /// The version of the binary.
-    pub(crate) version: String,
-    /// The last entry applied to the table.
-    pub(crate) applied: Option<LogIdFormat>,
-    /// The index of the last log entry.
-    pub(crate) last_log_index: Option<u64>,
-    /// The hash of the table after the entry `applied`.
-    pub(crate) state_hash: StateHash,
-    /// The table's hashes at earlier checkpoint indexes, which all nodes pass.
-    pub(crate) checkpoints: Vec<(u64, StateHash)>,
-    /// The health of the disk.
-    pub(crate) disk: DiskState,
-    /// The size of the log.
-    pub(crate) log: LogStatus,
-    /// The highest supported feature level.
-    pub(crate) level_max: FeatureLevel,
-    /// Whether an unsecured port of the node is exposed to untrusted clients.
-    pub(crate) insecure: bool,
-    /// The recent load.
-    pub(crate) load: Load,
-}
-
-/// The size of a node's log.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LogStatus {
-    /// The number of retained entries.
-    pub(crate) entries: u64,
-    /// The size of the retained entries in bytes.
-    pub(crate) bytes: u64,
-    /// The total bytes appended since the node started.
-    pub(crate) appended_bytes: u64,
-    /// The last index in the current snapshot.
-    pub(crate) snapshot_index: Option<u64>,
 }
 
 /// The wire format of Raft's RequestVote and PreVote.

@@ -1,0 +1,85 @@
+//! The status of one node and of the whole cluster.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::formats::LogIdFormat;
+use crate::store::DiskState;
+use crate::table::{FeatureLevel, StateHash};
+use crate::telemetry::metrics::Load;
+use crate::types::{Member, NodeId};
+
+/// The status that a node reports about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeStatus {
+    /// The version of the binary.
+    pub(crate) version: String,
+    /// The last entry applied to the table.
+    pub(crate) applied: Option<LogIdFormat>,
+    /// The index of the last log entry.
+    pub(crate) last_log_index: Option<u64>,
+    /// The hash of the table after the entry `applied`.
+    pub(crate) state_hash: StateHash,
+    /// The table's hashes at earlier checkpoint indexes, which all nodes pass.
+    pub(crate) checkpoints: Vec<(u64, StateHash)>,
+    /// The health of the disk.
+    pub(crate) disk: DiskState,
+    /// The size of the log.
+    pub(crate) log: LogStatus,
+    /// The highest supported feature level.
+    pub(crate) level_max: FeatureLevel,
+    /// Whether an unsecured port of the node is exposed to untrusted clients.
+    pub(crate) insecure: bool,
+    /// The recent load.
+    pub(crate) load: Load,
+}
+
+/// The size of a node's log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogStatus {
+    /// The number of retained entries.
+    pub(crate) entries: u64,
+    /// The size of the retained entries in bytes.
+    pub(crate) bytes: u64,
+    /// The total bytes appended since the node started.
+    pub(crate) appended_bytes: u64,
+    /// The last index in the current snapshot.
+    pub(crate) snapshot_index: Option<u64>,
+}
+
+/// The cluster as seen by the leader, or by the queried node if no leader is available.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterView {
+    /// The leader.
+    pub(crate) leader: Option<NodeId>,
+    /// The term of the view.
+    pub(crate) term: u64,
+    /// All members.
+    pub(crate) members: BTreeMap<NodeId, MemberView>,
+}
+
+/// One node in a [`ClusterView`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberView {
+    /// The member's addresses and incarnation.
+    pub(crate) member: Member,
+    /// Whether the member is a voter.
+    pub(crate) votes: bool,
+    /// Whether the member replied to the leader's status query, or `None` without a leader.
+    pub(crate) reachable: Option<bool>,
+    /// The last index known to be durable on the member.
+    pub(crate) matched: Option<u64>,
+    /// The leader's last index.
+    pub(crate) leader_last: Option<u64>,
+    /// The status that the member reported.
+    pub(crate) status: Option<NodeStatus>,
+}
+
+impl MemberView {
+    /// Returns the number of the leader's entries that the member lacks.
+    pub(crate) fn lag(&self) -> Option<u64> {
+        let last = self.leader_last?;
+        Some(last.saturating_sub(self.matched?))
+    }
+}
