@@ -23,7 +23,7 @@ use highwater_common::sequence::{SequenceName, TokenName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::header::{self as header, HeaderFormat, HeaderWithoutLevel, NodesFormat, TokensFormat};
+use super::header::{self, HeaderFormat, HeaderWithoutLevel, NodesFormat, TokensFormat};
 use crate::codec::{self, DecodeError};
 use crate::formats::MembershipFormatError;
 use crate::store::disk::digest::{Digest, HashingStream};

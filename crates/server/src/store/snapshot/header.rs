@@ -1,5 +1,5 @@
 //! The snapshot header: the last log id, the membership, the nodes, and the number of items in each
-//! section. Older versions are converted when they are read.
+//! section. Versions 4 to 6 are written and read here, and `legacy` reads the older ones.
 //!
 //! The feature level is the header's first field and must stay there in all future versions. A
 //! binary that does not support a version can then still report the level that it would need.
@@ -12,10 +12,10 @@ use std::io::{self, Read, Write};
 use serde::{Deserialize, Serialize};
 
 use super::format::{SnapshotError, read_required, write_piece};
+use super::legacy;
 use crate::formats::{LogIdFormat, StoredMembershipFormat};
-use crate::store::state_machine::node_infos;
 use crate::table::{FeatureLevel, KnownNode, Table, TableHeader};
-use crate::types::{SnapshotMeta, StoredMembership};
+use crate::types::SnapshotMeta;
 
 /// The last byte is the format version. This version is written from feature level 3 on.
 pub(super) const MAGIC: &[u8; 8] = b"HWsnap\0\x06";
@@ -24,14 +24,8 @@ const MAGIC_WITHOUT_NAME_RULES: &[u8; 8] = b"HWsnap\0\x05";
 /// The version before tokens. It is still written below feature level 3 if no token was ever
 /// created.
 const MAGIC_WITHOUT_TOKENS: &[u8; 8] = b"HWsnap\0\x04";
-/// The version before feature levels.
-const MAGIC_WITHOUT_LEVEL: &[u8; 8] = b"HWsnap\0\x03";
-/// The version before node admission. Its nodes are the members.
-const MAGIC_WITHOUT_NODES: &[u8; 8] = b"HWsnap\0\x02";
-/// The version before sessions. It has neither their counts in the header nor their sections.
-const MAGIC_WITHOUT_SESSIONS: &[u8; 8] = b"HWsnap\0\x01";
 /// The membership fits in one log record, and the header is not much larger.
-const HEADER_BYTES_MAX: usize = 128 * 1024;
+pub(super) const HEADER_BYTES_MAX: usize = 128 * 1024;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct HeaderFormat {
@@ -54,8 +48,7 @@ struct HeaderWithoutTokens {
     rest: HeaderWithoutLevel,
 }
 
-/// The header of a snapshot without a feature level. In later versions these fields follow the
-/// level.
+/// The fields that follow the feature level. In version 3 they are the whole header.
 #[derive(Serialize, Deserialize)]
 pub(super) struct HeaderWithoutLevel {
     pub(super) last_log_id: Option<LogIdFormat>,
@@ -90,55 +83,6 @@ pub(super) struct NodesFormat {
     pub(super) known: Vec<(u64, KnownNode)>,
 }
 
-/// The header of a snapshot without admitted nodes.
-#[derive(Deserialize)]
-struct HeaderWithoutNodes {
-    last_log_id: Option<LogIdFormat>,
-    membership: StoredMembershipFormat,
-    table: TableFormat,
-    sequences: u64,
-    sessions: u64,
-    keys: u64,
-}
-
-/// The header of a snapshot without sessions.
-#[derive(Deserialize)]
-struct HeaderWithoutSessions {
-    last_log_id: Option<LogIdFormat>,
-    membership: StoredMembershipFormat,
-    table: TableFormat,
-    sequences: u64,
-}
-
-impl From<HeaderWithoutSessions> for HeaderWithoutNodes {
-    fn from(older: HeaderWithoutSessions) -> Self {
-        Self {
-            last_log_id: older.last_log_id,
-            membership: older.membership,
-            table: older.table,
-            sequences: older.sequences,
-            sessions: 0,
-            keys: 0,
-        }
-    }
-}
-
-impl TryFrom<HeaderWithoutNodes> for HeaderWithoutLevel {
-    type Error = SnapshotError;
-
-    fn try_from(older: HeaderWithoutNodes) -> Result<Self, SnapshotError> {
-        Ok(Self {
-            last_log_id: older.last_log_id,
-            nodes: NodesFormat::from_membership(&older.membership)?,
-            membership: older.membership,
-            table: older.table,
-            sequences: older.sequences,
-            sessions: older.sessions,
-            keys: older.keys,
-        })
-    }
-}
-
 impl NodesFormat {
     pub(super) fn from_table(table: &Table) -> Self {
         let known = table.nodes().iter();
@@ -146,28 +90,6 @@ impl NodesFormat {
             next: table.nodes().next(),
             known: known.map(|(id, node)| (*id, node.clone())).collect(),
         }
-    }
-
-    /// Derives the nodes from the membership, for versions before node admission, in which only
-    /// members had ids.
-    fn from_membership(membership: &StoredMembershipFormat) -> Result<Self, SnapshotError> {
-        let membership: StoredMembership = membership
-            .clone()
-            .try_into()
-            .map_err(SnapshotError::Membership)?;
-        let mut table = Table::default();
-        table.set_members(node_infos(membership.membership()));
-        Ok(Self::from_table(&table))
-    }
-}
-
-impl From<HeaderWithoutLevel> for HeaderFormat {
-    fn from(rest: HeaderWithoutLevel) -> Self {
-        HeaderWithoutTokens {
-            level: FeatureLevel::FIRST,
-            rest,
-        }
-        .into()
     }
 }
 
@@ -242,29 +164,19 @@ pub(super) fn read_level(file: &mut impl Read) -> Result<FeatureLevel, SnapshotE
 
 /// Reads the header in any supported format version. Fails if the feature level is unsupported.
 pub(super) fn read(file: &mut impl Read) -> Result<HeaderFormat, SnapshotError> {
-    let older = match &read_magic(file)? {
-        MAGIC | MAGIC_WITHOUT_NAME_RULES => {
-            let header: HeaderFormat = read_required::<_, HEADER_BYTES_MAX>(file)?;
-            FeatureLevel::LATEST.check(header.level)?;
-            return Ok(header);
-        }
+    let header: HeaderFormat = match &read_magic(file)? {
+        MAGIC | MAGIC_WITHOUT_NAME_RULES => read_required::<_, HEADER_BYTES_MAX>(file)?,
         MAGIC_WITHOUT_TOKENS => {
-            let older: HeaderWithoutTokens = read_required::<_, HEADER_BYTES_MAX>(file)?;
-            FeatureLevel::LATEST.check(older.level)?;
-            return Ok(older.into());
+            read_required::<HeaderWithoutTokens, HEADER_BYTES_MAX>(file)?.into()
         }
-        MAGIC_WITHOUT_LEVEL => read_required::<_, HEADER_BYTES_MAX>(file)?,
-        MAGIC_WITHOUT_NODES => HeaderWithoutLevel::try_from(read_required::<
-            HeaderWithoutNodes,
-            HEADER_BYTES_MAX,
-        >(file)?)?,
-        MAGIC_WITHOUT_SESSIONS => {
-            let older = read_required::<HeaderWithoutSessions, HEADER_BYTES_MAX>(file)?;
-            HeaderWithoutNodes::from(older).try_into()?
-        }
-        _ => return Err(SnapshotError::Format),
+        magic => HeaderFormat {
+            level: FeatureLevel::FIRST,
+            rest: legacy::read_header(magic, file)?,
+            tokens: TokensFormat::default(),
+        },
     };
-    Ok(older.into())
+    FeatureLevel::LATEST.check(header.level)?;
+    Ok(header)
 }
 
 fn read_magic(file: &mut impl Read) -> Result<[u8; MAGIC.len()], SnapshotError> {

@@ -7,6 +7,7 @@
 pub(super) mod file;
 pub(super) mod format;
 mod header;
+mod legacy;
 pub(super) mod receiver;
 
 use std::io;
