@@ -1,19 +1,18 @@
-//! Checks the documented table of limits against the source. Every limit must be listed, with its
-//! value and a test that reaches it.
+//! Checks `docs/limits.md` against the source. Every limit must be listed, with its value and a
+//! test that reaches it.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use super::rust_files;
 
-/// The folders whose constants are limits of a node or its clients.
-const FOLDERS: &[&str] = &[
-    "src/server",
-    "src/agent",
-    "src/client",
-    "src/sequence",
-    "src/history",
-    "src/wire",
+/// The folders whose constants are limits of a node or its clients, each with the prefix that its
+/// constants have on the page.
+const FOLDERS: &[(&str, &str)] = &[
+    ("crates/server/src", ""),
+    ("crates/common/src", ""),
+    ("crates/client/src", "client"),
+    ("crates/history/src", "history"),
+    ("src/agent", "agent"),
 ];
 /// The name fragments that mark a constant as a limit.
 const LIMIT_MARKERS: &[&str] = &["_MAX", "_TIMEOUT"];
@@ -23,16 +22,18 @@ const NOT_REACHED: &str = "not reached: ";
 /// A map from a constant's path, such as `batcher::QUEUE_MAX`, to its initializer.
 type Constants = BTreeMap<String, String>;
 
-/// Returns a file's module path. It omits `server`, because the table is mostly about the server.
-fn module(file: &str) -> &str {
-    let stem = file.trim_start_matches("src/").trim_end_matches(".rs");
-    let stem = stem.trim_end_matches("/mod");
-    let stem = stem.strip_prefix("server").unwrap_or(stem);
-    stem.trim_start_matches('/')
+/// Returns the module path of a file, which is given relative to its folder.
+fn module(prefix: &str, file: &str) -> String {
+    let parts = file.trim_end_matches(".rs").split('/');
+    let parts = [prefix].into_iter().chain(parts);
+    let parts: Vec<_> = parts
+        .filter(|part| !["", "mod", "lib"].contains(part))
+        .collect();
+    parts.join("::")
 }
 
-/// Returns the constants that a file declares outside its tests.
-fn constants(file: &str, text: &str) -> Constants {
+/// Returns the constants that a module declares outside its tests.
+fn constants(module: &str, text: &str) -> Constants {
     let code = text.split("\n#[cfg(test)]\nmod tests {").next();
     let code = code.unwrap_or_default();
     let mut found = Constants::new();
@@ -44,11 +45,10 @@ fn constants(file: &str, text: &str) -> Constants {
             continue;
         };
         let value = rest.split(';').next().unwrap_or_default();
-        let place = module(file).replace('/', "::");
-        let place = if place.is_empty() {
+        let place = if module.is_empty() {
             name.to_owned()
         } else {
-            format!("{place}::{name}")
+            format!("{module}::{name}")
         };
         found.insert(place, value.to_owned());
     }
@@ -151,15 +151,15 @@ fn parse_cell(cell: &str) -> Option<u128> {
 fn violations(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut listed = Vec::new();
-    for row in page.lines().filter(|line| line.starts_with("| `")) {
+    for row in page.lines().filter(|line| line.starts_with("| ")) {
         let cells: Vec<_> = row.trim_matches('|').split('|').map(str::trim).collect();
-        let [place, value, _, reached] = cells[..] else {
+        let [_, value, _, place, reached] = cells[..] else {
             continue;
         };
         let place = place.trim_matches('`');
         let Some(expression) = constants.get(place) else {
             if is_limit(place) {
-                found.push(format!("{place} is in the table and not in the source"));
+                found.push(format!("{place} is on the page but not in the source"));
             }
             continue;
         };
@@ -181,7 +181,7 @@ fn violations(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
     }
     for place in constants.keys().filter(|place| is_limit(place)) {
         if !listed.contains(&place.as_str()) {
-            found.push(format!("{place} is missing in the table of bounds"));
+            found.push(format!("{place} is missing from the page"));
         }
     }
     found
@@ -189,17 +189,22 @@ fn violations(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
 
 #[test]
 fn every_limit_is_documented_with_value_and_test() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("ARCHITECTURE.md");
-    let page = std::fs::read_to_string(page).unwrap();
-    let files = rust_files(FOLDERS);
-    let constants = files
-        .iter()
-        .filter(|(file, _)| !file.contains("/tests"))
-        .flat_map(|(file, text)| constants(file, text))
+    let page = include_str!("../../docs/limits.md");
+    let mut declared = Constants::new();
+    for (folder, prefix) in FOLDERS {
+        let files = rust_files(&[folder]);
+        assert!(!files.is_empty(), "{folder} has no source files");
+        for (file, text) in files {
+            if !file.contains("/tests") && !file.contains("/sim/") {
+                declared.extend(constants(&module(prefix, &file[folder.len()..]), &text));
+            }
+        }
+    }
+    let tests: String = rust_files(&["crates", "src", "tests"])
+        .into_values()
         .collect();
-    let tests: String = rust_files(&["src", "tests"]).into_values().collect();
 
-    let found = violations(&page, &constants, &tests);
+    let found = violations(page, &declared, &tests);
 
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
@@ -214,16 +219,16 @@ mod tests { const TEST_MAX: u8 = 1; }
 ";
 
 const PAGE: &str = "
-| constant | value | beyond it | reached by |
-|---|---|---|---|
-| `a::QUEUE_MAX` | 4,620 | 503 | `it_is_full` |
-| `a::OTHER_MAX` | 1,048 | 503 | not reached: why |
-| `a::WAIT_TIMEOUT` | 2 s | 503 | `it_is_full`, `it_waits` |
+| Limit | Value | Beyond the limit | Constant | Tests |
+|---|---|---|---|---|
+| Queue | 4,620 | 503 | `a::QUEUE_MAX` | `it_is_full` |
+| Other | 1,048 | 503 | `a::OTHER_MAX` | not reached: why |
+| Wait | 2 s | 503 | `a::WAIT_TIMEOUT` | `it_is_full`, `it_waits` |
 | `PUT /v1` | creates |
 ";
 
 fn violations_after_edit(from: &str, to: &str) -> Vec<String> {
-    let constants = constants("src/server/a.rs", SOURCE);
+    let constants = constants(&module("", "/a/mod.rs"), SOURCE);
     let tests = "fn it_is_full() {} async fn it_waits() {}";
     assert!(PAGE.contains(from));
     violations(&PAGE.replace(from, to), &constants, tests)
@@ -237,7 +242,7 @@ fn missing_changed_or_untested_limit_is_reported() {
         (
             "| `a::OTHER_MAX`",
             "x",
-            "a::OTHER_MAX is missing in the table of bounds",
+            "a::OTHER_MAX is missing from the page",
         ),
         (
             "4,620",
@@ -261,8 +266,8 @@ fn missing_changed_or_untested_limit_is_reported() {
         ),
         (
             "| `PUT /v1` | creates |",
-            "| `b::GONE_MAX` | 1 | 503 | `it_waits` |",
-            "b::GONE_MAX is in the table and not in the source",
+            "| Gone | 1 | 503 | `b::GONE_MAX` | `it_waits` |",
+            "b::GONE_MAX is on the page but not in the source",
         ),
     ];
     for (from, to, violation) in cases {

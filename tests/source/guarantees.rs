@@ -19,7 +19,7 @@ fn tests_named(page: &str) -> Vec<&str> {
 #[test]
 fn tests_named_on_guarantees_page_exist() {
     let page = include_str!("../../docs/guarantees.md");
-    let files = rust_files(&["src", "tests"]);
+    let files = rust_files(&["crates", "src", "tests"]);
 
     let named = tests_named(page);
 
