@@ -6,14 +6,16 @@
 //! it lacks the level.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::forward::LeaderError;
-use super::peer::messages::{LeaderReply, LevelRefusal, LevelReply};
-use super::{Call, Consensus, ReadIndexReply, Reply};
+use super::forward::{LeaderError, call_leader};
+use super::handle::RaftHandle;
+use super::peer::messages::{Call, LeaderReply, LevelRefusal, LevelReply, ReadIndexReply, Reply};
+use super::read::Reads;
 use crate::table::FeatureLevel;
 use crate::types::{Member, NodeId};
 
@@ -23,29 +25,42 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The failure of a feature level check.
 pub(crate) type LevelError = LeaderError<LevelRefusal>;
 
-impl Consensus {
-    /// Returns the feature level in use, according to this node's applied state.
-    pub(crate) fn level(&self) -> FeatureLevel {
-        self.tables().level()
+/// The component that checks which feature levels the nodes support.
+#[derive(Debug)]
+pub(super) struct LevelCheck {
+    handle: Arc<RaftHandle>,
+    reads: Arc<Reads>,
+    /// The highest feature level that this node supports.
+    level_max: FeatureLevel,
+}
+
+impl LevelCheck {
+    pub(super) fn new(handle: Arc<RaftHandle>, reads: Arc<Reads>, level_max: FeatureLevel) -> Self {
+        Self {
+            handle,
+            reads,
+            level_max,
+        }
     }
 
     /// Checks that all nodes support `level`, including admitted nodes that are not members yet.
     /// Changes nothing, whatever the result.
-    pub(crate) async fn check_level_supported(
+    pub(super) async fn check_level_supported(
         &self,
         level: FeatureLevel,
         deadline: Instant,
     ) -> Result<(), LevelError> {
+        let serve_locally = |left_ms| self.check_level_as_leader(level, left_ms);
         let call = |left_ms| Call::CheckLevel { level, left_ms };
         let reply_of = |reply| match reply {
             Reply::CheckLevel(reply) => Some(reply),
             _ => None,
         };
-        let mut changes = self.changes();
+        let mut changes = self.handle.changes();
         loop {
-            match self.call_leader(deadline, call, reply_of).await {
+            match call_leader(&self.handle, deadline, serve_locally, call, reply_of).await {
                 // The check has no side effects, so it is safe to retry at the next leader.
-                Err(LevelError::Unknown { .. }) => self.wait_for_change(&mut changes).await,
+                Err(LevelError::Unknown { .. }) => self.handle.wait_for_change(&mut changes).await,
                 result => return result,
             }
         }
@@ -61,15 +76,15 @@ impl Consensus {
         // Use at most half of the remaining time. An unresponsive node consumes all of that, and
         // the caller still has to act on the result.
         let until = Instant::now() + (left / 2).min(STATUS_TIMEOUT);
-        let ReadIndexReply::Confirmed { .. } = self.read_index(until).await else {
+        let ReadIndexReply::Confirmed { .. } = self.reads.read_index(until).await else {
             return LeaderReply::NotLeader;
         };
         // A membership change is in progress. `NotLeader` makes the caller wait and retry.
-        let Some(membership) = self.applied_membership() else {
+        let Some(membership) = self.handle.applied_membership() else {
             return LeaderReply::NotLeader;
         };
         // If a node is both admitted and a member, its addresses in the membership take precedence.
-        let mut nodes = self.admitted_nodes();
+        let mut nodes = self.handle.admitted_nodes();
         nodes.extend(membership.nodes().map(|(id, member)| (*id, member.clone())));
         let queries = nodes.iter().map(async |(id, member)| {
             let known = self.query_level_max(*id, member, until).await;
@@ -89,15 +104,17 @@ impl Consensus {
         member: &Member,
         deadline: Instant,
     ) -> Option<FeatureLevel> {
-        if id == self.node() {
+        if id == self.handle.node() {
             return Some(self.level_max);
         }
         // Retry, because a node that has just restarted reconnects shortly.
         while Instant::now() < deadline {
-            if let Ok(Reply::Status(status)) = self.call(id, member, Call::Status, deadline).await {
+            if let Ok(Reply::Status(status)) =
+                self.handle.call(id, member, Call::Status, deadline).await
+            {
                 return Some(status.level_max);
             }
-            sleep(self.timing().heartbeat()).await;
+            sleep(self.handle.timing().heartbeat()).await;
         }
         None
     }

@@ -1,14 +1,14 @@
 //! The `PeerService` of a running node.
 //!
 //! Requests arrive here from the peer port, already decoded and checked. Votes, appends and
-//! snapshots go to Raft, and forwarded batches go to the proposer's queue.
+//! snapshots go to Raft, forwarded batches go to the proposer's queue, and every other call goes to
+//! the component that serves it.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use highwater_common::sync::IgnorePoison as _;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
@@ -18,64 +18,38 @@ use openraft::raft::{
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::cached::WindowCache;
+use super::feature_level::LevelCheck;
+use super::handle::RaftHandle;
+use super::leadership::LeaderTransfer;
+use super::membership::MembershipManager;
+use super::monitor::Monitor;
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
 use super::peer::handshake::{PeerIdentity, PeerRefusal};
-use super::peer::messages::{Call, NodeStatus, ReadIndexReply, Reply};
+use super::peer::messages::{Call, ClusterView, NodeStatus, ReadIndexReply, Reply};
 use super::peer::rollback_guard::{BootInfo, PeerProcessGuard};
-use super::{ClusterView, Consensus};
+use super::read::Reads;
 use crate::store::{FormationRecord, SnapshotInbox};
 use crate::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};
-
-/// The time at which this node last accepted an append from a leader. Unlike openraft's known
-/// leader, which never expires, it shows whether contact is recent.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct LastAppend(Arc<Mutex<Option<Instant>>>);
-
-impl LastAppend {
-    /// Returns whether an append was accepted less than `limit` ago.
-    pub(super) fn within(&self, limit: Duration) -> bool {
-        self.at().is_some_and(|last| last.elapsed() < limit)
-    }
-
-    pub(super) fn at(&self) -> Option<Instant> {
-        *self.0.lock().ignore_poison()
-    }
-
-    fn touch(&self) {
-        *self.0.lock().ignore_poison() = Some(Instant::now());
-    }
-}
 
 /// The handler for requests from peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Inbound {
-    consensus: Consensus,
-    snapshots: SnapshotInbox,
-    forwards: mpsc::Sender<ForwardedBatch>,
-    record: Arc<FormationRecord>,
-}
-
-impl Inbound {
-    /// Creates the handler. Forwarded batches go to `forwards`, the proposer's queue, and snapshots
-    /// go to `snapshots`.
-    pub(crate) fn new(
-        consensus: Consensus,
-        snapshots: SnapshotInbox,
-        forwards: mpsc::Sender<ForwardedBatch>,
-        record: FormationRecord,
-    ) -> Self {
-        Self {
-            consensus,
-            snapshots,
-            forwards,
-            record: Arc::new(record),
-        }
-    }
+    pub(super) handle: Arc<RaftHandle>,
+    pub(super) reads: Arc<Reads>,
+    pub(super) cached: Arc<WindowCache>,
+    pub(super) transfer: Arc<LeaderTransfer>,
+    pub(super) monitor: Arc<Monitor>,
+    pub(super) levels: Arc<LevelCheck>,
+    pub(super) membership: Arc<MembershipManager>,
+    pub(super) snapshots: SnapshotInbox,
+    pub(super) forwards: mpsc::Sender<ForwardedBatch>,
+    pub(super) record: Arc<FormationRecord>,
 }
 
 impl PeerService for Inbound {
     fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
-        let metrics = self.consensus.raft().server_metrics();
+        let metrics = self.handle.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let formed = members.nodes().next().is_some();
@@ -89,11 +63,11 @@ impl PeerService for Inbound {
     }
 
     fn has_removed(&self, node: NodeId) -> bool {
-        self.consensus.has_left(node)
+        self.handle.has_left(node)
     }
 
     fn boot_info(&self) -> BootInfo {
-        self.consensus.peers.boot_info()
+        self.handle.peers().boot_info()
     }
 
     fn register_process(
@@ -102,8 +76,8 @@ impl PeerService for Inbound {
         boot_info: BootInfo,
         at: SocketAddr,
     ) -> Result<PeerProcessGuard, PeerRefusal> {
-        self.consensus
-            .peers
+        self.handle
+            .peers()
             .rollback_guard()
             .register_process(peer, boot_info, at)
     }
@@ -112,21 +86,21 @@ impl PeerService for Inbound {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        self.consensus.raft().vote(request).await
+        self.handle.raft().vote(request).await
     }
 
     async fn pre_vote(
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        self.consensus.raft().pre_vote(request).await
+        self.handle.raft().pre_vote(request).await
     }
 
     async fn transfer_leader(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
-        self.consensus.raft().handle_transfer_leader(request).await
+        self.handle.raft().handle_transfer_leader(request).await
     }
 
     fn append(
@@ -134,8 +108,8 @@ impl PeerService for Inbound {
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
     {
-        let accepted = self.consensus.last_append.clone();
-        let results = self.consensus.raft().stream_append(requests.boxed());
+        let accepted = self.handle.last_append().clone();
+        let results = self.handle.raft().stream_append(requests.boxed());
         results.inspect(move |result| {
             if matches!(result, Ok(Ok(_))) {
                 accepted.touch();
@@ -152,7 +126,7 @@ impl PeerService for Inbound {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
-        let raft = self.consensus.raft();
+        let raft = self.handle.raft();
         // openraft 0.10.0-alpha.37 can apply log entries ahead of a queued snapshot that ends
         // inside the local log. An empty append rules that case out. If the log has the snapshot's
         // last entry, the append commits it and Raft skips the snapshot. Otherwise the append
@@ -183,29 +157,52 @@ impl PeerService for Inbound {
     }
 
     async fn read_index(&self, within: Duration) -> ReadIndexReply {
-        self.consensus.read_index(Instant::now() + within).await
+        self.reads.read_index(Instant::now() + within).await
     }
 
     fn status(&self) -> NodeStatus {
-        self.consensus.status()
+        self.monitor.status()
     }
 
     async fn latest_leadership(&self) -> Option<Leadership> {
-        self.consensus.latest_leadership().await
+        self.reads.latest_leadership().await
     }
 
     async fn serve_as_leader(&self, from: NodeId, call: Call) -> Reply {
-        self.consensus.serve_as_leader(from, call).await
+        match call {
+            Call::RequestLeaderTransfer { to } => {
+                Reply::RequestLeaderTransfer(self.transfer.serve_leader_transfer(to).await)
+            }
+            Call::ChangeMember { change, left_ms } => Reply::ChangeMember(
+                self.membership
+                    .change_member_as_leader(change, left_ms)
+                    .await,
+            ),
+            Call::CheckLevel { level, left_ms } => {
+                Reply::CheckLevel(self.levels.check_level_as_leader(level, left_ms).await)
+            }
+            Call::LeaseCached { leases, left_ms } => {
+                let deadline = Instant::now() + Duration::from_millis(left_ms.into());
+                Reply::LeaseCached(
+                    self.cached
+                        .lease_cached_for_peer(from, &leases, deadline)
+                        .await,
+                )
+            }
+            _ => Reply::Failed {
+                reason: "this is no call for the leader".to_owned(),
+            },
+        }
     }
 
     async fn announce(&self, node: NodeId, member: Member, within: Duration) -> bool {
-        self.consensus.peers.record_address(node, &member);
+        self.handle.peers().record_address(node, &member);
         let deadline = Instant::now() + within;
-        let moved = self.consensus.move_member(node, member, deadline);
+        let moved = self.membership.move_member(node, member, deadline);
         moved.await.is_ok()
     }
 
     async fn cluster(&self, within: Duration) -> ClusterView {
-        self.consensus.collect_status(Instant::now() + within).await
+        self.monitor.collect_status(Instant::now() + within).await
     }
 }

@@ -1,27 +1,56 @@
 //! Raft integration and the peer protocol.
 //!
-//! The batcher delivers encoded batches to the leader, over the peer protocol if they originate on
-//! a follower. The leader's `proposer` merges them into one Raft entry. Raft appends the entry to
-//! the local `store` and replicates it to the followers. Once a quorum has made it durable, every
-//! node applies it, and the proposer returns the outcomes to the batcher.
+//! [`Consensus`] assembles one component per subject, and is the facade through which the layers
+//! above use them. No component refers to it. This module knows nothing of HTTP.
 //!
-//! [`Consensus`] is the handle that the layers above use to find the leader, read applied state and
-//! confirm leadership. The other parts are:
+//! # Map
 //!
-//! - `peer`: connections, framing, the handshake, RPCs, log replication and snapshot transfer.
-//! - `read`: leadership confirmation and linearizable reads.
-//! - `cached`: windows of cached sequences, which the leader grants from memory.
-//! - `bootstrap`: the first start of a cluster.
-//! - `membership` and `leadership`: membership changes and leadership transfer.
-//! - `monitor`: cluster status, events and divergence detection.
+//! Each part imports only from the rows above its own.
 //!
-//! This module knows nothing of HTTP. It looks inside a batch only to validate it and to find the
-//! sequences that it changes, whose windows must be paused.
+//! | Part | Purpose |
+//! |---|---|
+//! | `peer/`, `ticks` | The peer protocol and all its messages; a workaround for openraft's ticks |
+//! | `handle` | `RaftHandle`: Raft, the peers, the applied state and the known leader |
+//! | `forward`, `retention` | Calls to the leader; the limits of the log |
+//! | `bootstrap/`, `raft_config` | The first start of a cluster; openraft's configuration |
+//! | `read/` | `Reads`: leadership confirmation and linearizable reads |
+//! | `cached/` | `WindowCache`: windows of cached sequences, granted from memory |
+//! | `leadership/` | `LeaderTransfer`: leadership transfer and disk failover |
+//! | `monitor/` | `Monitor`: status, events and divergence detection |
+//! | `feature_level` | `LevelCheck`: whether all nodes support a feature level |
+//! | `membership/` | `MembershipManager`: membership changes |
+//! | `proposer`, `inbound` | Group commit at the leader; dispatch of requests from peers |
+//!
+//! # Tasks
+//!
+//! The node spawns these in this order. Simulation seeds depend on the order.
+//!
+//! 1. [`Proposer::run`] commits batches.
+//! 2. [`Consensus::run_leader_checks`] confirms leadership for reads and cached leases.
+//! 3. [`Consensus::reserve_windows`] proposes reservations for cached sequences.
+//! 4. [`Consensus::maintain_peer_connections`] keeps a connection open to every member.
+//! 5. [`Consensus::trigger_snapshots_by_size`] limits the size of the log.
+//! 6. [`pause_ticks_while_blocked`] keeps a stalled Raft core from deadlocking.
+//! 7. [`Consensus::transfer_on_disk_fault`] moves leadership away from a faulty disk.
+//! 8. [`Consensus::run_reconciler`] adds learners and finishes interrupted membership changes.
+//! 9. [`Consensus::emit_leader_events`] and [`Consensus::emit_peer_events`] publish events.
+//! 10. [`Consensus::announce`] reports this node's addresses if they have changed.
+//!
+//! # The path of a proposal
+//!
+//! 1. The batcher puts an encoded batch into the proposer's queue. On a follower it sends the batch
+//!    as [`Call::Forward`], and the leader's `peer::rpc_server` queues it.
+//! 2. The proposer merges the queued batches into one entry. It decodes them only to validate them
+//!    and to pause the windows that they could close.
+//! 3. Raft appends the entry to the local `store` and replicates it through `peer::append`.
+//! 4. Once a quorum has made the entry durable, every node applies it.
+//! 5. The proposer resumes or closes the paused windows, and returns each batch's outcomes.
 
 mod bootstrap;
 mod cached;
 mod feature_level;
 mod forward;
+mod handle;
 mod inbound;
 mod leadership;
 mod membership;
@@ -35,21 +64,18 @@ mod retention;
 mod tests;
 mod ticks;
 
-use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
+use highwater_common::sequence::SequenceName;
 use openraft::Raft;
-use openraft::async_runtime::{Instant as _, WatchReceiver};
-use openraft::metrics::RaftServerMetrics;
-use openraft::type_config::alias::WatchReceiverOf;
-use tokio::sync::Semaphore;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 pub(crate) use bootstrap::cluster_id_check::cluster_mismatch;
 pub(crate) use bootstrap::initial_members::{InitialMembers, MemberAddresses};
-pub(crate) use bootstrap::{FormationError, form, initialize};
+pub(crate) use bootstrap::{FormationError, form};
 pub(crate) use feature_level::LevelError;
+pub(crate) use handle::{Leader, left_ms};
 pub(crate) use inbound::Inbound;
 pub(crate) use leadership::transfer::LeaderTransferError;
 pub(crate) use membership::MemberError;
@@ -59,80 +85,54 @@ pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;
 pub(crate) use peer::log_throttle::LogThrottle;
-pub(crate) use peer::messages::{
-    CachedLease, CachedReply, Call, ClusterView, ForwardReply, LeaderTransferRefusal, MemberChange,
-    MemberChangeOutcome, MemberRefusal, MemberView, NodeStatus, ReadIndexReply, Reply, ValueUse,
-};
 #[cfg(test)]
-pub(crate) use peer::messages::{CachedReplies, LevelRefusal};
+pub(crate) use peer::messages::LevelRefusal;
+pub(crate) use peer::messages::{
+    CachedLease, CachedReplies, CachedReply, Call, ClusterView, ForwardReply,
+    LeaderTransferRefusal, MemberChange, MemberChangeOutcome, MemberRefusal, MemberView, Reply,
+    ValueUse,
+};
 pub(crate) use peer::pool::{CallError, LocalNode, Peers};
 pub(crate) use peer::rollback_guard::{BootInfo, DurablePosition, RejectedByPeer};
 pub(crate) use proposer::Proposer;
+pub(crate) use read::ReadError;
 pub(crate) use read::apply_barrier::APPLY_BARRIER_TIMEOUT;
-pub(crate) use read::read_index::ReadError;
 pub(crate) use retention::Retention;
 pub(crate) use ticks::pause_ticks_while_blocked;
 
 use self::cached::WindowCache;
-use self::inbound::LastAppend;
-use self::leadership::disk_failover::DiskFailover;
-use self::leadership::transfer::ProposalLock;
+use self::feature_level::LevelCheck;
+use self::handle::{Changes, RaftHandle};
+use self::leadership::LeaderTransfer;
+use self::membership::MembershipManager;
+use self::monitor::Monitor;
 use self::peer::append::LagLimit;
+use self::peer::messages::LogStatus;
 use self::raft_config::raft_config;
-use self::read::leader_check::LeaderCheck;
+use self::read::Reads;
 use self::read::limiter::ReadLimiter;
+use self::retention::SnapshotTrigger;
 use crate::config::Timing;
-use crate::store::{Disk, LogSize, LogStore, StateMachine, TableReader};
+use crate::store::{
+    Disk, FormationRecord, LogSize, LogStore, SnapshotInbox, StateMachine, TableReader,
+};
 use crate::table::FeatureLevel;
+use crate::telemetry::audit::Audit;
+use crate::telemetry::events::Events;
 use crate::telemetry::metrics::{LoadSampler, Metrics};
-use crate::types::{Leadership, Member, NodeId, TypeConfig};
+use crate::types::{Leadership, LogId, Member, NodeId, TypeConfig};
 
-/// Maximum number of entries per append.
-const APPEND_ENTRIES_MAX: u64 = 64;
-/// Sized for the snapshot of a million sequences on a slow link.
-const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The current leader, according to this node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Leader {
-    /// This node, with its leadership.
-    Local(Leadership),
-    /// Another node.
-    Remote(NodeId, Member),
-    /// No leader is known.
-    Unknown,
-}
-
-/// The handle to Raft and to the other nodes.
-#[derive(Clone)]
+/// The facade of this module. Clones share the components, whose methods document each contract.
+#[derive(Debug, Clone)]
 pub(crate) struct Consensus {
-    raft: Raft<TypeConfig, StateMachine>,
-    peers: Peers,
-    tables: TableReader,
-    log_size: LogSize,
-    retention: Retention,
-    timing: Timing,
-    last_append: LastAppend,
-    disk: Disk,
-    proposal_lock: Arc<ProposalLock>,
-    disk_failover: DiskFailover,
-    read_limiter: ReadLimiter,
-    cached: WindowCache,
-    leader_check: LeaderCheck,
-    metrics: Metrics,
-    recent: LoadSampler,
-    /// Held for the duration of a membership change.
-    membership_lock: Arc<Semaphore>,
-    /// The highest feature level that this node supports.
-    level_max: FeatureLevel,
-}
-
-impl std::fmt::Debug for Consensus {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Consensus")
-            .field("node", self.raft.node_id())
-            .finish_non_exhaustive()
-    }
+    handle: Arc<RaftHandle>,
+    reads: Arc<Reads>,
+    cached: Arc<WindowCache>,
+    transfer: Arc<LeaderTransfer>,
+    monitor: Arc<Monitor>,
+    levels: Arc<LevelCheck>,
+    membership: Arc<MembershipManager>,
+    snapshot_trigger: Arc<SnapshotTrigger>,
 }
 
 /// The parts of the store that Raft runs on.
@@ -155,143 +155,88 @@ impl Consensus {
         machine.hold_log_for_transfers(log_size.clone(), retention.lag.bytes);
         let raft = Raft::build(peers.node(), config, network, log, machine).await?;
         disk.measure(metrics.disk_syncs.clone());
-        Ok(Self {
-            raft,
-            peers,
-            tables,
-            log_size,
-            retention,
-            timing,
-            last_append: LastAppend::default(),
+
+        let handle = Arc::new(RaftHandle::new(raft, peers, tables, timing, metrics));
+        let shared = || Arc::clone(&handle);
+        let limiter = ReadLimiter::default();
+        let reads = Arc::new(Reads::new(shared(), limiter.clone()));
+        let transfer = Arc::new(LeaderTransfer::new(shared(), disk.clone()));
+        let monitor = Arc::new(Monitor::new(
+            shared(),
+            limiter,
             disk,
-            proposal_lock: Arc::default(),
-            disk_failover: DiskFailover::default(),
-            read_limiter: ReadLimiter::default(),
-            cached: WindowCache::new(metrics.windows.clone()),
-            leader_check: LeaderCheck::default(),
-            recent: LoadSampler::new(metrics.clone()),
-            metrics,
-            membership_lock: Arc::new(Semaphore::new(1)),
+            log_size.clone(),
             level_max,
+        ));
+        let membership = MembershipManager::new(
+            shared(),
+            Arc::clone(&reads),
+            Arc::clone(&transfer),
+            Arc::clone(&monitor),
+        );
+        Ok(Self {
+            cached: Arc::new(WindowCache::new(shared(), Arc::clone(&reads))),
+            levels: Arc::new(LevelCheck::new(shared(), Arc::clone(&reads), level_max)),
+            snapshot_trigger: Arc::new(SnapshotTrigger::new(shared(), log_size, retention)),
+            membership: Arc::new(membership),
+            handle,
+            reads,
+            transfer,
+            monitor,
         })
     }
 
     /// Starts Raft, so that it can vote, lead and follow.
     pub(crate) fn run(&self) {
-        self.raft.run();
+        self.raft().run();
     }
 
-    /// Returns the Raft instance, for serving peers.
+    // Raft, the leader and the other nodes.
+
     pub(crate) fn raft(&self) -> &Raft<TypeConfig, StateMachine> {
-        &self.raft
+        self.handle.raft()
     }
 
-    /// Returns this node's id.
     pub(crate) fn node(&self) -> NodeId {
-        *self.raft.node_id()
+        self.handle.node()
     }
 
-    /// Returns the heartbeat interval and the timeouts derived from it.
     pub(crate) fn timing(&self) -> Timing {
-        self.timing
+        self.handle.timing()
     }
 
-    /// Returns the disk that stores this node's vote and log.
-    pub(crate) fn disk(&self) -> &Disk {
-        &self.disk
-    }
-
-    /// Returns the reader for this node's applied state.
     pub(crate) fn tables(&self) -> &TableReader {
-        &self.tables
+        self.handle.tables()
     }
 
-    /// Returns this node's metrics.
     pub(crate) fn metrics(&self) -> &Metrics {
-        &self.metrics
+        self.handle.metrics()
     }
 
-    /// Returns this node's load over the last few seconds.
-    pub(crate) fn recent(&self) -> &LoadSampler {
-        &self.recent
-    }
-
-    /// Returns the current leader, according to this node.
     pub(crate) fn leader(&self) -> Leader {
-        if let Ok(leader) = self.raft.as_leader() {
-            return Leader::Local(leader.to_committed_leader_id());
-        }
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let known = metrics.current_leader.filter(|id| *id != self.node());
-        match known.and_then(|id| Some((id, metrics.membership_config.get_node(&id)?.clone()))) {
-            Some((id, member)) => Leader::Remote(id, member),
-            None => Leader::Unknown,
-        }
+        self.handle.leader()
     }
 
-    /// Returns this node's leadership, or `None` if it is not the leader. Use it instead of
-    /// [`Consensus::leader`] if other leaders are of no interest.
     pub(crate) fn leadership(&self) -> Option<Leadership> {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let is_leader =
-            metrics.vote.is_committed() && metrics.vote.leader_id().node_id == self.node();
-        is_leader.then(|| *metrics.vote.leader_id())
+        self.handle.leadership()
     }
 
-    /// Returns a receiver that is notified when the leadership or membership changes.
-    pub(crate) fn changes(&self) -> WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>> {
-        self.raft.server_metrics()
+    pub(crate) fn has_leader_contact(&self) -> bool {
+        self.handle.has_leader_contact()
     }
 
-    /// Waits for a leadership or membership change, but at most one heartbeat. A node that just
-    /// rejected a request may accept it now, without any change visible here.
-    pub(crate) async fn wait_for_change(
-        &self,
-        changes: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-    ) {
-        let changed = async {
-            if changes.changed().await.is_err() {
-                // Raft has stopped, so nothing will change. Wait for the timeout, or a caller that
-                // retries immediately would spin.
-                pending::<()>().await;
-            }
-        };
-        // The caller checks again after either a timeout or a change.
-        drop(tokio::time::timeout(self.timing.heartbeat(), changed).await);
+    pub(crate) fn changes(&self) -> Changes {
+        self.handle.changes()
     }
 
-    /// Resolves when a leader other than `leader` is known.
+    pub(crate) async fn wait_for_change(&self, changes: &mut Changes) {
+        self.handle.wait_for_change(changes).await;
+    }
+
     pub(crate) async fn wait_for_other_leader(&self, leader: &Leader) {
-        let mut changes = self.changes();
-        loop {
-            let now = self.leader();
-            if now != Leader::Unknown && now != *leader {
-                return;
-            }
-            self.wait_for_change(&mut changes).await;
-        }
+        self.handle.wait_for_other_leader(leader).await;
     }
 
-    /// Keeps a connection open to every other member, so that the first call after an election does
-    /// not have to connect.
-    pub(crate) async fn maintain_peer_connections(self) {
-        let mut changes = self.changes();
-        loop {
-            let members = {
-                let metrics = changes.borrow_watched();
-                let nodes = metrics.membership_config.nodes();
-                nodes.map(|(id, member)| (*id, member.clone())).collect()
-            };
-            self.peers.set_members(&members);
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Sends one call to a node. The error states whether the node may have executed it.
     pub(crate) async fn call(
         &self,
         to: NodeId,
@@ -299,51 +244,234 @@ impl Consensus {
         call: Call,
         deadline: Instant,
     ) -> Result<Reply, CallError> {
-        self.peers.call(to, member, call, deadline).await
+        self.handle.call(to, member, call, deadline).await
     }
 
-    /// Returns whether a request sent now is likely to reach a leader. That holds if, within the
-    /// maximum election timeout, this node was acknowledged by a quorum as the leader or accepted
-    /// an append as a follower.
-    pub(crate) fn has_leader_contact(&self) -> bool {
-        let limit = self.timing.election_max();
-        match self.raft.as_leader() {
-            // A sole voter needs no acknowledgment.
-            Ok(_) if self.raft.voter_ids().eq([self.node()]) => true,
-            Ok(leader) => leader
-                .last_quorum_acked()
-                .is_some_and(|acked| acked.elapsed() < limit),
-            Err(_) => self.last_append.within(limit),
-        }
-    }
-
-    /// Resolves with the reason when Raft has stopped. The process must then exit (liveness or
-    /// exit, I10; databendlabs/openraft#2116).
     pub(crate) async fn wait_for_stop(&self) -> String {
-        // The core drops the server metrics when it stops, and updates them far less often than the
-        // full metrics.
-        let mut changes = self.changes();
-        while changes.changed().await.is_ok() {}
-        match &self.raft.metrics().borrow_watched().running_state {
-            Err(fatal) => fatal.to_string(),
-            Ok(()) => "raft's core is gone".to_owned(),
-        }
+        self.handle.wait_for_stop().await
     }
 
-    /// Stops Raft. Nothing is proposed, voted on or applied afterwards.
     pub(crate) async fn shutdown(&self) {
-        // The only possible error is a panic in the core task, and the panic hook has then already
-        // terminated the process.
-        drop(self.raft.shutdown().await);
+        self.handle.shutdown().await;
+    }
+
+    // Reads.
+
+    pub(crate) async fn linearize(&self, deadline: Instant) -> Result<(), ReadError> {
+        self.reads.linearize(deadline).await
+    }
+
+    pub(crate) async fn wait_for_recovery(
+        &self,
+        started_with: Option<LogId>,
+    ) -> Result<(), ReadError> {
+        self.reads.wait_for_recovery(started_with).await
+    }
+
+    pub(crate) async fn wait_for_apply_barrier(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> Vec<NodeId> {
+        self.reads.wait_for_apply_barrier(index, deadline).await
+    }
+
+    // Cached sequences.
+
+    pub(crate) fn is_cached(&self, sequence: &SequenceName) -> bool {
+        self.tables().is_cached(sequence)
+    }
+
+    pub(crate) async fn lease_cached(
+        &self,
+        leases: &[CachedLease],
+        deadline: Instant,
+    ) -> Vec<CachedReply> {
+        self.cached.lease_cached(leases, deadline).await
+    }
+
+    pub(crate) async fn confirm_cached_replies(&self, replies: CachedReplies) -> Vec<CachedReply> {
+        self.cached.confirm_cached_replies(replies).await
+    }
+
+    pub(crate) fn windows_are_above(&self, sequence: &SequenceName, floor: u64) -> bool {
+        self.cached.windows_are_above(sequence, floor)
+    }
+
+    pub(crate) fn close_stale_windows(&self) {
+        self.cached.close_stale_windows();
+    }
+
+    // Leadership transfer.
+
+    pub(crate) async fn request_leader_transfer(
+        &self,
+        to: Option<NodeId>,
+        deadline: Instant,
+    ) -> Result<NodeId, LeaderTransferError> {
+        self.transfer.request_leader_transfer(to, deadline).await
+    }
+
+    pub(crate) async fn resign(&self) {
+        self.transfer.resign().await;
+    }
+
+    // Status.
+
+    pub(crate) fn disk(&self) -> &Disk {
+        self.monitor.disk()
+    }
+
+    pub(crate) fn recent(&self) -> &LoadSampler {
+        self.monitor.recent()
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        self.monitor.progress()
+    }
+
+    pub(crate) fn log_status(&self) -> LogStatus {
+        self.monitor.log_status()
+    }
+
+    pub(crate) fn snapshot(&self) -> (u64, Option<u64>) {
+        self.monitor.snapshot()
+    }
+
+    pub(crate) async fn cluster(&self, deadline: Instant) -> Result<ClusterView, ReadError> {
+        self.monitor.cluster(deadline).await
+    }
+
+    pub(crate) async fn wait_for_divergence(&self) -> DivergenceError {
+        self.monitor.wait_for_divergence().await
+    }
+
+    // Feature levels.
+
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.tables().level()
+    }
+
+    pub(crate) async fn check_level_supported(
+        &self,
+        level: FeatureLevel,
+        deadline: Instant,
+    ) -> Result<(), LevelError> {
+        self.levels.check_level_supported(level, deadline).await
+    }
+
+    // Membership.
+
+    pub(crate) async fn change_member(
+        &self,
+        change: MemberChange,
+        deadline: Instant,
+    ) -> Result<MemberChangeOutcome, MemberError> {
+        self.membership.change_member(change, deadline).await
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.membership.has_caught_up()
+    }
+
+    pub(crate) async fn wait_for_rejection(&self) -> RejectedByPeer {
+        self.membership.wait_for_rejection().await
+    }
+
+    pub(crate) async fn member_count(&self) -> usize {
+        bootstrap::member_count(&self.handle).await
+    }
+
+    pub(crate) fn warn_about_non_members(&self, initial: &InitialMembers) {
+        bootstrap::warn_about_non_members(&self.handle, initial);
+    }
+
+    // Tasks.
+
+    pub(crate) async fn run_leader_checks(self) {
+        self.reads.run_leader_checks().await;
+    }
+
+    pub(crate) async fn reserve_windows(self, proposals: mpsc::Sender<ForwardedBatch>) {
+        self.cached.reserve_windows(proposals).await;
+    }
+
+    pub(crate) async fn maintain_peer_connections(self) {
+        self.handle.maintain_peer_connections().await;
+    }
+
+    pub(crate) async fn trigger_snapshots_by_size(self) {
+        self.snapshot_trigger.run().await;
+    }
+
+    pub(crate) async fn transfer_on_disk_fault(self) {
+        self.transfer.transfer_on_disk_fault().await;
+    }
+
+    pub(crate) async fn run_reconciler(self) {
+        self.membership.run_reconciler().await;
+    }
+
+    pub(crate) async fn emit_leader_events(
+        self,
+        sinks: (Audit, Events),
+        started_with: Option<LogId>,
+    ) {
+        self.monitor.emit_leader_events(sinks, started_with).await;
+    }
+
+    pub(crate) async fn emit_peer_events(self, events: Events) {
+        self.monitor.emit_peer_events(events).await;
+    }
+
+    pub(crate) async fn announce(self, own: Member) {
+        self.membership.announce(own).await;
     }
 }
 
-/// Returns the milliseconds until the deadline, in the form that calls carry.
-pub(crate) fn left_ms(deadline: Instant) -> u32 {
-    let left = deadline
-        .saturating_duration_since(Instant::now())
-        .as_millis();
-    u32::try_from(left).unwrap_or(u32::MAX)
+impl Proposer {
+    /// Creates a proposer that serves `queue`.
+    pub(crate) fn new(consensus: Consensus, queue: mpsc::Receiver<ForwardedBatch>) -> Self {
+        Self::from_components(
+            consensus.handle,
+            consensus.cached,
+            consensus.transfer,
+            queue,
+        )
+    }
+}
+
+impl Inbound {
+    /// Creates the handler. Forwarded batches go to `forwards`, the proposer's queue, and snapshots
+    /// go to `snapshots`.
+    pub(crate) fn new(
+        consensus: Consensus,
+        snapshots: SnapshotInbox,
+        forwards: mpsc::Sender<ForwardedBatch>,
+        record: FormationRecord,
+    ) -> Self {
+        Self {
+            handle: consensus.handle,
+            reads: consensus.reads,
+            cached: consensus.cached,
+            transfer: consensus.transfer,
+            monitor: consensus.monitor,
+            levels: consensus.levels,
+            membership: consensus.membership,
+            snapshots,
+            forwards,
+            record: Arc::new(record),
+        }
+    }
+}
+
+/// Gives Raft its initial membership. See [`bootstrap::initialize`].
+pub(crate) async fn initialize(
+    consensus: &Consensus,
+    initial: &InitialMembers,
+    record: Option<&FormationRecord>,
+) -> Result<(), FormationError> {
+    bootstrap::initialize(&consensus.handle, initial, record).await
 }
 
 /// The failure to build Raft.

@@ -10,6 +10,7 @@
 //! concurrent requests share one round of fsyncs.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -19,7 +20,11 @@ use openraft::raft::ClientWriteResponse;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Consensus, ForwardReply, ForwardedBatch, Leader};
+use super::cached::WindowCache;
+use super::handle::{Leader, RaftHandle};
+use super::leadership::LeaderTransfer;
+use super::peer::handler::ForwardedBatch;
+use super::peer::messages::ForwardReply;
 use crate::codec;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
@@ -38,7 +43,9 @@ const BATCH_FRAME_BYTES: usize = 8;
 /// The only task on a node that proposes batches.
 #[derive(Debug)]
 pub(crate) struct Proposer {
-    consensus: Consensus,
+    handle: Arc<RaftHandle>,
+    cached: Arc<WindowCache>,
+    transfer: Arc<LeaderTransfer>,
     queue: mpsc::Receiver<ForwardedBatch>,
     /// A batch that did not fit into the previous entry.
     deferred: Option<ForwardedBatch>,
@@ -84,9 +91,16 @@ impl Proposer {
     }
 
     /// Creates a proposer that serves `queue`.
-    pub(crate) fn new(consensus: Consensus, queue: mpsc::Receiver<ForwardedBatch>) -> Self {
+    pub(super) fn from_components(
+        handle: Arc<RaftHandle>,
+        cached: Arc<WindowCache>,
+        transfer: Arc<LeaderTransfer>,
+        queue: mpsc::Receiver<ForwardedBatch>,
+    ) -> Self {
         Self {
-            consensus,
+            handle,
+            cached,
+            transfer,
             queue,
             deferred: None,
             last_batch_size: 0,
@@ -99,17 +113,17 @@ impl Proposer {
     /// One entry is in flight at a time. More would not be faster, because the batches that wait
     /// for one entry share the next.
     pub(crate) async fn run(mut self) {
-        let consensus = self.consensus.clone();
+        let transfer = Arc::clone(&self.transfer);
         while let Some(first) = self.next().await {
             yield_for_batch(self.last_batch_size).await;
             let group = self.collect(first);
             // Propose nothing during a leadership transfer. The senders wait for the next leader.
-            let Some(_permit) = consensus.proposal_lock.try_acquire() else {
+            let Some(_permit) = transfer.proposal_lock().try_acquire() else {
                 answer_all(group, &ForwardReply::NotLeader { leader: None });
                 continue;
             };
             if let Some(staged) = self.stage(group) {
-                self.last_batch_size = staged.serve(&consensus).await;
+                self.last_batch_size = staged.serve(&self.handle, &self.cached).await;
             }
         }
     }
@@ -146,8 +160,8 @@ impl Proposer {
     /// node is not the leader or its disk is full, and any batch that requires a different
     /// leadership.
     fn stage(&mut self, mut group: Vec<DecodedBatch>) -> Option<StagedEntry> {
-        let Leader::Local(leadership) = self.consensus.leader() else {
-            answer_all(group, &not_leader(&self.consensus));
+        let Leader::Local(leadership) = self.handle.leader() else {
+            answer_all(group, &not_leader(&self.handle));
             return None;
         };
         let others = group.extract_if(.., |DecodedBatch { forwarded, .. }| {
@@ -157,7 +171,7 @@ impl Proposer {
         });
         answer_all(others.collect(), &ForwardReply::NotLeader { leader: None });
         let deadline = group.iter().map(|queued| queued.forwarded.deadline).max()?;
-        if let Some(refusal) = self.consensus.full_disk_refusal() {
+        if let Some(refusal) = self.transfer.full_disk_refusal() {
             answer_all(group, &refusal);
             return None;
         }
@@ -183,18 +197,18 @@ struct StagedEntry {
 impl StagedEntry {
     /// Commits the entry and sends each batch its outcomes, or the reason why there are none.
     /// Returns the number of outcomes.
-    async fn serve(self, consensus: &Consensus) -> usize {
+    async fn serve(self, handle: &RaftHandle, cached: &WindowCache) -> usize {
         #[cfg(test)]
         if Bug::ReplyBeforeCommit.is_injected() {
-            self.answer_early(consensus).await;
+            self.answer_early(handle, cached).await;
             return 0;
         }
         let start = Instant::now();
-        let refusal = match self.commit(consensus).await {
+        let refusal = match self.commit(handle, cached).await {
             Ok(applied) if applied.batches.len() == self.group.len() => {
                 let took = start.elapsed();
                 let requests = answer_each(self.group, applied.batches, took);
-                consensus.metrics().raft.committed(requests, took);
+                handle.metrics().raft.committed(requests, took);
                 return requests;
             }
             Ok(_) => {
@@ -209,9 +223,9 @@ impl StagedEntry {
 
     /// Replies with the expected outcomes before proposing the entry. Used only by an injected bug.
     #[cfg(test)]
-    async fn answer_early(mut self, consensus: &Consensus) {
+    async fn answer_early(mut self, handle: &RaftHandle, cached: &WindowCache) {
         use crate::table::{EntryId, Position};
-        let (mut table, applied) = consensus.tables().table_at();
+        let (mut table, applied) = handle.tables().table_at();
         let batches: Vec<Batch> = self.batches().cloned().collect();
         let entry = EntryId {
             term: self.leadership.term,
@@ -225,14 +239,18 @@ impl StagedEntry {
             let reply_sender = std::mem::replace(&mut forwarded.reply, placeholder);
             reply_sender.send(reply(outcome)).ok();
         }
-        drop(self.commit(consensus).await);
+        drop(self.commit(handle, cached).await);
     }
 
     /// Commits the entry. The windows that it could close are paused until its outcome shows
     /// whether they may continue.
-    async fn commit(&self, consensus: &Consensus) -> Result<EntryOutcome, ForwardReply> {
-        let is_paused = consensus.cached.pause(self.batches());
-        let committed = self.propose(consensus).await;
+    async fn commit(
+        &self,
+        handle: &RaftHandle,
+        cached: &WindowCache,
+    ) -> Result<EntryOutcome, ForwardReply> {
+        let is_paused = cached.pause(self.batches());
+        let committed = self.propose(handle).await;
         if is_paused {
             let (appended, outcomes) = match &committed {
                 Ok(applied) => (self.group.len(), applied.batches.as_slice()),
@@ -241,7 +259,7 @@ impl StagedEntry {
             };
             let batches = self.batches().take(appended).enumerate();
             let batches = batches.map(|(position, batch)| (batch, outcomes.get(position)));
-            consensus.cached.resume(batches);
+            cached.resume(batches);
         }
         committed
     }
@@ -250,13 +268,13 @@ impl StagedEntry {
         self.group.iter().map(|queued| &queued.decoded)
     }
 
-    async fn propose(&self, consensus: &Consensus) -> Result<EntryOutcome, ForwardReply> {
-        match self.write(consensus).await? {
+    async fn propose(&self, handle: &RaftHandle) -> Result<EntryOutcome, ForwardReply> {
+        match self.write(handle).await? {
             Ok(response) => Ok(response.data),
             // Nothing was appended: another node leads, or no quorum responded for an election
             // timeout. In the second case the same leadership may soon accept writes again, so the
             // senders retry their batches.
-            Err(ClientWriteError::ForwardToLeader(_)) => Err(not_leader(consensus)),
+            Err(ClientWriteError::ForwardToLeader(_)) => Err(not_leader(handle)),
             Err(
                 ClientWriteError::LogEntryDiscarded(_)
                 | ClientWriteError::ChangeMembershipError(_)
@@ -267,7 +285,7 @@ impl StagedEntry {
 
     /// Submits the entry to Raft and waits for the result. The outer error means that the outcome
     /// is unknown: the entry may still commit.
-    async fn write(&self, consensus: &Consensus) -> Result<WriteResult, ForwardReply> {
+    async fn write(&self, handle: &RaftHandle) -> Result<WriteResult, ForwardReply> {
         let batches = self
             .group
             .iter()
@@ -277,7 +295,7 @@ impl StagedEntry {
             batches: batches.collect(),
         };
         let (responder, answer) = ProgressResponder::complete_only();
-        let write = consensus.raft().write(proposal);
+        let write = handle.raft().write(proposal);
         let sent = write
             .with_leader(self.leadership)
             .responder(responder)
@@ -289,8 +307,8 @@ impl StagedEntry {
         // one heartbeat after the deadline, when no caller is waiting and any rejection has
         // arrived. It also ends with the leadership, because the next leader decides the entry's
         // fate.
-        let end = self.deadline + consensus.timing().heartbeat();
-        let deposed = pin!(deposed(consensus, self.leadership));
+        let end = self.deadline + handle.timing().heartbeat();
+        let deposed = pin!(deposed(handle, self.leadership));
         match timeout_at(end, select(answer, deposed)).await {
             Ok(Either::Left((Ok(written), _))) => Ok(written),
             Ok(Either::Left((Err(_), _)) | Either::Right(_)) | Err(_) => Err(ForwardReply::Unknown),
@@ -302,12 +320,12 @@ type WriteResult = Result<ClientWriteResponse<TypeConfig>, ClientWriteError<Type
 
 /// Resolves one heartbeat after this node loses `leadership`. The delay lets a rejection that is
 /// already on its way arrive first.
-async fn deposed(consensus: &Consensus, leadership: Leadership) {
-    let mut changes = consensus.changes();
-    while consensus.leader() == Leader::Local(leadership) {
-        consensus.wait_for_change(&mut changes).await;
+async fn deposed(handle: &RaftHandle, leadership: Leadership) {
+    let mut changes = handle.changes();
+    while handle.leader() == Leader::Local(leadership) {
+        handle.wait_for_change(&mut changes).await;
     }
-    tokio::time::sleep(consensus.timing().heartbeat()).await;
+    tokio::time::sleep(handle.timing().heartbeat()).await;
 }
 
 fn reply(outcome: BatchOutcome) -> ForwardReply {
@@ -317,8 +335,8 @@ fn reply(outcome: BatchOutcome) -> ForwardReply {
     }
 }
 
-fn not_leader(consensus: &Consensus) -> ForwardReply {
-    let leader = match consensus.leader() {
+fn not_leader(handle: &RaftHandle) -> ForwardReply {
+    let leader = match handle.leader() {
         Leader::Remote(id, _) => Some(id),
         Leader::Local(_) | Leader::Unknown => None,
     };

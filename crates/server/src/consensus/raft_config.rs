@@ -2,12 +2,17 @@
 
 use std::time::Duration;
 
-use openraft::{Config, SnapshotPolicy};
+use openraft::{Config, ConfigError, SnapshotPolicy};
 
-use super::{APPEND_ENTRIES_MAX, ConsensusError, Retention, SNAPSHOT_INSTALL_TIMEOUT};
+use super::retention::Retention;
 use crate::config::Timing;
 
-pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config, ConsensusError> {
+/// Maximum number of entries per append.
+const APPEND_ENTRIES_MAX: u64 = 64;
+/// Sized for the snapshot of a million sequences on a slow link.
+const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config, ConfigError> {
     let config = Config {
         cluster_name: "highwater".to_owned(),
         heartbeat_interval: millis(timing.heartbeat()),
@@ -28,7 +33,7 @@ pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config
         backoff: "20ms 40ms ..200ms".to_owned(),
         ..Config::default()
     };
-    Ok(config.validate()?)
+    config.validate()
 }
 
 fn millis(duration: Duration) -> u64 {

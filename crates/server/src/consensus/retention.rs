@@ -4,11 +4,13 @@
 //! openraft takes a snapshot after a fixed number of entries, regardless of their size, so large
 //! batches would leave the log's size in bytes unbounded. `peer::append` enforces the lag limit.
 
+use std::sync::Arc;
+
 use openraft::async_runtime::WatchReceiver;
 
-use super::Consensus;
+use super::handle::RaftHandle;
 use crate::config::SnapshotInterval;
-use crate::store::LogSpan;
+use crate::store::{LogSize, LogSpan};
 
 /// Bytes of applied log after which a snapshot is taken, even if the entry count has not been
 /// reached.
@@ -60,11 +62,27 @@ impl Default for Retention {
     }
 }
 
-impl Consensus {
+/// The task that triggers snapshots by the size of the log.
+#[derive(Debug)]
+pub(super) struct SnapshotTrigger {
+    handle: Arc<RaftHandle>,
+    log_size: LogSize,
+    retention: Retention,
+}
+
+impl SnapshotTrigger {
+    pub(super) fn new(handle: Arc<RaftHandle>, log_size: LogSize, retention: Retention) -> Self {
+        Self {
+            handle,
+            log_size,
+            retention,
+        }
+    }
+
     /// Triggers a snapshot whenever the bytes applied since the last one reach the limit. openraft
     /// itself triggers snapshots by entry count.
-    pub(crate) async fn trigger_snapshots_by_size(self) {
-        let mut changes = self.raft.data_metrics();
+    pub(super) async fn run(&self) {
+        let mut changes = self.handle.raft().data_metrics();
         // The last request: the snapshot that was current, and how many multiples of the byte limit
         // had been applied. No snapshot is built while one is being sent, so the request is
         // repeated at each multiple.
@@ -79,7 +97,7 @@ impl Consensus {
             if Some(0) < due && requested != Some((snapshot, due)) {
                 // This has no effect if a snapshot is already being built. The check runs again
                 // once that snapshot is current.
-                if self.raft.trigger().snapshot().await.is_err() {
+                if self.handle.raft().trigger().snapshot().await.is_err() {
                     return;
                 }
                 requested = Some((snapshot, due));

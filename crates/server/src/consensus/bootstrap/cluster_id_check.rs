@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use super::initial_members::InitialMembers;
 use super::{FormationError, Replies, probe_all};
-use crate::consensus::Consensus;
 use crate::store::FormationRecord;
 use crate::types::Incarnation;
 
@@ -69,43 +68,6 @@ pub(crate) async fn cluster_mismatch(
         }
     }
     std::future::pending().await
-}
-
-impl Consensus {
-    /// Waits until Raft has a membership, and returns the number of voters and learners.
-    pub(crate) async fn member_count(&self) -> usize {
-        let mut changes = self.changes();
-        loop {
-            let count = self.membership().nodes().count();
-            if count != 0 {
-                return count;
-            }
-            self.wait_for_change(&mut changes).await;
-        }
-    }
-
-    /// Logs a warning if the cluster file lists nodes that are not members. Call it once the
-    /// membership is known.
-    ///
-    /// Listing a node does not make it a member, and a restored node serves alone regardless of its
-    /// cluster file.
-    pub(crate) fn warn_about_non_members(&self, initial: &InitialMembers) {
-        let membership = self.membership();
-        let others = initial.members.keys().filter(|id| **id != initial.node);
-        let outsiders = others.filter(|id| membership.get_node(id).is_none());
-        let outsiders: Vec<String> = outsiders.map(ToString::to_string).collect();
-        if !outsiders.is_empty() {
-            let what = format!(
-                "no member of this cluster, which serves without: {}; have each join, by serve --join on an empty directory and \
-                 member add, or take it out of the file",
-                outsiders.join(", ")
-            );
-            tracing::warn!(
-                error = what,
-                "the cluster file names others than the members"
-            );
-        }
-    }
 }
 
 fn evaluate(

@@ -9,6 +9,9 @@
 //!   the record durable before reporting it to others.
 //! - The node with the lowest id initializes Raft, but only after all nodes have the record.
 //!
+//! The only state is the formation record in the data directory, so there is no component.
+//!
+//! Invariant: a node takes part in Raft only under the incarnation that the cluster has on record.
 //! A node that lost its disk has a new incarnation, while every copy of the record contains the old
 //! one. Any node with the record therefore rejects it, so it can neither vote nor bootstrap again
 //! (no regression of vote or log, I7; peer identity, I12). No decision is ever based on an empty
@@ -26,7 +29,7 @@ use tokio::sync::watch;
 
 use self::cluster_id_check::ClusterIdCheck;
 use self::initial_members::InitialMembers;
-use super::Consensus;
+use super::handle::RaftHandle;
 use super::peer::probe::{Probe, ProbeReply, probe};
 use crate::store::{DataDir, FormationRecord, Identity, StoreError};
 use crate::types::{ClusterId, Incarnation, Member, NodeId};
@@ -160,8 +163,8 @@ pub(crate) async fn form(
 
 /// Gives Raft its initial membership once every member has the record. Only the node with the
 /// lowest id does so. Repeating the call is harmless.
-pub(crate) async fn initialize(
-    consensus: &Consensus,
+pub(super) async fn initialize(
+    handle: &RaftHandle,
     initial: &InitialMembers,
     record: Option<&FormationRecord>,
 ) -> Result<(), FormationError> {
@@ -169,7 +172,7 @@ pub(crate) async fn initialize(
         return Ok(());
     };
     let lowest = record.members.keys().next() == Some(&record.node);
-    let initialized = consensus.raft().is_initialized().await.unwrap_or(true);
+    let initialized = handle.raft().is_initialized().await.unwrap_or(true);
     if !lowest || initialized {
         return Ok(());
     }
@@ -180,13 +183,48 @@ pub(crate) async fn initialize(
     while !all_have_adopted(record, initial, own.incarnation, &mut wait_log).await {
         tokio::time::sleep(ROUND_PAUSE).await;
     }
-    match consensus.raft().initialize(record.members.clone()).await {
+    match handle.raft().initialize(record.members.clone()).await {
         // `NotAllowed` means that an earlier run of this node, or a leader's first append, has
         // already initialized Raft.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(error) => Err(FormationError::Initialize {
             reason: error.to_string(),
         }),
+    }
+}
+
+/// Waits until Raft has a membership, and returns the number of voters and learners.
+pub(super) async fn member_count(handle: &RaftHandle) -> usize {
+    let mut changes = handle.changes();
+    loop {
+        let count = handle.membership().nodes().count();
+        if count != 0 {
+            return count;
+        }
+        handle.wait_for_change(&mut changes).await;
+    }
+}
+
+/// Logs a warning if the cluster file lists nodes that are not members. Call it once the
+/// membership is known.
+///
+/// Listing a node does not make it a member, and a restored node serves alone regardless of its
+/// cluster file.
+pub(super) fn warn_about_non_members(handle: &RaftHandle, initial: &InitialMembers) {
+    let membership = handle.membership();
+    let others = initial.members.keys().filter(|id| **id != initial.node);
+    let outsiders = others.filter(|id| membership.get_node(id).is_none());
+    let outsiders: Vec<String> = outsiders.map(ToString::to_string).collect();
+    if !outsiders.is_empty() {
+        let what = format!(
+            "no member of this cluster, which serves without: {}; have each join, by serve --join on an empty directory and \
+                 member add, or take it out of the file",
+            outsiders.join(", ")
+        );
+        tracing::warn!(
+            error = what,
+            "the cluster file names others than the members"
+        );
     }
 }
 

@@ -7,6 +7,9 @@
 //! the log. Values taken for a command are returned unconfirmed, because the log checks them when
 //! it applies the command.
 //!
+//! [`WindowCache`] owns the windows. `windows` and `sequence_windows` keep track of their values,
+//! `reserve` proposes new windows, and `pause` holds them while the proposer commits an entry.
+//!
 //! Invariants:
 //!
 //! - A value that was taken is never taken again, even if no client receives it (uniqueness, I1).
@@ -17,48 +20,51 @@
 //! The full argument is in `docs/cached-sequences.md`.
 
 mod pause;
+mod reserve;
 mod sequence_windows;
 mod windows;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::future::join_all;
+use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-use highwater_common::sequence::SequenceName;
-
-use self::sequence_windows::{ProposalOutcome, ReservationResult};
-use self::windows::{ReservationRequest, TakeResult, Windows};
+use self::sequence_windows::ReservationResult;
+use self::windows::{TakeResult, Windows};
+use super::handle::RaftHandle;
 use super::peer::messages::{CachedLease, CachedReplies, CachedReply, ValueUse};
-use super::{Consensus, ForwardReply, ForwardedBatch};
-use crate::codec;
+use super::read::Reads;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::table::{Batch, BatchHash, Command, Refusal, SessionId};
-use crate::telemetry::metrics::{Loss, WindowMetrics};
+use crate::table::Refusal;
+use crate::telemetry::metrics::Loss;
 use crate::types::{Leadership, NodeId};
 
-/// Maximum number of reservations per batch. This many fit even with the longest sequence names.
-const RESERVATIONS_MAX: usize = 256;
 /// Maximum number of windows that may open for a command without serving it. Each of them can
 /// discard the previous one.
 const COMMAND_WINDOWS_MAX: usize = 4;
 
-/// A handle to the leader's windows. Clones share them.
-#[derive(Debug, Clone)]
+/// The component that grants cached leases from the leader's windows.
+#[derive(Debug)]
 pub(super) struct WindowCache {
-    windows: Arc<Mutex<Windows>>,
-    requested: Arc<Notify>,
+    handle: Arc<RaftHandle>,
+    reads: Arc<Reads>,
+    windows: Mutex<Windows>,
+    /// Wakes the task that reserves windows.
+    requested: Notify,
 }
 
 impl WindowCache {
-    /// Creates an empty set of windows that reports to `metrics`.
-    pub(super) fn new(metrics: WindowMetrics) -> Self {
+    pub(super) fn new(handle: Arc<RaftHandle>, reads: Arc<Reads>) -> Self {
+        let windows = Windows::new(handle.metrics().windows.clone());
         Self {
-            windows: Arc::new(Mutex::new(Windows::new(metrics))),
-            requested: Arc::default(),
+            handle,
+            reads,
+            windows: Mutex::new(windows),
+            requested: Notify::new(),
         }
     }
 
@@ -67,31 +73,15 @@ impl WindowCache {
         self.windows.lock().ignore_poison()
     }
 
-    async fn next_requests(&self) -> (Leadership, Vec<ReservationRequest>) {
-        loop {
-            if let Some(requests) = self.windows().requests(RESERVATIONS_MAX) {
-                return requests;
-            }
-            self.requested.notified().await;
-        }
-    }
-}
-
-impl Consensus {
-    /// Returns whether the sequence is cached, according to this node's applied state.
-    pub(crate) fn is_cached(&self, sequence: &SequenceName) -> bool {
-        self.tables.is_cached(sequence)
-    }
-
     /// Returns whether every value that this node's windows of the sequence can still grant is
     /// above `floor`.
-    pub(crate) fn windows_are_above(&self, sequence: &SequenceName, floor: u64) -> bool {
-        self.cached.windows().is_above(sequence, floor)
+    pub(super) fn windows_are_above(&self, sequence: &SequenceName, floor: u64) -> bool {
+        self.windows().is_above(sequence, floor)
     }
 
     /// Serves cached leases if this node is the leader. A lease that no window can serve waits for
     /// a reservation until the deadline.
-    pub(crate) async fn lease_cached(
+    pub(super) async fn lease_cached(
         &self,
         leases: &[CachedLease],
         deadline: Instant,
@@ -108,7 +98,7 @@ impl Consensus {
     ///
     /// If the two nodes form a quorum, no confirmation round is needed. This node checks its own
     /// leadership after taking the values, and `other` completes the check in
-    /// [`Consensus::confirm_cached_replies`].
+    /// [`WindowCache::confirm_cached_replies`].
     pub(super) async fn lease_cached_for_peer(
         &self,
         other: NodeId,
@@ -118,7 +108,7 @@ impl Consensus {
         let (mut per_lease, unconfirmed) = self.take_all(leases, deadline).await;
         let mut leadership_to_confirm = None;
         if let Some(owner) = unconfirmed {
-            if self.leads_in_quorum_with(other, owner).await {
+            if self.reads.leads_in_quorum_with(other, owner).await {
                 leadership_to_confirm = Some(owner.into());
             } else {
                 self.confirm_or_discard(owner, leases, &mut per_lease, deadline)
@@ -133,10 +123,10 @@ impl Consensus {
 
     /// Completes the leadership check on the node that forwarded the leases. Discards the values if
     /// this node has seen a leadership later than their owner, or if Raft has stopped.
-    pub(crate) async fn confirm_cached_replies(&self, replies: CachedReplies) -> Vec<CachedReply> {
+    pub(super) async fn confirm_cached_replies(&self, replies: CachedReplies) -> Vec<CachedReply> {
         let mut per_lease = replies.per_lease;
         if let Some(owner) = replies.leadership_to_confirm
-            && !self.has_seen_no_later_leadership(owner.into()).await
+            && !self.reads.has_seen_no_later_leadership(owner.into()).await
         {
             self.discard(&mut per_lease);
         }
@@ -161,7 +151,7 @@ impl Consensus {
         );
         #[cfg(test)]
         if Bug::UnprovedGivenAgain.is_injected() {
-            self.cached.windows().reissue(leases, replies);
+            self.windows().reissue(leases, replies);
         }
         self.discard(replies);
     }
@@ -171,7 +161,7 @@ impl Consensus {
         for reply in replies {
             if let CachedReply::Granted(grant, _) = reply {
                 let values = grant.range.count();
-                self.metrics.windows.lost(Loss::Unproved, values);
+                self.handle.metrics().windows.lost(Loss::Unproved, values);
                 *reply = CachedReply::Unconfirmed;
             }
         }
@@ -179,11 +169,11 @@ impl Consensus {
 
     /// Closes the windows of a leadership that has ended. Without this call they would stay open,
     /// and their loss uncounted, until this node leads again.
-    pub(crate) fn close_stale_windows(&self) {
-        let mut windows = self.cached.windows();
+    pub(super) fn close_stale_windows(&self) {
+        let mut windows = self.windows();
         // Read the leadership while holding the lock, so that the windows cannot belong to a later
         // leadership than the one read.
-        windows.close_stale(self.leadership());
+        windows.close_stale(self.handle.leadership());
     }
 
     /// Takes values for the leases from this node's windows. Also returns the owning leadership if
@@ -193,11 +183,15 @@ impl Consensus {
         leases: &[CachedLease],
         deadline: Instant,
     ) -> (Vec<CachedReply>, Option<Leadership>) {
-        let Some(owner) = self.leadership().filter(|_| self.can_confirm_leadership()) else {
+        let Some(owner) = self
+            .handle
+            .leadership()
+            .filter(|_| self.can_confirm_leadership())
+        else {
             return (vec![CachedReply::NotTaken; leases.len()], None);
         };
         let attempts: Vec<TakeResult> = {
-            let mut windows = self.cached.windows();
+            let mut windows = self.windows();
             let take = |lease| self.take(&mut windows, owner, lease);
             leases.iter().map(take).collect()
         };
@@ -216,17 +210,18 @@ impl Consensus {
         // If a window is open, this table has every revocation that was acknowledged before the
         // lease arrived, or this node is no longer the leader: the window's entry follows the
         // entries of all earlier leaderships.
-        let is_revoked = |token| !self.tables.accepts_token(token);
+        let is_revoked = |token| !self.handle.tables().accepts_token(token);
         if lease.token.is_some_and(is_revoked) {
             return TakeResult::Refused(Refusal::Revoked);
         }
         let reservable = || {
-            self.tables
+            self.handle
+                .tables()
                 .with_table(|table| table.reservable(&lease.part))
         };
         let attempt = windows.take(owner, &lease.part, lease.value_use, reservable);
         if windows.has_requests() {
-            self.cached.requested.notify_one();
+            self.requested.notify_one();
         }
         attempt
     }
@@ -235,7 +230,8 @@ impl Consensus {
     /// mark.
     fn has_values_left(&self, lease: &CachedLease, values: u64) -> bool {
         let found = self
-            .tables
+            .handle
+            .tables()
             .with_table(|table| table.get(&lease.part.sequence));
         found.is_some_and(|found| u128::from(values) <= found.settings.remaining_above(found.high))
     }
@@ -258,7 +254,7 @@ impl Consensus {
                 TakeResult::NotOwner => return CachedReply::NotTaken,
                 TakeResult::Refused(refusal) if is_fresh => return CachedReply::Refused(refusal),
                 // Only a table that has all committed entries may reject a lease.
-                TakeResult::Refused(_) => match Box::pin(self.linearize(deadline)).await {
+                TakeResult::Refused(_) => match Box::pin(self.reads.linearize(deadline)).await {
                     Ok(()) => is_fresh = true,
                     Err(_) => return CachedReply::NotTaken,
                 },
@@ -281,7 +277,7 @@ impl Consensus {
                             return CachedReply::NotCached;
                         }
                         Ok(ReservationResult::Opened | ReservationResult::Contended(_)) => {
-                            opened += 1
+                            opened += 1;
                         }
                         Ok(
                             ReservationResult::Pending
@@ -292,25 +288,26 @@ impl Consensus {
                     }
                 }
             }
-            if self.leadership() != Some(owner) {
+            if self.handle.leadership() != Some(owner) {
                 return CachedReply::NotTaken;
             }
-            attempt = self.take(&mut self.cached.windows(), owner, lease);
+            attempt = self.take(&mut self.windows(), owner, lease);
         }
     }
 
     /// Returns whether a quorum has responded recently. If not, confirmation would likely fail and
     /// any values taken would be lost.
     fn can_confirm_leadership(&self) -> bool {
-        self.leader_check
-            .succeeded_within(self.timing().election_max())
-            || self.has_leader_contact()
+        self.reads
+            .leader_check()
+            .succeeded_within(self.handle.timing().election_max())
+            || self.handle.has_leader_contact()
     }
 
     /// Returns whether a round that starts after this call confirms that this node holds exactly
     /// the leadership `owner`.
     async fn confirm_leadership(&self, owner: Leadership, deadline: Instant) -> bool {
-        let confirmed = self.leader_check.confirm(deadline).await;
+        let confirmed = self.reads.leader_check().confirm(deadline).await;
         let confirmed_leadership = confirmed.map(|confirmed| confirmed.leadership);
         #[cfg(test)]
         if Bug::WindowsKept.is_injected() {
@@ -319,69 +316,6 @@ impl Consensus {
         // Compare the whole leadership. Between two leaderships of this node another node may have
         // led, even in the same term.
         confirmed_leadership == Some(owner)
-    }
-
-    /// Proposes the requested reservations. One batch is in flight at a time, and requests that
-    /// arrive meanwhile form the next batch.
-    pub(crate) async fn reserve_windows(self, proposals: mpsc::Sender<ForwardedBatch>) {
-        let mut changes = self.changes();
-        loop {
-            let (owner, requests) = self.cached.next_requests().await;
-            let replies = self.reserve(owner, &requests, &proposals).await;
-            if replies.is_none() {
-                // Pause before waking the waiters, because they retry immediately.
-                self.wait_for_change(&mut changes).await;
-            }
-            let replies = replies.unwrap_or_else(|| vec![ProposalOutcome::Lost; requests.len()]);
-            let mut windows = self.cached.windows();
-            for (request, reply) in requests.iter().zip(replies) {
-                windows.finish_reservation(owner, request, reply);
-            }
-        }
-    }
-
-    /// Proposes the reservations under the leadership `owner` and returns their outcomes. Returns
-    /// `None` if the batch was not applied or its outcome is unknown.
-    async fn reserve(
-        &self,
-        owner: Leadership,
-        requests: &[ReservationRequest],
-        proposals: &mpsc::Sender<ForwardedBatch>,
-    ) -> Option<Vec<ProposalOutcome>> {
-        let commands = requests.iter().map(|request| Command::Reserve {
-            sequence: request.sequence.clone(),
-            count: request.count,
-        });
-        // The batch needs no session because it is sent only once. An unknown outcome costs one
-        // window per reservation.
-        let batch = Batch {
-            session: SessionId::NONE,
-            number: 0,
-            ack: 0,
-            hash: BatchHash([0; 16]),
-            commands: commands.collect(),
-        };
-        let (reply, receiver) = oneshot::channel();
-        let forwarded = ForwardedBatch {
-            batch: codec::encode(&batch).into(),
-            deadline: Instant::now() + self.timing().election_max() * 4,
-            required: Some(owner),
-            traced: Vec::new(),
-            reply,
-        };
-        proposals.send(forwarded).await.ok()?;
-        match receiver.await.ok()? {
-            ForwardReply::Applied(answered) if answered.outcomes.len() == requests.len() => {
-                let outcomes = answered.outcomes.into_iter();
-                Some(
-                    outcomes
-                        .map(|outcome| ProposalOutcome::Applied(answered.entry, outcome))
-                        .collect(),
-                )
-            }
-            ForwardReply::DiskFull => Some(vec![ProposalOutcome::DiskFull; requests.len()]),
-            _ => None,
-        }
     }
 }
 

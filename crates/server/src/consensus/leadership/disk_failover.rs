@@ -5,15 +5,16 @@
 //! quorum without it, until its unwritten entries fill its queue. Its core then blocks on the disk
 //! and stops sending messages. It blocks immediately if it has to store a vote.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::LeaderTransfer;
 use super::transfer::TransferError;
-use crate::consensus::{Consensus, ForwardReply, Leader};
+use crate::consensus::handle::Leader;
+use crate::consensus::peer::messages::ForwardReply;
 use crate::store::DiskState;
 
 /// Interval at which the leader checks its disk if no proposal triggers a check.
@@ -24,15 +25,15 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const REELECTION_PAUSE: Duration = Duration::from_secs(5);
 
 /// The state shared by the proposer and the disk failover task.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct DiskFailover {
-    requested: Arc<Notify>,
+#[derive(Debug, Default)]
+pub(super) struct DiskFailover {
+    requested: Notify,
     /// Whether a transfer was attempted and this node has not yet been seen to lose leadership or
     /// to have a healthy disk.
-    attempted: Arc<AtomicBool>,
+    attempted: AtomicBool,
 }
 
-impl Consensus {
+impl LeaderTransfer {
     /// Returns the reply to send instead of proposing if the disk is full. That is `NotLeader`,
     /// because another node is about to take over, or `DiskFull` if a transfer has already been
     /// tried.
@@ -49,14 +50,14 @@ impl Consensus {
 
     /// Transfers leadership whenever this node is the leader and its disk is unhealthy. Runs until
     /// the node stops.
-    pub(crate) async fn transfer_on_disk_fault(self) {
+    pub(crate) async fn transfer_on_disk_fault(&self) {
         let mut last_logged = None;
         loop {
             let next_poll = Instant::now() + POLL_INTERVAL;
             // Check the disk after either a notification or the timeout.
             drop(timeout_at(next_poll, self.disk_failover.requested.notified()).await);
             let state = self.disk.state();
-            if state == DiskState::Fit || !matches!(self.leader(), Leader::Local(_)) {
+            if state == DiskState::Fit || !matches!(self.handle.leader(), Leader::Local(_)) {
                 self.disk_failover.attempted.store(false, Ordering::Release);
                 last_logged = None;
                 continue;

@@ -13,38 +13,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
-use crate::consensus::forward::LeaderError;
+use super::LeaderTransfer;
+use crate::consensus::forward::{LeaderError, call_leader};
+use crate::consensus::handle::Leader;
 use crate::consensus::peer::messages::{
-    LeaderTransferRefusal, LeaderTransferReply, TransferLeaderReply,
+    Call, LeaderTransferRefusal, LeaderTransferReply, Reply, TransferLeaderReply,
 };
-use crate::consensus::{Call, Consensus, Leader, Reply};
 use crate::store::DiskState;
 use crate::types::{Leadership, LogId, Member, NodeId};
-
-/// The lock that excludes proposals during a leadership transfer. The proposer holds it while an
-/// entry is in flight, and a transfer holds it until it ends.
-#[derive(Debug)]
-pub(crate) struct ProposalLock(Semaphore);
-
-impl Default for ProposalLock {
-    fn default() -> Self {
-        Self(Semaphore::new(1))
-    }
-}
-
-impl ProposalLock {
-    /// Acquires the lock unless another task holds it or is waiting for it.
-    pub(crate) fn try_acquire(&self) -> Option<SemaphorePermit<'_>> {
-        self.0.try_acquire().ok()
-    }
-
-    async fn acquire(&self, deadline: Instant) -> Option<SemaphorePermit<'_>> {
-        timeout_at(deadline, self.0.acquire()).await.ok()?.ok()
-    }
-}
 
 /// The failure of a leadership transfer. This node remains the leader unless the variant states
 /// otherwise.
@@ -97,7 +75,7 @@ pub(crate) enum TransferError {
 /// The failure of a transfer request.
 pub(crate) type LeaderTransferError = LeaderError<LeaderTransferRefusal>;
 
-impl Consensus {
+impl LeaderTransfer {
     /// Transfers this node's leadership to `to`, or to any eligible voter, and returns the new
     /// leader. A voter is eligible if its disk is healthy, it replies within one heartbeat and it
     /// has the last entry.
@@ -108,10 +86,10 @@ impl Consensus {
         &self,
         to: Option<NodeId>,
     ) -> Result<NodeId, TransferError> {
-        let Leader::Local(leadership) = self.leader() else {
+        let Leader::Local(leadership) = self.handle.leader() else {
             return Err(TransferError::NotLeader);
         };
-        let within = self.timing().election_max();
+        let within = self.handle.timing().election_max();
         let eligible = self.eligible_voters(to, Instant::now() + within).await?;
 
         // Block new proposals from here on, so that the last entry stays the last.
@@ -139,18 +117,15 @@ impl Consensus {
             Reply::RequestLeaderTransfer(reply) => Some(reply),
             _ => None,
         };
-        self.call_leader(
-            deadline,
-            |_left_ms| Call::RequestLeaderTransfer { to },
-            reply_of,
-        )
-        .await
+        let serve_locally = |_left_ms| self.serve_leader_transfer(to);
+        let call = |_left_ms| Call::RequestLeaderTransfer { to };
+        call_leader(&self.handle, deadline, serve_locally, call, reply_of).await
     }
 
     /// Serves a transfer request if this node is the leader.
     pub(crate) async fn serve_leader_transfer(&self, to: Option<NodeId>) -> LeaderTransferReply {
-        if to == Some(self.node()) && matches!(self.leader(), Leader::Local(_)) {
-            return LeaderTransferReply::Done(self.node());
+        if to == Some(self.handle.node()) && matches!(self.handle.leader(), Leader::Local(_)) {
+            return LeaderTransferReply::Done(self.handle.node());
         }
         match self.transfer_leader(to).await {
             Ok(leader) => LeaderTransferReply::Done(leader),
@@ -171,7 +146,7 @@ impl Consensus {
     /// other nodes then continue without waiting for an election timeout. If the transfer fails,
     /// they elect a leader after this node exits.
     pub(crate) async fn resign(&self) {
-        if self.raft().voter_ids().eq([self.node()]) {
+        if self.handle.raft().voter_ids().eq([self.handle.node()]) {
             return;
         }
         match self.transfer_leader(None).await {
@@ -193,10 +168,10 @@ impl Consensus {
         until: Instant,
     ) -> Result<BTreeMap<NodeId, Member>, TransferError> {
         let voters: BTreeMap<NodeId, Member> = {
-            let metrics = self.raft().server_metrics();
+            let metrics = self.handle.raft().server_metrics();
             let metrics = metrics.borrow_watched();
             let members = metrics.membership_config.membership();
-            let others = members.voter_ids().filter(|id| *id != self.node());
+            let others = members.voter_ids().filter(|id| *id != self.handle.node());
             let wanted = others.filter(|id| to.is_none_or(|to| to == *id));
             wanted
                 .filter_map(|id| Some((id, members.get_node(&id)?.clone())))
@@ -238,8 +213,8 @@ impl Consensus {
 
     /// Returns a voter's disk state, or `None` if it does not reply within one heartbeat.
     async fn query_disk_state(&self, id: NodeId, member: &Member) -> Option<DiskState> {
-        let deadline = Instant::now() + self.timing().heartbeat();
-        match self.call(id, member, Call::Status, deadline).await {
+        let deadline = Instant::now() + self.handle.timing().heartbeat();
+        match self.handle.call(id, member, Call::Status, deadline).await {
             Ok(Reply::Status(status)) => Some(status.disk),
             Ok(_) | Err(_) => {
                 // A call fails immediately if the connection is down. Wait, so that the caller does
@@ -257,7 +232,7 @@ impl Consensus {
         eligible: &BTreeMap<NodeId, Member>,
         until: Instant,
     ) -> Option<(NodeId, Option<LogId>)> {
-        let mut changes = self.raft().data_metrics();
+        let mut changes = self.handle.raft().data_metrics();
         loop {
             let found = {
                 let metrics = changes.borrow_watched();
@@ -284,12 +259,12 @@ impl Consensus {
         let Some(member) = eligible.get(&to) else {
             return refused("it is not a member".to_owned());
         };
-        let vote = self.raft().server_metrics().borrow_watched().vote;
+        let vote = self.handle.raft().server_metrics().borrow_watched().vote;
         let request = TransferLeaderRequest::new(vote, to, last);
         // The successor may wait for its own disk before it replies.
-        let deadline = Instant::now() + self.timing().election_max();
+        let deadline = Instant::now() + self.handle.timing().election_max();
         let call = Call::TransferLeader(request.into());
-        match self.call(to, member, call, deadline).await {
+        match self.handle.call(to, member, call, deadline).await {
             // `VoteChanged` counts as success: there already is another leader, or there soon will
             // be.
             Ok(Reply::TransferLeader(
@@ -310,15 +285,17 @@ impl Consensus {
         leadership: Leadership,
         to: NodeId,
     ) -> Result<NodeId, TransferError> {
-        let within = self.timing().election_max() * 2;
+        let within = self.handle.timing().election_max() * 2;
         let until = Instant::now() + within;
-        let mut changes = self.changes();
+        let mut changes = self.handle.changes();
         while Instant::now() < until {
-            match self.leader() {
+            match self.handle.leader() {
                 Leader::Remote(id, _) => return Ok(id),
                 // This node was deposed and then reelected.
                 Leader::Local(now) if now != leadership => break,
-                Leader::Local(_) | Leader::Unknown => self.wait_for_change(&mut changes).await,
+                Leader::Local(_) | Leader::Unknown => {
+                    self.handle.wait_for_change(&mut changes).await;
+                }
             }
         }
         Err(TransferError::NoNewLeader { to, within })

@@ -5,16 +5,17 @@
 //! - A node whose addresses have changed announces them.
 //! - A node that has been removed detects it and exits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep};
 
-use super::{FormerVoters, MemberError};
-use crate::consensus::peer::messages::{MemberChange, MemberChangeOutcome};
+use super::plan::FormerVoters;
+use super::{MemberError, MembershipManager};
+use crate::consensus::handle::{Leader, left_ms};
+use crate::consensus::peer::messages::{Call, MemberChange, MemberChangeOutcome, Reply};
 use crate::consensus::peer::rollback_guard::RejectedByPeer;
-use crate::consensus::{Call, Consensus, Leader, Reply, left_ms};
 use crate::types::{Member, NodeId};
 
 /// Interval at which the leader checks for admitted nodes and for an unfinished membership change.
@@ -23,14 +24,14 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 /// a member.
 const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Consensus {
+impl MembershipManager {
     /// Adds admitted nodes as learners and finishes an interrupted change, whenever this node is
     /// the leader.
-    pub(crate) async fn run_reconciler(self) {
+    pub(crate) async fn run_reconciler(&self) {
         loop {
             sleep(RECONCILE_INTERVAL).await;
-            if matches!(self.leader(), Leader::Local(_))
-                && let Ok(_permit) = self.membership_lock.try_acquire()
+            if matches!(self.handle.leader(), Leader::Local(_))
+                && let Ok(_permit) = self.lock.try_acquire()
             {
                 self.reconcile_once().await;
             }
@@ -40,11 +41,11 @@ impl Consensus {
     pub(super) async fn reconcile_once(&self) {
         // Until the membership is applied, a node that the table lists as admitted may already have
         // joined and been removed.
-        let Some(membership) = self.applied_membership() else {
+        let Some(membership) = self.handle.applied_membership() else {
             return;
         };
         let joint = 1 < membership.membership().get_joint_config().len();
-        let mut admitted = self.admitted_nodes();
+        let mut admitted = self.handle.admitted_nodes();
         admitted.retain(|id, _| membership.get_node(id).is_none());
         let changes = match (joint, admitted.is_empty()) {
             // An outgoing voter stays as a learner, because it is no longer known whether it was
@@ -53,7 +54,7 @@ impl Consensus {
             (false, false) => ChangeMembers::AddNodes(admitted.clone()),
             (false, true) => return,
         };
-        let deadline = Instant::now() + self.timing().election_max();
+        let deadline = Instant::now() + self.handle.timing().election_max();
         let written = self.write_membership(
             (changes, FormerVoters::KeepAsLearners),
             &membership,
@@ -70,48 +71,32 @@ impl Consensus {
         }
     }
 
-    /// Returns the nodes that have an id but are not members yet, according to this node's applied
-    /// state.
-    pub(crate) fn admitted_nodes(&self) -> BTreeMap<NodeId, Member> {
-        let table = self.tables().table();
-        let waiting = table.nodes().waiting().filter_map(|(id, info)| {
-            // The addresses were validated before the node was admitted.
-            Some((NodeId::from(*id), Member::try_from(info).ok()?))
-        });
-        waiting.collect()
-    }
-
-    /// Returns whether the node is a former member, according to this node's applied state.
-    pub(crate) fn has_left(&self, node: NodeId) -> bool {
-        self.tables().table().nodes().has_left(node.get())
-    }
-
     /// Resolves when a peer or this node's own log shows that this process must stop acting as this
     /// node.
     pub(crate) async fn wait_for_rejection(&self) -> RejectedByPeer {
-        let node = self.node();
+        let node = self.handle.node();
         let removed = async {
-            while !self.has_left(node) {
+            while !self.handle.has_left(node) {
                 sleep(SELF_CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
-            disowned = self.peers.rollback_guard().wait_for_rejection() => disowned,
+            disowned = self.handle.peers().rollback_guard().wait_for_rejection() => disowned,
             () = removed => RejectedByPeer::Removed { node, reported_by: node },
         }
     }
 
     /// Updates this node's addresses in the membership if they differ from `own`. Returns once an
     /// applied membership contains them.
-    pub(crate) async fn announce(self, own: Member) {
-        let node = self.node();
+    pub(crate) async fn announce(&self, own: Member) {
+        let node = self.handle.node();
         loop {
-            let membership = self.membership();
+            let membership = self.handle.membership();
             let known = membership.get_node(&node);
             if known == Some(&own) {
                 // Wait until the membership is applied, because another leader could undo an
                 // uncommitted entry.
-                if self.applied_membership().as_ref() == Some(&membership) {
+                if self.handle.applied_membership().as_ref() == Some(&membership) {
                     return;
                 }
             } else if known.is_some() {
@@ -132,16 +117,16 @@ impl Consensus {
     /// moved too.
     async fn announce_to(&self, id: NodeId, member: &Member, own: &Member) -> bool {
         let deadline = Instant::now() + SELF_CHECK_INTERVAL;
-        if id == self.node() {
-            let is_leader = matches!(self.leader(), Leader::Local(_));
+        if id == self.handle.node() {
+            let is_leader = matches!(self.handle.leader(), Leader::Local(_));
             return is_leader && self.move_member(id, own.clone(), deadline).await.is_ok();
         }
         let call = Call::Announce {
-            node: self.node(),
+            node: self.handle.node(),
             member: own.clone(),
             left_ms: left_ms(deadline),
         };
-        let reply = self.call(id, member, call, deadline).await;
+        let reply = self.handle.call(id, member, call, deadline).await;
         matches!(reply, Ok(Reply::Announce { done: true }))
     }
 

@@ -6,35 +6,32 @@ use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
+use super::Monitor;
 use crate::config::Exposure;
-use crate::consensus::peer::messages::{ClusterView, LogStatus, MemberView};
-use crate::consensus::{Call, Consensus, Leader, NodeStatus, ReadError, Reply, left_ms};
+use crate::consensus::handle::{Leader, left_ms};
+use crate::consensus::peer::messages::{
+    Call, ClusterView, LogStatus, MemberView, NodeStatus, Reply,
+};
+use crate::consensus::read::ReadError;
 use crate::store::LogSpan;
 use crate::types::{Member, NodeId};
 
-impl Consensus {
+impl Monitor {
     /// Returns the leader's view of the cluster, or this node's own if no leader replies before the
     /// deadline. Fails with [`ReadError::Overloaded`] if too many queries are in flight.
     pub(crate) async fn cluster(&self, deadline: Instant) -> Result<ClusterView, ReadError> {
-        let _permit = self.read_limiter.acquire_status_query(deadline).await?;
+        let _permit = self.limiter.acquire_status_query(deadline).await?;
         Ok(self.view(deadline).await)
     }
 
     async fn view(&self, deadline: Instant) -> ClusterView {
-        match self.leader() {
+        match self.handle.leader() {
             Leader::Local(_) => self.collect_status(deadline).await,
             Leader::Remote(id, member) => {
-                match self
-                    .call(
-                        id,
-                        &member,
-                        Call::Cluster {
-                            left_ms: left_ms(deadline),
-                        },
-                        deadline,
-                    )
-                    .await
-                {
+                let call = Call::Cluster {
+                    left_ms: left_ms(deadline),
+                };
+                match self.handle.call(id, &member, call, deadline).await {
                     Ok(Reply::Cluster(view)) => view,
                     Ok(_) | Err(_) => self.local_view(),
                 }
@@ -45,20 +42,20 @@ impl Consensus {
 
     /// Returns this node's status.
     pub(crate) fn status(&self) -> NodeStatus {
-        let metrics = self.raft().metrics();
+        let metrics = self.handle.raft().metrics();
         let last_log_index = metrics.borrow_watched().last_log_index;
-        let (table, applied) = self.tables().table_at();
+        let (table, applied) = self.handle.tables().table_at();
         NodeStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             applied: applied.map(Into::into),
             last_log_index,
             state_hash: table.state_hash(),
-            checkpoints: self.tables().state_hashes(),
-            disk: self.disk().state(),
+            checkpoints: self.handle.tables().state_hashes(),
+            disk: self.disk.state(),
             log: self.log_status(),
             level_max: self.level_max,
-            insecure: self.peers.exposure() == Exposure::Insecure,
-            load: self.recent().load(),
+            insecure: self.handle.peers().exposure() == Exposure::Insecure,
+            load: self.recent.load(),
         }
     }
 
@@ -78,7 +75,7 @@ impl Consensus {
     pub(crate) async fn collect_status(&self, deadline: Instant) -> ClusterView {
         let mut view = self.local_view();
         let (is_leader, last, matched) = {
-            let metrics = self.raft().metrics();
+            let metrics = self.handle.raft().metrics();
             let metrics = metrics.borrow_watched();
             let matched: BTreeMap<NodeId, u64> = metrics
                 .replication
@@ -91,9 +88,9 @@ impl Consensus {
         if !is_leader {
             return view;
         }
-        view.leader = Some(self.node());
+        view.leader = Some(self.handle.node());
         for (id, member) in &mut view.members {
-            let own = *id == self.node();
+            let own = *id == self.handle.node();
             member.leader_last = last;
             member.matched = if own { last } else { matched.get(id).copied() };
         }
@@ -108,10 +105,14 @@ impl Consensus {
 
     /// Queries one member's status and stores it in `view`.
     pub(super) async fn query_status(&self, id: NodeId, view: &mut MemberView, deadline: Instant) {
-        view.status = if id == self.node() {
+        view.status = if id == self.handle.node() {
             Some(self.status())
         } else {
-            match self.call(id, &view.member, Call::Status, deadline).await {
+            match self
+                .handle
+                .call(id, &view.member, Call::Status, deadline)
+                .await
+            {
                 Ok(Reply::Status(status)) => Some(status),
                 Ok(_) | Err(_) => None,
             }
@@ -119,8 +120,9 @@ impl Consensus {
         view.reachable = Some(view.status.is_some());
     }
 
-    pub(crate) fn local_view(&self) -> ClusterView {
-        let metrics = self.raft().server_metrics();
+    /// Returns the members according to this node, without their status.
+    pub(super) fn local_view(&self) -> ClusterView {
+        let metrics = self.handle.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let membership = &metrics.membership_config;
         let voters: Vec<NodeId> = membership.voter_ids().collect();

@@ -13,8 +13,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use crate::consensus::peer::messages::ClusterView;
-use crate::consensus::{Consensus, NodeStatus};
+use super::Monitor;
+use crate::consensus::peer::messages::{ClusterView, NodeStatus};
 use crate::table::StateHash;
 use crate::types::{LogId, NodeId};
 
@@ -39,7 +39,7 @@ pub struct DivergenceError {
     pub(crate) peer_hash: StateHash,
 }
 
-impl Consensus {
+impl Monitor {
     /// Compares state hashes periodically. Resolves only if this node has diverged.
     pub(crate) async fn wait_for_divergence(&self) -> DivergenceError {
         loop {
@@ -59,9 +59,9 @@ impl Consensus {
             .iter_mut()
             .map(|(id, member)| self.query_status(*id, member, deadline));
         join_all(queries).await;
-        let differing = differing(self.node(), &view);
-        self.metrics().raft.differing(differing);
-        find_divergence(self.node(), &view)
+        let differing = differing(self.handle.node(), &view);
+        self.handle.metrics().raft.differing(differing);
+        find_divergence(self.handle.node(), &view)
     }
 }
 
@@ -124,8 +124,7 @@ fn state_hashes(status: &NodeStatus) -> BTreeMap<u64, StateHash> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::MemberView;
-    use crate::consensus::peer::messages::LogStatus;
+    use crate::consensus::peer::messages::{LogStatus, MemberView};
     use crate::consensus::tests::{fixed, id, log_id};
     use crate::store::DiskState;
     use crate::table::FeatureLevel;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use crate::consensus::Consensus;
+use super::Monitor;
 use crate::telemetry::audit::{self, Audit};
 use crate::telemetry::events::{Event, Events};
 use crate::types::{LogId, Membership, NodeId};
@@ -13,15 +13,15 @@ use crate::types::{LogId, Membership, NodeId};
 /// The members, each with whether it is a voter.
 type Members = BTreeMap<NodeId, bool>;
 
-impl Consensus {
+impl Monitor {
     /// Emits an event for each new leadership and each membership change that this node observes.
     /// The leadership of `started_with`, the last log entry at startup, is not reported.
     pub(crate) async fn emit_leader_events(
-        self,
+        &self,
         (audit, events): (Audit, Events),
         started_with: Option<LogId>,
     ) {
-        let mut changes = self.changes();
+        let mut changes = self.handle.changes();
         let mut known = started_with.map(|last| *last.committed_leader_id());
         // The time since which there has been no leader.
         let mut leaderless = None;
@@ -33,12 +33,12 @@ impl Consensus {
             };
             let leadership = vote.is_committed().then(|| *vote.leader_id());
             if leadership.is_none() {
-                leaderless = leaderless.or_else(|| self.last_append.at());
+                leaderless = leaderless.or_else(|| self.handle.last_append().at());
             }
             if let Some(new) = leadership.filter(|new| known != Some(*new)) {
                 known = leadership;
                 let after = leaderless.take().map(|since| since.elapsed());
-                self.metrics().raft.elected(after);
+                self.handle.metrics().raft.elected(after);
                 let (leader, term) = (new.node_id.get(), new.term);
                 audit.record(|| audit::Event::Leader { leader, term });
                 events.publish(Event::Leader { leader, term });

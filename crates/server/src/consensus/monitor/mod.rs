@@ -1,7 +1,64 @@
-//! Observes the cluster: member status, replica divergence, and peer and leader events.
+//! Observes the cluster: member status, Raft progress, replica divergence, and peer and leader
+//! events.
+//!
+//! [`Monitor`] owns the load samples, and holds the other sources of this node's status: the disk,
+//! the log size and the highest supported feature level.
+//!
+//! Invariant: nothing here proposes an entry or changes Raft's state. Divergence is reported to the
+//! caller, which stops the node (determinism, I8).
 
-pub(super) mod cluster_status;
+mod cluster_status;
 pub(super) mod divergence;
 mod leader_events;
 mod peer_events;
 pub(super) mod progress;
+
+use std::sync::Arc;
+
+use super::handle::RaftHandle;
+use super::read::limiter::ReadLimiter;
+use crate::store::{Disk, LogSize};
+use crate::table::FeatureLevel;
+use crate::telemetry::metrics::LoadSampler;
+
+/// The component that reports the status of this node and of the cluster.
+#[derive(Debug)]
+pub(super) struct Monitor {
+    handle: Arc<RaftHandle>,
+    limiter: ReadLimiter,
+    disk: Disk,
+    log_size: LogSize,
+    /// The highest feature level that this node supports.
+    level_max: FeatureLevel,
+    recent: LoadSampler,
+}
+
+impl Monitor {
+    pub(super) fn new(
+        handle: Arc<RaftHandle>,
+        limiter: ReadLimiter,
+        disk: Disk,
+        log_size: LogSize,
+        level_max: FeatureLevel,
+    ) -> Self {
+        let recent = LoadSampler::new(handle.metrics().clone());
+        Self {
+            handle,
+            limiter,
+            disk,
+            log_size,
+            level_max,
+            recent,
+        }
+    }
+
+    /// Returns the disk that stores this node's vote and log.
+    pub(super) fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
+    /// Returns this node's load over the last few seconds.
+    pub(super) fn recent(&self) -> &LoadSampler {
+        &self.recent
+    }
+}

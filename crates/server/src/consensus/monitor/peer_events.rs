@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::consensus::Consensus;
+use super::Monitor;
 use crate::telemetry::events::{Event, Events};
 use crate::types::NodeId;
 
@@ -13,13 +13,13 @@ use crate::types::NodeId;
 /// produces no event.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Consensus {
+impl Monitor {
     /// Emits an event for every change in a member's reachability. Runs until the node stops.
-    pub(crate) async fn emit_peer_events(self, events: Events) {
+    pub(crate) async fn emit_peer_events(&self, events: Events) {
         let mut missing = BTreeSet::new();
         loop {
             sleep(POLL_INTERVAL).await;
-            for event in reachability_events(&mut missing, self.peers.reachability()) {
+            for event in reachability_events(&mut missing, self.handle.peers().reachability()) {
                 events.publish(event);
             }
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::consensus::Consensus;
+use super::Monitor;
 use crate::types::NodeId;
 
 /// A node's Raft progress and, on the leader, that of the other members.
@@ -38,7 +38,7 @@ pub(crate) struct PeerProgress {
     pub(crate) is_responsive: bool,
 }
 
-impl Consensus {
+impl Monitor {
     /// Returns the snapshot's size in bytes and its creation time in Unix seconds.
     pub(crate) fn snapshot(&self) -> (u64, Option<u64>) {
         (
@@ -49,13 +49,13 @@ impl Consensus {
 
     /// Returns this node's Raft progress.
     pub(crate) fn progress(&self) -> Progress {
-        let metrics = self.raft().metrics();
+        let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let last = metrics.last_log_index.unwrap_or(0);
         let is_responsive = |id: &NodeId| {
             let last_ack = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
-            Some(last_ack.elapsed() < self.timing().election_max())
+            Some(last_ack.elapsed() < self.handle.timing().election_max())
         };
         let matched = |id: &NodeId| {
             let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
@@ -63,7 +63,7 @@ impl Consensus {
         };
         let is_leader = metrics.state.is_leader();
         let peers = members.nodes().map(|(id, _)| *id);
-        let peers = peers.filter(|id| is_leader && *id != self.node());
+        let peers = peers.filter(|id| is_leader && *id != self.handle.node());
         let peers = peers.map(|id| {
             let peer = PeerProgress {
                 lag: last.saturating_sub(matched(&id).unwrap_or(0)),

@@ -155,7 +155,7 @@ impl<S: PeerService> PeerAcceptor<S> {
             // A port check or a network failure, which is not worth a warning.
             PeerAuthError::Rejected | PeerAuthError::Closed | PeerAuthError::Connection(_) => {}
             PeerAuthError::Tls { .. } | PeerAuthError::WrongSecret => {
-                self.log_refusal(&from, error)
+                self.log_refusal(&from, error);
             }
         })?;
         let mut connection = Connection::new(socket, HELLO_BYTES_MAX);

@@ -1,4 +1,17 @@
 //! The peer protocol: connections between nodes and the messages that they carry.
+//!
+//! - Wire format: `frame`, `handshake`, `probe` and `messages`.
+//! - Outbound: `pool` keeps one `link` per peer, which reconnects its `channel`. `raft_network`
+//!   adapts them to openraft.
+//! - Inbound: `listener` accepts connections, and `rpc_server` passes calls to the trait in
+//!   `handler`. `foreign_dials` records connections from other clusters.
+//! - Both directions: `append` replicates the log, and `snapshot_transfer` copies snapshots.
+//!
+//! The state is the open connections and, in `rollback_guard`, what each peer has acknowledged.
+//! This is the lowest layer of `consensus`, and it imports nothing from the rest.
+//!
+//! Invariant: a request reaches Raft only after the handshake has checked the sender's cluster,
+//! node id and incarnation (peer identity, I12).
 
 pub(super) mod append;
 pub(super) mod channel;

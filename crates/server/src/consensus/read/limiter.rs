@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use crate::consensus::ReadError;
+use super::ReadError;
 use crate::consensus::peer::frame::IN_FLIGHT_MAX;
 
 /// Maximum number of ReadIndex requests in flight. Each takes one round trip, so this is enough for

@@ -8,26 +8,14 @@ use std::pin::pin;
 use futures::future::{Either, select};
 use tokio::time::{Instant, timeout_at};
 
-use crate::consensus::{Call, Consensus, Leader, ReadIndexReply, Reply, left_ms};
+use super::{ReadError, Reads};
+use crate::consensus::handle::{Leader, left_ms};
+use crate::consensus::peer::messages::{Call, ReadIndexReply, Reply};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::types::{LogId, Member, NodeId};
 
-/// The failure to linearize a read. A read changes nothing, so it is always safe to retry.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ReadError {
-    /// No leader was confirmed, or its read index was not applied, before the deadline.
-    #[error("no leader proved itself in time")]
-    NoLeader,
-    /// The read was queued behind others until its deadline.
-    #[error("the read waited behind others until its deadline")]
-    Overloaded,
-    /// Raft has stopped, and the process is about to exit.
-    #[error("raft has stopped")]
-    Stopped,
-}
-
-impl Consensus {
+impl Reads {
     /// Waits until this node's table contains every entry that was committed when the call began.
     /// The read index comes from the leader, which confirms its leadership first.
     pub(crate) async fn linearize(&self, deadline: Instant) -> Result<(), ReadError> {
@@ -35,12 +23,12 @@ impl Consensus {
         if Bug::ReadUnproved.is_injected() {
             return Ok(());
         }
-        let _permit = self.read_limiter.acquire_read(deadline).await?;
-        let mut changes = self.changes();
+        let _permit = self.limiter.acquire_read(deadline).await?;
+        let mut changes = self.handle.changes();
         while Instant::now() < deadline {
-            let leader = self.leader();
+            let leader = self.handle.leader();
             let read_index = pin!(self.read_index_from(&leader, deadline));
-            let superseded = pin!(self.wait_for_other_leader(&leader));
+            let superseded = pin!(self.handle.wait_for_other_leader(&leader));
             // On a timeout the loop condition ends the retries. After a leader change the next
             // iteration asks the new leader.
             if let Ok(Either::Left((ReadIndexReply::Confirmed { read }, _))) =
@@ -50,7 +38,7 @@ impl Consensus {
                     .await_applied(LogId::from(read).index(), deadline)
                     .await;
             }
-            self.wait_for_change(&mut changes).await;
+            self.handle.wait_for_change(&mut changes).await;
         }
         Err(ReadError::NoLeader)
     }
@@ -68,7 +56,8 @@ impl Consensus {
         #[cfg(test)]
         if Bug::StaleAcknowledgement.is_injected() {
             let read = self
-                .raft
+                .handle
+                .raft()
                 .get_read_linearizer(openraft::ReadPolicy::ReadIndex);
             return read.await.map_or(ReadIndexReply::Unconfirmed, |read| {
                 ReadIndexReply::Confirmed {
@@ -80,7 +69,7 @@ impl Consensus {
             let read = confirmed.read_index.into();
             return ReadIndexReply::Confirmed { read };
         }
-        match self.leader() {
+        match self.handle.leader() {
             Leader::Local(_) => ReadIndexReply::Unconfirmed,
             Leader::Remote(id, _) => ReadIndexReply::NotLeader { leader: Some(id) },
             Leader::Unknown => ReadIndexReply::NotLeader { leader: None },
@@ -96,7 +85,7 @@ impl Consensus {
         let call = Call::ReadIndex {
             left_ms: left_ms(deadline),
         };
-        match self.call(id, member, call, deadline).await {
+        match self.handle.call(id, member, call, deadline).await {
             Ok(Reply::ReadIndex(reply)) => reply,
             Ok(_) | Err(_) => ReadIndexReply::Unconfirmed,
         }
@@ -108,7 +97,7 @@ impl Consensus {
         index: u64,
         deadline: Instant,
     ) -> Result<(), ReadError> {
-        let raft = self.raft.wait(None);
+        let raft = self.handle.raft().wait(None);
         let applied = raft.applied_index_at_least(Some(index), "read");
         match timeout_at(deadline, applied).await {
             Ok(Ok(_)) => Ok(()),
@@ -126,7 +115,7 @@ impl Consensus {
         &self,
         started_with: Option<LogId>,
     ) -> Result<(), ReadError> {
-        let raft = self.raft.wait(None);
+        let raft = self.handle.raft().wait(None);
         let waited = raft.metrics(
             |metrics| {
                 // Compare whole log ids, not indexes. If the tail was truncated, a shorter log of a

@@ -2,6 +2,7 @@
 
 use super::stored::cluster;
 use super::*;
+use crate::consensus::forward::call_leader;
 use crate::consensus::peer::messages::LeaderReply;
 use crate::consensus::{MemberChange, MemberChangeOutcome, MemberError, MemberRefusal};
 
@@ -62,9 +63,16 @@ async fn started_change_is_unknown_unless_the_next_leader_finishes_it() {
             [last] => Some(last.clone()),
             _ => replies.pop(),
         }));
-        let reply_of = |_| replies.lock().unwrap().next();
+        let serve_locally = |_| std::future::ready(replies.lock().unwrap().next().unwrap());
         let soon = Instant::now() + Duration::from_secs(1);
-        leader.call_leader(soon, |_| Call::Status, reply_of).await
+        call_leader(
+            &leader.handle,
+            soon,
+            serve_locally,
+            |_| Call::Status,
+            |_| None,
+        )
+        .await
     };
 
     let done = outcome(LeaderReply::Done(MemberChangeOutcome::Changed)).await;

@@ -367,7 +367,7 @@ async fn only_the_diverged_node_reports_divergence() {
     assert!(applied.unwrap().index() < diverged.index, "{diverged}");
     for node in &nodes[..2] {
         assert_eq!(
-            node.consensus.check_divergence().await,
+            node.consensus.monitor.check_divergence().await,
             None,
             "it is the majority"
         );
@@ -538,7 +538,7 @@ async fn assert_stalled_follower_gets_a_snapshot(
         .unwrap();
 
     slot.disk.hang();
-    let log_end = |node: &StoredNode| node.consensus.status().last_log_index;
+    let log_end = |node: &StoredNode| node.consensus.monitor.status().last_log_index;
     let behind = log_end(slow);
     let lag = retention.lag;
     let bytes = stored_leader(&nodes).await.log_size.appended_bytes();

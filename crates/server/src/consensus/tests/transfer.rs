@@ -75,8 +75,8 @@ async fn transfer_skips_a_voter_with_a_full_disk() {
     let leader = &roles.leader().consensus;
     let (follower, full) = (roles.id(roles.follower), roles.id(roles.full));
 
-    let refused = with_timeout(leader.transfer_leader(Some(full))).await;
-    let result = with_timeout(leader.transfer_leader(None)).await;
+    let refused = with_timeout(leader.transfer.transfer_leader(Some(full))).await;
+    let result = with_timeout(leader.transfer.transfer_leader(None)).await;
 
     assert_eq!(
         refused.unwrap_err().to_string(),
@@ -93,9 +93,9 @@ async fn proposal_lock_blocks_both_proposals_and_transfers() {
     let roles = Roles::new().await;
     let leader = &roles.leader().consensus;
 
-    let permit = leader.proposal_lock.try_acquire().unwrap();
+    let permit = leader.transfer.proposal_lock().try_acquire().unwrap();
     assert!(!roles.grants().await, "proposed beside a transfer");
-    let result = with_timeout(leader.transfer_leader(None)).await;
+    let result = with_timeout(leader.transfer.transfer_leader(None)).await;
 
     let within = leader.timing().election_max();
     assert_eq!(result, Err(TransferError::InFlight { within }));
@@ -112,7 +112,7 @@ async fn leader_resumes_proposing_after_a_failed_transfer() {
     // The only follower with free space will lack the last entry.
     slot.disk.hang();
     assert!(roles.grants().await);
-    let result = with_timeout(leader.transfer_leader(None)).await;
+    let result = with_timeout(leader.transfer.transfer_leader(None)).await;
     let granted = roles.grants().await;
     slot.disk.resume();
 

@@ -22,7 +22,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::quorum::{QuorumPoll, is_quorum};
-use crate::consensus::{Call, Consensus, Reply};
+use super::Reads;
+use crate::consensus::peer::messages::{Call, Reply};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::tasks::yield_for_batch;
@@ -39,12 +40,9 @@ pub(crate) struct Confirmation {
 
 type Waiter = oneshot::Sender<Option<Confirmation>>;
 
-/// The requests that wait for the next round. Clones share them.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct LeaderCheck(Arc<Shared>);
-
+/// The requests that wait for the next round.
 #[derive(Debug, Default)]
-struct Shared {
+pub(crate) struct LeaderCheck {
     waiters: Mutex<Vec<Waiter>>,
     requested: Notify,
     last_success: Mutex<Option<Instant>>,
@@ -56,7 +54,7 @@ impl LeaderCheck {
     pub(crate) async fn confirm(&self, deadline: Instant) -> Option<Confirmation> {
         let (waiter, result) = oneshot::channel();
         self.waiters().push(waiter);
-        self.0.requested.notify_one();
+        self.requested.notify_one();
         timeout_at(deadline, result).await.ok()?.ok()?
     }
 
@@ -66,10 +64,10 @@ impl LeaderCheck {
     }
 
     /// Runs one round at a time. Requests that arrive during a round share the next one.
-    async fn serve(self, mut round: impl AsyncFnMut() -> Option<Confirmation>) {
+    async fn serve(&self, mut round: impl AsyncFnMut() -> Option<Confirmation>) {
         let mut last_batch_size = 0;
         loop {
-            self.0.requested.notified().await;
+            self.requested.notified().await;
             yield_for_batch(last_batch_size).await;
             // A round confirms leadership only as of its start, so collect its waiters first. For a
             // request that arrives later, a new leader may already have granted higher ids, which
@@ -98,27 +96,28 @@ impl LeaderCheck {
     }
 
     fn last_success(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.0.last_success.lock().ignore_poison()
+        self.last_success.lock().ignore_poison()
     }
 
     fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
-        self.0.waiters.lock().ignore_poison()
+        self.waiters.lock().ignore_poison()
     }
 }
 
-impl Consensus {
+impl Reads {
     /// Runs the rounds that reads and cached leases wait for.
-    pub(crate) async fn run_leader_checks(self) {
-        let check = self.leader_check.clone();
+    pub(crate) async fn run_leader_checks(self: Arc<Self>) {
+        // rustc cannot prove that the future is `Send` if the closure borrows `self`.
+        let reads = Arc::clone(&self);
         let mut poll = QuorumPoll::default();
-        check
-            .serve(async move || self.run_round(&mut poll).await)
+        self.leader_check
+            .serve(async move || reads.run_round(&mut poll).await)
             .await;
     }
 
     /// Returns whether this node holds `leadership` and forms a quorum together with `other`.
     pub(crate) async fn leads_in_quorum_with(&self, other: NodeId, leadership: Leadership) -> bool {
-        let both = BTreeSet::from([self.node(), other]);
+        let both = BTreeSet::from([self.handle.node(), other]);
         self.local_leadership().await.is_some_and(|(own, members)| {
             own.leadership == leadership
                 && is_quorum(&both, members.membership().get_joint_config())
@@ -136,13 +135,14 @@ impl Consensus {
     /// stopped.
     pub(crate) async fn latest_leadership(&self) -> Option<Leadership> {
         let latest = self
-            .raft
+            .handle
+            .raft()
             .with_raft_state(|state| *state.vote_ref().leader_id());
         latest.await.ok()
     }
 
     async fn run_round(&self, poll: &mut QuorumPoll) -> Option<Confirmation> {
-        let deadline = Instant::now() + self.timing().election_max();
+        let deadline = Instant::now() + self.handle.timing().election_max();
         let (own, members) = self.local_leadership().await?;
         let members = members.membership();
         let query = |node| async move {
@@ -156,7 +156,7 @@ impl Consensus {
     /// Returns the unconfirmed leadership of this node and its membership, or `None` if it is not
     /// the leader. The state comes from the Raft core because its metrics may lag.
     async fn local_leadership(&self) -> Option<(Confirmation, Arc<StoredMembership>)> {
-        let state = self.raft.with_raft_state(|state| {
+        let state = self.handle.raft().with_raft_state(|state| {
             if state.server_state != ServerState::Leader {
                 return None;
             }
@@ -184,12 +184,13 @@ impl Consensus {
     ) -> Option<Leadership> {
         while Instant::now() < deadline {
             if let Ok(Reply::LatestLeadership(latest)) = self
+                .handle
                 .call(node, member, Call::LatestLeadership, deadline)
                 .await
             {
                 return Some(latest.into());
             }
-            sleep_until(deadline.min(Instant::now() + self.timing().heartbeat())).await;
+            sleep_until(deadline.min(Instant::now() + self.handle.timing().heartbeat())).await;
         }
         None
     }
@@ -210,7 +211,7 @@ mod tests {
     async fn requests_that_arrive_during_a_round_share_the_next_one() {
         let check = LeaderCheck::default();
         let (start, mut started) = mpsc::unbounded_channel();
-        let mut serving = pin!(check.clone().serve(|| {
+        let mut serving = pin!(check.serve(|| {
             let (finish, finished) = oneshot::channel();
             start.send(finish).unwrap();
             async { finished.await.unwrap() }

@@ -1,0 +1,285 @@
+//! The handle that every component uses to reach Raft, the other nodes and the applied state.
+//!
+//! It reports this node's own view of the leader and the membership, which may be stale. A caller
+//! that needs a current view confirms it through `read`.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use highwater_common::sync::IgnorePoison as _;
+use openraft::Raft;
+use openraft::async_runtime::{Instant as _, WatchReceiver};
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
+use tokio::time::Instant;
+
+use super::peer::messages::{Call, Reply};
+use super::peer::pool::{CallError, Peers};
+use crate::config::Timing;
+use crate::store::{StateMachine, TableReader};
+use crate::telemetry::metrics::Metrics;
+use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig};
+
+/// A receiver that is notified when the leadership or membership changes.
+pub(super) type Changes = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
+
+/// The current leader, according to this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Leader {
+    /// This node, with its leadership.
+    Local(Leadership),
+    /// Another node.
+    Remote(NodeId, Member),
+    /// No leader is known.
+    Unknown,
+}
+
+/// The Raft instance, with everything that all components share.
+pub(super) struct RaftHandle {
+    raft: Raft<TypeConfig, StateMachine>,
+    peers: Peers,
+    tables: TableReader,
+    timing: Timing,
+    metrics: Metrics,
+    last_append: LastAppend,
+}
+
+impl std::fmt::Debug for RaftHandle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RaftHandle")
+            .field("node", self.raft.node_id())
+            .finish_non_exhaustive()
+    }
+}
+
+impl RaftHandle {
+    pub(super) fn new(
+        raft: Raft<TypeConfig, StateMachine>,
+        peers: Peers,
+        tables: TableReader,
+        timing: Timing,
+        metrics: Metrics,
+    ) -> Self {
+        Self {
+            raft,
+            peers,
+            tables,
+            timing,
+            metrics,
+            last_append: LastAppend::default(),
+        }
+    }
+
+    /// Returns the Raft instance.
+    pub(super) fn raft(&self) -> &Raft<TypeConfig, StateMachine> {
+        &self.raft
+    }
+
+    /// Returns this node's id.
+    pub(super) fn node(&self) -> NodeId {
+        *self.raft.node_id()
+    }
+
+    /// Returns the heartbeat interval and the timeouts derived from it.
+    pub(super) fn timing(&self) -> Timing {
+        self.timing
+    }
+
+    /// Returns the reader for this node's applied state.
+    pub(super) fn tables(&self) -> &TableReader {
+        &self.tables
+    }
+
+    /// Returns this node's metrics.
+    pub(super) fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// Returns the connections to the other nodes.
+    pub(super) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    /// Returns the time of the last append that this node accepted.
+    pub(super) fn last_append(&self) -> &LastAppend {
+        &self.last_append
+    }
+
+    /// Returns the current leader, according to this node.
+    pub(super) fn leader(&self) -> Leader {
+        if let Ok(leader) = self.raft.as_leader() {
+            return Leader::Local(leader.to_committed_leader_id());
+        }
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let known = metrics.current_leader.filter(|id| *id != self.node());
+        match known.and_then(|id| Some((id, metrics.membership_config.get_node(&id)?.clone()))) {
+            Some((id, member)) => Leader::Remote(id, member),
+            None => Leader::Unknown,
+        }
+    }
+
+    /// Returns this node's leadership, or `None` if it is not the leader. Use it instead of
+    /// [`RaftHandle::leader`] if other leaders are of no interest.
+    pub(super) fn leadership(&self) -> Option<Leadership> {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let is_leader =
+            metrics.vote.is_committed() && metrics.vote.leader_id().node_id == self.node();
+        is_leader.then(|| *metrics.vote.leader_id())
+    }
+
+    /// Returns a receiver that is notified when the leadership or membership changes.
+    pub(super) fn changes(&self) -> Changes {
+        self.raft.server_metrics()
+    }
+
+    /// Waits for a leadership or membership change, but at most one heartbeat. A node that just
+    /// rejected a request may accept it now, without any change visible here.
+    pub(super) async fn wait_for_change(&self, changes: &mut Changes) {
+        let changed = async {
+            if changes.changed().await.is_err() {
+                // Raft has stopped, so nothing will change. Wait for the timeout, or a caller that
+                // retries immediately would spin.
+                pending::<()>().await;
+            }
+        };
+        // The caller checks again after either a timeout or a change.
+        drop(tokio::time::timeout(self.timing.heartbeat(), changed).await);
+    }
+
+    /// Resolves when a leader other than `leader` is known.
+    pub(super) async fn wait_for_other_leader(&self, leader: &Leader) {
+        let mut changes = self.changes();
+        loop {
+            let now = self.leader();
+            if now != Leader::Unknown && now != *leader {
+                return;
+            }
+            self.wait_for_change(&mut changes).await;
+        }
+    }
+
+    /// Returns whether a request sent now is likely to reach a leader. That holds if, within the
+    /// maximum election timeout, this node was acknowledged by a quorum as the leader or accepted
+    /// an append as a follower.
+    pub(super) fn has_leader_contact(&self) -> bool {
+        let limit = self.timing.election_max();
+        match self.raft.as_leader() {
+            // A sole voter needs no acknowledgment.
+            Ok(_) if self.raft.voter_ids().eq([self.node()]) => true,
+            Ok(leader) => leader
+                .last_quorum_acked()
+                .is_some_and(|acked| acked.elapsed() < limit),
+            Err(_) => self.last_append.within(limit),
+        }
+    }
+
+    /// Returns this node's effective membership, which may be uncommitted.
+    pub(super) fn membership(&self) -> StoredMembership {
+        let metrics = self.raft().server_metrics();
+        let metrics = metrics.borrow_watched();
+        (*metrics.membership_config).clone()
+    }
+
+    /// Returns the membership if it is committed and applied to the table.
+    pub(super) fn applied_membership(&self) -> Option<StoredMembership> {
+        let membership = self.membership();
+        let (_, applied) = self.tables().table_at();
+        (*membership.log_id() <= applied).then_some(membership)
+    }
+
+    /// Returns the nodes that have an id but are not members yet, according to this node's applied
+    /// state.
+    pub(super) fn admitted_nodes(&self) -> BTreeMap<NodeId, Member> {
+        let table = self.tables().table();
+        let waiting = table.nodes().waiting().filter_map(|(id, info)| {
+            // The addresses were validated before the node was admitted.
+            Some((NodeId::from(*id), Member::try_from(info).ok()?))
+        });
+        waiting.collect()
+    }
+
+    /// Returns whether the node is a former member, according to this node's applied state.
+    pub(super) fn has_left(&self, node: NodeId) -> bool {
+        self.tables().table().nodes().has_left(node.get())
+    }
+
+    /// Sends one call to a node. The error states whether the node may have executed it.
+    pub(super) async fn call(
+        &self,
+        to: NodeId,
+        member: &Member,
+        call: Call,
+        deadline: Instant,
+    ) -> Result<Reply, CallError> {
+        self.peers.call(to, member, call, deadline).await
+    }
+
+    /// Keeps a connection open to every other member, so that the first call after an election does
+    /// not have to connect.
+    pub(super) async fn maintain_peer_connections(&self) {
+        let mut changes = self.changes();
+        loop {
+            let members = {
+                let metrics = changes.borrow_watched();
+                let nodes = metrics.membership_config.nodes();
+                nodes.map(|(id, member)| (*id, member.clone())).collect()
+            };
+            self.peers.set_members(&members);
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Resolves with the reason when Raft has stopped. The process must then exit (liveness or
+    /// exit, I10; databendlabs/openraft#2116).
+    pub(super) async fn wait_for_stop(&self) -> String {
+        // The core drops the server metrics when it stops, and updates them far less often than the
+        // full metrics.
+        let mut changes = self.changes();
+        while changes.changed().await.is_ok() {}
+        match &self.raft.metrics().borrow_watched().running_state {
+            Err(fatal) => fatal.to_string(),
+            Ok(()) => "raft's core is gone".to_owned(),
+        }
+    }
+
+    /// Stops Raft. Nothing is proposed, voted on or applied afterwards.
+    pub(super) async fn shutdown(&self) {
+        // The only possible error is a panic in the core task, and the panic hook has then already
+        // terminated the process.
+        drop(self.raft.shutdown().await);
+    }
+}
+
+/// The time at which this node last accepted an append from a leader. Unlike openraft's known
+/// leader, which never expires, it shows whether contact is recent.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LastAppend(Arc<Mutex<Option<Instant>>>);
+
+impl LastAppend {
+    /// Returns whether an append was accepted less than `limit` ago.
+    pub(super) fn within(&self, limit: Duration) -> bool {
+        self.at().is_some_and(|last| last.elapsed() < limit)
+    }
+
+    pub(super) fn at(&self) -> Option<Instant> {
+        *self.0.lock().ignore_poison()
+    }
+
+    pub(super) fn touch(&self) {
+        *self.0.lock().ignore_poison() = Some(Instant::now());
+    }
+}
+
+/// Returns the milliseconds until the deadline, in the form that calls carry.
+pub(crate) fn left_ms(deadline: Instant) -> u32 {
+    let left = deadline
+        .saturating_duration_since(Instant::now())
+        .as_millis();
+    u32::try_from(left).unwrap_or(u32::MAX)
+}

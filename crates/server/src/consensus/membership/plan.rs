@@ -1,0 +1,224 @@
+//! Decides the next step of a membership change from the state of the cluster. It performs no I/O.
+
+use std::collections::BTreeSet;
+
+use openraft::ChangeMembers;
+
+use super::LAG_MAX;
+use crate::consensus::peer::messages::{
+    ClusterView, LeaderReply, MemberChange, MemberRefusal, MemberReply, MemberView,
+};
+use crate::table::Table;
+use crate::types::{Member, NodeId, StoredMembership};
+
+/// The fate of nodes that a change removes from the voter set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FormerVoters {
+    KeepAsLearners,
+    Remove,
+}
+
+/// The next step toward the target membership.
+pub(super) enum Action {
+    Nothing,
+    TransferLeader,
+    Change {
+        changes: ChangeMembers<NodeId, Member>,
+        former_voters: FormerVoters,
+    },
+    ChangeThenTransferLeader {
+        changes: ChangeMembers<NodeId, Member>,
+    },
+}
+
+impl Action {
+    fn change(changes: ChangeMembers<NodeId, Member>, former_voters: FormerVoters) -> Self {
+        Self::Change {
+            changes,
+            former_voters,
+        }
+    }
+}
+
+/// The state of the cluster at the start of a step.
+pub(super) struct ClusterState {
+    /// This node.
+    pub(super) leader: NodeId,
+    pub(super) membership: StoredMembership,
+    pub(super) view: ClusterView,
+    pub(super) table: Table,
+}
+
+impl ClusterState {
+    /// Returns the next action of the change, or the reason for rejecting it.
+    pub(super) fn plan(&self, change: &MemberChange) -> Result<Action, MemberReply> {
+        match change {
+            MemberChange::Promote { node } => self.promote(*node),
+            MemberChange::Demote { node } => self.demote(*node),
+            MemberChange::Remove { node } => self.remove(*node),
+            MemberChange::Replace { old, new } => self.replace((*old, *new)),
+            MemberChange::Move { node, member } => self.relocate(*node, member),
+        }
+    }
+
+    fn promote(&self, node: NodeId) -> Result<Action, MemberReply> {
+        if self.is_voter(node) {
+            return Ok(Action::Nothing);
+        }
+        self.check_caught_up(node)?;
+        let mut voters = self.voters();
+        voters.insert(node);
+        self.check_quorum(&voters)?;
+        Ok(Action::change(
+            ChangeMembers::AddVoterIds([node].into()),
+            FormerVoters::KeepAsLearners,
+        ))
+    }
+
+    fn demote(&self, node: NodeId) -> Result<Action, MemberReply> {
+        self.check_member(node)?;
+        if !self.is_voter(node) {
+            return Ok(Action::Nothing);
+        }
+        self.without_voter(node, FormerVoters::KeepAsLearners)
+    }
+
+    fn remove(&self, node: NodeId) -> Result<Action, MemberReply> {
+        match self.check_member(node) {
+            Err(LeaderReply::Refused(MemberRefusal::HasLeft { .. })) => return Ok(Action::Nothing),
+            checked => checked?,
+        }
+        if !self.is_voter(node) {
+            return Ok(Action::change(
+                ChangeMembers::RemoveNodes([node].into()),
+                FormerVoters::Remove,
+            ));
+        }
+        self.without_voter(node, FormerVoters::Remove)
+    }
+
+    fn replace(&self, (old, new): (NodeId, NodeId)) -> Result<Action, MemberReply> {
+        self.check_member(new)?;
+        let needs_promotion = !self.is_voter(new);
+        match self.check_member(old) {
+            Err(LeaderReply::Refused(MemberRefusal::HasLeft { .. })) if !needs_promotion => {
+                return Ok(Action::Nothing);
+            }
+            checked => checked?,
+        }
+        if !needs_promotion {
+            return self.remove(old);
+        }
+        self.check_caught_up(new)?;
+        let mut voters = self.voters();
+        voters.insert(new);
+        if old == self.leader {
+            // Promote the new node first, because it may be the only voter that can take over.
+            self.check_quorum(&voters)?;
+            let changes = ChangeMembers::AddVoterIds([new].into());
+            return Ok(Action::ChangeThenTransferLeader { changes });
+        }
+        voters.remove(&old);
+        self.check_quorum(&voters)?;
+        let changes = if self.is_voter(old) {
+            ChangeMembers::ReplaceAllVoters(voters)
+        } else {
+            ChangeMembers::Batch(vec![
+                ChangeMembers::RemoveNodes([old].into()),
+                ChangeMembers::ReplaceAllVoters(voters),
+            ])
+        };
+        Ok(Action::change(changes, FormerVoters::Remove))
+    }
+
+    fn without_voter(
+        &self,
+        node: NodeId,
+        former_voters: FormerVoters,
+    ) -> Result<Action, MemberReply> {
+        let mut voters = self.voters();
+        voters.remove(&node);
+        self.check_quorum(&voters)?;
+        if node == self.leader {
+            return Ok(Action::TransferLeader);
+        }
+        Ok(Action::change(
+            ChangeMembers::RemoveVoters([node].into()),
+            former_voters,
+        ))
+    }
+
+    fn check_member(&self, node: NodeId) -> Result<(), MemberReply> {
+        if self.membership.get_node(&node).is_some() {
+            return Ok(());
+        }
+        let nodes = self.table.nodes();
+        let is_admitted = nodes.waiting().any(|(id, _)| *id == node.get());
+        Err(LeaderReply::Refused(if nodes.has_left(node.get()) {
+            MemberRefusal::HasLeft { node }
+        } else if is_admitted {
+            MemberRefusal::NotCaughtUp { node, lag: None }
+        } else {
+            MemberRefusal::NotMember { node }
+        }))
+    }
+
+    fn check_caught_up(&self, node: NodeId) -> Result<(), MemberReply> {
+        self.check_member(node)?;
+        let view = self.view.members.get(&node);
+        // Require reachability too: a learner that is down may still show no lag.
+        let answering = view.filter(|view| view.reachable == Some(true));
+        let lag = answering.and_then(MemberView::lag);
+        if lag.is_some_and(|lag| lag <= LAG_MAX) {
+            return Ok(());
+        }
+        Err(LeaderReply::Refused(MemberRefusal::NotCaughtUp {
+            node,
+            lag,
+        }))
+    }
+
+    fn relocate(&self, node: NodeId, member: &Member) -> Result<Action, MemberReply> {
+        let refused = |refusal| Err(LeaderReply::Refused(refusal));
+        match self.membership.get_node(&node) {
+            None => refused(MemberRefusal::NotMember { node }),
+            Some(known) if known == member => Ok(Action::Nothing),
+            Some(known) if known.incarnation != member.incarnation => {
+                refused(MemberRefusal::OtherIncarnation { node })
+            }
+            Some(_) => Ok(Action::change(
+                ChangeMembers::SetNodes([(node, member.clone())].into()),
+                FormerVoters::KeepAsLearners,
+            )),
+        }
+    }
+
+    fn voters(&self) -> BTreeSet<NodeId> {
+        self.membership.voter_ids().collect()
+    }
+
+    fn is_voter(&self, node: NodeId) -> bool {
+        self.membership.voter_ids().any(|voter| voter == node)
+    }
+
+    /// Rejects a voter set unless a majority of it is reachable.
+    fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MemberReply> {
+        let is_reachable = |id: &&NodeId| {
+            let member = self.view.members.get(id);
+            member.is_some_and(|member| member.reachable == Some(true))
+        };
+        let (answering, silent): (Vec<NodeId>, Vec<NodeId>) =
+            voters.iter().partition(|id| is_reachable(id));
+        let needed = voters.len() / 2 + 1;
+        if needed <= answering.len() {
+            return Ok(());
+        }
+        let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
+        Err(LeaderReply::Refused(MemberRefusal::LosesQuorum {
+            voters: voters.iter().copied().collect(),
+            answering: count(answering.len()),
+            needed: count(needed),
+            silent,
+        }))
+    }
+}
