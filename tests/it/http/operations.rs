@@ -24,6 +24,22 @@ fn assert_rejected(answer: &HttpResponse, status: u16, code: &str, detail: &str)
     assert_eq!(answer.field("outcome"), "not_applied");
 }
 
+/// Reads a sequence or a list of sequences, without the fields that change with time.
+async fn read_without_rates(url: &str) -> Value {
+    let mut body = send("GET", url, "", &[]).await.json();
+    let sequences = if body["sequences"].is_array() {
+        body["sequences"].as_array_mut().unwrap().as_mut_slice()
+    } else {
+        std::slice::from_mut(&mut body)
+    };
+    for sequence in sequences {
+        let fields = sequence.as_object_mut().unwrap();
+        fields.remove("ids_per_second");
+        fields.remove("exhausted_in_seconds");
+    }
+    body
+}
+
 fn names(answer: &HttpResponse) -> Vec<String> {
     let body = answer.json();
     let sequences = body["sequences"].as_array().unwrap();
@@ -276,7 +292,7 @@ async fn alter_changes_settings_but_not_below_mark() {
         assert_eq!(altered.json()["max_value"], max_value, "{}", altered.text);
     }
 
-    let before = send("GET", &photos, "", &[]).await.json();
+    let before = read_without_rates(&photos).await;
     for (body, status, code, detail) in INVALID_ALTERATIONS {
         let answer = send("PATCH", &photos, body, &[]).await;
 
@@ -302,7 +318,7 @@ async fn alter_changes_settings_but_not_below_mark() {
         "unknown_sequence",
         "no such sequence: create it first",
     );
-    assert_eq!(send("GET", &photos, "", &[]).await.json(), before);
+    assert_eq!(read_without_rates(&photos).await, before);
 }
 
 #[tokio::test]
@@ -528,7 +544,7 @@ async fn rejected_multi_lease_names_position_and_grants_nothing() {
     send("DELETE", &sequence("gone"), "", &[]).await;
 
     let list = format!("{url}/v1/sequences");
-    let before = send("GET", &list, "", &[]).await.json();
+    let before = read_without_rates(&list).await;
     for (body, position, status, code, detail) in INVALID_LEASE_LISTS {
         let answer = send("POST", &leases, body, &[]).await;
 
@@ -543,7 +559,7 @@ async fn rejected_multi_lease_names_position_and_grants_nothing() {
     let many = format!("[{}]", vec![r#"{"sequence":"photos"}"#; 257].join(","));
     let many = send("POST", &leases, &many, &[]).await;
     assert_rejected(&many, 400, "invalid_body", "257 leases are not 1 to 256");
-    assert_eq!(send("GET", &list, "", &[]).await.json(), before);
+    assert_eq!(read_without_rates(&list).await, before);
 }
 
 #[tokio::test]
@@ -720,14 +736,14 @@ async fn auto_create_creates_sequence_on_first_granted_lease() {
     assert_eq!(fresh.status, 404, "I5: what was refused created nothing");
 
     let list = format!("{url}/v1/sequences?limit=1000");
-    let before = send("GET", &list, "", &[]).await;
+    let before = read_without_rates(&list).await;
     cluster.kill(&cluster.ids()).await.unwrap();
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     wait_for_convergence(&url).await;
     assert_eq!(
-        send("GET", &list, "", &[]).await.json(),
-        before.json(),
+        read_without_rates(&list).await,
+        before,
         "I3, I8: the log makes the same sequences again"
     );
 }

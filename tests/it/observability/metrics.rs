@@ -62,6 +62,22 @@ async fn wait_until_reserved(url: &str, values: u64) {
     }
 }
 
+/// Waits until the node exports this line, with or without a decimal point in its value.
+async fn wait_for_line(url: &str, line: &str) {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let text = shown(url).await;
+        if text
+            .lines()
+            .any(|found| found.trim_end_matches(".0") == line)
+        {
+            return;
+        }
+        assert!(std::time::Instant::now() < deadline, "{line}\n{text}");
+        tokio::time::sleep(cluster::POLL_INTERVAL).await;
+    }
+}
+
 async fn post(url: &str, path: &str, body: &Value, headers: &[&str]) -> Value {
     let answer = send("POST", &format!("{url}{path}"), &body.to_string(), headers).await;
     assert!(answer.status < 300, "{}", answer.text);
@@ -174,10 +190,8 @@ async fn requests_are_counted_on_receiving_node() {
         metric_value(&url, "highwater_lease_duration_seconds_count").await,
         2
     );
-    assert_eq!(
-        metric_value(&url, "highwater_sequence_remaining{sequence=\"p\"}").await,
-        15
-    );
+    // The node caches its scan of the sequences, so this gauge can lag.
+    wait_for_line(&url, "highwater_sequence_remaining{sequence=\"p\"} 15").await;
     let forwarded = metric_value(&url, "highwater_batches_forwarded_total").await - before;
     assert!(5 <= forwarded, "one for each request: {forwarded}");
     let near = send("GET", &format!("{url}/v1/sequences?near_end=true"), "", &[]).await;
