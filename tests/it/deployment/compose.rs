@@ -239,17 +239,18 @@ fn instructions<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
 #[tokio::test]
 async fn containerfile_matches_package_and_sets_non_root_user() {
     let text = file("cluster/deploy/Containerfile");
-    let package: toml::Value = toml::from_str(&file("Cargo.toml")).unwrap();
-    let package = &package["package"];
+    let manifest: toml::Value = toml::from_str(&file("Cargo.toml")).unwrap();
 
-    let rust = package["rust-version"].as_str().unwrap();
+    let rust = manifest["workspace"]["package"]["rust-version"]
+        .as_str()
+        .unwrap();
     assert!(
         instructions(&text, "FROM")[0].contains(&format!("/rust:{rust}-")),
         "{rust}"
     );
     let built = format!(
-        "--from=build /source/target/release/{}",
-        package["name"].as_str().unwrap()
+        "--from=build /source/target/dist/{}",
+        manifest["package"]["name"].as_str().unwrap()
     );
     let copied = instructions(&text, "COPY");
     assert!(
