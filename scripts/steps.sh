@@ -1,10 +1,14 @@
 # shellcheck shell=bash
-# The steps a change must pass, shared by scripts/test and scripts/check, which source this file.
+# Functions that the other scripts share.
 #
-# Each step prints a header and its time. The first that fails ends the run, and its name is the last line.
+# Each step prints a header and its duration. The first failing step stops the script, which prints its name last.
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
-exec </dev/null # nothing here may wait for a terminal
+exec </dev/null # No step may wait for input.
+
+# Tools that the machine lacks are installed in the checkout.
+TOOLS=$PWD/target/tools
+PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-deny/bin
 
 STEP="starting"
 PASSED=()
@@ -20,14 +24,14 @@ step() {
     PASSED+=("$(printf '%-28s %4d s' "$STEP" "$((SECONDS - begun))")")
 }
 
-# Prints what passed; the last thing a script calls.
+# Prints the steps that passed.
 summary() {
     printf '\n'
     printf '  passed  %s\n' "${PASSED[@]}"
     printf 'All %d steps passed in %d s.\n' "${#PASSED[@]}" "$SECONDS"
 }
 
-# Debian's packages for what cargo calls.
+# Installs the Debian packages that a build needs.
 install_build_packages() {
     local wanted=()
     command -v cc >/dev/null || wanted+=(build-essential)
@@ -35,14 +39,14 @@ install_build_packages() {
     install_debian "${wanted[@]}"
 }
 
-# Debian's packages for what `highwater chaos` puts between nodes and the system, beside a C compiler.
+# Installs the Debian packages that `highwater chaos` preloads into nodes.
 install_chaos_packages() {
     local wanted=()
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || wanted+=(libfaketime)
     install_debian "${wanted[@]}"
 }
 
-# Debian's packages for what the tests call.
+# Installs the Debian packages that scripts/test-system needs.
 install_test_packages() {
     install_chaos_packages
     local wanted=()
@@ -54,23 +58,22 @@ install_test_packages() {
     command -v xz >/dev/null || wanted+=(xz-utils)
     command -v script >/dev/null || wanted+=(bsdutils)
     command -v systemd-analyze >/dev/null || wanted+=(systemd)
-    # The languages of clients.
-    command -v python3 >/dev/null || wanted+=(python3)
-    # Forks its workers from C. PyPI has no wheel of it.
+    command -v shellcheck >/dev/null || wanted+=(shellcheck)
+    python3 -c 'import ensurepip' 2>/dev/null || wanted+=(python3 python3-venv)
+    # uWSGI forks its workers from C. PyPI has no wheel for it.
     command -v uwsgi_python3 >/dev/null || wanted+=(uwsgi-plugin-python3)
     command -v node >/dev/null || wanted+=(nodejs)
-    # What operators look with.
     command -v chromium >/dev/null || wanted+=(chromium)
     # Runs the alert rules and the dashboard queries.
     command -v promtool >/dev/null || wanted+=(prometheus)
-    # Counters that Highwater takes over from; only the tests start them.
+    # The migration tests start these databases themselves.
     [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core)
     command -v mariadb >/dev/null || wanted+=(mariadb-client-core)
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || wanted+=(postgresql)
     install_debian "${wanted[@]}"
 }
 
-# install_bench_packages WHO,…: what building the benchmark calls, and the systems that it is to measure.
+# install_bench_packages SYSTEM,…: installs the build tools of the benchmark and the systems that it measures.
 install_bench_packages() {
     local wanted=()
     command -v protoc >/dev/null || wanted+=(protobuf-compiler)
@@ -94,22 +97,7 @@ install_bench_packages() {
     fi
 }
 
-# Servers take their time to be installed, which the checks need not wait for: begun here, ended by test_packages_are_there.
-begin_test_packages() {
-    INSTALL_LOG=$(mktemp)
-    install_test_packages >"$INSTALL_LOG" 2>&1 &
-    INSTALLING=$!
-}
-
-test_packages_are_there() {
-    local code=0
-    wait "$INSTALLING" || code=$?
-    cat "$INSTALL_LOG"
-    rm "$INSTALL_LOG"
-    return "$code"
-}
-
-# install_debian PACKAGE…: only root can; anybody else is told the command.
+# install_debian PACKAGE…: installs the packages as root. For another user, it prints the command and fails.
 install_debian() {
     if (($# == 0)); then
         return
@@ -123,34 +111,26 @@ install_debian() {
     apt-get install -y -q --no-install-recommends ca-certificates "$@"
 }
 
-# Built with little optimisation: it only starts the tests, and this halves the minutes its build takes.
+# nextest only starts the tests, so it is built without optimization.
 install_nextest() {
     cargo nextest --version >/dev/null 2>&1 ||
-        CARGO_PROFILE_RELEASE_OPT_LEVEL=1 cargo install cargo-nextest --locked
+        CARGO_PROFILE_RELEASE_OPT_LEVEL=0 cargo install cargo-nextest --locked --root "$TOOLS"
 }
 
-# What cargo-deny is put into where the machine has none.
-DENY_ROOT=target/tools/cargo-deny
-
-# deny ARGUMENT…: cargo-deny, the machine's or ours.
-deny() {
-    PATH=$PATH:$PWD/$DENY_ROOT/bin cargo deny --locked "$@"
-}
-
-# Ready-made where a package manager for that is there, because its build takes minutes.
+# Prefers a prebuilt cargo-deny, because building it takes minutes.
 install_deny() {
-    if ! deny --version >/dev/null 2>&1 && command -v micromamba >/dev/null; then
-        micromamba create --yes --quiet --prefix "$DENY_ROOT" --channel conda-forge 'cargo-deny>=0.19'
+    if cargo deny --version >/dev/null 2>&1; then
+        return
+    elif command -v micromamba >/dev/null; then
+        micromamba create --yes --quiet --prefix "$TOOLS/cargo-deny" --channel conda-forge 'cargo-deny>=0.19'
+    else
+        CARGO_PROFILE_RELEASE_OPT_LEVEL=0 cargo install cargo-deny --locked --root "$TOOLS"
     fi
 }
 
 # The virtual environment with the Python linters and the servers that tests run the Python client in.
-PYTHON_TOOLS=target/tools/python
+PYTHON_TOOLS=$TOOLS/python
 PYTHON_REQUIREMENTS=tests/it/python/requirements.txt
-
-install_python() {
-    python3 -c 'import ensurepip' 2>/dev/null || install_debian python3 python3-venv
-}
 
 install_python_tools() {
     if ! cmp --silent "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"; then
@@ -161,7 +141,8 @@ install_python_tools() {
     fi
 }
 
-require_rust() {
+require_compilers() {
+    command -v cc >/dev/null || { echo "cc is missing: install a C compiler" >&2 && return 1; }
     command -v cargo >/dev/null ||
         { echo "cargo is missing: install Rust from https://rustup.rs" >&2 && return 1; }
     local component
@@ -171,11 +152,22 @@ require_rust() {
     done
 }
 
+# Prints the nextest filterset that selects the system tests.
+system_tests() {
+    grep -vE '^(#|$)' .config/system-tests.txt | paste -s -d '|'
+}
+
+# run_tests FILTERSET [NAME…]: fails if no test matches.
+run_tests() {
+    # Backtraces would bury the failure messages in a long log.
+    RUST_BACKTRACE=${RUST_BACKTRACE:-0} cargo nextest run --locked --profile ci --filterset "$@"
+}
+
 check_docs() {
     RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps
 }
 
-# The worker library stands alone: whoever embeds it must not build Raft, the store or the HTTP server.
+# An application that uses only the client must not build Raft, the store or the HTTP server.
 check_client_tree() {
     local tree found
     tree=$(cargo tree --locked -p highwater --no-default-features --edges normal,build --prefix none --format '{p}')
@@ -185,23 +177,24 @@ check_client_tree() {
     fi
 }
 
-# Known vulnerabilities are for scripts/deny: their list is newer each day, and a change is not at fault for it.
-check_supplies() {
-    if ! deny --version >/dev/null 2>&1; then
-        echo "skipped: cargo-deny is not installed"
+# scripts/deny also checks for known vulnerabilities. That list changes daily, so it must not fail an unrelated change.
+check_licences() {
+    if ! cargo deny --version >/dev/null 2>&1; then
+        echo "skipped: cargo-deny is not installed; scripts/test-system installs it"
         return
     fi
-    deny check bans licenses sources
+    cargo deny --locked check bans licenses sources
 }
 
-# What is built seldom would fall behind without a word.
-check_bench_lock() {
+# CI builds neither of these workspaces, so their lock files could go stale unnoticed.
+check_lock_files() {
     cargo metadata --locked --format-version 1 --manifest-path bench/Cargo.toml >/dev/null
+    cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
 }
 
 check_shell() {
     if ! command -v shellcheck >/dev/null; then
-        echo "skipped: shellcheck is not installed"
+        echo "skipped: shellcheck is not installed; scripts/test-system installs it"
         return
     fi
     shellcheck --external-sources scripts/* .ci/run
@@ -210,7 +203,7 @@ check_shell() {
 # python_tool NAME ARGUMENT…: runs a tool from the virtual environment, or skips it if that is not installed.
 python_tool() {
     if [[ ! -f $PYTHON_TOOLS/requirements.txt ]]; then
-        echo "skipped: $1 is not installed; scripts/test installs it"
+        echo "skipped: $1 is not installed; scripts/test-system installs it"
         return
     fi
     "$PYTHON_TOOLS/bin/python" -m "$@"
@@ -223,19 +216,22 @@ check_python_types() {
     python_tool mypy --strict --cache-dir target/mypy "${sources[@]}"
 }
 
-# What needs no test run. It writes nothing but cargo's target directory.
-checks() {
-    step "format" cargo fmt --all --check
+# check_features FEATURES: runs clippy on the root package with only these features.
+check_features() {
+    cargo clippy --locked -p highwater --no-default-features --features "$1" -- -D warnings
+}
+
+# The checks beyond formatting and clippy. They write only to the target directory.
+further_checks() {
     step "format, benchmark" cargo fmt --manifest-path bench/Cargo.toml --check
-    step "lock file, benchmark" check_bench_lock
+    step "lock files" check_lock_files
     step "shell" check_shell
     step "python, lints" python_tool ruff check --no-cache
     step "python, types" check_python_types
-    step "clippy" cargo clippy --locked --all-targets -- -D warnings
-    step "clippy, client only" cargo clippy --locked -p highwater --no-default-features -- -D warnings
-    step "clippy, client and cluster" cargo clippy --locked -p highwater --no-default-features --features testing -- -D warnings
+    step "features, none" check_features ""
+    step "features, testing" check_features testing
+    step "features, server" check_features server
     step "dependencies, client only" check_client_tree
-    step "licences and sources" check_supplies
+    step "licences and sources" check_licences
     step "docs" check_docs
-    step "layers" cargo test --locked --quiet --test layers
 }

@@ -1,4 +1,4 @@
-"""The client under real uWSGI, gunicorn, gevent and eventlet. scripts/test installs them."""
+"""The client under real uWSGI, gunicorn, gevent and eventlet. scripts/test-system installs them."""
 
 import http.client
 import json
@@ -18,7 +18,7 @@ PYTHON = HERE.parents[2] / "target/tools/python/bin/python"
 
 class RuntimeCase(Case):
     def setUp(self):
-        self.assertTrue(PYTHON.exists(), f"{PYTHON} is missing: run scripts/test once")
+        self.assertTrue(PYTHON.exists(), f"{PYTHON} is missing: run scripts/test-system once")
 
     def start_node(self, tls):
         """Returns a node with the sequence `photos`, and the environment of a worker that uses it."""

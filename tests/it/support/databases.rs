@@ -45,7 +45,7 @@ async fn run_checked(mut command: Command) {
     );
 }
 
-/// Builds a command for a database program. `scripts/test` installs missing ones.
+/// Builds a command for a database program. `scripts/test-system` installs missing ones.
 fn program(path: impl AsRef<Path>) -> Command {
     let mut command = Command::new(path.as_ref());
     command.kill_on_drop(true);
