@@ -5,8 +5,9 @@ use std::num::NonZeroU64;
 
 use highwater_client::{Client, ClientError, NextError, OpenError, Sequence};
 use highwater_common::sequence::{Range, RangeCount, SequenceName};
+use highwater_history::OrderFloor;
 
-use super::verifier::{OrderFloor, Verifier};
+use super::verifier::Verifier;
 
 /// One load client.
 #[derive(Debug)]

@@ -7,10 +7,11 @@ use hdrhistogram::Histogram;
 use highwater_client::ClientError;
 use highwater_common::sequence::Range;
 use highwater_common::wire::ProblemOutcome;
+use highwater_history::OrderFloor;
 use tokio::time::Instant;
 
 use super::report::Latency;
-use super::verifier::{OrderFloor, Verifier};
+use super::verifier::Verifier;
 
 /// The highest latency that the histogram records. The lowest is 1 µs, and the precision is 0.1%.
 const LATENCY_MAX_US: u64 = 3_600_000_000;

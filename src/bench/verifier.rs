@@ -4,17 +4,13 @@
 //! The check is exact, and cheap enough to run alongside the load. Adjacent ranges are merged, so a
 //! sequence without gaps needs only a few entries however long the run is.
 
-use std::collections::BTreeMap;
-
 use highwater_common::sequence::Range;
+use highwater_history::{OrderFloor, RangeSet};
 
 /// An online checker that remembers all values granted so far.
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
-    /// Disjoint granted ranges, as a map from first to last value.
-    granted: BTreeMap<u64, u64>,
-    /// The highest value received so far.
-    highest: Option<u64>,
+    granted: RangeSet,
     violations: Violations,
 }
 
@@ -29,58 +25,28 @@ pub(super) struct Violations {
     pub(super) first: Option<String>,
 }
 
-/// The value that a grant must exceed, captured when its request is sent.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct OrderFloor {
-    floor: Option<u64>,
-}
-
-impl OrderFloor {
-    pub(super) fn new(floor: Option<u64>) -> Self {
-        Self { floor }
-    }
-}
-
 impl Verifier {
     /// Returns the floor for a lease. Call it before sending the lease.
     pub(super) fn order_floor(&self) -> OrderFloor {
-        OrderFloor::new(self.highest)
+        OrderFloor::new(self.granted.highest())
     }
 
     /// Checks and records a grant, given the floor captured before its request was sent.
     pub(super) fn record(&mut self, range: Range, sent: OrderFloor) {
         let (first, last) = (range.first(), range.last());
-        if let Some(floor) = sent.floor.filter(|floor| first <= *floor) {
+        if let Err(floor) = sent.check(first) {
             self.violations.order_violations += 1;
             self.violations.describe_first(|| {
                 format!("I2: {first} to {last} is not above {floor}, which was answered before it was asked for")
             });
         }
-        let (mut merged, mut is_duplicate) = ((first, last), false);
-        while let Some((other_first, other_last)) = self.find_mergeable(range) {
-            if first <= other_last && other_first <= last {
-                is_duplicate = true;
-                self.violations.describe_first(|| {
-                    format!("I1: {first} to {last} has values of {other_first} to {other_last}, which was granted before")
-                });
-            }
-            self.granted.remove(&other_first);
-            merged = (merged.0.min(other_first), merged.1.max(other_last));
+        if let Err(other) = self.granted.insert(first..=last, range.increment().get()) {
+            let (other_first, other_last) = other.into_inner();
+            self.violations.duplicates += 1;
+            self.violations.describe_first(|| {
+                format!("I1: {first} to {last} has values of {other_first} to {other_last}, which was granted before")
+            });
         }
-        self.violations.duplicates += u64::from(is_duplicate);
-        self.granted.insert(merged.0, merged.1);
-        self.highest = self.highest.max(Some(last));
-    }
-
-    /// Returns a recorded range that overlaps or is adjacent to `range`.
-    fn find_mergeable(&self, range: Range) -> Option<(u64, u64)> {
-        let step = range.increment().get();
-        let (low, high) = (
-            range.first().saturating_sub(step),
-            range.last().saturating_add(step),
-        );
-        let (first, last) = self.granted.range(..=high).next_back()?;
-        (low <= *last).then_some((*first, *last))
     }
 
     pub(super) fn violations(&self) -> &Violations {
@@ -112,20 +78,6 @@ mod tests {
     }
 
     #[test]
-    fn adjacent_grants_merge_in_any_order() {
-        let mut verifier = Verifier::default();
-        let sent = verifier.order_floor();
-
-        for [first, last] in [[7, 9], [1, 3], [13, 15], [4, 6], [10, 12]] {
-            verifier.record(range(first, last, 1), sent);
-        }
-
-        assert_eq!(counts(&verifier), (0, 0));
-        assert_eq!(verifier.granted, BTreeMap::from([(1, 15)]));
-        assert_eq!(verifier.violations().first, None);
-    }
-
-    #[test]
     fn adjacency_respects_increment() {
         let mut verifier = Verifier::default();
         let sent = verifier.order_floor();
@@ -135,7 +87,8 @@ mod tests {
         verifier.record(range(20, 22, 2), sent);
 
         assert_eq!(counts(&verifier), (0, 0));
-        assert_eq!(verifier.granted, BTreeMap::from([(2, 10), (20, 22)]));
+        assert!(verifier.granted.ranges().eq([2..=10, 20..=22]));
+        assert_eq!(verifier.violations().first, None);
     }
 
     #[test]
@@ -168,7 +121,7 @@ mod tests {
         verifier.record(range(11, 21, 1), sent);
 
         assert_eq!(counts(&verifier), (2, 0));
-        assert_eq!(verifier.granted, BTreeMap::from([(1, 22)]));
+        assert!(verifier.granted.ranges().eq(std::iter::once(1..=22)));
     }
 
     #[test]

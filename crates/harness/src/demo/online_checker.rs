@@ -4,21 +4,18 @@
 //! not checked for ordering against every line recorded before it. The full checker runs at the
 //! end.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use highwater_history::{LeaseOutcome, Line, Operation};
+use highwater_history::{LeaseOutcome, Line, Operation, RangeSet, ResponseLog};
 
 /// How long individual responses are kept for the ordering check. Longer than any request takes.
 const RETENTION_NS: u64 = 30_000_000_000;
 
 /// An incremental checker for one sequence with an increment of 1.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct OnlineChecker {
-    /// The granted values as contiguous ranges, mapping first value to last. The size grows only
-    /// with the number of gaps.
-    granted_ranges: BTreeMap<u64, u64>,
-    /// Recent responses, sorted by receive time.
-    responses: VecDeque<Response>,
+    granted: RangeSet,
+    responses: ResponseLog,
     /// Each worker's latest request with an idempotency key. A retry returns the same range.
     keyed: BTreeMap<String, KeyedRequest>,
     /// Number of grants, counting each idempotency key once.
@@ -29,19 +26,25 @@ pub(super) struct OnlineChecker {
     pub(super) order_violations: u64,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Response {
-    received_ns: u64,
-    /// The highest value in all grants received up to this time.
-    high: u64,
-}
-
 #[derive(Debug)]
 struct KeyedRequest {
     key: String,
     /// Send time of the first attempt, because a retry may return the first attempt's grant.
     sent_ns: u64,
     granted: Option<(u64, u64)>,
+}
+
+impl Default for OnlineChecker {
+    fn default() -> Self {
+        Self {
+            granted: RangeSet::default(),
+            responses: ResponseLog::new(RETENTION_NS),
+            keyed: BTreeMap::new(),
+            grants: 0,
+            duplicates: 0,
+            order_violations: 0,
+        }
+    }
 }
 
 impl OnlineChecker {
@@ -70,69 +73,14 @@ impl OnlineChecker {
             };
             self.keyed.insert(line.worker.clone(), keyed);
         }
-        if let Some(range) = range {
-            self.grant(range, (sent_ns, line.received_ns));
+        if let Some((first, last)) = range {
+            self.grants += 1;
+            self.duplicates += u64::from(self.granted.insert(first..=last, 1).is_err());
+            let order = self.responses.floor_at(sent_ns).check(first);
+            self.order_violations += u64::from(order.is_err());
+            self.responses.record(line.received_ns, last);
         }
         range.is_some()
-    }
-
-    fn grant(&mut self, (first, last): (u64, u64), (sent_ns, received_ns): (u64, u64)) {
-        let before = self
-            .responses
-            .partition_point(|one| one.received_ns < sent_ns);
-        let before = before.checked_sub(1).and_then(|at| self.responses.get(at));
-        if before.is_some_and(|before| first <= before.high) {
-            self.order_violations += 1;
-        }
-        self.grants += 1;
-        self.receive(received_ns, last);
-        if !self.insert_range(first, last) {
-            self.duplicates += 1;
-        }
-    }
-
-    /// Inserts a response in order of receive time, which is nearly always at the end.
-    fn receive(&mut self, received_ns: u64, last: u64) {
-        let at = self
-            .responses
-            .partition_point(|one| one.received_ns <= received_ns);
-        let before = at.checked_sub(1).and_then(|at| self.responses.get(at));
-        let high = before.map_or(last, |before| before.high.max(last));
-        self.responses.insert(at, Response { received_ns, high });
-        for later in self.responses.range_mut(at..) {
-            later.high = later.high.max(high);
-        }
-        // Keep the newest expired response, because its `high` summarizes all earlier ones.
-        let cutoff = received_ns.saturating_sub(RETENTION_NS);
-        while self
-            .responses
-            .get(1)
-            .is_some_and(|next| next.received_ns < cutoff)
-        {
-            self.responses.pop_front();
-        }
-    }
-
-    /// Marks the range as granted. Returns `false` if it overlaps an earlier grant.
-    fn insert_range(&mut self, first: u64, last: u64) -> bool {
-        let mut is_new = true;
-        let (mut from, mut to) = (first, last);
-        // Merge overlapping and adjacent ranges into this one.
-        while let Some((&low, &high)) = self
-            .granted_ranges
-            .range(..=to.saturating_add(1))
-            .next_back()
-        {
-            if high.saturating_add(1) < from {
-                break;
-            }
-            is_new &= high < first || last < low;
-            self.granted_ranges.remove(&low);
-            from = from.min(low);
-            to = to.max(high);
-        }
-        self.granted_ranges.insert(from, to);
-        is_new
     }
 }
 
@@ -192,16 +140,6 @@ mod tests {
     }
 
     #[test]
-    fn merges_adjacent_ranges() {
-        let mut checker = OnlineChecker::default();
-        for first in [3, 1, 2, 5, 4, 9] {
-            checker.observe(&line("w1", None, (1, 9), range(first, first)));
-        }
-
-        assert_eq!(checker.granted_ranges, BTreeMap::from([(1, 5), (9, 9)]));
-    }
-
-    #[test]
     fn detects_grant_below_earlier_response() {
         let high = line("w1", None, (1, 5), range(10, 10));
         let sent_at = |sent| line("w2", None, (sent, sent + 9), range(7, 7));
@@ -226,10 +164,8 @@ mod tests {
             let now = RETENTION_NS * 2 + at;
             checker.observe(&line("w1", None, (now, now), range(20 + at, 20 + at)));
         }
-        assert_eq!(checker.responses.len(), 4);
         let now = RETENTION_NS * 4;
         checker.observe(&line("w1", None, (now, now), range(30, 30)));
-        assert_eq!(checker.responses.len(), 2);
         assert_eq!(checker.order_violations, 0);
 
         checker.observe(&line("w1", None, (now, now + 1), range(15, 15)));
