@@ -113,8 +113,11 @@ impl RunContext<'_> {
         fs::rename(&directory, &newer).map_err(failed())?;
         fs::rename(&older, &directory).map_err(failed())?;
         self.log(format_args!("node {node} is started with an older copy"));
-        let StartOutcome::Refused(line) = self.start_and_wait(node).await? else {
-            self.update_tally(|tally| tally.healed += 1);
+        let start = self.start_and_wait(node).await?;
+        let StartOutcome::Refused(line) = start else {
+            if matches!(start, StartOutcome::Ready) {
+                self.update_tally(|tally| tally.healed += 1);
+            }
             fs::remove_dir_all(&newer).map_err(failed())?;
             return Ok(StepOutcome::Happened);
         };

@@ -181,6 +181,9 @@ impl RunContext<'_> {
         self.log(format_args!("disk of node {node}: {fault:?}"));
         let disk = self.inject_disk_fault(node, fault).await?;
         let exit = self.wait_for_exit(node, STEP_TIMEOUT).await?;
+        if exit.is_some() && disk.is_hit() {
+            self.update_tally(|tally| tally.disk_ends += 1);
+        }
         let outcome = match exit {
             Some((Some(1), _)) if disk.is_hit() => StepOutcome::Happened,
             Some((code, line)) => {
@@ -194,7 +197,6 @@ impl RunContext<'_> {
             }
             None => StepOutcome::NoEffect(format!("node {node} did not use its disk")),
         };
-        self.update_tally(|tally| tally.disk_ends += 1);
         sleep(lasts).await;
         disk.lift().map_err(self.disks.control_error())?;
         self.cluster.lock().await.start(&[node])?;
