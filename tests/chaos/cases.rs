@@ -8,12 +8,12 @@ use highwater::chaos::{ClusterSize, Connection, Flow, FlowFault, HarnessError, N
 use highwater::wire::GrantBody;
 use tokio::time::sleep;
 
-use crate::identity::copy;
 use crate::lease_load::{self, LeaseLoad};
-use crate::settings::setting;
-use crate::test_cluster::{
-    POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, start_proxy, wait_until_not_ready,
-};
+use crate::support::files::copy_tree;
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::settings::setting;
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::{TestCluster, start_proxy, wait_until_not_ready};
 
 // A leader that does not know it was deposed must not write its stale high-water mark back at
 // shutdown.
@@ -257,7 +257,7 @@ async fn rolled_back_node_is_rejected_without_crashing_others() {
     let mut values = lease_load::values(&crowd.stop().await);
     let down = [rolled_back];
     world.cluster.terminate(&down, WAIT_TIMEOUT).await.unwrap();
-    copy(&data, &kept.path().join("old"));
+    copy_tree(&data, &kept.path().join("old"));
     world.restart().await;
     let crowd = LeaseLoad::start(&world.cluster.urls(), 4);
     crowd.wait_until_granted(500).await;
@@ -265,7 +265,7 @@ async fn rolled_back_node_is_rejected_without_crashing_others() {
 
     world.cluster.kill(&down).await.unwrap();
     std::fs::remove_dir_all(&data).unwrap();
-    copy(&kept.path().join("old"), &data);
+    copy_tree(&kept.path().join("old"), &data);
     let others = LeaseLoad::start(&world.cluster.urls_without(rolled_back), 4);
     world.cluster.start_all().unwrap();
     // The cluster distinguishes the node from one that merely lags. It exits, and the other nodes

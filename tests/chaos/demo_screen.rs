@@ -2,7 +2,7 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::terminal::{Screen, Terminal};
+use crate::support::terminal::{Screen, Terminal};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 

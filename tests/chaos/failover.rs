@@ -15,8 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::lease_load::{self, LeaseLoad, TimedGrant};
 use crate::pauses::{Pauses, report};
-use crate::settings::setting;
-use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, start_proxy};
+use crate::support::settings::setting;
+use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::test_cluster::{TestCluster, start_proxy};
 
 /// Connections per surviving node and sequence.
 const CONNECTIONS_PER_NODE: usize = 16;

@@ -12,8 +12,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::settings::setting;
-use crate::test_cluster::{TestCluster, WAIT_TIMEOUT};
+use crate::support::settings::setting;
+use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::test_cluster::TestCluster;
 
 const WORKERS: usize = 64;
 /// The interval at which each worker takes a value.

@@ -13,8 +13,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::lease_load::{LeaseLoad, TimedGrant, check_order};
 use crate::pauses::report;
-use crate::settings::setting;
-use crate::test_cluster::{TestCluster, WAIT_TIMEOUT};
+use crate::support::settings::setting;
+use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::test_cluster::TestCluster;
 
 /// Well-behaved workers per node.
 const WORKERS: usize = 21;

@@ -10,22 +10,10 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use crate::lease_load::{self, LeaseLoad};
-use crate::settings::program;
-use crate::test_cluster::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_until_ready};
-
-/// Copies a data directory recursively.
-pub(crate) fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
+use crate::support::files::copy_tree;
+use crate::support::settings::program;
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::{TestCluster, wait_until_ready};
 
 /// Starts a second process with this node id on other ports. Waits for it to exit and returns its
 /// last line of output.
@@ -58,7 +46,7 @@ async fn wait_until_clone_is_detected(world: &mut TestCluster, original: u64) {
         let directory = tempfile::tempdir().unwrap();
         let copied = directory.path().join("copy");
         world.cluster.freeze(original, WAIT_TIMEOUT).await.unwrap();
-        copy(world.cluster.data_dir(original).unwrap(), &copied);
+        copy_tree(world.cluster.data_dir(original).unwrap(), &copied);
         world.cluster.thaw(original).unwrap();
         world.all_ready().await;
 

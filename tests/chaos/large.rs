@@ -9,9 +9,10 @@ use highwater::chaos::{ClusterSize, ProcessUse};
 use tokio::time::sleep;
 
 use crate::lease_load::{self, LeaseLoad};
-use crate::settings::setting;
 use crate::snapshots::{SnapshotFiles, create_sequences};
-use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, wait_until_ready};
+use crate::support::settings::setting;
+use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::test_cluster::{TestCluster, wait_until_ready};
 
 /// The default number of sequences. `HIGHWATER_TEST_LARGE_SEQUENCES` overrides it, up to the
 /// table's limit minus 1.

@@ -11,9 +11,10 @@ use highwater::wire::{MemberBody, MemberRole};
 
 use crate::large::print_memory;
 use crate::members::wait_until_done;
-use crate::settings::setting;
 use crate::snapshots::{create_sequences, wait_until_member};
-use crate::test_cluster::{RecordedLoad, TestCluster, wait_until_ready};
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::settings::setting;
+use crate::test_cluster::{TestCluster, wait_until_ready};
 
 /// The default number of sequences. An override may be at most the table's limit minus 1.
 const SEQUENCES: usize = 20_000;

@@ -7,8 +7,9 @@ use highwater::chaos::{ClusterSize, Connection, FlowFault, RawAnswer};
 use serde_json::{Value, json};
 
 use crate::lease_load::{self, LeaseLoad};
-use crate::settings::setting;
-use crate::test_cluster::{TestCluster, WAIT_TIMEOUT};
+use crate::support::settings::setting;
+use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::test_cluster::TestCluster;
 
 /// Requests a leadership transfer at the node with this URL.
 async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {

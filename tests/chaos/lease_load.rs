@@ -5,16 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use highwater::chaos::Connection;
-use highwater::wire::GrantBody;
+use highwater_history::{RangeSet, ResponseLog};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// A timeout longer than any operation takes on a busy machine.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval between checks of a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+use crate::raw_client::{LeaseRequest, Outcome, RawClient};
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// The result of one lease.
 #[derive(Debug, Clone, Copy)]
@@ -28,31 +25,30 @@ pub(crate) struct TimedGrant {
 }
 
 /// Returns the granted values.
-pub(crate) fn values(taken: &[TimedGrant]) -> Vec<u64> {
-    taken.iter().map(|taken| taken.value).collect()
+pub(crate) fn values(grants: &[TimedGrant]) -> Vec<u64> {
+    grants.iter().map(|grant| grant.value).collect()
 }
 
 /// Asserts uniqueness (I1) and ordering (I2): each value exceeds all values received before it was
 /// requested.
-pub(crate) fn check_order(mut taken: Vec<TimedGrant>) {
-    let mut by_answer: Vec<(Instant, u64)> = taken
+pub(crate) fn check_order(mut grants: Vec<TimedGrant>) {
+    let sent_at = |grant: &TimedGrant| grant.received_at - grant.latency;
+    let origin = grants
         .iter()
-        .map(|one| (one.received_at, one.value))
-        .collect();
-    by_answer.sort_unstable();
-    let mut answered = by_answer.into_iter().peekable();
-    let mut highest = 0;
-    taken.sort_unstable_by_key(|one| one.received_at - one.latency);
-    for one in &taken {
-        while let Some((_, value)) = answered.next_if(|(at, _)| *at < one.received_at - one.latency)
-        {
-            highest = highest.max(value);
-        }
-        assert!(highest < one.value, "I2: {one:?} comes after {highest}");
+        .map(sent_at)
+        .min()
+        .unwrap_or_else(Instant::now);
+    let ns = |time: Instant| u64::try_from((time - origin).as_nanos()).unwrap();
+    let (mut granted, mut responses) = (RangeSet::default(), ResponseLog::new(u64::MAX));
+    // In this order, every response that precedes a request is recorded before its grant.
+    grants.sort_unstable_by_key(|grant| grant.received_at);
+    for grant in &grants {
+        let value = grant.value;
+        assert_eq!(granted.insert(value..=value, 1), Ok(()), "I1: {grant:?}");
+        let floor = responses.floor_at(ns(sent_at(grant)));
+        assert_eq!(floor.check(value), Ok(()), "I2: {grant:?}");
+        responses.record(ns(grant.received_at), value);
     }
-    let mut values = values(&taken);
-    values.sort_unstable();
-    assert!(values.is_sorted_by(|one, next| one < next), "I1");
 }
 
 /// A set of running clients that lease from one sequence.
@@ -74,18 +70,17 @@ impl LeaseLoad {
     }
 
     fn start_on(sequence: &'static str, urls: &[String], each: usize) -> Self {
-        let mut crowd = Self {
+        let mut load = Self {
             stop: CancellationToken::new(),
             granted: Arc::default(),
             leasing: JoinSet::new(),
         };
         for url in urls.iter().flat_map(|url| vec![url; each]) {
-            let (stop, granted) = (crowd.stop.clone(), Arc::clone(&crowd.granted));
-            crowd
-                .leasing
+            let (stop, granted) = (load.stop.clone(), Arc::clone(&load.granted));
+            load.leasing
                 .spawn(lease_until(stop, (sequence, url.clone()), granted));
         }
-        crowd
+        load
     }
 
     /// Returns the number of grants so far.
@@ -100,7 +95,9 @@ impl LeaseLoad {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(WAIT_TIMEOUT, grown).await.expect("grants go on");
+        timeout(WAIT_TIMEOUT, grown)
+            .await
+            .expect("grants have stalled");
     }
 
     /// Stops the clients and returns all their grants.
@@ -115,24 +112,45 @@ async fn lease_until(
     (sequence, url): (&str, String),
     granted: Arc<AtomicU64>,
 ) -> Vec<TimedGrant> {
-    let mut connection = Connection::open(&url).await.unwrap();
-    let mut taken: Vec<TimedGrant> = Vec::new();
+    let mut client = RawClient::connect(&url).await.unwrap();
+    // The timeout is longer than any fault in these tests.
+    let path = format!("/v1/sequences/{sequence}/leases?timeout=60s");
+    let request = LeaseRequest::Single { path };
+    let mut grants = Vec::new();
     while !stop.is_cancelled() {
-        // The timeout is longer than any fault in these tests.
-        let path = format!("/v1/sequences/{sequence}/leases?timeout=60s");
-        let asked = Instant::now();
-        let answer = connection.ask("POST", &path, "").await.unwrap();
-        let said = String::from_utf8_lossy(&answer.body);
-        assert_eq!(answer.status, 201, "{url}: {said}");
-        let grant: GrantBody = serde_json::from_slice(&answer.body).unwrap();
-        let value = grant.first.get().unwrap();
-        assert!(taken.last().is_none_or(|last| last.value < value), "I2");
-        taken.push(TimedGrant {
+        let sent_at = Instant::now();
+        let value = match client.lease(&request).await {
+            Ok(Outcome::Granted(grants)) => grants[0].first.get().unwrap(),
+            Ok(Outcome::Rejected(reason) | Outcome::Unknown(reason)) | Err(reason) => {
+                panic!("{url}: {reason}")
+            }
+        };
+        grants.push(TimedGrant {
             value,
             received_at: Instant::now(),
-            latency: asked.elapsed(),
+            latency: sent_at.elapsed(),
         });
         granted.fetch_add(1, Ordering::Relaxed);
     }
-    taken
+    grants
+}
+
+#[test]
+fn order_check_rejects_duplicates_and_stale_grants() {
+    let origin = Instant::now();
+    let passes = |requests: [(u64, u64, u64); 2]| {
+        let grants = requests.map(|(sent, received, value)| TimedGrant {
+            value,
+            received_at: origin + Duration::from_secs(received),
+            latency: Duration::from_secs(received - sent),
+        });
+        std::panic::catch_unwind(|| check_order(grants.to_vec())).is_ok()
+    };
+
+    assert!(
+        passes([(1, 4, 1), (0, 2, 2)]),
+        "the requests were concurrent"
+    );
+    assert!(!passes([(3, 60, 1), (0, 2, 2)]), "I2");
+    assert!(!passes([(1, 4, 2), (0, 2, 2)]), "I1");
 }

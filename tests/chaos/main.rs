@@ -31,18 +31,28 @@ mod partitions;
 #[cfg(test)]
 mod pauses;
 #[cfg(test)]
+mod raw_client;
+#[cfg(test)]
 mod restore;
 #[cfg(test)]
 mod run;
-#[cfg(test)]
-mod settings;
 #[cfg(test)]
 mod snapshots;
 #[cfg(test)]
 mod soak;
 #[cfg(test)]
-mod terminal;
-#[cfg(test)]
 mod test_cluster;
 #[cfg(test)]
 mod upgrade;
+
+/// The shared helpers that this binary uses.
+#[cfg(test)]
+#[path = "../support"]
+mod support {
+    pub(crate) mod convergence;
+    pub(crate) mod files;
+    pub(crate) mod recorded_load;
+    pub(crate) mod settings;
+    pub(crate) mod terminal;
+    pub(crate) mod timeouts;
+}

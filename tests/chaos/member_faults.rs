@@ -13,8 +13,10 @@ use rand::seq::IndexedRandom as _;
 use tokio::process::Command;
 
 use crate::members::{wait_a_moment, wait_until_done, wait_until_moved};
-use crate::settings::{program, setting};
-use crate::test_cluster::{RecordedLoad, TestCluster, WAIT_TIMEOUT, wait_until_not_ready};
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::settings::{program, setting};
+use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::test_cluster::{TestCluster, wait_until_not_ready};
 
 const SEED: u64 = 7;
 const ROUNDS: u64 = 4;

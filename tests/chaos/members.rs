@@ -13,8 +13,10 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
-use crate::settings::setting;
-use crate::test_cluster::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, p};
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::settings::setting;
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::{TestCluster, p};
 
 const SEED: u64 = 5;
 const ROUNDS: u64 = 1;

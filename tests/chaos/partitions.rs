@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use highwater::chaos::{ClusterSize, FlowFault, Network, monotonic_ns};
 
 use crate::pauses::Pauses;
-use crate::settings::setting;
-use crate::test_cluster::{RecordedLoad, TestCluster, wait_until_not_ready};
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::settings::setting;
+use crate::test_cluster::{TestCluster, wait_until_not_ready};
 
 /// Grants to wait for between two steps.
 const GRANTS: u64 = 50;

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::settings::setting;
+use crate::support::settings::setting;
 
 /// The pauses of several rounds.
 #[derive(Debug, Default)]

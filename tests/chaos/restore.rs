@@ -10,8 +10,10 @@ use highwater::wire::Number;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use crate::settings::program;
-use crate::test_cluster::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT, p};
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::settings::program;
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::{TestCluster, p};
 
 /// Returns a command that runs the binary with these arguments.
 fn highwater<S: AsRef<OsStr>>(arguments: &[S]) -> Command {

@@ -10,7 +10,7 @@ use std::process::Command;
 use highwater::client::ListQuery;
 use serde_json::Value;
 
-use crate::settings::{program, setting};
+use crate::support::settings::{program, setting};
 use crate::test_cluster::TestCluster;
 
 /// Regression seeds, each with the scenario it exercises. A seed does not control process timing,
@@ -18,16 +18,16 @@ use crate::test_cluster::TestCluster;
 const REGRESSION_SEEDS: [(u64, &str); 3] = [
     (
         3,
-        "the harness removed a member while another had no directory, and then took one of two; it harmed a node that was to be \
-         promoted; a node read the cluster file while it was written",
+        "member removal while another member has no data directory; corruption of a node that awaits \
+         promotion; a node start while the cluster file is rewritten",
     ),
     (
         15,
-        "a node that stood still for longer than its start may take gave that up when it went on",
+        "a node that is paused during startup for longer than the startup timeout",
     ),
     (
         38,
-        "the harness removed a voter while another was harmed and not replaced yet, which the cluster refused",
+        "voter removal while another voter is corrupt and not yet replaced",
     ),
 ];
 /// Shorter than one round of all fault kinds. A run always completes that round.

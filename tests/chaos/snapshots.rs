@@ -11,8 +11,10 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::lease_load::{self, LeaseLoad};
-use crate::settings::setting;
-use crate::test_cluster::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT};
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::settings::setting;
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::TestCluster;
 
 /// Uses the shortest allowed snapshot interval, so that snapshots are built continuously.
 const SETTINGS: [&str; 3] = ["--snapshot-entries", "100", "--auto-create"];

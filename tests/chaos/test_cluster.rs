@@ -1,29 +1,19 @@
 //! Shared fixtures: a local cluster with one sequence, its network, and workers whose history is
 //! checked.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use highwater::chaos::{
-    ClusterSize, Connection, HarnessError, LocalCluster, Network, Program, Progress, Proxy,
-    Recorder, Worker, monotonic_ns,
-};
+use highwater::chaos::{ClusterSize, Connection, LocalCluster, Network, Program, Proxy};
 use highwater::client::{Client, Spread};
-use highwater::history::{Checker, GapRule, Line, Mark, Operation, Source, Verdict, read_history};
+use highwater::history::{Line, read_history};
 use highwater::wire::{CreateBody, Number};
 use highwater::{RangeCount, SequenceName};
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
-use crate::settings::program;
-
-/// A timeout longer than any operation takes on a busy machine.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval between checks of a condition.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+use crate::support::convergence::wait_until_converged;
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::settings::program;
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// A local cluster with the sequence `p`.
 pub(crate) struct TestCluster {
@@ -168,20 +158,8 @@ impl TestCluster {
 /// Waits until all nodes have applied the same entries, and asserts determinism (I8): their states
 /// must be equal. Returns the state hash.
 pub(crate) async fn wait_for_convergence(client: &Client, within: Duration) -> String {
-    let deadline = Instant::now() + within;
-    loop {
-        let shown = client.cluster().await.unwrap();
-        let (first, others) = shown.members.split_first().unwrap();
-        let index = first.applied_index;
-        if index.is_some() && others.iter().all(|other| other.applied_index == index) {
-            let mut others = others.iter();
-            let same = others.all(|other| other.state_hash == first.state_hash);
-            assert!(same, "I8: {shown:#?}");
-            return first.state_hash.clone().unwrap();
-        }
-        assert!(Instant::now() < deadline, "{shown:#?}");
-        sleep(POLL_INTERVAL).await;
-    }
+    let status = || async { client.cluster().await.unwrap() };
+    wait_until_converged(within, status).await.hash
 }
 
 impl Drop for TestCluster {
@@ -198,16 +176,6 @@ pub(crate) fn p() -> SequenceName {
     "p".parse().unwrap()
 }
 
-/// Workers that lease until stopped and record a history of all their operations.
-pub(crate) struct RecordedLoad {
-    path: PathBuf,
-    stop: CancellationToken,
-    progress: Arc<Progress>,
-    leasing: JoinSet<Result<(), HarnessError>>,
-    recording: JoinSet<Result<(), HarnessError>>,
-    lines: mpsc::Sender<Line>,
-}
-
 /// The history that the workers recorded.
 pub(crate) struct RecordedHistory {
     lines: Vec<Line>,
@@ -217,59 +185,20 @@ impl RecordedLoad {
     /// Starts `workers` workers per node. Each sends requests only to its own node.
     pub(crate) fn at_each(world: &TestCluster, workers: usize) -> Self {
         let urls = world.cluster.urls();
-        let mut watched = Self::new(world.directory.path());
+        let mut load = Self::new(world.directory.path(), &p());
         for (id, url) in (1..).zip(urls.chunks(1)) {
             for number in 0..workers {
-                watched.add(format!("{id}.{number}"), (id, url));
+                load.add(format!("{id}.{number}"), (id, url));
             }
         }
-        watched
-    }
-
-    fn new(directory: &Path) -> Self {
-        let path = directory.join("history.ndjson");
-        let (recorder, lines) = Recorder::create(&path).unwrap();
-        let start = Some(1);
-        lines
-            .try_send(shown(Operation::Read(Mark {
-                start,
-                ..Mark::default()
-            })))
-            .unwrap();
-        let progress = recorder.progress();
-        let mut recording = JoinSet::new();
-        recording.spawn(recorder.run());
-        Self {
-            path,
-            stop: CancellationToken::new(),
-            progress,
-            leasing: JoinSet::new(),
-            recording,
-            lines,
-        }
-    }
-
-    /// Starts a worker. `nodes` holds the id of its first node and the URLs of all its nodes.
-    pub(crate) fn add(&mut self, name: String, nodes: (u64, &[String])) {
-        let worker = Worker::new(name, nodes, &p(), &self.lines).unwrap();
-        self.leasing.spawn(worker.run(self.stop.clone()));
-    }
-
-    /// Waits for `more` further grants.
-    pub(crate) async fn wait_until_granted(&self, more: u64) {
-        let enough = self.progress.grants() + more;
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while self.progress.grants() < enough {
-            assert!(Instant::now() < deadline, "grants do not go on");
-            sleep(POLL_INTERVAL).await;
-        }
+        load
     }
 
     /// Leases one value at `node`, retrying until it succeeds.
     pub(crate) async fn lease_at(&self, world: &TestCluster, node: u64) {
         let name = format!("once-{node}");
         let nodes = (node, &[world.url(node)][..]);
-        let worker = Worker::new(name, nodes, &p(), &self.lines).unwrap();
+        let worker = self.worker(name, nodes);
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while let Err(error) = worker.lease(RangeCount::ONE).await {
             if deadline < Instant::now() {
@@ -287,29 +216,11 @@ impl RecordedLoad {
         seen
     }
 
-    /// Stops the current workers. More can be added afterwards.
-    pub(crate) async fn stop_workers(&mut self) {
-        self.stop.cancel();
-        while let Some(ended) = self.leasing.join_next().await {
-            ended.unwrap().unwrap();
-        }
-        self.stop = CancellationToken::new();
-    }
-
     /// Checks the history against all guarantees, given the final high-water mark.
-    pub(crate) async fn check(mut self, high: u64) -> RecordedHistory {
-        let high = Some(high);
-        let last = shown(Operation::FinalRead(Mark {
-            high,
-            ..Mark::default()
-        }));
-        self.lines.send(last).await.unwrap();
-        drop(self.lines);
-        self.recording.join_next().await.unwrap().unwrap().unwrap();
-        let checker = Checker::new(GapRule::MustBeExplained).source(Source::file(&self.path));
-        let report = checker.check().unwrap();
-        assert_eq!(report.verdict(), Verdict::Holds, "{report:#?}");
-        let file = std::fs::File::open(&self.path).unwrap();
+    pub(crate) async fn check(self, high: u64) -> RecordedHistory {
+        let path = self.path.clone();
+        self.finish(Some(high)).await;
+        let file = std::fs::File::open(path).unwrap();
         let lines = read_history(std::io::BufReader::new(file));
         RecordedHistory {
             lines: lines.map(|read| read.unwrap().1).collect(),
@@ -334,20 +245,6 @@ impl RecordedHistory {
             .filter(within)
             .filter(|line| line.is_grant())
             .count()
-    }
-}
-
-/// Returns a history line, stamped with the current time, for a high-water mark that the harness
-/// knows.
-fn shown(operation: Operation) -> Line {
-    let now = monotonic_ns();
-    Line {
-        worker: "harness".to_owned(),
-        node: None,
-        sequence: p(),
-        sent_ns: now,
-        received_ns: now,
-        operation,
     }
 }
 

@@ -10,8 +10,10 @@ use highwater::chaos::{Connection, Program};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::settings::{program, setting};
-use crate::test_cluster::{POLL_INTERVAL, RecordedLoad, TestCluster, WAIT_TIMEOUT};
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::settings::{program, setting};
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::TestCluster;
 
 /// The feature level that introduced imports.
 const IMPORTS: u64 = 2;

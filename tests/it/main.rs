@@ -11,7 +11,7 @@ mod docs;
 #[cfg(test)]
 mod http;
 #[cfg(test)]
-#[path = "../lone/mod.rs"]
+#[path = "../support/lone.rs"]
 mod lone;
 #[cfg(test)]
 mod observability;
@@ -23,6 +23,3 @@ mod security;
 mod storage;
 #[cfg(test)]
 mod support;
-
-#[cfg(test)]
-use support::cluster as test_cluster;

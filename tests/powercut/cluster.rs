@@ -19,10 +19,10 @@ use crate::image::{Image, Loss};
 use crate::node::{KILL_BETWEEN_EFFECTS, Recorder};
 use crate::omission::Omission;
 use crate::replay::Verdict;
+use crate::support::timeouts::WAIT_TIMEOUT;
 use crate::trace::{Event, Trace};
 use crate::workers::Workers;
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a leader without followers to append a pending request.
 const APPEND_TIMEOUT: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::lone::ExpectedState;
+use crate::support::expected_state::ExpectedState;
 
 /// Returns `CLOCK_MONOTONIC` in nanoseconds.
 pub(crate) fn now_ns() -> u64 {

@@ -24,7 +24,7 @@ mod history;
 #[cfg(test)]
 mod image;
 #[cfg(test)]
-#[path = "../lone/mod.rs"]
+#[path = "../support/lone.rs"]
 mod lone;
 #[cfg(test)]
 mod node;
@@ -42,3 +42,12 @@ mod tests;
 mod trace;
 #[cfg(test)]
 mod workers;
+
+/// The shared helpers that this binary uses.
+#[cfg(test)]
+#[path = "../support"]
+mod support {
+    pub(crate) mod expected_state;
+    pub(crate) mod process;
+    pub(crate) mod timeouts;
+}

@@ -97,12 +97,12 @@ impl Recording {
             let mut node = node.wait_until_serving().await;
             let workers = Workers::start(&[node.api.clone()], history, seed);
             workers.wait_until_grown(life.entries).await;
-            node.signal(match life.end {
+            node.process.signal(match life.end {
                 StopMode::Kill => KILL_BETWEEN_EFFECTS,
                 StopMode::Terminate => Signal::TERM,
             });
             history = workers.stop().await;
-            node.wait_for_exit().await;
+            node.process.wait_for_exit().await;
         }
         Self {
             trace: recorder.trace(root),
@@ -144,7 +144,10 @@ mod tests {
             .unwrap();
 
         let said = String::from_utf8(ended.stderr).unwrap();
-        assert!(!ended.status.success());
+        assert!(
+            !ended.status.success(),
+            "the child ran no test, or did not abort"
+        );
         assert!(said.contains("recorder: writev below the root"), "{said}");
     }
 }

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use crate::lone::{ExpectedState, SingleNode, StartOutcome};
+use crate::lone::{SingleNode, StartOutcome};
 use crate::omission::DATA;
 use crate::replay::Verdict;
+use crate::support::expected_state::ExpectedState;
 
 /// Starts a node on the image at `root` and checks it against the expected state.
 pub(crate) async fn check_recovery(root: &Path, owed: &ExpectedState) -> Verdict {

@@ -110,7 +110,7 @@ impl SledRecording {
             let said = String::from_utf8_lossy(&status.stderr);
             assert!(
                 status.status.code().is_none(),
-                "it ends by a signal: {said}"
+                "the child ran no test, or exited before it was killed: {said}"
             );
         }
         Self {
@@ -210,6 +210,8 @@ fn open_in_child(root: &Path, broken: BrokenRule) -> Result<StoreContents, Verdi
         return Err(Verdict::Hung(said));
     };
     let Ok(found) = fs::read_to_string(out) else {
+        // Some callers expect a crash, so a filter that matches no test must not look like one.
+        assert!(!status.success(), "the child ran no test");
         return Err(Verdict::Crashed(format!("{status}: {said}")));
     };
     StoreContents::parse(&found).ok_or(Verdict::Refused(found))

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::history::{History, Response, Step, now_ns};
-use crate::lone;
+use crate::support::process::http_client;
 
 const WORKERS: u64 = 3;
 /// The index of the worker whose sequence is cached.
@@ -49,7 +49,7 @@ impl Workers {
         };
         for number in 0..WORKERS {
             let worker = Worker {
-                http: lone::http(),
+                http: http_client(),
                 urls: urls.to_vec(),
                 turn: usize::try_from(number).unwrap(),
                 sequence: format!("s{number}"),

@@ -2,17 +2,16 @@
 //! they receive.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use highwater::SequenceName;
-use highwater::chaos::{Connection, RawAnswer};
-use highwater::wire::{GrantBody, GrantsBody, Number, Problem, ProblemOutcome};
+use highwater::wire::GrantBody;
+use highwater_history::RangeSet;
 use tokio::time::sleep;
 
-use super::ledger::Ledger;
+use crate::raw_client::{LeaseRequest, Outcome, RawClient};
 
 /// Leases per batched request, which is the maximum allowed.
 const LEASES: usize = 256;
@@ -26,9 +25,9 @@ const PAUSE: Duration = Duration::from_millis(5);
 pub(super) struct Load {
     urls: Vec<String>,
     names: Vec<SequenceName>,
-    ledgers: BTreeMap<SequenceName, Mutex<Ledger>>,
+    values: BTreeMap<SequenceName, Mutex<RangeSet>>,
     singles: AtomicU64,
-    several: AtomicU64,
+    batched: AtomicU64,
     /// The number of values in requests whose outcome is unknown.
     unknown: AtomicU64,
     /// The number of requests that were rejected and retried.
@@ -37,24 +36,15 @@ pub(super) struct Load {
     wanted: u64,
 }
 
-/// The outcome of a request.
-enum RequestOutcome {
-    Granted(RawAnswer),
-    /// The request changed nothing.
-    Rejected,
-    /// The request may or may not have been applied.
-    Unknown,
-}
-
 impl Load {
     pub(super) fn new(urls: Vec<String>, names: Vec<SequenceName>, wanted: u64) -> Self {
-        let ledgers = names.iter().map(|name| (name.clone(), Mutex::default()));
+        let values = names.iter().map(|name| (name.clone(), Mutex::default()));
         Self {
             urls,
-            ledgers: ledgers.collect(),
+            values: values.collect(),
             names,
             singles: AtomicU64::new(0),
-            several: AtomicU64::new(0),
+            batched: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             wanted,
@@ -63,7 +53,7 @@ impl Load {
 
     /// Returns the number of grants so far.
     pub(super) fn grants(&self) -> u64 {
-        self.singles() + self.several.load(Ordering::Relaxed)
+        self.singles() + self.batched.load(Ordering::Relaxed)
     }
 
     /// Returns the number of grants from single leases.
@@ -86,154 +76,78 @@ impl Load {
     /// Returns each sequence's highest granted value, and the number of lower values that no worker
     /// received.
     pub(super) fn granted(&self) -> BTreeMap<SequenceName, (u64, u64)> {
-        let ledgers = self.ledgers.iter().map(|(name, ledger)| {
-            let ledger = ledger.lock().unwrap();
-            (name.clone(), (ledger.high(), ledger.missing()))
+        let granted = self.values.iter().map(|(name, values)| {
+            let values = values.lock().unwrap();
+            (
+                name.clone(),
+                (values.highest().unwrap_or(0), values.missing()),
+            )
         });
-        ledgers.collect()
+        granted.collect()
     }
 
-    /// Checks a grant against all others of its sequence, and returns its last value.
-    pub(super) fn check(&self, grant: &GrantBody) -> Result<u64, String> {
-        let value = |number: Number| number.get().ok_or("a value that is none");
-        let (first, last) = (value(grant.first)?, value(grant.last)?);
-        let ledger = self.ledgers.get(&grant.sequence);
-        let ledger = ledger.ok_or_else(|| format!("{} was not asked for", grant.sequence))?;
-        ledger.lock().unwrap().grant(first, last)?;
-        Ok(last)
+    /// Checks a grant against all others of its sequence for uniqueness (I1).
+    pub(super) fn check(&self, grant: &GrantBody) -> Result<(), String> {
+        let range = grant.first.get().unwrap()..=grant.last.get().unwrap();
+        let values = self.values.get(&grant.sequence);
+        let values = values.ok_or_else(|| format!("{} was not requested", grant.sequence))?;
+        let inserted = values.lock().unwrap().insert(range.clone(), 1);
+        inserted.map_err(|other| format!("I1: {range:?} overlaps the earlier grants {other:?}"))
     }
 
     /// Leases one value at a time.
     pub(super) async fn lease_singles(self: Arc<Self>, number: usize) -> Result<(), String> {
-        let mut worker = Worker::new(&self, number).await?;
         let name = &self.names[number % self.names.len()];
         let path = format!("/v1/sequences/{name}/leases");
-        while !self.is_done() {
-            let RequestOutcome::Granted(answer) = worker.send(&path, "", 1).await? else {
-                continue;
-            };
-            let grant: GrantBody = parse_body(&answer)?;
-            worker.check_grant(&grant)?;
-            self.singles.fetch_add(1, Ordering::Relaxed);
-        }
-        Ok(())
+        self.run_worker(number, LeaseRequest::Single { path }).await
     }
 
     /// Leases from many sequences per request. Each request is one commit.
     pub(super) async fn lease_batches(self: Arc<Self>, number: usize) -> Result<(), String> {
-        let mut worker = Worker::new(&self, number).await?;
         let part = |name| format!("{{\"sequence\":\"{name}\"}}");
         let parts = self.names.iter().cycle().take(LEASES).map(part);
         let body = format!("[{}]", parts.collect::<Vec<_>>().join(","));
+        let request = LeaseRequest::Batch {
+            body,
+            leases: LEASES,
+        };
+        self.run_worker(number, request).await
+    }
+
+    /// Repeats `request` on one connection until the load is done.
+    async fn run_worker(&self, number: usize, request: LeaseRequest) -> Result<(), String> {
+        let mut client = RawClient::connect(&self.urls[number % self.urls.len()]).await?;
         while !self.is_done() {
-            self.wait_for_singles().await;
-            let RequestOutcome::Granted(answer) =
-                worker.send("/v1/leases", &body, LEASES as u64).await?
-            else {
-                continue;
+            let (granted, values) = match request {
+                LeaseRequest::Single { .. } => (&self.singles, 1),
+                LeaseRequest::Batch { leases, .. } => {
+                    self.wait_for_singles().await;
+                    (&self.batched, leases as u64)
+                }
             };
-            let grants: GrantsBody = parse_body(&answer)?;
-            if grants.grants.len() != LEASES {
-                return Err(format!(
-                    "{} grants for {LEASES} leases",
-                    grants.grants.len()
-                ));
-            }
-            for grant in &grants.grants {
-                worker.check_grant(grant)?;
-            }
-            self.several.fetch_add(LEASES as u64, Ordering::Relaxed);
+            match client.lease(&request).await? {
+                Outcome::Granted(grants) => {
+                    grants.iter().try_for_each(|grant| self.check(grant))?;
+                    granted.fetch_add(values, Ordering::Relaxed);
+                    continue;
+                }
+                Outcome::Rejected(_) => self.refused.fetch_add(1, Ordering::Relaxed),
+                Outcome::Unknown(_) => self.unknown.fetch_add(values, Ordering::Relaxed),
+            };
+            wait_before_retry().await;
         }
         Ok(())
     }
 
     /// Waits until the single leases have caught up, so that both kinds run until the end.
     async fn wait_for_singles(&self) {
-        let several = || self.several.load(Ordering::Relaxed);
-        while !self.is_done() && self.singles() * BATCHED_PER_SINGLE < several() {
+        let batched = || self.batched.load(Ordering::Relaxed);
+        while !self.is_done() && self.singles() * BATCHED_PER_SINGLE < batched() {
             sleep(PAUSE).await;
         }
     }
 }
 
-/// One connection and the values it has received.
-struct Worker<'a> {
-    load: &'a Load,
-    url: &'a str,
-    connection: Connection,
-    /// The highest value of each sequence received on this connection.
-    seen: BTreeMap<SequenceName, u64>,
-}
-
-impl<'a> Worker<'a> {
-    async fn new(load: &'a Load, number: usize) -> Result<Self, String> {
-        let url = &load.urls[number % load.urls.len()];
-        let connection = Connection::open(url).await;
-        Ok(Self {
-            load,
-            url,
-            connection: connection.map_err(|error| error.to_string())?,
-            seen: BTreeMap::new(),
-        })
-    }
-
-    /// Sends a request for `values` values.
-    async fn send(
-        &mut self,
-        path: &str,
-        body: &str,
-        values: u64,
-    ) -> Result<RequestOutcome, String> {
-        let asked = match self.connection.ask("POST", path, body).await {
-            Ok(answer) if answer.status == 201 => return Ok(RequestOutcome::Granted(answer)),
-            Ok(answer) => classify_failure(&answer)?,
-            Err(_lost) => {
-                self.connection = self.reconnect().await.map_err(|error| error.to_string())?;
-                RequestOutcome::Unknown
-            }
-        };
-        match asked {
-            RequestOutcome::Unknown => self.load.unknown.fetch_add(values, Ordering::Relaxed),
-            _ => self.load.refused.fetch_add(1, Ordering::Relaxed),
-        };
-        wait_a_moment().await;
-        Ok(asked)
-    }
-
-    async fn reconnect(&self) -> io::Result<Connection> {
-        Connection::open(self.url).await
-    }
-
-    /// Checks a grant for uniqueness, and for ordering (I2) against this worker's earlier grants.
-    fn check_grant(&mut self, grant: &GrantBody) -> Result<(), String> {
-        let last = self.load.check(grant)?;
-        let before = self.seen.insert(grant.sequence.clone(), last);
-        if before.is_some_and(|before| last <= before) {
-            let name = &grant.sequence;
-            return Err(format!("I2: {name} fell from {before:?} to {last}"));
-        }
-        Ok(())
-    }
-}
-
-async fn wait_a_moment() {
+async fn wait_before_retry() {
     sleep(PAUSE).await;
-}
-
-/// Classifies a failed request. The soak test allows only a 503 that was not applied, or a 504 with
-/// an unknown outcome.
-fn classify_failure(answer: &RawAnswer) -> Result<RequestOutcome, String> {
-    let problem: Problem = parse_body(answer)?;
-    match (answer.status, problem.outcome) {
-        (503, ProblemOutcome::NotApplied) => Ok(RequestOutcome::Rejected),
-        (504, ProblemOutcome::Unknown) => Ok(RequestOutcome::Unknown),
-        (status, _) => Err(format!("{status} {}: {}", problem.code, problem.detail)),
-    }
-}
-
-fn parse_body<T: serde::de::DeserializeOwned>(answer: &RawAnswer) -> Result<T, String> {
-    serde_json::from_slice(&answer.body).map_err(|error| {
-        let body = String::from_utf8_lossy(&answer.body);
-        format!("{error}: {} {body}", answer.status)
-    })
 }

@@ -4,7 +4,6 @@
 //!
 //! The default run is short. `scripts/soak` runs 10 million grants against the release binary.
 
-mod ledger;
 mod load;
 mod samples;
 
@@ -22,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use self::load::Load;
 use self::samples::{NodeSample, Sample, levels_off, series, snapshots, table};
-use crate::settings::{program, setting};
+use crate::support::settings::{program, setting};
 use crate::test_cluster::wait_for_convergence;
 
 /// A timeout longer than any single step takes on a busy machine.

@@ -16,8 +16,9 @@ use tokio::time::sleep;
 
 use super::load::{CACHED, Load, PLAIN, lease};
 use super::older;
-use crate::settings::program;
-use crate::test_cluster::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, wait_for_convergence};
+use crate::support::settings::program;
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::{TestCluster, wait_for_convergence};
 
 /// The highest feature level of 0.1.0. Using its features must not raise the cluster above it.
 const LEVEL: u32 = 2;

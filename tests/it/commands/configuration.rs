@@ -69,9 +69,7 @@ async fn auto_create_follows_config_precedence() {
         let guard = tempfile::tempdir().unwrap();
         let (data_dir, stderr) = (guard.path().join("data"), guard.path().join("log"));
         let mut command = sources.command(guard.path(), serve_args(&data_dir));
-        command.stderr(fs::File::create(&stderr).unwrap());
-        let child = command.spawn().unwrap();
-        let node = Node { child, stderr };
+        let node = Node::spawn(&mut command, &stderr);
         let url = wait_until_ready(&data_dir).await;
 
         let one = send("POST", &format!("{url}/v1/sequences/one/leases"), "", &[]).await;

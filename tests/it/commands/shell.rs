@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::basics::highwater;
 use crate::support::cluster::{WAIT_TIMEOUT, program};
 use crate::support::node::{Node, highwater_command, serve_args, wait_until, wait_until_ready};
-use crate::support::terminal::capture_terminal_output;
+use crate::support::terminal_output::capture_terminal_output;
 
 #[tokio::test]
 async fn next_prints_one_id_per_line_from_one_lease() {

@@ -15,11 +15,12 @@ use tokio::time::timeout;
 
 use crate::storage::inspect::inspect_json;
 use crate::support::cluster::{WAIT_TIMEOUT, send, three_nodes, wait_for_node_exit};
+use crate::support::files::copy_tree;
 use crate::support::node::{
-    ExpectedFailure, Node, assert_fails_with, assert_unchanged, cluster_file, copy_tree,
-    highwater_command, lease_photos, member_args, os_args, populated_data_dir, read_tree,
-    run_to_exit, runtime_failure, serve_args, usage_failure, wait_until, wait_until_ready,
-    with_args, wrapped_command,
+    ExpectedFailure, Node, assert_fails_with, assert_unchanged, cluster_file, highwater_command,
+    lease_photos, member_args, os_args, populated_data_dir, read_tree, run_to_exit,
+    runtime_failure, serve_args, usage_failure, wait_until, wait_until_ready, with_args,
+    wrapped_command,
 };
 
 const RECOVERY_HINT: &str =
@@ -675,11 +676,8 @@ async fn invalid_cluster_file_fails_before_creating_files() {
 async fn invalid_configuration_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();
     let both = "--cluster and --node go together: give both or neither (--help tells more)";
-    fs::write(
-        guard.path().join("settings.toml"),
-        "node = 1\nlisten = 7101\n",
-    )
-    .unwrap();
+    let config_file = guard.path().join("settings.toml");
+    fs::write(config_file, "node = 1\nlisten = 7101\n").unwrap();
 
     for (arguments, environment, code, line) in [
         (&["--cluster", "c.toml"][..], None, "usage", both),

@@ -1,14 +1,11 @@
 //! Tests of `highwater top`, on a terminal and in a pipe.
 
-#[path = "../../chaos/terminal.rs"]
-mod terminal;
-
 use std::process::Command;
 
 use serde_json::Value;
 
 use crate::support::cluster::{create_sequence, three_nodes};
-use terminal::Terminal;
+use crate::support::terminal::Terminal;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 

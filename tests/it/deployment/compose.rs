@@ -116,11 +116,7 @@ impl Compose {
             service,
             &strings(&self.spec["services"][service]["command"]),
         );
-        command
-            .envs(settings.iter().copied())
-            .stderr(fs::File::create(&stderr).unwrap());
-        let child = command.spawn().unwrap();
-        Node { child, stderr }
+        Node::spawn(command.envs(settings.iter().copied()), &stderr)
     }
 
     /// Waits until the service's health check passes.
@@ -292,10 +288,7 @@ async fn containerfile_matches_package_and_sets_non_root_user() {
     assert!(refused.contains("--require-init forbids"), "{refused}");
     let init = highwater_command(["init", "--data-dir", data_dir.to_str().unwrap()]);
     assert!(run_to_exit(init).await.status.success());
-    let stderr = guard.path().join("stderr");
-    let log = fs::File::create(&stderr).unwrap();
-    let child = container().stderr(log).spawn().unwrap();
-    let node = Node { child, stderr };
+    let node = Node::spawn(&mut container(), &guard.path().join("stderr"));
     wait_until_ready(&data_dir).await;
     assert!(node.terminate().await.success());
 }

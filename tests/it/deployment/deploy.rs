@@ -148,12 +148,8 @@ impl Supervisor {
     fn start(&self, mut command: Command, log: &Path) -> Node {
         command
             .env("NOTIFY_SOCKET", &self.path)
-            .env("WATCHDOG_USEC", "60000")
-            .stderr(fs::File::create(log).unwrap());
-        Node {
-            child: command.spawn().unwrap(),
-            stderr: log.to_path_buf(),
-        }
+            .env("WATCHDOG_USEC", "60000");
+        Node::spawn(&mut command, log)
     }
 
     async fn wait_for_notification(&self, text: &str) {

@@ -19,7 +19,7 @@ use crate::support::cluster::{
     wait_for_leader_change,
 };
 use crate::support::node::{highwater_command, wait_until};
-use crate::support::terminal::capture_terminal_output;
+use crate::support::terminal_output::capture_terminal_output;
 
 /// Number of sequences in a large migration.
 const LARGE_IMPORT: usize = 10_000;

@@ -10,9 +10,10 @@ use tempfile::TempDir;
 
 use crate::docs::pages::run;
 use crate::support::cluster::send;
+use crate::support::files::copy_tree;
 use crate::support::node::{
-    Node, cluster_file, copy_tree, highwater_command, lease_photos, member_args, os_args,
-    run_to_exit, wait_until, wait_until_ready, with_args,
+    Node, cluster_file, highwater_command, lease_photos, member_args, os_args, run_to_exit,
+    wait_until, wait_until_ready, with_args,
 };
 
 /// Makes a wiped node listen for its old peers for 75 s, so that the test does not depend on

@@ -3,13 +3,10 @@
 
 use std::time::Duration;
 
-use highwater::chaos::{Recorder, Worker};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
 use crate::support::cluster::{self, WAIT_TIMEOUT, three_nodes};
-use crate::support::load::{check_history, initial_read};
+use crate::support::recorded_load::RecordedLoad;
 
 const WORKERS: usize = 6;
 /// Number of times that all nodes are killed. `HIGHWATER_TEST_LIVES` overrides it.
@@ -24,24 +21,12 @@ async fn acknowledged_grants_survive_repeated_cluster_crashes() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let sequence = cluster::create_sequence(&cluster, "photos").await;
-    let path = directory.path().join("history.ndjson");
-    let (recorder, lines) = Recorder::create(&path).unwrap();
-    lines.try_send(initial_read(&sequence)).unwrap();
-    let progress = recorder.progress();
-    let mut recording = JoinSet::new();
-    recording.spawn(recorder.run());
-    let stop = CancellationToken::new();
-    let urls = cluster.urls();
-    let mut workers = JoinSet::new();
-    for number in 0..WORKERS {
-        let worker = Worker::new(format!("w{number}"), (1, &urls), &sequence, &lines).unwrap();
-        workers.spawn(worker.run(stop.clone()));
-    }
+    let load = RecordedLoad::start(&cluster, &sequence, WORKERS, directory.path());
 
     for life in 1..=lives {
         let enough = life * GRANTS_PER_CRASH;
         let grown = async {
-            while progress.grants() < enough {
+            while load.granted() < enough {
                 tokio::task::yield_now().await;
             }
         };
@@ -52,17 +37,8 @@ async fn acknowledged_grants_survive_repeated_cluster_crashes() {
         cluster.start_all().unwrap();
         cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     }
-    stop.cancel();
-    for ended in workers.join_all().await {
-        ended.unwrap();
-    }
-    let last = Worker::new("last".to_owned(), (1, &urls), &sequence, &lines).unwrap();
-    last.read_finally().await.unwrap();
-    drop((last, lines));
-    recording.join_next().await.unwrap().unwrap().unwrap();
 
-    let report = check_history(&path);
+    let report = load.verify(&cluster).await;
     assert!(lives * GRANTS_PER_CRASH <= report.grants + report.replays);
-    assert!(report.violations.is_empty(), "{report:#?}");
     cluster.stop_all(Duration::from_secs(10)).await.unwrap();
 }

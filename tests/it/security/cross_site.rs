@@ -107,11 +107,7 @@ async fn allowed_origins_come_from_the_flag_the_environment_or_the_file() {
         command.args((first == 0).then(|| format!("--allowed-origin={}", origins[0])));
         command.envs((first <= 1).then_some(("HIGHWATER_ALLOWED_ORIGIN", origins[1])));
         let stderr = directory.path().join("log");
-        let child = command
-            .stderr(std::fs::File::create(&stderr).unwrap())
-            .spawn()
-            .unwrap();
-        let _node = Node { child, stderr };
+        let _node = Node::spawn(&mut command, &stderr);
         let url = format!("{}{LEASES}", wait_until_ready(&data_dir).await);
 
         for (position, origin) in origins.iter().enumerate() {

@@ -122,10 +122,8 @@ async fn start(root: &Path) -> ([Node; 3], Operator) {
             .env("HIGHWATER_ADMIN_TOKEN_FILE", keys.join("admin.token"))
             .env("HIGHWATER_TLS_CERT", keys.join("node.crt"))
             .env("HIGHWATER_TLS_KEY", keys.join("node.key"))
-            .env("HIGHWATER_CLUSTER_SECRET_FILE", keys.join("cluster.secret"))
-            .stderr(fs::File::create(&stderr).unwrap());
-        let child = command.spawn().unwrap();
-        Node { child, stderr }
+            .env("HIGHWATER_CLUSTER_SECRET_FILE", keys.join("cluster.secret"));
+        Node::spawn(&mut command, &stderr)
     });
     (nodes, operator)
 }

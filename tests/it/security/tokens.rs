@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::commands::basics::{CliOutput, highwater};
 use crate::docs::pages::{assert_prints, console_examples};
 use crate::support::cluster::{HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, program, send};
+use crate::support::convergence::{ConvergedState, wait_until_converged};
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
 
 /// Every route: its required permission, method, path template and a request body.
@@ -154,24 +155,12 @@ impl AuthCluster {
         ((leader + 1) % 3, leader)
     }
 
-    /// Waits until all nodes have the same state, and returns the term, the applied index and the
-    /// state hash.
-    async fn wait_for_convergence(&self) -> (Value, Value, Value) {
-        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-        loop {
-            let shown = self.admin_request(0, "GET", "/v1/cluster", "").await.json();
-            let members = shown["members"].as_array().unwrap();
-            let state = |member: &Value| {
-                let applied = member["applied_index"].clone();
-                (shown["term"].clone(), applied, member["state_hash"].clone())
-            };
-            let first = state(&members[0]);
-            if first.1.is_u64() && members.iter().all(|member| state(member) == first) {
-                return first;
-            }
-            assert!(std::time::Instant::now() < deadline, "{shown:#}");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    async fn wait_for_convergence(&self) -> ConvergedState {
+        let status = || async {
+            let response = self.admin_request(0, "GET", "/v1/cluster", "").await;
+            serde_json::from_value(response.json()).unwrap()
+        };
+        wait_until_converged(WAIT_TIMEOUT, status).await
     }
 }
 

@@ -9,7 +9,6 @@
 mod harm;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
@@ -17,7 +16,10 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use self::harm::{Corruption, CorruptionKind, corruption_count, seeded_rng};
-use crate::lone::{self, ExpectedState, SingleNode, StartOutcome};
+use crate::lone::{SingleNode, StartOutcome};
+use crate::support::expected_state::ExpectedState;
+use crate::support::files::copy_tree;
+use crate::support::process::http_client;
 
 /// Default number of corruptions.
 const CORRUPTIONS: usize = 40;
@@ -53,15 +55,15 @@ async fn run_and_stop(signal: Signal, scratch: &Path) -> StoppedNode {
         let node = SingleNode::spawn(&data_dir, &log, &[]);
         let mut node = node.wait_until_serving().await;
         lease(&node, leases, &mut owed).await;
-        node.signal(signal);
-        node.wait_for_exit().await;
+        node.process.signal(signal);
+        node.process.wait_for_exit().await;
     }
     StoppedNode { data_dir, owed }
 }
 
 /// Leases from three sequences in turn.
 async fn lease(node: &SingleNode, leases: u64, owed: &mut ExpectedState) {
-    let http = lone::http();
+    let http = http_client();
     for number in 0..leases {
         let sequence = format!("s{}", number % 3);
         let url = format!("{}/v1/sequences/{sequence}", node.api);
@@ -124,19 +126,6 @@ fn normalize_error(line: &str, data_dir: &Path) -> String {
     words.trim_end().to_owned()
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let path = entry.unwrap().path();
-        let target = to.join(path.file_name().unwrap());
-        if path.is_dir() {
-            copy(&path, &target);
-        } else {
-            fs::copy(path, target).unwrap();
-        }
-    }
-}
-
 // Corrupt files have made sled panic, hang or lose data: spacejam/sled#1387, spacejam/sled#1189,
 // spacejam/sled#1039, spacejam/sled#1211, spacejam/sled#954.
 #[tokio::test(flavor = "multi_thread")]
@@ -159,7 +148,7 @@ async fn corrupt_directory_starts_without_loss_or_is_rejected() {
         let after = *after;
         let scratch = tempfile::tempdir().unwrap();
         let damaged = scratch.path().join("damaged");
-        copy(data_dir, &damaged);
+        copy_tree(data_dir, &damaged);
         let harm = Corruption::random(&damaged, &mut random);
         harm.apply(&damaged);
         let owed = owed.clone();

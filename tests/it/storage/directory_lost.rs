@@ -6,8 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::docs::pages::run;
+use crate::support::files::copy_tree;
 use crate::support::mounts::{SmallDisk, enter_private_mounts};
-use crate::support::node::{Node, copy_tree, lease_photos, serve_args, wait_until_ready};
+use crate::support::node::{Node, lease_photos, serve_args, wait_until_ready};
 
 async fn start_ready_node(data_dir: &Path) -> Node {
     let node = Node::start(&data_dir.with_extension("log"), serve_args(data_dir));

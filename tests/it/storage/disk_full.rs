@@ -13,9 +13,9 @@ use crate::support::cluster::{
     self, POLL_INTERVAL, WAIT_TIMEOUT, send, wait_for_leader_change, wait_for_node_exit,
     wait_for_readyz, wait_until_replicated,
 };
-use crate::support::load::Load;
 use crate::support::mounts::{self, SmallDisk};
 use crate::support::preload::FaultInjector;
+use crate::support::recorded_load::RecordedLoad;
 
 const MIB: u64 = 1024 * 1024;
 /// Disk size: enough for a node's database, its ballast file and the free-space threshold.
@@ -91,7 +91,7 @@ async fn leader_with_full_disk_transfers_leadership() {
     let (mut cluster, disks) =
         start(directory.path(), ClusterSize::Three, program(FREE_MIB_MIN)).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
-    let load = Load::start(&cluster, &sequence, 4, directory.path());
+    let load = RecordedLoad::start(&cluster, &sequence, 4, directory.path());
     load.wait_until_granted(50).await;
 
     // Twice, because the new leader's disk may fill up next.
@@ -208,7 +208,7 @@ async fn node_exits_on_enospc_and_restarts_without_repair() {
     // No threshold, so the node keeps writing until the disk is completely full.
     let (mut cluster, disks) = start(directory.path(), ClusterSize::One, program(0)).await;
     let sequence = cluster::create_sequence(&cluster, &long_name()).await;
-    let load = Load::start(&cluster, &sequence, WORKERS, directory.path());
+    let load = RecordedLoad::start(&cluster, &sequence, WORKERS, directory.path());
     load.wait_until_granted(100).await;
     let data_dir = cluster.data_dir(1).unwrap().to_owned();
     let full = format!(
@@ -270,7 +270,7 @@ async fn follower_exits_on_enospc_and_rejoins_under_load() {
     let (mut cluster, disks) =
         start(directory.path(), ClusterSize::Three, program(FREE_MIB_MIN)).await;
     let sequence = cluster::create_sequence(&cluster, &long_name()).await;
-    let load = Load::start(&cluster, &sequence, WORKERS, directory.path());
+    let load = RecordedLoad::start(&cluster, &sequence, WORKERS, directory.path());
     load.wait_until_granted(50).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let follower = cluster.ids().into_iter().find(|id| *id != leader).unwrap();

@@ -13,10 +13,11 @@ use super::backup::take_backup;
 use super::inspect::inspect_json;
 use crate::commands::basics::{CliOutput, highwater};
 use crate::support::cluster::{send, three_nodes};
+use crate::support::files::copy_tree;
 use crate::support::node::{
-    Node, assert_fails_with, assert_unchanged, copy_tree, highwater_command, lease_photos,
-    member_args, os_args, populated_data_dir, read_tree, runtime_failure, serve_args,
-    start_on_ports, usage_failure, wait_until, wait_until_ready,
+    Node, assert_fails_with, assert_unchanged, highwater_command, lease_photos, member_args,
+    os_args, populated_data_dir, read_tree, runtime_failure, serve_args, start_on_ports,
+    usage_failure, wait_until, wait_until_ready,
 };
 
 fn photos() -> SequenceName {

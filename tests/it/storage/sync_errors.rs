@@ -17,8 +17,8 @@ use crate::support::cluster::{
     self, NodeExit, POLL_INTERVAL, WAIT_TIMEOUT, send, three_nodes_with, wait_for_leader_change,
     wait_for_node_exit, wait_for_readyz, wait_until_replicated,
 };
-use crate::support::load::Load;
 use crate::support::preload::FaultInjector;
+use crate::support::recorded_load::RecordedLoad;
 
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
@@ -239,7 +239,7 @@ async fn node_exits_on_io_error_and_cluster_stays_available() {
     let faults = FaultInjector::new(directory.path());
     let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
-    let load = Load::start(&cluster, &sequence, 4, directory.path());
+    let load = RecordedLoad::start(&cluster, &sequence, 4, directory.path());
 
     for (number, (call, path)) in (0..rounds()).flat_map(|_| PERSIST_STEPS.into_iter().enumerate())
     {
@@ -333,7 +333,7 @@ async fn node_exits_on_snapshot_io_error_and_retries_after_restart() {
     cluster.serve_with(&["--snapshot-entries", "500"]);
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-    let load = Load::start(&cluster, &sequence, 4, directory.path());
+    let load = RecordedLoad::start(&cluster, &sequence, 4, directory.path());
 
     // A snapshot is due after 500 entries. After a failure, it is due immediately on the next
     // start.
@@ -405,7 +405,7 @@ async fn hung_leader_disk_causes_failover() {
     let faults = FaultInjector::new(directory.path());
     let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
-    let load = Load::start(&cluster, &sequence, 2, directory.path());
+    let load = RecordedLoad::start(&cluster, &sequence, 2, directory.path());
     load.wait_until_granted(50).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());
@@ -463,7 +463,7 @@ async fn hung_follower_disk_does_not_block_grants() {
     let faults = FaultInjector::new(directory.path());
     let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
-    let load = Load::start(&cluster, &sequence, 4, directory.path());
+    let load = RecordedLoad::start(&cluster, &sequence, 4, directory.path());
     load.wait_until_granted(50).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let follower = leader % 3 + 1;

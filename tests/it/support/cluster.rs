@@ -2,7 +2,6 @@
 //! conditions.
 
 use std::path::Path;
-use std::time::Duration;
 
 use highwater::SequenceName;
 use highwater::chaos::{ClusterSize, HarnessError, LocalCluster, Program};
@@ -10,23 +9,11 @@ use highwater::client::Client;
 use highwater::wire::CreateBody;
 use serde_json::Value;
 
+use super::convergence::wait_until_converged;
+use super::process::http_client;
+pub(crate) use super::settings::program;
+pub(crate) use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::http::openapi::assert_described;
-
-/// The timeout for every wait. It is longer than any operation takes on a busy machine, so reaching
-/// it means failure.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The interval between polls of a condition.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Returns the binary under test. Scripts set `HIGHWATER_TEST_PROGRAM` to select the release build.
-pub(crate) fn program() -> Program {
-    let named = std::env::var_os("HIGHWATER_TEST_PROGRAM");
-    Program {
-        path: named.map_or_else(|| env!("CARGO_BIN_EXE_highwater").into(), Into::into),
-        arguments: Vec::new(),
-    }
-}
 
 /// Returns a test's number of rounds from the environment variable `variable`, or `default` if it
 /// is not set.
@@ -57,23 +44,10 @@ pub(crate) async fn follower_url(cluster: &mut LocalCluster) -> String {
 /// Waits until all nodes have the same applied index. Asserts that their state hashes match (I8,
 /// determinism), and returns the hash.
 pub(crate) async fn wait_for_convergence(url: &str) -> String {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let body = send("GET", &format!("{url}/v1/cluster"), "", &[])
-            .await
-            .json();
-        let members = body["members"].as_array().unwrap();
-        let all =
-            |field: &str| -> Vec<&Value> { members.iter().map(|member| &member[field]).collect() };
-        let (applied, hashes) = (all("applied_index"), all("state_hash"));
-        if applied[0].is_u64() && applied.iter().all(|index| *index == applied[0]) {
-            let same = hashes.iter().all(|hash| *hash == hashes[0]);
-            assert!(same, "I8: {body:#}");
-            return hashes[0].as_str().unwrap().to_owned();
-        }
-        assert!(std::time::Instant::now() < deadline, "{body:#}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let url = format!("{url}/v1/cluster");
+    let status =
+        || async { serde_json::from_value(send("GET", &url, "", &[]).await.json()).unwrap() };
+    wait_until_converged(WAIT_TIMEOUT, status).await.hash
 }
 
 /// Returns a client that uses all nodes round-robin.
@@ -121,12 +95,7 @@ impl HttpResponse {
 /// Sends a request, with each header given as `name: value`. Checks the response against the
 /// OpenAPI document.
 pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) -> HttpResponse {
-    let http = reqwest::Client::builder()
-        .no_proxy()
-        .timeout(WAIT_TIMEOUT)
-        .build()
-        .unwrap();
-    let mut request = http
+    let mut request = http_client()
         .request(method.parse().unwrap(), url)
         .body(body.to_owned());
     for header in headers {

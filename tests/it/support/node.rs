@@ -6,59 +6,20 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Output, Stdio};
+use std::process::{ExitStatus, Output};
 
 use highwater::RangeCount;
 use highwater::chaos::ClaimedPort;
 use highwater::client::{Client, Grant};
 use highwater::wire::CreateBody;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::cluster::{POLL_INTERVAL, WAIT_TIMEOUT};
-
-/// Builds a `highwater` command with these arguments. It does not inherit `HIGHWATER_*` variables
-/// from the test's environment.
-pub(crate) fn highwater_command<S: AsRef<OsStr>>(
-    arguments: impl IntoIterator<Item = S>,
-) -> Command {
-    wrapped_command(&[], arguments)
-}
-
-/// Builds a `highwater` command that runs under another program: `wrapper highwater arguments`.
-pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
-    wrapper: &[String],
-    arguments: impl IntoIterator<Item = S>,
-) -> Command {
-    let binary = env!("CARGO_BIN_EXE_highwater").to_owned();
-    let os_args: Vec<&String> = wrapper.iter().chain([&binary]).collect();
-    let mut command = Command::new(os_args[0]);
-    command
-        .args(&os_args[1..])
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("HIGHWATER_") {
-            command.env_remove(name);
-        }
-    }
-    command
-}
-
-/// Returns the arguments for `serve` on free ports.
-pub(crate) fn serve_args(data_dir: &Path) -> Vec<OsString> {
-    let mut arguments = ["serve", "--listen", "127.0.0.1:0"]
-        .map(OsString::from)
-        .to_vec();
-    arguments.extend(["--peer-listen", "127.0.0.1:0", "--data-dir"].map(Into::into));
-    arguments.push(data_dir.into());
-    arguments
-}
+pub(crate) use super::process::{Node, highwater_command, serve_args, wrapped_command};
+use super::process::{http_client, url_if_ready};
+use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// Appends `more` to `arguments`.
 pub(crate) fn with_args(mut arguments: Vec<OsString>, more: &[&str]) -> Vec<OsString> {
@@ -160,29 +121,7 @@ pub(crate) fn assert_unchanged(path: &Path, before: &BTreeMap<PathBuf, (u32, Vec
     let names: BTreeSet<&PathBuf> = before.keys().chain(after.keys()).collect();
     let differ = |name: &&PathBuf| before.get(*name) != after.get(*name);
     let changed: Vec<&PathBuf> = names.into_iter().filter(differ).collect();
-    assert!(
-        changed.is_empty(),
-        "what was to stay as it was is changed: {changed:?}"
-    );
-}
-
-/// Copies a directory recursively.
-pub(crate) fn copy_tree(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy_tree(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
-
-/// A node process, killed on drop.
-pub(crate) struct Node {
-    pub(crate) child: Child,
-    pub(crate) stderr: PathBuf,
+    assert!(changed.is_empty(), "these paths changed: {changed:?}");
 }
 
 impl Node {
@@ -191,14 +130,7 @@ impl Node {
         stderr: &Path,
         arguments: impl IntoIterator<Item = S>,
     ) -> Self {
-        let log = fs::File::create(stderr).unwrap();
-        let child = highwater_command(arguments).stderr(log).spawn().unwrap();
-        let stderr = stderr.to_path_buf();
-        Self { child, stderr }
-    }
-
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(&self.stderr).unwrap()
+        Self::spawn(&mut highwater_command(arguments), stderr)
     }
 
     /// Waits until `text` occurs exactly `times` times in the node's log.
@@ -221,10 +153,8 @@ impl Node {
 
     /// Waits until the node exits with code 1, and returns its log.
     pub(crate) async fn wait_until_failed(mut self) -> String {
-        let Ok(status) = timeout(WAIT_TIMEOUT, self.child.wait()).await else {
-            panic!("the node keeps running: {}", self.log());
-        };
-        assert_eq!(status.unwrap().code(), Some(1), "{}", self.log());
+        let status = self.wait_for_exit().await;
+        assert_eq!(status.code(), Some(1), "{}", self.log());
         self.log()
     }
 
@@ -235,12 +165,8 @@ impl Node {
 
     /// Sends `signal` and waits for the node to exit.
     pub(crate) async fn stop_with(mut self, signal: Signal) -> ExitStatus {
-        let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
-        kill_process(pid, signal).unwrap();
-        let Ok(run_to_exit) = timeout(WAIT_TIMEOUT, self.child.wait()).await else {
-            panic!("{signal:?} does not end the node: {}", self.log());
-        };
-        run_to_exit.unwrap()
+        self.signal(signal);
+        self.wait_for_exit().await
     }
 
     /// Kills the node with SIGKILL.
@@ -253,27 +179,28 @@ impl Node {
 pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     while !holds().await {
-        assert!(std::time::Instant::now() < deadline, "in vain: {what}");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "timed out waiting until {what}"
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until the node with this data directory is ready, and returns its URL.
 pub(crate) async fn wait_until_ready(data_dir: &Path) -> String {
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = http_client();
     let file = data_dir.join("ready.json");
-    let mut url = String::new();
+    let mut url = None;
     wait_until("the node is ready", async || {
         let Ok(text) = fs::read_to_string(&file) else {
             return false;
         };
-        let ready: Value = serde_json::from_str(&text).unwrap();
-        url = format!("http://{}", ready["api"].as_str().unwrap());
-        let answer = http.get(format!("{url}/readyz")).send().await;
-        answer.is_ok_and(|answer| answer.status().is_success())
+        url = url_if_ready(&http, &serde_json::from_str(&text).unwrap()).await;
+        url.is_some()
     })
     .await;
-    url
+    url.unwrap()
 }
 
 /// Creates `photos` if necessary and leases three values from it.

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
-use super::http;
+use super::process::http_client;
 
 /// The state that a node must have, given what it acknowledged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl ExpectedState {
     /// The error describes acknowledged state that is missing, or state that no request could have
     /// produced.
     pub(crate) async fn check(&self, api: &str) -> Result<(), String> {
-        let http = http();
+        let http = http_client();
         let cluster = read(http.get(format!("{api}/v1/cluster"))).await?;
         let term = cluster["term"].as_u64().unwrap_or_default();
         // Every start holds an election and the previous vote is persisted, so the term must

@@ -1,30 +1,23 @@
 //! A single-node cluster for tests that start many nodes. Runs the built binary on a given data
 //! directory and on free ports.
 
-mod expected_state;
-
-pub(crate) use expected_state::ExpectedState;
-
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{ExitStatus, Stdio};
+use std::time::Instant;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{WaitId, WaitIdOptions, waitid};
 use serde_json::Value;
+use tokio::process::ChildStdin;
 
-/// Longer than any startup takes on a busy machine. A node that is neither ready nor has exited by
-/// then is considered hung.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::process::{Node, highwater_command, http_client, serve_args, url_if_ready};
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// A node process. Dropping it kills the process.
+/// A node process. Dropping it kills the process and waits until it has exited.
 #[derive(Debug)]
 pub(crate) struct SingleNode {
-    child: Child,
+    pub(crate) process: Node,
     data_dir: PathBuf,
-    log: PathBuf,
     /// The base URL of the API, set once the node is ready.
     pub(crate) api: String,
     /// The node's standard input. Closing it makes the node exit.
@@ -34,7 +27,7 @@ pub(crate) struct SingleNode {
 /// The outcome of starting a node.
 #[derive(Debug)]
 pub(crate) enum StartOutcome {
-    Serving(SingleNode),
+    Serving(Box<SingleNode>),
     /// The node refused to start: it exited with code 1 and this single error line.
     Refused(String),
     /// The node exited in any other way, which is a bug. Holds its output.
@@ -46,29 +39,18 @@ pub(crate) enum StartOutcome {
 impl SingleNode {
     /// Starts the built binary. `log` is its log file, which must be outside the data directory.
     pub(crate) fn spawn(data_dir: &Path, log: &Path, environment: &[(&str, &Path)]) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("HIGHWATER_") {
-                command.env_remove(name);
-            }
-        }
-        let mut child = command
-            .arg("serve")
-            .args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
+        let mut command = highwater_command(serve_args(data_dir));
+        command
             // A short heartbeat speeds up the first election.
-            .args(["--heartbeat-ms", "10", "--end-with-stdin", "--data-dir"])
-            .arg(data_dir)
+            .args(["--heartbeat-ms", "10", "--end-with-stdin"])
             .envs(environment.iter().copied())
             .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(File::create(log).unwrap())
-            .spawn()
-            .unwrap();
+            .stdout(Stdio::null());
+        let mut process = Node::spawn(&mut command, log);
         Self {
-            _lifeline: child.stdin.take(),
-            child,
+            _lifeline: process.child.stdin.take(),
+            process,
             data_dir: data_dir.to_owned(),
-            log: log.to_owned(),
             api: String::new(),
         }
     }
@@ -76,97 +58,71 @@ impl SingleNode {
     /// Waits until the node is ready, and panics otherwise.
     pub(crate) async fn wait_until_serving(self) -> Self {
         match self.wait_until_started().await {
-            StartOutcome::Serving(node) => node,
+            StartOutcome::Serving(node) => *node,
             other => panic!("the node does not serve: {other:?}"),
         }
     }
 
     /// Waits until the node is ready or has exited.
     pub(crate) async fn wait_until_started(mut self) -> StartOutcome {
-        let http = http();
-        let deadline = Instant::now() + START_TIMEOUT;
+        let http = http_client();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < deadline {
-            if let Some(status) = self.child.try_wait().unwrap() {
+            if let Some(status) = self.process.child.try_wait().unwrap() {
                 return self.classify_exit(status);
             }
-            if let Some(api) = self.address() {
-                let answer = http.get(format!("http://{api}/readyz")).send().await;
-                if answer.is_ok_and(|answer| answer.status().is_success()) {
-                    self.api = format!("http://{api}");
-                    return StartOutcome::Serving(self);
-                }
+            if let Some(ready) = self.ready_file()
+                && let Some(api) = url_if_ready(&http, &ready).await
+            {
+                self.api = api;
+                return StartOutcome::Serving(Box::new(self));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        StartOutcome::Hung(self.output())
+        StartOutcome::Hung(self.process.log())
     }
 
-    /// Returns the API address from `ready.json`, unless that file is left over from an earlier
-    /// process.
-    fn address(&self) -> Option<String> {
+    /// Returns the contents of `ready.json`, unless that file is left over from an earlier process.
+    fn ready_file(&self) -> Option<Value> {
         let text = fs::read(self.data_dir.join("ready.json")).ok()?;
         let ready: Value = serde_json::from_slice(&text).ok()?;
-        (ready["pid"] == self.child.id()).then(|| ready["api"].as_str().unwrap().to_owned())
+        (ready["pid"] == self.process.child.id()?).then_some(ready)
     }
 
     fn classify_exit(&self, status: ExitStatus) -> StartOutcome {
-        let said = self.output();
-        match refusal(status.code(), &said) {
+        let log = self.process.log();
+        match refusal(status.code(), &log) {
             Some(line) => StartOutcome::Refused(line.to_owned()),
-            None => StartOutcome::Crashed(format!("{status}: {said}")),
-        }
-    }
-
-    /// Returns the node's output so far.
-    pub(crate) fn output(&self) -> String {
-        String::from_utf8_lossy(&fs::read(&self.log).unwrap()).into_owned()
-    }
-
-    pub(crate) fn signal(&self, signal: Signal) {
-        let pid = Pid::from_raw(self.child.id().try_into().unwrap()).unwrap();
-        kill_process(pid, signal).unwrap();
-    }
-
-    /// Waits for the node to exit after a signal.
-    pub(crate) async fn wait_for_exit(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "the node does not end");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            None => StartOutcome::Crashed(format!("{status}: {log}")),
         }
     }
 }
 
 impl Drop for SingleNode {
     fn drop(&mut self) {
-        // The process may have exited already.
-        drop(self.child.kill());
-        drop(self.child.wait());
+        // Block until the process has exited, because the caller deletes the data directory next.
+        // `NOWAIT` leaves the reaping to tokio.
+        if let Some(pid) = self.process.pid() {
+            drop(self.process.child.start_kill());
+            waitid(
+                WaitId::Pid(pid),
+                WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+            )
+            .ok();
+        }
     }
 }
 
 /// Returns the error line if the node refused to start cleanly: exit code 1 and exactly one line
 /// besides log output.
-fn refusal(code: Option<i32>, said: &str) -> Option<&str> {
+fn refusal(code: Option<i32>, log: &str) -> Option<&str> {
     // Log lines start with a timestamp.
     let is_logged = |line: &str| line.starts_with(|first: char| first.is_ascii_digit());
-    let mut lines = said.lines().filter(|line| !is_logged(line));
+    let mut lines = log.lines().filter(|line| !is_logged(line));
     let line = lines.next()?;
     let is_one = code == Some(1) && lines.next().is_none();
     let is_refusal = line.starts_with("highwater: ") && !line.contains("internal error");
     (is_one && is_refusal).then_some(line)
-}
-
-/// Returns an HTTP client that ignores proxy settings.
-pub(crate) fn http() -> reqwest::Client {
-    reqwest::Client::builder()
-        .no_proxy()
-        .timeout(START_TIMEOUT)
-        .build()
-        .unwrap()
 }
 
 #[cfg(test)]

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use crate::test_cluster::{POLL_INTERVAL, WAIT_TIMEOUT};
+use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// A program on a terminal of 80 columns and 24 rows.
 pub(crate) struct Terminal {
     child: Child,
     keys: ChildStdin,
-    sight: Arc<Mutex<Screen>>,
+    screen: Arc<Mutex<Screen>>,
     reader: Option<JoinHandle<()>>,
 }
 
@@ -29,8 +29,8 @@ impl Terminal {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let sight = Arc::new(Mutex::new(Screen::default()));
-        let seen = Arc::clone(&sight);
+        let screen = Arc::new(Mutex::new(Screen::default()));
+        let seen = Arc::clone(&screen);
         let mut output = child.stdout.take().unwrap();
         let reader = thread::spawn(move || {
             let mut bytes = [0; 4096];
@@ -42,7 +42,7 @@ impl Terminal {
         Self {
             child,
             keys,
-            sight,
+            screen,
             reader: Some(reader),
         }
     }
@@ -55,7 +55,7 @@ impl Terminal {
 
     /// Calls `look` with the current screen and line output.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Screen) -> T) -> T {
-        look(&self.sight.lock().unwrap())
+        look(&self.screen.lock().unwrap())
     }
 
     /// Polls the screen until `see` returns a value.
@@ -65,7 +65,7 @@ impl Terminal {
             if let Some(seen) = self.look(&see) {
                 return seen;
             }
-            let shown = self.look(|sight| format!("{}\n{}", sight.screen(), sight.lines));
+            let shown = self.look(|screen| format!("{}\n{}", screen.screen(), screen.lines));
             assert!(Instant::now() < deadline, "{what} is not seen:\n{shown}");
             thread::sleep(POLL_INTERVAL);
         }
@@ -77,7 +77,7 @@ impl Terminal {
         if let Some(reader) = self.reader.take() {
             reader.join().unwrap();
         }
-        (status, std::mem::take(&mut self.sight.lock().unwrap()))
+        (status, std::mem::take(&mut self.screen.lock().unwrap()))
     }
 }
 

@@ -1,0 +1,106 @@
+//! Starts, signals and probes a `highwater` process.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use super::timeouts::WAIT_TIMEOUT;
+
+/// Builds a `highwater` command with these arguments. It does not inherit `HIGHWATER_*` variables
+/// from the test's environment.
+pub(crate) fn highwater_command<S: AsRef<OsStr>>(
+    arguments: impl IntoIterator<Item = S>,
+) -> Command {
+    wrapped_command(&[], arguments)
+}
+
+/// Builds a `highwater` command that runs under another program: `wrapper highwater arguments`.
+pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
+    wrapper: &[String],
+    arguments: impl IntoIterator<Item = S>,
+) -> Command {
+    let binary = env!("CARGO_BIN_EXE_highwater").to_owned();
+    let os_args: Vec<&String> = wrapper.iter().chain([&binary]).collect();
+    let mut command = Command::new(os_args[0]);
+    command
+        .args(&os_args[1..])
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("HIGHWATER_") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// Returns the arguments for `serve` on free ports.
+pub(crate) fn serve_args(data_dir: &Path) -> Vec<OsString> {
+    let mut arguments = ["serve", "--listen", "127.0.0.1:0"]
+        .map(OsString::from)
+        .to_vec();
+    arguments.extend(["--peer-listen", "127.0.0.1:0", "--data-dir"].map(Into::into));
+    arguments.push(data_dir.into());
+    arguments
+}
+
+/// A node process, killed on drop.
+#[derive(Debug)]
+pub(crate) struct Node {
+    pub(crate) child: Child,
+    pub(crate) stderr: PathBuf,
+}
+
+impl Node {
+    /// Runs `command` with its standard error in the file `stderr`.
+    pub(crate) fn spawn(command: &mut Command, stderr: &Path) -> Self {
+        let log = File::create(stderr).unwrap();
+        Self {
+            child: command.stderr(log).spawn().unwrap(),
+            stderr: stderr.to_owned(),
+        }
+    }
+
+    /// Returns the node's standard error so far.
+    pub(crate) fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(&self.stderr).unwrap()).into_owned()
+    }
+
+    /// Returns the process id, or `None` once the process has been reaped.
+    pub(crate) fn pid(&self) -> Option<Pid> {
+        Pid::from_raw(self.child.id()?.try_into().unwrap())
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(self.pid().unwrap(), signal).unwrap();
+    }
+
+    pub(crate) async fn wait_for_exit(&mut self) -> ExitStatus {
+        let Ok(status) = timeout(WAIT_TIMEOUT, self.child.wait()).await else {
+            panic!("the node keeps running: {}", self.log());
+        };
+        status.unwrap()
+    }
+}
+
+/// Returns an HTTP client that ignores proxy settings.
+pub(crate) fn http_client() -> reqwest::Client {
+    let builder = reqwest::Client::builder().no_proxy();
+    builder.timeout(WAIT_TIMEOUT).build().unwrap()
+}
+
+/// Returns the URL of the node that wrote this `ready.json`, if its `/readyz` succeeds.
+pub(crate) async fn url_if_ready(http: &reqwest::Client, ready: &Value) -> Option<String> {
+    let url = format!("http://{}", ready["api"].as_str().unwrap());
+    let response = http.get(format!("{url}/readyz")).send().await.ok()?;
+    response.status().is_success().then_some(url)
+}

@@ -1,0 +1,10 @@
+//! Timing of the tests' waits.
+
+use std::time::Duration;
+
+/// The timeout for every wait. It is longer than any operation takes on a busy machine, so reaching
+/// it means failure.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The interval between polls of a condition.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
