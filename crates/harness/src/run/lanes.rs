@@ -46,7 +46,7 @@ impl RunContext<'_> {
             match outcome {
                 StepOutcome::Happened => self.coverage.borrow_mut().record_effect(step.kind),
                 StepOutcome::NoEffect(reason) => {
-                    self.log(format_args!("{} did not happen: {reason}", step.kind))
+                    self.log(format_args!("{} did not happen: {reason}", step.kind));
                 }
             }
         }

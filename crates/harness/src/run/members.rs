@@ -102,7 +102,7 @@ impl RunContext<'_> {
                 self.report_violation("I12", text);
             }
             None => {
-                self.report_violation("I12", format!("node {node} runs on though it was removed"))
+                self.report_violation("I12", format!("node {node} runs on though it was removed"));
             }
         }
         self.forget(node).await
