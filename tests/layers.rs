@@ -49,7 +49,7 @@ harness            | ::highwater_harness            |
 server::cross_site | ::highwater_server::cross_site |
 server             | ::highwater_server             |
 agent              | agent                          | server::cross_site
-bench              | bench                          |
+bench              | bench                          | history
 cli                | cli                            | history harness server agent bench
 public_api         | chaos client fuzzing history wire | history harness server
 ";
