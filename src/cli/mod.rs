@@ -230,6 +230,11 @@ mod tests {
             .output()
             .unwrap();
 
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            stdout.contains("running 1 test\n"),
+            "no test is named {test}"
+        );
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1), "{stderr}");
         let line = "highwater: internal error, the process ends: the queue is gone";

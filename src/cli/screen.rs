@@ -175,6 +175,10 @@ mod tests {
             .unwrap();
 
         let transcript = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            transcript.contains("running 1 test"),
+            "no test is named {test}"
+        );
         let modes: Vec<&str> = transcript
             .lines()
             .filter(|line| line.contains(":0:"))

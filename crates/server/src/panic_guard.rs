@@ -2,7 +2,7 @@
 //! thread (liveness or exit, I10).
 //!
 //! There is one exception. sled panics on some kinds of corruption while the store is being opened,
-//! and that must become an error with recovery advice. [`catch_panics`] covers the calling thread
+//! and that must become an error with recovery advice. `catch_panics` covers the calling thread
 //! and sled's own threads. A panic on any other thread in that time, such as one that serves health
 //! checks, is a bug in Highwater and still exits the process.
 
@@ -10,8 +10,8 @@ use std::any::Any;
 use std::cell::Cell;
 use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard};
 
 use highwater_common::sync::IgnorePoison as _;
 
@@ -28,13 +28,13 @@ thread_local! {
     static THREAD_GUARDS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Installs the panic hook. A panic on any thread outside [`catch_panics`] then prints one line and
+/// Installs the panic hook. A panic on any thread outside `catch_panics` then prints one line and
 /// exits with code 1.
 pub fn install() {
     std::panic::set_hook(Box::new(|info| {
         let text = describe(info);
         if is_guarded() {
-            *caught() = Some(text);
+            *CAUGHT.lock().ignore_poison() = Some(text);
             return;
         }
         exit_process(&text);
@@ -61,12 +61,12 @@ pub(crate) fn catch_panics<T>(work: impl FnOnce() -> T) -> Result<T, PanicError>
     // Unwind safety: any state that `work` leaves inconsistent is dropped with it and never read.
     let result = catch_unwind(AssertUnwindSafe(work));
     drop(guard);
-    let said = caught().take();
-    match (result, said) {
+    let caught = CAUGHT.lock().ignore_poison().take();
+    match (result, caught) {
         (Ok(value), None) => Ok(value),
         (Ok(_), Some(text)) => Err(PanicError { text }),
-        (Err(payload), said) => Err(PanicError {
-            text: said.unwrap_or_else(|| message(payload.as_ref())),
+        (Err(payload), caught) => Err(PanicError {
+            text: caught.unwrap_or_else(|| message(payload.as_ref())),
         }),
     }
 }
@@ -95,10 +95,6 @@ impl Drop for Guard {
     }
 }
 
-fn caught() -> MutexGuard<'static, Option<String>> {
-    CAUGHT.lock().ignore_poison()
-}
-
 fn describe(info: &PanicHookInfo<'_>) -> String {
     let text = message(info.payload());
     match info.location() {
@@ -119,7 +115,7 @@ fn message(payload: &(dyn Any + Send)) -> String {
 
 #[expect(
     clippy::exit,
-    reason = "a node with a dead thread must not go on, and unwinding ends only the thread"
+    reason = "a node must not run with a dead thread, and unwinding stops only that thread"
 )]
 fn exit_process(text: &str) {
     let line = format!("highwater: internal error, the process ends: {text}; please report this\n");
@@ -149,7 +145,7 @@ mod tests {
 
     /// Runs the named test in a child process, which the hook is free to exit.
     fn child(test: &str) -> Output {
-        Command::new(std::env::current_exe().unwrap())
+        let output = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
                 &format!("panic_guard::tests::{test}"),
@@ -157,7 +153,13 @@ mod tests {
             ])
             .env(CHILD, "1")
             .output()
-            .unwrap()
+            .unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            stdout.contains("running 1 test\n"),
+            "no test is named {test}"
+        );
+        output
     }
 
     fn is_child() -> bool {
@@ -165,19 +167,19 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_of_any_thread_ends_the_process_with_one_line_and_exit_1() {
+    fn unguarded_panic_prints_one_line_and_exits_with_1() {
         if is_child() {
             install();
             drop(thread::spawn(|| panic!("the\nqueue is gone")).join());
             return;
         }
 
-        let output = child("a_panic_of_any_thread_ends_the_process_with_one_line_and_exit_1");
+        let output = child("unguarded_panic_prints_one_line_and_exits_with_1");
 
-        let said = String::from_utf8(output.stderr).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1));
-        assert_eq!(said.lines().count(), 1, "{said}");
-        assert!(said.starts_with(
+        assert_eq!(stderr.lines().count(), 1, "{stderr}");
+        assert!(stderr.starts_with(
             "highwater: internal error, the process ends: the queue is gone (at crates/server/src/panic_guard.rs:"
         ));
     }
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_of_a_thread_of_sleds_under_the_guard_is_an_error_and_the_process_goes_on() {
+    fn guarded_panic_on_sled_thread_becomes_error() {
         if is_child() {
             install();
             let panicked = panic_on_thread("sled-io-3").unwrap_err().to_string();
@@ -201,45 +203,42 @@ mod tests {
                 panicked.starts_with("page 7 is damaged (at crates/server/src/panic_guard.rs:")
             );
             assert_eq!(catch_panics(|| 7), Ok(7));
-            drop(std::io::stdout().write_all(b"went on\n"));
+            drop(std::io::stdout().write_all(b"continued\n"));
             return;
         }
 
-        let output = child(
-            "a_panic_of_a_thread_of_sleds_under_the_guard_is_an_error_and_the_process_goes_on",
-        );
+        let output = child("guarded_panic_on_sled_thread_becomes_error");
 
         assert_eq!(output.status.code(), Some(0));
         assert!(
             String::from_utf8(output.stdout)
                 .unwrap()
-                .contains("went on")
+                .contains("continued")
         );
         assert_eq!(output.stderr, b"");
     }
 
     #[test]
-    fn a_panic_of_a_thread_that_serves_meanwhile_is_no_damage_and_ends_the_process() {
+    fn panic_on_unrelated_thread_exits_despite_guard() {
         if is_child() {
             install();
             drop(panic_on_thread("tokio-rt-worker"));
-            drop(std::io::stdout().write_all(b"went on\n"));
+            drop(std::io::stdout().write_all(b"continued\n"));
             return;
         }
 
-        let output =
-            child("a_panic_of_a_thread_that_serves_meanwhile_is_no_damage_and_ends_the_process");
+        let output = child("panic_on_unrelated_thread_exits_despite_guard");
 
         assert_eq!(output.status.code(), Some(1));
-        let said = String::from_utf8(output.stderr).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
         assert!(
-            said.starts_with("highwater: internal error, the process ends: page 7 is damaged"),
-            "{said}"
+            stderr.starts_with("highwater: internal error, the process ends: page 7 is damaged"),
+            "{stderr}"
         );
         assert!(
             !String::from_utf8(output.stdout)
                 .unwrap()
-                .contains("went on")
+                .contains("continued")
         );
     }
 }

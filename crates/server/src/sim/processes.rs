@@ -135,6 +135,12 @@ fn command(test: &str, bug: Option<Bug>) -> Command {
 
 fn run_in(command: &mut Command) -> Outcome {
     let output = command.output().unwrap();
+    // A name that matches no test runs nothing and succeeds.
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        stdout.contains("running 1 test\n"),
+        "{command:?} ran no test: {output:?}"
+    );
     Outcome {
         success: output.status.success(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
