@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use highwater_client::{Client, OpenError, Sequence};
@@ -54,7 +54,7 @@ impl Handles {
     /// Returns the sequence's handle, opening it if necessary. Does not check that the sequence
     /// exists.
     pub(super) fn get_or_open(&self, name: &SequenceName) -> Result<Arc<Sequence>, RequestError> {
-        let mut open = self.open();
+        let mut open = self.open.lock().ignore_poison();
         let last_used = Instant::now();
         if let Some(entry) = open.get_mut(name) {
             entry.last_used = last_used;
@@ -81,7 +81,7 @@ impl Handles {
     /// Releases the handle of an unknown or retired sequence, and removes it unless another request
     /// holds it.
     pub(super) fn forget(&self, handle: Arc<Sequence>) {
-        let mut open = self.open();
+        let mut open = self.open.lock().ignore_poison();
         let name = handle.name().clone();
         drop(handle);
         if open.get(&name).is_some_and(Entry::is_idle) {
@@ -91,7 +91,7 @@ impl Handles {
 
     /// Returns the number of buffered ids of each open sequence.
     pub(super) fn remaining(&self) -> Vec<(SequenceName, u64)> {
-        let open = self.open();
+        let open = self.open.lock().ignore_poison();
         open.iter()
             .map(|(name, entry)| (name.clone(), entry.handle.remaining()))
             .collect()
@@ -99,7 +99,7 @@ impl Handles {
 
     /// Closes all handles and returns the number of unused ids of each sequence.
     pub(super) async fn close(&self) -> BTreeMap<SequenceName, u64> {
-        let open = mem::take(&mut *self.open());
+        let open = mem::take(&mut *self.open.lock().ignore_poison());
         // Close concurrently. Each handle waits for its in-flight lease, which takes until the
         // client's deadline if the cluster is unreachable.
         let mut closing = JoinSet::new();
@@ -110,10 +110,6 @@ impl Handles {
             });
         }
         closing.join_all().await.into_iter().collect()
-    }
-
-    fn open(&self) -> MutexGuard<'_, BTreeMap<SequenceName, Entry>> {
-        self.open.lock().ignore_poison()
     }
 }
 
@@ -145,7 +141,7 @@ mod tests {
 
         handles.get_or_open(&name(HANDLES_MAX)).unwrap();
 
-        let open = handles.open();
+        let open = handles.open.lock().ignore_poison();
         let kept = [0, 1, 2, HANDLES_MAX].map(|number| open.contains_key(&name(number)));
         assert_eq!((kept, open.len()), ([true, true, false, true], HANDLES_MAX));
     }

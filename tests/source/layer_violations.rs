@@ -80,7 +80,7 @@ fn allowed_imports_comments_and_strings_are_not_reported() {
 }
 
 #[test]
-fn test_code_may_import_anything() {
+fn tests_may_import_anything() {
     let text = "use crate::node; use axum::Router;";
 
     for file in ["sim/run.rs", "store/tests/a.rs", "table/tests.rs"] {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName, Settings};
 use highwater_common::sync::IgnorePoison as _;
@@ -93,17 +93,17 @@ impl FakeCluster {
 
     /// Applies `fault` to all later requests. [`FakeFault::None`] restores normal service.
     pub fn set_fault(&self, fault: FakeFault) {
-        self.state().fault = fault;
+        self.state.lock().ignore_poison().fault = fault;
     }
 
     /// Returns the number of lease requests granted, excluding replays of an idempotency key.
     #[must_use]
     pub fn leases(&self) -> u64 {
-        self.state().leases
+        self.state.lock().ignore_poison().leases
     }
 
     pub(crate) async fn handle(&self, request: &Request) -> Result<Response, SendError> {
-        let fault = self.state().fault;
+        let fault = self.state.lock().ignore_poison().fault;
         let fault_message = |what: &str| format!("the cluster in memory is told to {what}");
         match fault {
             FakeFault::None => Ok(self.execute(request)),
@@ -121,11 +121,8 @@ impl FakeCluster {
     }
 
     fn execute(&self, request: &Request) -> Response {
-        self.state().route(request).unwrap_or_else(error_response)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().ignore_poison()
+        let mut state = self.state.lock().ignore_poison();
+        state.route(request).unwrap_or_else(error_response)
     }
 }
 

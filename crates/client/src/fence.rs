@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
@@ -119,14 +119,14 @@ impl Fence {
 
     /// Returns whether this is the client's current cluster and the client has accepted grants.
     pub(crate) fn has_grants_from(&self, cluster: &str) -> bool {
-        let seen = self.lock();
+        let seen = self.seen.lock().ignore_poison();
         let current = seen.current_cluster.as_ref();
         !seen.recent.is_empty() && current.is_some_and(|(_, current)| current == cluster)
     }
 
     /// Returns whether this cluster differs from the client's current one and has no higher epoch.
     pub(crate) fn is_foreign(&self, epoch: u64, cluster: &str) -> bool {
-        let seen = self.lock();
+        let seen = self.seen.lock().ignore_poison();
         let current = seen.current_cluster.as_ref();
         current.is_some_and(|(highest, current)| epoch <= *highest && current != cluster)
     }
@@ -135,7 +135,7 @@ impl Fence {
     /// a cluster that has granted ids, and a minority's report does not replace a majority's.
     pub(crate) fn expect_cluster(&self, epoch: u64, cluster: &str, by: ReportedBy) {
         let has_majority = by == ReportedBy::Majority;
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock().ignore_poison();
         if seen.recent.is_empty() && (has_majority || !seen.confirmed) {
             seen.current_cluster = None;
         }
@@ -145,7 +145,7 @@ impl Fence {
 
     /// Returns what earlier grants have shown about a sequence.
     pub(crate) fn sequence_state(&self, sequence: &SequenceName) -> SequenceState {
-        let seen = self.lock();
+        let seen = self.seen.lock().ignore_poison();
         let known = seen.recent.get(sequence);
         let known = known.or_else(|| seen.older.get(sequence));
         known.copied().unwrap_or_default()
@@ -153,7 +153,7 @@ impl Fence {
 
     /// Forgets that a sequence is cached, because its settings have changed.
     pub(crate) fn forget_settings(&self, sequence: &SequenceName) {
-        let FenceState { recent, older, .. } = &mut *self.lock();
+        let FenceState { recent, older, .. } = &mut *self.seen.lock().ignore_poison();
         if let Some(known) = recent.get_mut(sequence).or_else(|| older.get_mut(sequence)) {
             known.cached = false;
         }
@@ -170,7 +170,7 @@ impl Fence {
         grant: Grant,
         previous_highest: Option<u64>,
     ) -> Result<Grant, ClientError> {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock().ignore_poison();
         let pinned = self.pinned().filter(|pinned| *pinned != grant.cluster());
         let other = pinned.map(|pinned| FenceReason::OtherCluster {
             seen: pinned.to_owned(),
@@ -181,11 +181,6 @@ impl Fence {
         }
         seen.remember(&grant);
         Ok(grant)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FenceState> {
-        // Poisoning is harmless, because no update can panic halfway.
-        self.seen.lock().ignore_poison()
     }
 }
 
@@ -338,7 +333,7 @@ mod tests {
 
         assert_eq!(fence.sequence_state(&idle(0)).highest, None);
         assert_eq!(fence.sequence_state(&name()).highest, Some(110));
-        let seen = fence.lock();
+        let seen = fence.seen.lock().ignore_poison();
         assert!(seen.recent.len() + seen.older.len() <= REMEMBERED_MAX);
     }
 
@@ -359,7 +354,7 @@ mod tests {
         fence.admit(grant(1, 1, "a"), None).unwrap();
         assert_eq!(fence.after_fork().sequence_state(&name()).highest, Some(10));
 
-        let _held = fence.lock();
+        let _held = fence.seen.lock().ignore_poison();
 
         assert_eq!(fence.after_fork().sequence_state(&name()).highest, None);
     }

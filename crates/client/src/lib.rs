@@ -1,7 +1,8 @@
 //! The Highwater client. Applications use it as `highwater::client`, which has the user guide.
 //!
 //! [`Client`] sends requests. It selects a node, retries, and checks that every response comes from
-//! the same cluster and epoch. [`Sequence`] buffers leased ranges and refills them in the background.
+//! the same cluster and epoch. [`Sequence`] buffers leased ranges and refills them in the
+//! background.
 
 mod admin;
 mod backup;
@@ -30,8 +31,6 @@ mod tests;
 mod tokens;
 mod transport;
 
-pub use transport::SendError;
-
 pub use backup::Download;
 pub use builder::{BuildError, ClientBuilder, DEADLINE_MAX, DEADLINE_MIN, NODES_MAX, Spread};
 pub use changes::{Changes, Run};
@@ -46,6 +45,7 @@ pub use nodes::NodeUrl;
 pub use reads::{Consistency, ListQuery, Reads};
 pub use sequence::{BlockingSequence, Ids, NextError, OpenError, Sequence};
 pub use tokens::Tokens;
+pub use transport::SendError;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

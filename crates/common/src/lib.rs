@@ -1,4 +1,5 @@
-//! Value types, HTTP bodies, secret files and certificate trust, shared by the Highwater crates.
+//! Value types, HTTP bodies, secret files, certificate trust and lock handling, shared by the
+//! Highwater crates.
 //!
 //! This crate is internal. The `highwater` crate re-exports its public part.
 

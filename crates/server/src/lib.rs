@@ -10,7 +10,11 @@
 //! 6. `table`, the pure state machine, computes each grant.
 //!
 //! `node` starts and stops all of them. A module imports only the modules after it in this list and
-//! the shared modules, such as `config`, `security` and `telemetry`.
+//! the shared modules, such as `config`, `security` and `telemetry`. `tests/layers.rs` has the
+//! exact rules and checks them.
+//!
+//! `offline` exports the operations that need no running node. In tests, `sim` runs a whole cluster
+//! on a simulated network and disk, and `injected_bugs` proves that it detects bugs.
 #![expect(
     missing_docs,
     clippy::missing_errors_doc,
@@ -36,7 +40,7 @@ pub mod security;
 mod service;
 #[cfg(test)]
 mod sim;
-pub mod store;
+mod store;
 pub mod table;
 mod tasks;
 pub mod telemetry;

@@ -1,7 +1,7 @@
 //! `highwater serve`: runs one node.
 //!
 //! Merges flags, environment variables and the config file into a `Config`, builds the runtime, and
-//! calls `server::run`. The first SIGTERM or SIGINT starts a graceful shutdown, and a second one
+//! calls `node::run`. The first SIGTERM or SIGINT starts a graceful shutdown, and a second one
 //! exits immediately.
 
 mod bootstrap;

@@ -46,7 +46,7 @@ impl<'a> BlockingSequence<'a> {
     /// Leases a separate range, blocking until the cluster responds. See [`Sequence::lease`].
     ///
     /// # Errors
-    /// As for [`Client::lease`](crate::client::Client::lease).
+    /// As for [`Client::lease`](crate::Client::lease).
     pub fn lease(self, count: RangeCount) -> Result<Grant, NextError> {
         block_on(self.sequence.lease(count))
     }

@@ -1,7 +1,7 @@
 //! A client's open handles by sequence name, so that a change to a sequence reaches their buffers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use highwater_common::sequence::{Range, SequenceName};
 use highwater_common::sync::IgnorePoison as _;
@@ -16,13 +16,13 @@ pub(crate) struct Registry(Mutex<Supplies>);
 
 impl Registry {
     pub(super) fn add(&self, supply: &Arc<Supply>) {
-        let mut open = self.lock();
+        let mut open = self.0.lock().ignore_poison();
         let supplies = open.entry(supply.sequence().clone()).or_default();
         supplies.push(Arc::downgrade(supply));
     }
 
     pub(super) fn remove(&self, supply: &Arc<Supply>) {
-        let mut open = self.lock();
+        let mut open = self.0.lock().ignore_poison();
         if let Some(supplies) = open.get_mut(supply.sequence()) {
             supplies.retain(|other| other.as_ptr() != Arc::as_ptr(supply));
             if supplies.is_empty() {
@@ -48,18 +48,16 @@ impl Registry {
     }
 
     fn supplies(&self, sequence: &SequenceName) -> Vec<Arc<Supply>> {
-        let open = self.lock();
+        let open = self.0.lock().ignore_poison();
         let supplies = open.get(sequence).into_iter().flatten();
         supplies.filter_map(Weak::upgrade).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Supplies> {
-        self.0.lock().ignore_poison()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use highwater_common::sync::IgnorePoison as _;
+
     use crate::FakeCluster;
 
     #[test]
@@ -72,6 +70,6 @@ mod tests {
         assert_eq!(registry.supplies(second.name()).len(), 1);
         drop(second);
 
-        assert!(registry.lock().is_empty());
+        assert!(registry.0.lock().ignore_poison().is_empty());
     }
 }

@@ -5,7 +5,7 @@
 
 use std::mem;
 use std::num::NonZeroU64;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Instant;
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
@@ -84,16 +84,16 @@ impl Supply {
     }
 
     pub(super) fn form(&self) -> IdForm {
-        self.ledger().form
+        self.ledger.lock().ignore_poison().form
     }
 
     pub(super) fn version(&self) -> Version {
-        self.ledger().version
+        self.ledger.lock().ignore_poison().version
     }
 
     /// Returns how many ids callers have taken in total.
     pub(super) fn used(&self) -> u64 {
-        let ledger = self.ledger();
+        let ledger = self.ledger.lock().ignore_poison();
         ledger.supplied.saturating_sub(self.remaining())
     }
 
@@ -134,7 +134,10 @@ impl Supply {
         telemetry::record_wait(&self.sequence);
         loop {
             let (reply, replies) = oneshot::channel();
-            self.waiters().push(Waiter { until, reply });
+            self.waiters
+                .lock()
+                .ignore_poison()
+                .push(Waiter { until, reply });
             self.wake.notify_one();
             // Check again after registering: a range that arrived just before would not have woken
             // this caller.
@@ -160,7 +163,7 @@ impl Supply {
 
     /// Empties the buffer and invalidates the range of a lease in flight. Returns the dropped ids.
     pub(super) fn discard(&self) -> Vec<Range> {
-        let mut ledger = self.ledger();
+        let mut ledger = self.ledger.lock().ignore_poison();
         ledger.version.discards += 1;
         let pieces = self.buffer.drain();
         let count = pieces.iter().map(|piece| u64::from(piece.count)).sum();
@@ -171,7 +174,7 @@ impl Supply {
 
     /// Records that the client has changed the sequence.
     pub(super) fn note_change(&self) {
-        self.ledger().version.changes += 1;
+        self.ledger.lock().ignore_poison().version.changes += 1;
         self.changed.notify_waiters();
     }
 
@@ -189,7 +192,7 @@ impl Supply {
 
     /// Returns whether any caller is still waiting.
     pub(super) fn has_waiters(&self) -> bool {
-        let waiting = self.waiters();
+        let waiting = self.waiters.lock().ignore_poison();
         waiting.iter().any(|waiting| !waiting.reply.is_closed())
     }
 
@@ -223,7 +226,7 @@ impl Supply {
         low_at: u32,
         requested: Version,
     ) -> Result<(), Piece> {
-        let mut ledger = self.ledger();
+        let mut ledger = self.ledger.lock().ignore_poison();
         if ledger.version.discards != requested.discards {
             drop(ledger);
             self.count_unused([range]);
@@ -239,7 +242,7 @@ impl Supply {
 
     /// Wakes each waiter for which the callback returns a result. The others keep waiting.
     pub(super) fn wake_waiters(&self, reply: impl Fn(&Waiter) -> Option<Result<(), NextError>>) {
-        let mut waiting = self.waiters();
+        let mut waiting = self.waiters.lock().ignore_poison();
         let (replies, others) = mem::take(&mut *waiting)
             .into_iter()
             .map(|waiting| (reply(&waiting), waiting))
@@ -254,7 +257,8 @@ impl Supply {
 
     /// Returns the earliest deadline among the waiters.
     pub(super) fn earliest_deadline(&self) -> Option<Instant> {
-        self.waiters().iter().map(|waiting| waiting.until).min()
+        let waiters = self.waiters.lock().ignore_poison();
+        waiters.iter().map(|waiting| waiting.until).min()
     }
 
     /// Closes the buffer and fails all waiters. Returns the final cursor to the first caller only.
@@ -276,21 +280,14 @@ impl Supply {
         until: Instant,
         reply: oneshot::Sender<Result<(), NextError>>,
     ) {
-        self.waiters().push(Waiter { until, reply });
+        let mut waiters = self.waiters.lock().ignore_poison();
+        waiters.push(Waiter { until, reply });
     }
 
     /// Claims the next refill. Returns `false` if it was already claimed.
     #[cfg(test)]
     pub(super) fn claim_refill_for_test(&self) -> bool {
         self.buffer.claim_refill()
-    }
-
-    fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
-        self.waiters.lock().ignore_poison()
-    }
-
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().ignore_poison()
     }
 }
 

@@ -5,13 +5,10 @@
 
 mod token;
 
-pub use token::PREFIX as TOKEN_PREFIX;
-pub use token::{TokenSecret, TokenSecretError};
+pub use token::{PREFIX as TOKEN_PREFIX, TokenSecret, TokenSecretError};
 
-use std::fs::OpenOptions;
-use std::fs::{self, File};
-use std::io::Write as _;
-use std::io::{self, Read as _};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 /// The maximum number of bytes read from a secret file. Keys and certificate chains are smaller.

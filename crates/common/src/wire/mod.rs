@@ -25,8 +25,9 @@ pub use code::ProblemCode;
 pub use column::Column;
 pub use column_type::{ColumnOverflow, ColumnType, WithColumn};
 pub use import::{ImportBody, ImportResult, ImportedBody, ImportsBody};
-pub use key::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError};
-pub use key::{KEY_HEADER, REPLAYED_HEADER};
+pub use key::{
+    IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, KEY_HEADER, REPLAYED_HEADER,
+};
 pub use number::Number;
 pub use token::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 

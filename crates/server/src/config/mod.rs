@@ -8,24 +8,24 @@ mod numbers;
 mod quota;
 mod security;
 
+pub use bootstrap::BootstrapGuard;
+pub use cluster_file::{ClusterFile, toml_reason};
+pub use numbers::{FreeSpaceThreshold, SnapshotInterval, Threads};
+pub use quota::QuotaRule;
+pub(crate) use security::ListenerKind;
+pub use security::{CertificateFiles, Exposure, PeerAuthConfig, SecurityConfig};
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use self::bootstrap::BootstrapGuard;
-use self::cluster_file::NODES_MAX;
-pub use self::cluster_file::{ClusterFile, toml_reason};
-use self::numbers::{DISK_FREE_MIB_MAX, SNAPSHOT_ENTRIES, THREADS};
-pub use self::numbers::{FreeSpaceThreshold, SnapshotInterval, Threads};
-use self::quota::QUOTA_RULES_MAX;
-pub use self::quota::QuotaRule;
-pub(crate) use self::security::ListenerKind;
-pub use self::security::{CertificateFiles, Exposure, PeerAuthConfig, SecurityConfig};
-
 use highwater_common::secrets::SecretError;
 
+use self::cluster_file::NODES_MAX;
+use self::numbers::{DISK_FREE_MIB_MAX, SNAPSHOT_ENTRIES, THREADS};
+use self::quota::QUOTA_RULES_MAX;
 use crate::cross_site::WebOrigin;
 use crate::table::FeatureLevel;
 use crate::types::{Address, NodeId};

@@ -45,26 +45,28 @@ pub(crate) struct NodeCredentials {
 impl NodeCredentials {
     /// Reads the configured files. Fails if one of them is unusable.
     pub(crate) fn load(files: &SecurityConfig, metrics: Metrics) -> Result<Self, SecurityError> {
-        let mut renewal = Reloader::new(metrics);
+        let mut reloader = Reloader::new(metrics);
         let api = match &files.api {
-            Some(own) => Some(ApiTls::new(renewal.watch(ApiFiles(own.clone()))?)),
+            Some(own) => Some(ApiTls::new(reloader.watch(ApiFiles(own.clone()))?)),
             None => None,
         };
-        let gate = match &files.peers {
+        let peer_auth = match &files.peers {
             PeerAuthConfig::None => PeerAuth::default(),
-            PeerAuthConfig::Secret(file) => PeerAuth::new(renewal.watch(SecretFile(file.clone()))?),
+            PeerAuthConfig::Secret(file) => {
+                PeerAuth::new(reloader.watch(SecretFile(file.clone()))?)
+            }
             PeerAuthConfig::Certificates { own, ca_file } => {
                 let files = PeerCertificates {
                     own: own.clone(),
                     ca_file: ca_file.clone(),
                 };
-                PeerAuth::new(renewal.watch(files)?)
+                PeerAuth::new(reloader.watch(files)?)
             }
         };
         Ok(Self {
             api,
-            peer_auth: gate,
-            reloader: renewal,
+            peer_auth,
+            reloader,
         })
     }
 }

@@ -1,7 +1,7 @@
 //! A node's durable state: its identity, Raft vote, log and snapshots, and the state machine built
 //! from them.
 //!
-//! A lease passes through the store twice:
+//! The store lies between `consensus` and `table`. A lease passes through it twice:
 //!
 //! - openraft appends the lease's entry to the `log`, which caches it and queues it for the writer
 //!   thread. The writer adds it to the journal, fsyncs, and notifies openraft (I3, durability). A

@@ -184,18 +184,18 @@ pub(crate) struct RequestKey {
 
 /// The settings that [`Command::Alter`] changes. A field that is `None` keeps its value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changes {
+pub(crate) struct Changes {
     /// Immutable: any value other than the current one is rejected.
     pub(crate) start: Option<u64>,
     /// Immutable: any value other than the current one is rejected.
     pub(crate) increment: Option<u64>,
     /// The new maximum. It must be at or above the mark, and on the same side of 2^53 − 1 as the
     /// old one.
-    pub max_value: Option<u64>,
+    pub(crate) max_value: Option<u64>,
     /// The number of values to reserve ahead.
-    pub cache: Option<u64>,
+    pub(crate) cache: Option<u64>,
     /// The maximum number of values per lease.
-    pub max_lease: Option<RangeCount>,
+    pub(crate) max_lease: Option<RangeCount>,
 }
 
 /// A granted range.

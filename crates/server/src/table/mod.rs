@@ -1,7 +1,18 @@
 //! The deterministic state machine: the table of sequences, its commands and their value types.
 //!
-//! The store passes each committed log entry to `Table::apply`, which updates the table and returns
-//! one outcome per command.
+//! The table is the last step on the path of a lease. The lease arrives as a `Command` in a `Batch`
+//! of a committed log entry. The store passes the entry to `Table::apply`, which raises the
+//! sequence's high-water mark and returns the `Grant` as the command's `Outcome`. A lease from a
+//! cached sequence usually bypasses the table: the leader serves it from a `Window` that it has
+//! already reserved here.
+//!
+//! - `command`, with `parts` and `import`: the commands and their outcomes.
+//! - `batch`: batches of commands, and the results of applying them.
+//! - `refusal`: the reasons for rejecting a command.
+//! - `state`: the `Table` and its contents. `state/apply` executes the commands.
+//! - `window`: the reserved ranges of cached sequences.
+//! - `level`: feature levels, which determine the commands that the log may contain.
+//! - `state_hash`: a hash of the whole table, which detects divergence between replicas.
 //!
 //! This module uses no I/O, clock, randomness or async code, so every replica that applies the same
 //! log holds the same state (determinism, I8). Raft, storage and HTTP belong to the layers above.
@@ -19,29 +30,23 @@ mod window;
 pub(crate) use batch::{
     Batch, BatchHash, BatchOutcome, BatchResult, EntryId, EntryOutcome, Origin, SessionId,
 };
-pub use command::Changes;
-pub(crate) use command::{Command, Grant, KeyedReply, Outcome, RequestKey};
+pub(crate) use command::{Changes, Command, Grant, KeyedReply, Outcome, RequestKey};
 pub(crate) use import::{ImportOutcome, ImportPart, ImportParts, ImportPartsError, NamedSettings};
 pub use level::FeatureLevel;
 pub(crate) use level::UnsupportedLevel;
-
 #[cfg(test)]
 pub(crate) use parts::GRANT_PARTS_MAX;
 pub(crate) use parts::{
     GrantPart, GrantParts, GrantPartsError, WindowPart, WindowParts, WindowRange,
 };
-
 pub(crate) use refusal::{FixedSetting, Refusal, UNAUTHENTICATED};
-
-pub use state::TokenHash;
 pub(crate) use state::{
-    Credential, KnownNode, NameShare, NodeInfo, Position, RestoreStep, RestoreSteps, Session,
-    StoredReply, StoredResult, TableHeader, Token, TokenChange, TokenId, Tokens,
+    Credential, KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, KnownNode, NameShare, NodeInfo, Position,
+    Reservable, RestoreStep, RestoreSteps, Session, StoredReply, StoredResult, TableHeader, Token,
+    TokenChange, TokenId, Tokens,
 };
-pub(crate) use state::{KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, Reservable};
-pub use state::{Sequence, Skip, Table};
+pub use state::{Sequence, Skip, Table, TokenHash};
 pub(crate) use state_hash::StateHash;
-
 pub(crate) use window::{Reservation, Window};
 
 /// Helpers for tests that build and apply batches.

@@ -9,8 +9,8 @@
 
 pub(super) mod raise;
 mod reader;
-pub(crate) mod restore;
-pub(crate) mod salvage;
+pub(super) mod restore;
+pub(super) mod salvage;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

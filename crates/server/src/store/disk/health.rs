@@ -5,7 +5,7 @@
 //! blocked.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -130,7 +130,7 @@ struct TimerState {
 impl IoTimer {
     /// Marks the start of a disk operation. Dropping the guard marks its end.
     pub(super) fn start(&self) -> IoGuard<'_> {
-        self.timer_state().since = Some(Instant::now());
+        self.0.timer_state.lock().ignore_poison().since = Some(Instant::now());
         IoGuard(self)
     }
 
@@ -146,16 +146,13 @@ impl IoTimer {
 
     /// Returns how long the current operation has been pending, if there is one.
     fn elapsed(&self) -> Option<Duration> {
-        self.timer_state().since.map(|since| since.elapsed())
+        let timer_state = self.0.timer_state.lock().ignore_poison();
+        timer_state.since.map(|since| since.elapsed())
     }
 
     /// Returns and resets the longest operation time since the previous call.
     fn take_longest(&self) -> Duration {
-        std::mem::take(&mut self.timer_state().longest)
-    }
-
-    fn timer_state(&self) -> MutexGuard<'_, TimerState> {
-        self.0.timer_state.lock().ignore_poison()
+        std::mem::take(&mut self.0.timer_state.lock().ignore_poison().longest)
     }
 }
 
@@ -165,7 +162,7 @@ pub(crate) struct IoGuard<'a>(&'a IoTimer);
 
 impl Drop for IoGuard<'_> {
     fn drop(&mut self) {
-        let mut timer_state = self.0.timer_state();
+        let mut timer_state = self.0.0.timer_state.lock().ignore_poison();
         let Some(since) = timer_state.since.take() else {
             return;
         };
@@ -322,7 +319,8 @@ mod tests {
         let mut watch = DiskWatch::new(disk, Weak::new());
         let takes = |seconds| {
             let io_guard = timer.start();
-            timer.timer_state().since = Instant::now().checked_sub(Duration::from_secs(seconds));
+            timer.0.timer_state.lock().ignore_poison().since =
+                Instant::now().checked_sub(Duration::from_secs(seconds));
             drop(io_guard);
         };
 

@@ -1,4 +1,5 @@
-//! The data directory and the disk below it: locking, identity, durable files, free space and health.
+//! The data directory and the disk below it: locking, identity, durable files, free space and
+//! health.
 
 pub(super) mod bootstrap_state;
 pub(super) mod digest;

@@ -62,10 +62,10 @@ pub fn inspect(path: &Path) -> Result<Inspection, InspectError> {
     let (_copy, paths) = with_private_database(path)?;
     let parts = Arc::new(Mutex::new(Parts::default()));
     let startup_error = run_startup_check(path, &paths, &parts).err();
-    if !Parts::lock(&parts).database_opened && paths.database.exists() {
+    if !parts.lock().ignore_poison().database_opened && paths.database.exists() {
         read_without_check(&paths, &parts);
     }
-    let found = std::mem::take(&mut *Parts::lock(&parts));
+    let found = std::mem::take(&mut *parts.lock().ignore_poison());
     let inspection = found.into_inspection(path, &paths, startup_error);
     // A node that started in the meantime may have changed the files while they were read.
     directory::check_unused(path)?;
@@ -185,17 +185,17 @@ fn read_without_check(paths: &Paths, parts: &Arc<Mutex<Parts>>) {
         },
     );
     if let Err(error) = result {
-        Parts::lock(parts).unreadable("log", error);
+        parts.lock().ignore_poison().unreadable("log", error);
     }
 }
 
 /// Reads the vote and the log into `parts`. Each result is stored immediately, because a later read
 /// may panic.
 fn read_database(database: &Database, parts: &Mutex<Parts>) {
-    Parts::lock(parts).database_opened = true;
+    parts.lock().ignore_poison().database_opened = true;
     match database.meta::<VoteFormat>(MetaKey::Vote) {
-        Ok(vote) => Parts::lock(parts).vote = vote.map(Into::into),
-        Err(error) => Parts::lock(parts).unreadable("vote", error),
+        Ok(vote) => parts.lock().ignore_poison().vote = vote.map(Into::into),
+        Err(error) => parts.lock().ignore_poison().unreadable("vote", error),
     }
     let mut log = LogView::default();
     for (key, target) in [
@@ -204,10 +204,10 @@ fn read_database(database: &Database, parts: &Mutex<Parts>) {
     ] {
         match database.meta::<LogIdFormat>(key) {
             Ok(found) => *target = found.map(|found| entry(found.into())),
-            Err(error) => Parts::lock(parts).unreadable("log", error),
+            Err(error) => parts.lock().ignore_poison().unreadable("log", error),
         }
     }
-    Parts::lock(parts).log = Some(log);
+    parts.lock().ignore_poison().log = Some(log);
     let first = log
         .purged
         .map_or(0, |purged| purged.index.saturating_add(1));
@@ -218,14 +218,14 @@ fn read_database(database: &Database, parts: &Mutex<Parts>) {
                 log.first = log.first.or(at);
                 log.last = at;
                 log.records += 1;
-                Parts::lock(parts).log = Some(log);
+                parts.lock().ignore_poison().log = Some(log);
             }
             Err(error) => {
                 let is_one_record = matches!(
                     error,
                     StoreError::RecordCorrupt { .. } | StoreError::NewerVersion { .. }
                 );
-                Parts::lock(parts).unreadable("log", error);
+                parts.lock().ignore_poison().unreadable("log", error);
                 if !is_one_record {
                     break;
                 }
@@ -245,10 +245,6 @@ struct Parts {
 }
 
 impl Parts {
-    fn lock(parts: &Mutex<Self>) -> std::sync::MutexGuard<'_, Self> {
-        parts.lock().ignore_poison()
-    }
-
     /// Records that a part is unreadable. Keeps only the first error for each part.
     fn unreadable(&mut self, part: &'static str, error: StoreError) {
         if !self.unreadable.iter().any(|(known, _)| *known == part) {

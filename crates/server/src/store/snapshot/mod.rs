@@ -3,6 +3,9 @@
 //!
 //! The current snapshot is only ever replaced by a newer one (I7, the snapshot never regresses).
 //! The old file is released only after the superblock durably references the new one.
+//!
+//! `file` manages the snapshot files, and `receiver` accepts one from the leader. `format` and
+//! `header` define the bytes, and `legacy` reads versions 1 to 3.
 
 pub(super) mod file;
 pub(super) mod format;
@@ -11,7 +14,7 @@ mod legacy;
 pub(super) mod receiver;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use highwater_common::sync::IgnorePoison as _;
 use openraft::RaftSnapshotBuilder;
@@ -112,7 +115,7 @@ impl SnapshotManager {
             .await
             .map_err(|_closed| writer_stopped())?;
         reply.await.map_err(|_closed| writer_stopped())??;
-        let before = self.current.lock().replace(file.clone());
+        let before = self.current.0.lock().ignore_poison().replace(file.clone());
         if let Some(before) = before {
             before.release();
             // Dropping the last handle deletes the file, which takes milliseconds if it is large.
@@ -129,21 +132,18 @@ pub(crate) struct CurrentSnapshot(Arc<Mutex<Option<SnapshotFile>>>);
 impl CurrentSnapshot {
     /// Returns the snapshot's last log id.
     pub(super) fn last(&self) -> Option<LogId> {
-        self.lock().as_ref().and_then(|file| file.name().last())
+        let file = self.0.lock().ignore_poison();
+        file.as_ref().and_then(|file| file.name().last())
     }
 
     /// Returns the snapshot's size in bytes, or 0 if there is none.
     pub(super) fn length(&self) -> u64 {
-        self.lock().as_ref().map_or(0, SnapshotFile::length)
+        let file = self.0.lock().ignore_poison();
+        file.as_ref().map_or(0, SnapshotFile::length)
     }
 
     pub(super) fn file(&self) -> Option<SnapshotFile> {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<SnapshotFile>> {
-        // No code panics while holding this lock.
-        self.0.lock().ignore_poison()
+        self.0.lock().ignore_poison().clone()
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) mod usage_rate;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use futures::{Stream, StreamExt as _};
 use highwater_common::sequence::SequenceName;
@@ -128,30 +128,21 @@ impl TableReader {
 
     /// Returns the recent state hashes, each with its log index.
     pub(crate) fn state_hashes(&self) -> Vec<(u64, StateHash)> {
-        self.lock_state_hashes().iter().copied().collect()
+        let state_hashes = self.state_hashes.lock().ignore_poison();
+        state_hashes.iter().copied().collect()
     }
 
     fn record_state_hash(&self, index: u64, hash: StateHash) {
-        let mut state_hashes = self.lock_state_hashes();
+        let mut state_hashes = self.state_hashes.lock().ignore_poison();
         if STATE_HASHES_MAX <= state_hashes.len() {
             state_hashes.pop_front();
         }
         state_hashes.push_back((index, hash));
     }
 
-    fn lock_state_hashes(&self) -> MutexGuard<'_, VecDeque<(u64, StateHash)>> {
-        // No code panics while holding this lock.
-        self.state_hashes.lock().ignore_poison()
-    }
-
     /// Returns how far marks were raised without granting values.
     pub(super) fn skipped_values(&self) -> SkippedValues {
-        self.lock_skipped_values().clone()
-    }
-
-    fn lock_skipped_values(&self) -> MutexGuard<'_, SkippedValues> {
-        // No code panics while holding this lock.
-        self.skipped_values.lock().ignore_poison()
+        self.skipped_values.lock().ignore_poison().clone()
     }
 
     #[cfg(test)]
@@ -236,7 +227,8 @@ impl StateMachine {
             }
             for (name, mark) in skipping.into_iter().zip(marks) {
                 if let Some(sequence) = state.table.get(&name) {
-                    self.shared.lock_skipped_values().add(name, &sequence, mark);
+                    let mut skipped_values = self.shared.skipped_values.lock().ignore_poison();
+                    skipped_values.add(name, &sequence, mark);
                 }
             }
             if index.is_multiple_of(STATE_HASH_INTERVAL) {

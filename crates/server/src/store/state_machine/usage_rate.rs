@@ -8,7 +8,7 @@
 //! A sample holds only names and marks. Keeping a clone of the table instead would force the state
 //! machine to copy every part that it changes, and both copies would stay in memory.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use highwater_common::sequence::SequenceName;
@@ -135,12 +135,12 @@ impl RateTracker {
                 self.tables.skipped_values(),
                 self.tables.table(),
             );
-            let last = self.lock().last.clone();
+            let last = self.samples.lock().ignore_poison().last.clone();
             // Sample in the background, because a large table is slow to scan. If no thread is
             // available, the next sample covers both intervals.
             let sampling = host::in_background("pace", move || sample(at, &table, &skipped, last));
             if let Ok(sample) = sampling.await {
-                self.lock().push(sample);
+                self.samples.lock().ignore_poison().push(sample);
             }
             sleep(INTERVAL).await;
         }
@@ -168,7 +168,7 @@ impl RateTracker {
     /// Call this after reading the table that the rates will be applied to, so that they account
     /// for every advance in that table.
     pub(crate) fn rates(&self) -> Option<Rates> {
-        let then = self.lock().oldest()?;
+        let then = self.samples.lock().ignore_poison().oldest()?;
         let window = then.at.elapsed();
         (WINDOW_MIN <= window).then(|| Rates {
             baseline: then,
@@ -179,13 +179,8 @@ impl RateTracker {
 
     /// Returns the usage spikes found by the latest sample.
     pub(crate) fn spikes(&self) -> Arc<[UsageSpike]> {
-        let last = self.lock().last.clone();
+        let last = self.samples.lock().ignore_poison().last.clone();
         last.map_or_else(Arc::default, |last| last.spikes)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Samples> {
-        // No code panics while holding this lock.
-        self.samples.lock().ignore_poison()
     }
 }
 

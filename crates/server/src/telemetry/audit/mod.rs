@@ -3,6 +3,8 @@
 //!
 //! Recording an event never blocks. If the disk cannot keep up, events are dropped and a later line
 //! reports how many.
+//!
+//! `grants` is the grant log. Both logs use `queue` and `file`.
 
 mod event;
 mod file;
