@@ -130,6 +130,12 @@ impl ProblemCode {
         }
     }
 
+    /// Returns true if the node cannot serve the request now, but a retry may succeed.
+    #[doc(hidden)]
+    pub fn is_unavailable(self) -> bool {
+        self.status() == StatusCode::SERVICE_UNAVAILABLE
+    }
+
     /// Builds an error body with this code.
     pub fn problem(self, detail: String, hint: &str) -> Problem {
         let name = self.name();

@@ -1,4 +1,14 @@
-//! Client protocols. A front end parses a request, calls the service layer and encodes the result.
+//! Client protocols. A front end parses a request, calls [`crate::service`] and encodes the result.
+//! It has no other way to lease or to write.
+//!
+//! `http` describes the path of a lease from the socket to the service. `net` holds the connection
+//! handling that does not depend on a protocol.
+//!
+//! Every front end must:
+//! - Count its connections against the node's shared `net::connections::Connections`.
+//! - Call `ServiceHandle::authenticate` for every request, with the connection's `ConnectionSlot`.
+//! - Call `ServiceHandle::record_refusal` once for every error that it sends.
+//! - Keep "not applied" distinct from "unknown outcome" in its errors (I5).
 
 pub(crate) mod http;
 pub(crate) mod net;

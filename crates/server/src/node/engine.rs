@@ -1,33 +1,64 @@
 //! Starts the tasks behind a node's listeners and connects them.
 //!
-//! [`Engine::start`] spawns the batcher, the proposer, the tasks for cached sequences, Raft and the
-//! maintenance tasks. It returns the [`Service`] that the API calls. A write flows from the service
-//! through the batcher and the leader's proposer into Raft.
+//! [`Engine::start`] builds Raft on an open store, and spawns the batcher, the proposer, the tasks
+//! for cached sequences and the maintenance tasks. It returns the [`Service`] that the front ends
+//! call. A real node and a simulated one both start through it.
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::batcher::{Batcher, Relay};
-use crate::config::AutoCreate;
-use crate::consensus::{Consensus, Inbound, InitialMembers, Proposer};
-use crate::frontend::http::{Backups, HeadroomMonitor, KeyShares, NameGate, Quotas, Service};
-use crate::store::{FormationRecord, RateTracker, SnapshotInbox};
+use crate::config::{AutoCreate, Exposure, SnapshotInterval, Timing};
+use crate::consensus::{
+    BootInfo, Consensus, ConsensusError, DurablePosition, Inbound, InitialMembers, LocalNode,
+    Peers, Proposer, Retention,
+};
+use crate::security::PeerAuth;
+use crate::service::headroom::HeadroomMonitor;
+use crate::service::quota::Quotas;
+use crate::service::{Components, Service};
+use crate::store::{
+    Disk, FailureReceiver, FormationRecord, LogSize, LogStore, RateTracker, SnapshotInbox,
+    StateMachine, Store, StoreClosed, TableReader,
+};
 use crate::tasks::Tasks;
 use crate::telemetry::audit::{Audit, GrantLog};
 use crate::telemetry::events::Events;
+use crate::telemetry::metrics::Metrics;
 use crate::types::{Incarnation, LogId};
 
-/// A Raft instance that is built but not yet running, with everything needed to start the node's
-/// tasks.
+/// The parts of an open store that the engine takes over.
+pub(crate) struct EngineStore {
+    raft: (LogStore, StateMachine, TableReader, LogSize, Disk),
+    snapshots: SnapshotInbox,
+    position: DurablePosition,
+    last_log_id: Option<LogId>,
+}
+
+impl EngineStore {
+    /// Splits a store. The caller keeps its failure and close signals, which it needs even if the
+    /// start fails or is cancelled.
+    pub(crate) fn split(store: Store, disk: Disk) -> (Self, FailureReceiver, StoreClosed) {
+        let parts = Self {
+            raft: (store.log, store.machine, store.tables, store.log_size, disk),
+            snapshots: store.snapshots,
+            position: DurablePosition::new(store.vote, store.last_log_id),
+            last_log_id: store.last_log_id,
+        };
+        (parts, store.failed, store.closed)
+    }
+}
+
+/// Everything besides the store that is needed to start a node's tasks.
 pub(crate) struct Engine {
-    pub(crate) consensus: Consensus,
     pub(crate) plan: InitialMembers,
     pub(crate) record: FormationRecord,
     pub(crate) incarnation: Incarnation,
-    /// Receives snapshots from the leader.
-    pub(crate) snapshots: SnapshotInbox,
-    /// The last log entry in the store at startup.
-    pub(crate) last_log_id_at_start: Option<LogId>,
+    pub(crate) exposure: Exposure,
+    pub(crate) peer_auth: PeerAuth,
+    pub(crate) timing: Timing,
+    pub(crate) snapshot_interval: SnapshotInterval,
+    pub(crate) metrics: Metrics,
     pub(crate) auto_create: AutoCreate,
     pub(crate) quotas: Quotas,
     /// Cancelled when a graceful shutdown begins.
@@ -42,9 +73,38 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Starts all tasks and returns the service. Peer requests are served from before Raft starts.
-    pub(crate) fn start(self, inbound: &watch::Sender<Option<Inbound>>) -> Service {
-        let consensus = &self.consensus;
+    /// Builds Raft and starts all tasks.
+    pub(crate) async fn start(
+        self,
+        store: EngineStore,
+        inbound: &watch::Sender<Option<Inbound>>,
+    ) -> Result<(Consensus, Service), ConsensusError> {
+        let local = LocalNode {
+            cluster: self.record.cluster,
+            node: self.record.node,
+            incarnation: self.incarnation,
+            boot_info: BootInfo {
+                process: rand::random(),
+                position: store.position,
+            },
+            exposure: self.exposure,
+        };
+        let (timing, metrics) = (self.timing, self.metrics.clone());
+        let peers = Peers::new(local, timing, self.tasks.clone(), self.peer_auth.clone());
+        let retention = Retention::from_interval(self.snapshot_interval);
+        let consensus = Consensus::build(store.raft, peers, timing, retention, metrics).await?;
+        let service = self.spawn_tasks(&consensus, store.snapshots, store.last_log_id, inbound);
+        Ok((consensus, service))
+    }
+
+    /// Spawns all tasks. Peer requests are served from before Raft starts.
+    fn spawn_tasks(
+        self,
+        consensus: &Consensus,
+        snapshots: SnapshotInbox,
+        last_log_id: Option<LogId>,
+        inbound: &watch::Sender<Option<Inbound>>,
+    ) -> Service {
         let (proposals, queue) = Proposer::queue();
         self.tasks
             .spawn(Proposer::new(consensus.clone(), queue).run());
@@ -58,40 +118,38 @@ impl Engine {
 
         inbound.send_replace(Some(Inbound::new(
             consensus.clone(),
-            self.snapshots.clone(),
+            snapshots,
             proposals,
             self.record.clone(),
         )));
         consensus.run();
-        self.spawn_maintenance_tasks();
-        let recovered = self.watch_recovery();
+        self.spawn_maintenance_tasks(consensus, last_log_id);
+        let recovered = self.watch_recovery(consensus.clone(), last_log_id);
         let rate_tracker = RateTracker::new(consensus.tables().clone());
         self.tasks
             .spawn(rate_tracker.clone().run(recovered.clone()));
         let headroom_monitor = HeadroomMonitor::new(consensus.clone(), rate_tracker.clone());
         self.tasks
             .spawn(headroom_monitor.clone().run_warnings(self.events.clone()));
-        Service {
+        Service::new(Components {
             batcher: handle,
             cached,
-            consensus: self.consensus,
+            consensus: consensus.clone(),
             cluster: self.record.cluster,
-            cluster_text: self.record.cluster.to_string(),
-            auto_create: self.auto_create,
-            names: NameGate::default(),
-            grant_log: self.grant_log,
-            quotas: self.quotas,
-            key_shares: KeyShares::new(),
-            stopping: self.stopping,
             headroom_monitor,
-            backups: Backups::new(rate_tracker),
+            rate_tracker,
+            quotas: self.quotas,
+            metrics: self.metrics,
+            grant_log: self.grant_log,
+            auto_create: self.auto_create,
+            stopping: self.stopping,
             recovered,
-        }
+        })
     }
 
     /// Spawns the maintenance tasks, which run for the life of the node.
-    fn spawn_maintenance_tasks(&self) {
-        let (consensus, tasks) = (&self.consensus, &self.tasks);
+    fn spawn_maintenance_tasks(&self, consensus: &Consensus, last_log_id: Option<LogId>) {
+        let tasks = &self.tasks;
         tasks.spawn(consensus.clone().maintain_peer_connections());
         tasks.spawn(consensus.recent().clone().run());
         tasks.spawn(consensus.clone().trigger_snapshots_by_size());
@@ -100,21 +158,20 @@ impl Engine {
         tasks.spawn(consensus.clone().transfer_on_disk_fault());
         tasks.spawn(consensus.clone().run_reconciler());
         let sinks = (self.audit.clone(), self.events.clone());
-        tasks.spawn(
-            consensus
-                .clone()
-                .emit_leader_events(sinks, self.last_log_id_at_start),
-        );
+        tasks.spawn(consensus.clone().emit_leader_events(sinks, last_log_id));
         tasks.spawn(consensus.clone().emit_peer_events(self.events.clone()));
         if let Some(own) = self.plan.own_member(self.incarnation) {
             tasks.spawn(consensus.clone().announce(own));
         }
     }
 
-    fn watch_recovery(&self) -> watch::Receiver<bool> {
+    fn watch_recovery(
+        &self,
+        consensus: Consensus,
+        started_with: Option<LogId>,
+    ) -> watch::Receiver<bool> {
         let (recovered, receiver) = watch::channel(false);
-        let (consensus, plan) = (self.consensus.clone(), self.plan.clone());
-        let started_with = self.last_log_id_at_start;
+        let plan = self.plan.clone();
         self.tasks.spawn(async move {
             // This fails only if Raft has stopped, and then the process exits.
             if consensus.wait_for_recovery(started_with).await.is_ok() {

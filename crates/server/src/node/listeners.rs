@@ -1,4 +1,4 @@
-//! Starts the servers on a node's bound sockets, and creates its connections to peers.
+//! Starts the servers on a node's bound sockets.
 //!
 //! Client and admin connections go to the HTTP API, which is where a lease enters the node. Peer
 //! connections go to the consensus layer.
@@ -10,10 +10,12 @@ use tokio::sync::watch;
 use super::sockets::BoundSocket;
 use super::{Node, ServerError};
 use crate::config::ClusterMode;
-use crate::consensus::{BootInfo, Inbound, InitialMembers, Listener, LocalNode, Peers};
+use crate::consensus::{Inbound, InitialMembers, Listener};
 use crate::cross_site::BrowserPolicy;
-use crate::frontend::http::{self, Api, Audience, Authenticator, Middleware};
-use crate::store::{FormationRecord, Identity};
+use crate::frontend::http::{self, Api, Audience, Middleware};
+use crate::frontend::net::connections::Connections;
+use crate::service::ServiceHandle;
+use crate::store::Identity;
 
 /// The connection limit of the admin listener. It is separate, so that clients cannot lock out
 /// operators and monitoring.
@@ -50,38 +52,36 @@ impl Node {
     /// Starts serving the API. This happens before the service exists, so early requests get a
     /// `starting` error.
     pub(super) fn serve_api(&self) -> Result<(), ServerError> {
-        let api = Api::new(
+        let handle = ServiceHandle::new(
             Arc::clone(&self.id),
             self.service.subscribe(),
             self.metrics.clone(),
-            Authenticator::new(self.admin_token.as_ref()),
-            self.events.clone(),
+            self.admin_token.as_ref(),
         );
-        self.tasks.spawn(api.clone().replicate_token_uses());
+        self.tasks.spawn(handle.clone().replicate_token_uses());
+        let api = Api::new(handle, self.events.clone());
+        let clients = Connections::with_limit(self.connections_max);
         let Some(admin) = &self.sockets.admin else {
-            return self.serve_http(
-                &self.sockets.api,
-                api.middleware(Audience::All),
-                self.connections_max,
-            );
+            return self.serve_http(&self.sockets.api, api.middleware(Audience::All), clients);
         };
         let workers = api.clone().middleware(Audience::Workers);
-        self.serve_http(&self.sockets.api, workers, self.connections_max)?;
-        self.serve_http(admin, api.middleware(Audience::All), ADMIN_CONNECTIONS_MAX)
+        self.serve_http(&self.sockets.api, workers, clients)?;
+        let operators = Connections::with_limit(ADMIN_CONNECTIONS_MAX);
+        self.serve_http(admin, api.middleware(Audience::All), operators)
     }
 
     fn serve_http(
         &self,
         socket: &BoundSocket,
-        front: Middleware,
-        connections_max: usize,
+        middleware: Middleware,
+        connections: Connections,
     ) -> Result<(), ServerError> {
         let listener = socket.listener()?;
-        let front = front.with_audit(self.audit.clone());
-        let front = front.with_browsers(self.browser_policy());
+        let middleware = middleware.with_logs(self.audit.clone(), &self.grant_log);
+        let middleware = middleware.with_browsers(self.browser_policy());
         let (http, tls) = (self.http.clone(), self.tls.clone());
         self.api_tasks.spawn(async move {
-            let served = http::serve(listener, front, http, connections_max, tls);
+            let served = http::serve(listener, middleware, http, connections, tls);
             if let Err(error) = served.await {
                 tracing::error!(%error, "the API's listener ended");
             }
@@ -106,18 +106,5 @@ impl Node {
                 .collect(),
             has_tls: self.tls.is_some(),
         }
-    }
-
-    /// Creates the pool of connections to the other nodes.
-    pub(super) fn peers(&self, record: &FormationRecord, boot_info: BootInfo) -> Peers {
-        let local = LocalNode {
-            cluster: record.cluster,
-            node: record.node,
-            incarnation: self.dir.identity().incarnation,
-            boot_info,
-            exposure: self.sockets.exposure(),
-        };
-        let (timing, tasks) = (self.config.timing, self.tasks.clone());
-        Peers::new(local, timing, tasks, self.peer_auth.clone())
     }
 }

@@ -1,17 +1,5 @@
 //! A Highwater node: its components, and the order in which they start and stop.
 //!
-//! A lease passes through these modules:
-//!
-//! - `api` accepts the connection, authenticates and parses the request, and turns it into a
-//!   command.
-//! - `batcher` collects commands into batches, and delivers each batch to the leader.
-//! - `consensus` proposes the batches as a Raft entry, and replicates the entry to a quorum.
-//! - `store` makes the entry durable. Once it is committed, the store applies it to the table,
-//!   which computes the grant.
-//!
-//! The outcome returns along the same path. A lease of a cached sequence is normally served from a
-//! window in the leader's memory, and only the window's reservation goes through the log.
-//!
 //! [`run`] starts the listeners first, then the store, Raft and the service. At shutdown it drains
 //! client requests before it stops Raft and closes the store.
 
@@ -23,6 +11,8 @@ mod open_files;
 mod sockets;
 mod start_mode;
 mod supervisor;
+#[cfg(test)]
+mod tests;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -34,14 +24,13 @@ use futures::future::{BoxFuture, Either, select};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::engine::Engine;
+use self::engine::{Engine, EngineStore};
 pub use self::error::ServerError;
 use self::start_mode::StartMode;
 use crate::config::{Config, ConfigError};
-use crate::consensus::{
-    BootInfo, Consensus, DurablePosition, ForeignDials, InitialMembers, Retention,
-};
-use crate::frontend::http::{Quotas, Service};
+use crate::consensus::{Consensus, ForeignDials, InitialMembers};
+use crate::service::Service;
+use crate::service::quota::Quotas;
 use crate::telemetry::audit::{Audit, GrantLog};
 use highwater_common::secrets::{self, TokenSecret};
 
@@ -240,29 +229,31 @@ impl Node {
         self.report_started(plan.node, &record);
         let (disk, disk_watch) = store.disk(space, self.config.disk_free_min.bytes());
         self.tasks.spawn(disk_watch.run(self.events.clone()));
-        self.failed = Some(store.failed);
-        self.closed = Some(store.closed);
-        let boot_info = BootInfo {
-            process: rand::random(),
-            position: DurablePosition::new(store.vote, store.last_log_id),
-        };
-        let consensus = Consensus::build(
-            (store.log, store.machine, store.tables, store.log_size, disk),
-            self.peers(&record, boot_info),
-            self.config.timing,
-            Retention::from_interval(self.config.snapshot_interval),
-            self.metrics.clone(),
-        )
-        .await
-        .map_err(|error| ServerError::raft(error, self.failed.as_mut(), self.dir.path()))?;
+        let (store, failed, closed) = EngineStore::split(store, disk);
+        self.failed = Some(failed);
+        self.closed = Some(closed);
+        let started = self
+            .engine(plan.clone(), record)
+            .start(store, &inbound)
+            .await;
+        let (consensus, service) = started
+            .map_err(|error| ServerError::raft(error, self.failed.as_mut(), self.dir.path()))?;
+        let service = Arc::new(service);
+        self.check_join_before_serving(&consensus).await?;
+        self.service.send_replace(Some(service));
+        Ok((consensus, plan))
+    }
 
-        let engine = Engine {
-            consensus: consensus.clone(),
-            plan: plan.clone(),
+    fn engine(&self, plan: InitialMembers, record: FormationRecord) -> Engine {
+        Engine {
+            plan,
             record,
             incarnation: self.dir.identity().incarnation,
-            snapshots: store.snapshots,
-            last_log_id_at_start: store.last_log_id,
+            exposure: self.sockets.exposure(),
+            peer_auth: self.peer_auth.clone(),
+            timing: self.config.timing,
+            snapshot_interval: self.config.snapshot_interval,
+            metrics: self.metrics.clone(),
             auto_create: self.config.auto_create,
             quotas: Quotas::new(&self.config.quotas),
             stopping: self.stopping.clone(),
@@ -270,11 +261,7 @@ impl Node {
             audit: self.audit.clone(),
             events: self.events.clone(),
             grant_log: self.grant_log.clone(),
-        };
-        let service = Arc::new(engine.start(&inbound));
-        self.check_join_before_serving(&consensus).await?;
-        self.service.send_replace(Some(service));
-        Ok((consensus, plan))
+        }
     }
 
     /// Initializes the first membership of a new cluster, then waits for a fatal error. Examples

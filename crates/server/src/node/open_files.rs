@@ -6,7 +6,7 @@
 use rustix::process::{Resource, getrlimit};
 
 use super::ServerError;
-use crate::frontend::http::CONNECTIONS_MAX;
+use crate::frontend::net::connections::CONNECTIONS_MAX;
 
 /// The file descriptors reserved for everything except API connections: up to 192 inbound peer
 /// connections and handshakes, 4 connections to each of 8 peers, and the files of the store and its

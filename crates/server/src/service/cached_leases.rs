@@ -14,13 +14,10 @@ use highwater_common::sequence::{Range, RangeCount, SequenceName};
 use highwater_common::wire::ProblemOutcome;
 use tokio::time::Instant;
 
-use super::auth::Caller;
 use super::name_gate::uncounted_names;
+use super::{Caller, RequestContext, Service, ServiceError};
 use crate::batcher::{Committed, SubmitError};
 use crate::consensus::CachedReply;
-use crate::frontend::http::Service;
-use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::RequestContext;
 use crate::table::{
     Command, EntryId, GrantPart, GrantParts, Outcome, Refusal, RequestKey, Reservable, Table,
     WindowPart, WindowParts, WindowRange,
@@ -50,13 +47,12 @@ struct Claim {
 
 impl Service {
     /// Grants a set of leases of which at least one is for a cached sequence.
-    pub(crate) async fn lease_from_windows(
+    pub(super) async fn lease_from_windows(
         &self,
-        caller: Option<&Caller>,
         key: Option<RequestKey>,
         parts: &GrantParts,
-        context: RequestContext,
-    ) -> Result<Committed, ApiError> {
+        context: RequestContext<'_>,
+    ) -> Result<Committed, ServiceError> {
         let create = self.settings_to_create();
         let command = |parts| Command::GrantFromWindows { key, parts, create };
         let tables = self.consensus.tables();
@@ -64,7 +60,8 @@ impl Service {
             Some(claims) => claims,
             None => {
                 let dry_run = |table: &Table| {
-                    let best_case = command(table.best_case(parts)).with_token(context.token);
+                    let best_case =
+                        command(table.best_case(parts)).with_token(context.caller.token());
                     self.claims_or_outcome(table, &best_case, parts)
                 };
                 let local = dry_run(&tables.table());
@@ -80,7 +77,7 @@ impl Service {
             }
         };
         let committed = loop {
-            if let Err(error) = self.charge_failed_claims(caller, &mut claims) {
+            if let Err(error) = self.charge_failed_claims(context.caller, &mut claims) {
                 break Err(error);
             }
             if let Err(error) = self.take_claims(&mut claims, context.deadline).await {
@@ -151,13 +148,13 @@ impl Service {
     /// through the log, with a command that can neither grant values nor close a window.
     async fn replay_or(
         &self,
-        error: ApiError,
+        error: ServiceError,
         key: Option<RequestKey>,
         parts: &GrantParts,
-        context: RequestContext,
-    ) -> Result<Committed, ApiError> {
+        context: RequestContext<'_>,
+    ) -> Result<Committed, ServiceError> {
         // Of the errors from `take_claims`, only the leader's rejections carry a position.
-        let (Some(_), ApiError::At { .. }) = (key, &error) else {
+        let (Some(_), ServiceError::At { .. }) = (key, &error) else {
             return Err(error);
         };
         let Some(range) = Range::starting_at(0, RangeCount::ONE, NonZeroU64::MIN) else {
@@ -181,7 +178,11 @@ impl Service {
 
     /// Takes values for each claim that has none. Claims that may fail go first, so that their
     /// failure wastes no other values.
-    async fn take_claims(&self, claims: &mut [Claim], deadline: Instant) -> Result<(), ApiError> {
+    async fn take_claims(
+        &self,
+        claims: &mut [Claim],
+        deadline: Instant,
+    ) -> Result<(), ServiceError> {
         let is_open = |claim: &&mut Claim| claim.taken.is_none() && !claim.skips_window;
         let open = claims.iter_mut().filter(is_open);
         let (mut first, mut rest): (Vec<_>, Vec<_>) = open.partition(|claim| claim.may_fail);
@@ -198,7 +199,7 @@ impl Service {
         &self,
         claims: &mut [&mut Claim],
         deadline: Instant,
-    ) -> Result<(), ApiError> {
+    ) -> Result<(), ServiceError> {
         let totals = claims.iter().map(|claim| claim.total.clone()).collect();
         let replies = self.cached.take(totals, deadline).await;
         let mut result = Ok(());
@@ -215,17 +216,16 @@ impl Service {
     /// another try instead.
     fn charge_failed_claims(
         &self,
-        caller: Option<&Caller>,
+        caller: &Caller,
         claims: &mut [Claim],
-    ) -> Result<(), ApiError> {
+    ) -> Result<(), ServiceError> {
         for claim in claims {
             if claim.taken.is_some() || claim.skips_window || 0 < claim.tries_left {
                 continue;
             }
             let name = &claim.total.sequence;
             let pay = |values| {
-                caller.is_none_or(|caller| caller.charge_discarded(values))
-                    && self.quotas.charge_discarded(name, values)
+                caller.charge_discarded(values) && self.quotas.charge_discarded(name, values)
             };
             let (sequence, reservable) = self
                 .consensus
@@ -238,7 +238,7 @@ impl Service {
             } else if pay(claim.total.count.get().into()) {
                 claim.tries_left = 1;
             } else {
-                return Err(ApiError::Refused(Refusal::WindowClosed));
+                return Err(ServiceError::Refused(Refusal::WindowClosed));
             }
         }
         Ok(())
@@ -247,12 +247,12 @@ impl Service {
     fn discard<'a>(&self, claims: impl Iterator<Item = &'a mut Claim>) {
         let taken = claims.filter_map(|claim| claim.taken.take());
         let values = taken.map(|taken| taken.range.count()).sum();
-        self.consensus.metrics().windows.lost(Loss::Refused, values);
+        self.metrics.windows.lost(Loss::Refused, values);
     }
 }
 
 impl Claim {
-    fn record(&mut self, reply: CachedReply) -> Result<(), ApiError> {
+    fn record(&mut self, reply: CachedReply) -> Result<(), ServiceError> {
         match reply {
             CachedReply::Granted(grant, entry) => {
                 let (index, range) = (entry.index, grant.range);
@@ -262,7 +262,7 @@ impl Claim {
             CachedReply::NotCached => self.skips_window = true,
             CachedReply::Refused(refusal) => {
                 let position = self.leases.first().map(|(position, _)| *position);
-                return Err(ApiError::Refused(refusal).at(position));
+                return Err(ServiceError::Refused(refusal).at(position));
             }
             CachedReply::DiskFull => return Err(SubmitError::DiskFull.into()),
             CachedReply::NotTaken | CachedReply::Unconfirmed => {
@@ -338,7 +338,7 @@ fn with_taken(parts: &GrantParts, claims: &[Claim]) -> WindowParts {
 /// Returns the sequence whose window closed after its values were taken and before the command was
 /// applied.
 fn closed_sequence<'a>(
-    committed: &Result<Committed, ApiError>,
+    committed: &Result<Committed, ServiceError>,
     parts: &'a GrantParts,
 ) -> Option<&'a SequenceName> {
     let Outcome::RefusedAt {
@@ -352,7 +352,7 @@ fn closed_sequence<'a>(
 }
 
 /// Returns true if the command certainly granted nothing.
-fn grants_nothing(committed: &Result<Committed, ApiError>) -> bool {
+fn grants_nothing(committed: &Result<Committed, ServiceError>) -> bool {
     match committed {
         Ok(committed) => !matches!(committed.outcome, Outcome::GrantedAll { .. }),
         Err(error) => error.outcome() == ProblemOutcome::NotApplied,

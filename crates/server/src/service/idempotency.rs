@@ -1,60 +1,42 @@
-//! Idempotency keys from the `Idempotency-Key` header (draft-ietf-httpapi-idempotency-key-header).
+//! Idempotency keys, which identify the retries of one request.
 //!
 //! A key is hashed together with its token and request into a `RequestKey`. That hash is stored in
 //! the log and in snapshots, so its input format must not change.
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use axum::response::Response;
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{IdempotencyKey, KEY_HEADER, REPLAYED_HEADER};
-use smol_str::SmolStr;
+use highwater_common::wire::IdempotencyKey;
 
-use crate::frontend::http::error::ApiError;
+use super::Caller;
 use crate::table::{GrantParts, RequestKey};
 
-/// The request header that identifies retries of one request.
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(KEY_HEADER);
-/// The response header that marks a replayed response.
-const REPLAYED: HeaderName = HeaderName::from_static(REPLAYED_HEADER);
-
 /// An idempotency key as the client sent it, scoped to the client's token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KeyText {
-    key: IdempotencyKey,
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeyText<'a> {
+    key: &'a str,
     /// The name of the client's token. Empty if the node requires no tokens.
-    token_name: SmolStr,
+    token_name: &'a str,
 }
 
-impl KeyText {
-    /// Parses the request's key, if it has one. Fails if the key is invalid or the header is
-    /// repeated.
-    pub(crate) fn from_headers(
-        headers: &HeaderMap,
-        token_name: Option<&str>,
-    ) -> Result<Option<Self>, ApiError> {
-        let mut given = headers.get_all(IDEMPOTENCY_KEY).iter();
-        let Some(first) = given.next() else {
-            return Ok(None);
-        };
-        let text = first.to_str().ok().filter(|_| given.next().is_none());
-        let key = text.and_then(|text| text.parse().ok());
-        let key = key.ok_or(ApiError::InvalidKey)?;
-        let token_name = token_name.unwrap_or_default().into();
-        Ok(Some(Self { key, token_name }))
+impl<'a> KeyText<'a> {
+    pub(super) fn new(key: &'a IdempotencyKey, caller: &'a Caller) -> Self {
+        Self {
+            key: key.as_str(),
+            token_name: caller.name().unwrap_or_default(),
+        }
     }
 
     /// Returns the stored form of the key for a single lease.
-    pub(crate) fn of_lease(&self, parts: &GrantParts) -> RequestKey {
+    pub(super) fn of_lease(&self, parts: &GrantParts) -> RequestKey {
         self.of_grants(b'L', parts)
     }
 
     /// Returns the stored form of the key for a multi-sequence lease.
-    pub(crate) fn of_leases(&self, parts: &GrantParts) -> RequestKey {
+    pub(super) fn of_leases(&self, parts: &GrantParts) -> RequestKey {
         self.of_grants(b'M', parts)
     }
 
     /// Returns the stored form of the key for an advance.
-    pub(crate) fn of_advance(&self, sequence: &SequenceName, to: u64) -> RequestKey {
+    pub(super) fn of_advance(&self, sequence: &SequenceName, to: u64) -> RequestKey {
         self.hash_request(b'A', [sequence], &to.to_le_bytes())
     }
 
@@ -67,10 +49,10 @@ impl KeyText {
     /// Hashes the key and the request. The same text with another token, operation or sequence name
     /// is a different key. Reusing a key with other `numbers` changes only the request hash, so the
     /// state machine rejects it.
-    fn hash_request<'a>(
+    fn hash_request<'n>(
         &self,
         operation: u8,
-        names: impl IntoIterator<Item = &'a SequenceName>,
+        names: impl IntoIterator<Item = &'n SequenceName>,
         numbers: &[u8],
     ) -> RequestKey {
         let mut hasher = blake3::Hasher::new();
@@ -80,7 +62,7 @@ impl KeyText {
         };
         add(self.token_name.as_bytes());
         add(&[operation]);
-        add(self.key.as_str().as_bytes());
+        add(self.key.as_bytes());
         for name in names {
             add(name.as_str().as_bytes());
         }
@@ -102,15 +84,6 @@ pub(crate) enum Execution {
     Replayed,
 }
 
-/// Adds the `Idempotency-Replayed` header if the response is a replay.
-pub(crate) fn mark_replayed(mut response: Response, execution: Execution) -> Response {
-    if execution == Execution::Replayed {
-        let value = HeaderValue::from_static("true");
-        response.headers_mut().insert(REPLAYED, value);
-    }
-    response
-}
-
 /// Returns the BLAKE3 hash, truncated to 128 bits.
 fn hash_128(hasher: &blake3::Hasher) -> u128 {
     let mut bytes = [0; 16];
@@ -121,20 +94,16 @@ fn hash_128(hasher: &blake3::Hasher) -> u128 {
 #[cfg(test)]
 mod tests {
     use highwater_common::sequence::RangeCount;
-    use highwater_common::wire::IDEMPOTENCY_KEY_BYTES_MAX;
 
     use super::*;
     use crate::table::GrantPart;
 
-    fn key(text: &str) -> KeyText {
+    fn key(text: &str) -> KeyText<'_> {
         key_of("", text)
     }
 
-    fn key_of(token_name: &str, text: &str) -> KeyText {
-        KeyText {
-            key: text.parse().unwrap(),
-            token_name: token_name.into(),
-        }
+    fn key_of<'a>(token_name: &'a str, key: &'a str) -> KeyText<'a> {
+        KeyText { key, token_name }
     }
 
     fn parts(leases: &[(&str, u32)]) -> GrantParts {
@@ -179,30 +148,5 @@ mod tests {
         let to = |to| key("k").of_advance(&"p".parse().unwrap(), to);
         assert_eq!(to(1).id, to(2).id);
         assert_ne!(to(1).request, to(2).request);
-    }
-
-    #[test]
-    fn key_must_be_one_header_of_1_to_255_visible_characters() {
-        let given = |values: &[&[u8]]| {
-            let mut headers = HeaderMap::new();
-            for value in values {
-                headers.append(IDEMPOTENCY_KEY, HeaderValue::from_bytes(value).unwrap());
-            }
-            KeyText::from_headers(&headers, None)
-        };
-
-        assert_eq!(given(&[]), Ok(None));
-        assert_eq!(given(&[b"a b"]), Ok(Some(key("a b"))));
-        let longest = "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX);
-        assert_eq!(given(&[longest.as_bytes()]), Ok(Some(key(&longest))));
-        for wrong in [
-            &[b"".as_slice()] as &[&[u8]],
-            &[format!("{longest}k").as_bytes()],
-            &["ä".as_bytes()],
-            &[b"a\tb"],
-            &[b"a", b"a"],
-        ] {
-            assert!(given(wrong).is_err());
-        }
     }
 }

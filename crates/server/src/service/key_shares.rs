@@ -16,12 +16,9 @@ use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::ProblemOutcome;
 use tokio::time::Instant;
 
-use super::auth::Caller;
 use super::quota::QuotaError;
+use super::{RequestContext, Service, ServiceError};
 use crate::batcher::Committed;
-use crate::frontend::http::Service;
-use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::RequestContext;
 use crate::table::{KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, Outcome, RequestKey, Table};
 
 /// The load up to which every token is admitted.
@@ -37,7 +34,7 @@ const _: () = assert!(SHARED_MAX < WORKERS_MAX && WORKERS_MAX < KEY_GRANTS_MAX);
 
 /// This node's view of the load.
 #[derive(Debug)]
-pub(crate) struct KeyShares {
+pub(super) struct KeyShares {
     started: Instant,
     state: Mutex<State>,
 }
@@ -62,7 +59,7 @@ struct PerSecond(VecDeque<(u64, usize)>);
 
 /// An admitted request. If it is dropped without an outcome, the outcome is unknown.
 #[derive(Debug)]
-pub(crate) struct Charge<'a> {
+pub(super) struct Charge<'a> {
     shares: &'a KeyShares,
     usage: &'a KeyUsage,
     second: u64,
@@ -73,14 +70,13 @@ pub(crate) struct Charge<'a> {
 impl Service {
     /// Charges a keyed lease of `ranges` ranges to the caller's share. Returns `None` if the
     /// request needs no share. Fails if the share is exhausted and the key is new.
-    pub(crate) async fn charge_key<'a>(
+    pub(super) async fn charge_key<'a>(
         &'a self,
-        caller: Option<&'a Caller>,
         key: RequestKey,
         ranges: usize,
-        context: RequestContext,
-    ) -> Result<Option<Charge<'a>>, ApiError> {
-        let Some(usage) = caller.and_then(Caller::key_usage) else {
+        context: RequestContext<'a>,
+    ) -> Result<Option<Charge<'a>>, ServiceError> {
+        let Some(usage) = context.caller.key_usage() else {
             return Ok(None);
         };
         let tables = self.consensus.tables();
@@ -99,7 +95,7 @@ impl Service {
 
 impl KeyShares {
     /// Creates the state with no requests recorded.
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         let started = Instant::now();
         let state = State {
             in_flight: 0,
@@ -168,7 +164,7 @@ impl State {
 
 impl Charge<'_> {
     /// Records the outcome. A request that stored no key is refunded.
-    pub(crate) fn settle(mut self, committed: &Result<Committed, ApiError>) {
+    pub(super) fn settle(mut self, committed: &Result<Committed, ServiceError>) {
         let is_stored = match committed {
             Ok(committed) => matches!(committed.outcome, Outcome::GrantedAll { .. }),
             Err(error) if error.outcome() == ProblemOutcome::NotApplied => false,
@@ -268,7 +264,7 @@ mod tests {
         }
     }
 
-    fn store(table: &mut Table) -> Result<Committed, ApiError> {
+    fn store(table: &mut Table) -> Result<Committed, ServiceError> {
         let range = Range::from_bounds(1, 1, 1.try_into().unwrap()).unwrap();
         let id_form = IdForm::Number;
         let grants = vec![Grant { range, id_form }; RANGES];
@@ -328,7 +324,7 @@ mod tests {
     async fn rejected_request_is_refunded_and_abandoned_request_is_not() {
         let Cluster { table, nodes } = Cluster::new(1);
         let (first, second) = (KeyUsage::default(), KeyUsage::default());
-        let rejected = Err(ApiError::Refused(Refusal::UnknownSequence));
+        let rejected = Err(ServiceError::Refused(Refusal::UnknownSequence));
 
         nodes[0]
             .admit(&table, &first, SHARED_MAX)

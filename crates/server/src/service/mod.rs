@@ -1,13 +1,174 @@
-//! The service layer.
+//! Every operation that a client can request, independent of its protocol.
+//!
+//! This module is the only way to lease and to write. The batcher, the cached handle and the
+//! consensus handle are private fields of [`Service`], and each operation checks its caller's
+//! scopes itself. A front end therefore cannot skip a scope check, a quota, a metric or the grant
+//! log.
+//!
+//! A lease takes these steps:
+//!
+//! 1. The front end calls [`ServiceHandle::authenticate`] (`auth`). It verifies the token, charges
+//!    the connection and request quotas, and returns a [`Caller`].
+//! 2. The front end parses the request, builds a [`RequestContext`], and calls [`Service::lease`]
+//!    or [`Service::lease_many`] (`lease`).
+//! 3. The service checks the lease scopes and charges the values to the quotas (`quota`). It
+//!    charges an idempotency key (`idempotency`) to the token's share of the keys (`key_shares`).
+//! 4. `submit` passes the command to the batcher, which delivers it to the leader. The outcome
+//!    returns once the entry is committed and applied. A cached sequence is served from the
+//!    leader's window instead (`lease`, `cached_leases`).
+//! 5. `accounting` records the grants in the metrics and the grant log.
+//! 6. The front end encodes the result. For an error it calls [`ServiceHandle::record_refusal`].
+//!
+//! The other operations are in `sequences`, `reads`, `tokens`, `cluster` and `gauges`.
 
-pub(crate) mod accounting;
-pub(crate) mod auth;
+mod accounting;
+mod auth;
 mod cached_leases;
+mod cluster;
 pub(crate) mod error;
+mod gauges;
+mod handle;
 pub(crate) mod headroom;
-pub(crate) mod idempotency;
-pub(crate) mod key_shares;
-pub(crate) mod name_gate;
+mod idempotency;
+mod key_shares;
+mod lease;
+mod name_gate;
 mod no_op;
 pub(crate) mod quota;
+mod reads;
+mod sequences;
 mod submit;
+mod tokens;
+
+use std::net::SocketAddr;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::auth::{Caller, Permission, now_ms};
+pub(crate) use self::cluster::{ClusterStatus, NotReady};
+pub(crate) use self::error::ServiceError;
+pub(crate) use self::handle::ServiceHandle;
+pub(crate) use self::idempotency::Execution;
+pub(crate) use self::lease::{GrantedLease, Leased};
+pub(crate) use self::reads::{Consistency, ListQuery, Page, SequenceStatus};
+pub(crate) use self::sequences::{Advance, DryRun};
+pub(crate) use self::tokens::TokenUses;
+pub(crate) use crate::consensus::MemberChange;
+
+use self::headroom::HeadroomMonitor;
+use self::key_shares::KeyShares;
+use self::name_gate::NameGate;
+use self::quota::Quotas;
+use crate::batcher;
+use crate::config::AutoCreate;
+use crate::consensus::Consensus;
+use crate::store::RateTracker;
+use crate::telemetry::audit::GrantLog;
+use crate::telemetry::metrics::Metrics;
+use crate::types::ClusterId;
+
+/// The client and the deadline of one request, whatever its protocol.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequestContext<'a> {
+    pub(crate) caller: &'a Caller,
+    pub(crate) deadline: Instant,
+    /// The client's address, for the grant log.
+    pub(crate) peer: Option<SocketAddr>,
+    /// The id that the client gave the request, for the grant log.
+    pub(crate) request_id: Option<&'a str>,
+}
+
+impl<'a> RequestContext<'a> {
+    /// Creates the context of a request that grants nothing and so is not in the grant log.
+    pub(crate) fn new(caller: &'a Caller, deadline: Instant) -> Self {
+        Self {
+            caller,
+            deadline,
+            peer: None,
+            request_id: None,
+        }
+    }
+}
+
+/// The running parts of a node from which a [`Service`] is built.
+pub(crate) struct Components {
+    pub(crate) batcher: batcher::Handle,
+    pub(crate) cached: batcher::CachedHandle,
+    pub(crate) consensus: Consensus,
+    pub(crate) cluster: ClusterId,
+    pub(crate) headroom_monitor: HeadroomMonitor,
+    pub(crate) rate_tracker: RateTracker,
+    pub(crate) quotas: Quotas,
+    pub(crate) metrics: Metrics,
+    pub(crate) grant_log: GrantLog,
+    pub(crate) auto_create: AutoCreate,
+    pub(crate) stopping: CancellationToken,
+    pub(crate) recovered: watch::Receiver<bool>,
+}
+
+/// The operations of a running node. It exists once the store is open and Raft is running.
+#[derive(Debug)]
+pub(crate) struct Service {
+    /// Submits commands to the log.
+    batcher: batcher::Handle,
+    /// Serves leases of cached sequences.
+    cached: batcher::CachedHandle,
+    /// Provides reads and the cluster's state.
+    consensus: Consensus,
+    cluster: ClusterId,
+    /// The cluster id, preformatted for lease responses.
+    cluster_text: String,
+    /// Reports how close sequences are to exhaustion.
+    headroom_monitor: HeadroomMonitor,
+    /// Provides the usage rates that backups include.
+    rate_tracker: RateTracker,
+    metrics: Metrics,
+    /// This node's per-prefix quotas, shared by all clients.
+    quotas: Quotas,
+    /// Limits each token's share of the idempotency keys.
+    key_shares: KeyShares,
+    /// Records which client received which range.
+    grant_log: GrantLog,
+    /// Whether a lease creates a missing sequence.
+    auto_create: AutoCreate,
+    /// Limits auto-create by non-admin tokens.
+    names: NameGate,
+    /// Cancelled when shutdown begins.
+    stopping: CancellationToken,
+    /// Whether the table again holds everything that this node may have served before its restart
+    /// (linearizable reads, I6).
+    recovered: watch::Receiver<bool>,
+}
+
+impl Service {
+    pub(crate) fn new(components: Components) -> Self {
+        Self {
+            batcher: components.batcher,
+            cached: components.cached,
+            consensus: components.consensus,
+            cluster: components.cluster,
+            cluster_text: components.cluster.to_string(),
+            headroom_monitor: components.headroom_monitor,
+            rate_tracker: components.rate_tracker,
+            metrics: components.metrics,
+            quotas: components.quotas,
+            key_shares: KeyShares::new(),
+            grant_log: components.grant_log,
+            auto_create: components.auto_create,
+            names: NameGate::default(),
+            stopping: components.stopping,
+            recovered: components.recovered,
+        }
+    }
+
+    pub(crate) fn cluster_id(&self) -> &str {
+        &self.cluster_text
+    }
+
+    /// Returns the cluster's epoch, the generation of its history.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.consensus.tables().epoch()
+    }
+}

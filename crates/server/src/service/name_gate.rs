@@ -1,4 +1,4 @@
-//! Limits on the names that non-admin tokens create, and `/v1/tokens/{name}/sequence-limit`.
+//! Limits on the names that non-admin tokens create.
 //!
 //! The state machine enforces the limits from feature level 3 on. Below that level it must behave
 //! like older versions, so this node checks the admin reserve before it proposes, and raises the
@@ -7,23 +7,13 @@
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use axum::Json;
-use axum::extract::State;
-use highwater_common::sequence::TokenName;
 use highwater_common::sync::IgnorePoison as _;
-use highwater_common::wire::{SequenceLimitBody, SetSequenceLimitBody};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
+use super::{Service, ServiceError};
 use crate::batcher::{Committed, SubmitError};
-use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::{Consistency, Options, WriteRequest};
-use crate::frontend::http::handlers::cluster::StatusOptions;
-use crate::frontend::http::handlers::leases::unexpected_outcome;
-use crate::frontend::http::handlers::tokens::Name;
-use crate::frontend::http::json::Object;
-use crate::frontend::http::{Api, Service};
-use crate::table::{Command, FeatureLevel, NameShare, Outcome, Refusal, Table};
+use crate::table::{Command, FeatureLevel, Outcome, Refusal, Table};
 
 /// The table size at which auto-create raises the feature level. A smaller cluster can still be
 /// downgraded.
@@ -40,7 +30,7 @@ const NAMES_IN_FLIGHT_MAX: usize = 4_096;
 
 /// This node's state for auto-create by non-admin tokens.
 #[derive(Debug)]
-pub(crate) struct NameGate {
+pub(super) struct NameGate {
     in_flight: Semaphore,
     /// The table size at the first auto-create.
     first_size: OnceLock<usize>,
@@ -59,7 +49,11 @@ impl Default for NameGate {
 
 impl NameGate {
     /// Waits until `names` more names may be in flight.
-    async fn admit(&self, names: usize, until: Instant) -> Result<SemaphorePermit<'_>, ApiError> {
+    async fn admit(
+        &self,
+        names: usize,
+        until: Instant,
+    ) -> Result<SemaphorePermit<'_>, ServiceError> {
         let permits = u32::try_from(names).unwrap_or(u32::MAX);
         match timeout_at(until, self.in_flight.acquire_many(permits)).await {
             Ok(Ok(permit)) => Ok(permit),
@@ -89,7 +83,7 @@ impl Service {
         &self,
         mut command: Command,
         deadline: Instant,
-    ) -> Result<Committed, ApiError> {
+    ) -> Result<Committed, ServiceError> {
         let tables = self.consensus.tables();
         let (names, size) =
             tables.with_table(|table| (uncounted_names(table, &command), table.len()));
@@ -141,55 +135,6 @@ pub(super) fn uncounted_names(table: &Table, command: &Command) -> usize {
         }
         _ => 0,
     }
-}
-
-pub(crate) async fn show_limit(
-    State(api): State<Api>,
-    Name(name): Name,
-    Options(options): Options<StatusOptions>,
-) -> Result<Json<SequenceLimitBody>, ApiError> {
-    let deadline = options.timeout.deadline();
-    let service = api.service()?;
-    let table = service.read(Consistency::Linearizable, deadline).await?;
-    if table.tokens().get(&name).is_none() {
-        return Err(ApiError::Refused(Refusal::UnknownToken));
-    }
-    Ok(describe(table.name_share(&name), name))
-}
-
-pub(crate) async fn set_limit(
-    Name(name): Name,
-    write: WriteRequest<StatusOptions, Option<Object<SetSequenceLimitBody>>>,
-) -> Result<Json<SequenceLimitBody>, ApiError> {
-    write.reject_idempotency_key()?;
-    let Some(Object(body)) = &write.body else {
-        return Err(ApiError::InvalidBody {
-            reason: "missing field `limit`".to_owned(),
-        });
-    };
-    let service = &write.service;
-    // A typo must not raise the feature level.
-    let table = service.read(Consistency::Linearizable, write.deadline);
-    if table.await?.tokens().get(&name).is_none() {
-        return Err(ApiError::Refused(Refusal::UnknownToken));
-    }
-    let command = Command::LimitNames {
-        token: name.clone(),
-        limit: body.limit,
-    };
-    match service.submit(command, write.context()).await?.outcome {
-        Outcome::NamesLimited(share) => Ok(describe(share, name)),
-        Outcome::Refused(refusal) => Err(ApiError::Refused(refusal)),
-        _ => Err(unexpected_outcome()),
-    }
-}
-
-fn describe(NameShare { created, limit }: NameShare, name: TokenName) -> Json<SequenceLimitBody> {
-    Json(SequenceLimitBody {
-        name,
-        created,
-        limit,
-    })
 }
 
 #[cfg(test)]

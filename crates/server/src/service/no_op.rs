@@ -5,19 +5,17 @@
 
 use highwater_common::sequence::SequenceName;
 
-use crate::frontend::http::Service;
-use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::RequestContext;
+use super::{RequestContext, Service, ServiceError};
 use crate::table::{Command, ImportOutcome, Outcome};
 
 impl Service {
     /// Submits a change, unless it names a cached sequence and a read shows that it is a no-op. An
     /// error states whether the command may have been applied.
-    pub(crate) async fn change(
+    pub(super) async fn change(
         &self,
         command: Command,
-        context: RequestContext,
-    ) -> Result<Outcome, ApiError> {
+        context: RequestContext<'_>,
+    ) -> Result<Outcome, ServiceError> {
         let mut names_cached = false;
         command.for_each_closed_window(|name| names_cached |= self.consensus.is_cached(name));
         if names_cached && let Some(outcome) = self.no_op_outcome(&command, context).await? {
@@ -29,8 +27,8 @@ impl Service {
     async fn no_op_outcome(
         &self,
         command: &Command,
-        context: RequestContext,
-    ) -> Result<Option<Outcome>, ApiError> {
+        context: RequestContext<'_>,
+    ) -> Result<Option<Outcome>, ServiceError> {
         let (table, leader) = self.table_for_write(context.deadline).await?;
         // An advance below the mark must still close a window that holds a lower value. Only the
         // leader of the last entry can have such a window: earlier leaders can no longer confirm

@@ -5,11 +5,12 @@
 //! times the limit.
 
 use std::num::{NonZeroU32, NonZeroU64};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, Scope, SequenceName, TokenLimits};
+use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
 use super::key_shares::KeyUsage;
@@ -25,7 +26,7 @@ const IDS_BURST: Duration = Duration::from_secs(60);
 
 /// A set of limits and the usage charged against them.
 #[derive(Debug)]
-pub(crate) struct Quota {
+pub(super) struct Quota {
     limits: TokenLimits,
     created: Instant,
     requests: RateLimiter,
@@ -74,7 +75,7 @@ pub(crate) enum QuotaError {
 
 impl QuotaError {
     /// Returns the time after which a retry may succeed, or `None` if it never will.
-    pub(crate) fn wait(&self) -> Option<Duration> {
+    pub(super) fn wait(&self) -> Option<Duration> {
         match self {
             Self::Requests { wait, .. } | Self::Ids { wait, .. } => Some(*wait),
             // A connection may close, or a key may age, at any moment.
@@ -97,7 +98,7 @@ impl Quota {
         }
     }
 
-    pub(crate) fn limits(&self) -> &TokenLimits {
+    pub(super) fn limits(&self) -> &TokenLimits {
         &self.limits
     }
 
@@ -165,7 +166,7 @@ impl Quota {
     }
 
     /// Takes a connection permit. Fails if the connection limit is reached.
-    pub(crate) fn connect(self: &Arc<Self>) -> Result<TokenConnectionPermit, QuotaError> {
+    fn connect(self: &Arc<Self>) -> Result<TokenConnectionPermit, QuotaError> {
         let max = self.limits.connections;
         let increment = |open: u32| {
             let open = open.checked_add(1)?;
@@ -181,17 +182,34 @@ impl Quota {
     }
 }
 
-/// One of a token's allowed connections. Dropping it frees the slot.
-#[derive(Debug)]
-pub(crate) struct TokenConnectionPermit {
-    quota: Arc<Quota>,
+/// One connection's place in the limit of the last token that it presented and that has a
+/// connection limit. A front end keeps one per connection and passes it to
+/// `ServiceHandle::authenticate`.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionSlot(Mutex<Option<TokenConnectionPermit>>);
+
+impl ConnectionSlot {
+    /// Counts the connection against the token's connection limit, if it has one.
+    pub(super) fn charge(&self, quota: &Arc<Quota>) -> Result<(), QuotaError> {
+        if quota.limits.connections.is_none() {
+            return Ok(());
+        }
+        // Nothing panics while the lock is held, and only this connection takes it.
+        let mut permit = self.0.lock().ignore_poison();
+        if !permit
+            .as_ref()
+            .is_some_and(|permit| Arc::ptr_eq(&permit.quota, quota))
+        {
+            *permit = Some(quota.connect()?);
+        }
+        Ok(())
+    }
 }
 
-impl TokenConnectionPermit {
-    /// Returns true if this permit counts against `quota`.
-    pub(crate) fn belongs_to(&self, quota: &Arc<Quota>) -> bool {
-        Arc::ptr_eq(&self.quota, quota)
-    }
+/// One of a token's allowed connections. Dropping it frees the slot.
+#[derive(Debug)]
+struct TokenConnectionPermit {
+    quota: Arc<Quota>,
 }
 
 impl Drop for TokenConnectionPermit {
@@ -220,7 +238,7 @@ impl Quotas {
 
     /// Charges a request's leases to each quota that matches their sequences. Fails at the first
     /// quota that is exceeded.
-    pub(crate) fn charge<'a>(
+    pub(super) fn charge<'a>(
         &self,
         parts: impl Iterator<Item = &'a GrantPart> + Clone,
     ) -> Result<(), QuotaError> {

@@ -1,4 +1,4 @@
-//! Submits commands from the handlers to the batcher.
+//! Submits commands to the batcher.
 //!
 //! `Service::submit` attaches the caller's token to a lease, so that the state machine can reject
 //! it after a revocation. If a command needs a higher feature level than the cluster has enabled,
@@ -7,28 +7,28 @@
 
 use tokio::time::Instant;
 
+use super::error::unexpected_outcome;
+use super::{RequestContext, Service, ServiceError};
 use crate::batcher::Committed;
-use crate::frontend::http::Service;
-use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::RequestContext;
-use crate::frontend::http::handlers::leases::unexpected_outcome;
 use crate::table::{Command, FeatureLevel, Outcome};
 
 impl Service {
     /// Submits a command and waits until it is applied or the deadline passes. An error states
     /// whether the command may have been applied.
-    pub(crate) async fn submit(
+    pub(super) async fn submit(
         &self,
         command: Command,
-        RequestContext { deadline, token }: RequestContext,
-    ) -> Result<Committed, ApiError> {
+        RequestContext {
+            caller, deadline, ..
+        }: RequestContext<'_>,
+    ) -> Result<Committed, ServiceError> {
         let needed = command.required_level();
         // Every version supports level 1 commands, including leases, so they skip the check.
         if FeatureLevel::FIRST < needed {
             Box::pin(self.raise_level(needed, deadline)).await?;
         }
         // Attaching the token needs no level check: creating the token already raised the level.
-        let command = command.with_token(token);
+        let command = command.with_token(caller.token());
         if let Command::GrantAllWithToken {
             create: Some(_), ..
         } = command
@@ -46,7 +46,7 @@ impl Service {
         &self,
         to: FeatureLevel,
         deadline: Instant,
-    ) -> Result<(), ApiError> {
+    ) -> Result<(), ServiceError> {
         if to <= self.consensus.level() {
             return Ok(());
         }

@@ -15,13 +15,12 @@ use turmoil::net::{TcpListener, TcpStream};
 use super::disks::MachineDisk;
 use super::observer::Observer;
 use crate::config::{AutoCreate, Exposure, SnapshotInterval, Timing};
-use crate::consensus::{
-    self, BootInfo, Consensus, DurablePosition, Inbound, InitialMembers, Listener, LocalNode,
-    MemberAddresses, Peers, Retention,
-};
-use crate::frontend::http::{Api, Audience, Authenticator, Quotas};
-use crate::node::engine::Engine;
+use crate::consensus::{self, Consensus, Inbound, InitialMembers, Listener, MemberAddresses};
+use crate::frontend::http::{Api, Audience};
+use crate::node::engine::{Engine, EngineStore};
 use crate::security::PeerAuth;
+use crate::service::ServiceHandle;
+use crate::service::quota::Quotas;
 use crate::store::{DataDir, Disk, FailureReceiver, FormationRecord, Identity, Store};
 use crate::table::FeatureLevel;
 use crate::tasks::Tasks;
@@ -75,19 +74,14 @@ impl Machine {
         let plan = self.plan();
         let (identity, identity_seen) = watch::channel(dir.identity().clone());
         let (inbound, inbound_seen) = watch::channel(None);
-        let timing = Timing::default();
         let port = listener(&plan, identity_seen, inbound_seen, tasks);
         tasks.spawn(port.serve(bind(PEER_PORT).await));
         let (service, service_seen) = watch::channel(None);
         let metrics = Metrics::default();
         let events = Events::default();
-        let api = Api::new(
-            Arc::new(OnceLock::from(plan.node)),
-            service_seen,
-            metrics.clone(),
-            Authenticator::default(),
-            events.clone(),
-        );
+        let node = Arc::new(OnceLock::from(plan.node));
+        let handle = ServiceHandle::new(node, service_seen, metrics.clone(), None);
+        let api = Api::new(handle, events.clone());
         let http = HttpListener(bind(API_PORT).await);
         let front = ServiceExt::<Request>::into_make_service(api.middleware(Audience::All));
         tasks.spawn(async move { axum::serve(http, front).await.unwrap() });
@@ -98,38 +92,16 @@ impl Machine {
         let store = store.map_err(|error| error_chain(&error))?;
         self.board
             .record_start(self.id, store.vote, store.last_log_id);
-        let beginning = BootInfo {
-            process: rand::random(),
-            position: DurablePosition::new(store.vote, store.last_log_id),
-        };
-        let local = LocalNode {
-            cluster: record.cluster,
-            node: record.node,
-            incarnation: dir.identity().incarnation,
-            boot_info: beginning,
-            exposure: Exposure::Secure,
-        };
-        let built = Consensus::build(
-            (
-                store.log,
-                store.machine,
-                store.tables,
-                store.log_size,
-                Disk::default(),
-            ),
-            Peers::new(local, timing, tasks.clone(), PeerAuth::default()),
-            timing,
-            Retention::from_interval(SnapshotInterval::from_entries(SNAPSHOT_ENTRIES).unwrap()),
-            metrics,
-        );
-        let consensus = built.await.map_err(|error| error_chain(&error))?;
+        let (store, failed, _closed) = EngineStore::split(store, Disk::default());
         let engine = Engine {
-            consensus: consensus.clone(),
             plan: plan.clone(),
             record: record.clone(),
-            incarnation: local.incarnation,
-            snapshots: store.snapshots,
-            last_log_id_at_start: store.last_log_id,
+            incarnation: dir.identity().incarnation,
+            exposure: Exposure::Secure,
+            peer_auth: PeerAuth::default(),
+            timing: Timing::default(),
+            snapshot_interval: SnapshotInterval::from_entries(SNAPSHOT_ENTRIES).unwrap(),
+            metrics,
             auto_create: AutoCreate::On,
             quotas: Quotas::default(),
             stopping: CancellationToken::new(),
@@ -138,9 +110,11 @@ impl Machine {
             events,
             grant_log: GrantLog::default(),
         };
-        service.send_replace(Some(Arc::new(engine.start(&inbound))));
+        let started = engine.start(store, &inbound).await;
+        let (consensus, started) = started.map_err(|error| error_chain(&error))?;
+        service.send_replace(Some(Arc::new(started)));
         self.board.record_running(self.id, consensus.clone());
-        Err(wait_for_exit_reason(store.failed, consensus, &plan, &record).await)
+        Err(wait_for_exit_reason(failed, consensus, &plan, &record).await)
     }
 
     fn plan(&self) -> InitialMembers {

@@ -1,28 +1,20 @@
-//! API errors and their encoding as problem documents.
+//! HTTP errors and their encoding as problem documents (RFC 9457).
 //!
-//! Each [`ApiError`] maps to a problem code and a hint. The code determines the HTTP status and the
-//! outcome: either the request was not applied and changed nothing (I5), or its outcome is unknown.
+//! An [`ApiError`] is either a request that this front end rejects before it calls the service, or
+//! a [`ServiceError`]. Its problem code determines the HTTP status.
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use highwater_common::sequence::{NameError, SettingsError, TokenNameError};
-use highwater_common::wire::{
-    ColumnOverflow, IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode, ProblemOutcome,
-};
+use highwater_common::wire::{ColumnOverflow, IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode};
 
+use super::guard::CallerName;
 use super::middleware::body_budget::{BODIES_BYTES_MAX, RESPONSES_BYTES_MAX};
-use crate::batcher::SubmitError;
-use crate::consensus::{LeaderTransferError, LevelError, MemberError, ReadError};
 use crate::cross_site::{CROSS_SITE_HINT, CrossSite};
-use crate::service::auth::CallerName;
-use crate::service::error::cluster::{
-    leader_transfer_kind, level_kind, members_kind, older_node_kind,
-};
-use crate::service::error::table::refusal_kind;
-use crate::service::quota::QuotaError;
-use crate::table::{GrantPartsError, ImportPartsError, Refusal, UNAUTHENTICATED, UnsupportedLevel};
+use crate::service::error::{Kind, ServiceError, kind, overloaded};
+use crate::table::{GrantPartsError, ImportPartsError};
 
 /// Maximum length of a problem's `detail`, in characters.
 const DETAIL_CHARS_MAX: usize = 500;
@@ -85,43 +77,17 @@ pub(crate) enum ApiError {
     ResponsesFull,
     #[error("{max} {what} are being sent by this node already")]
     StreamsFull { max: usize, what: &'static str },
-    #[error(transparent)]
-    Refused(Refusal),
-    /// An error in one element of a list of leases or sequences. If it is a list of leases, none
-    /// was granted.
+    /// An invalid element in a list of leases or sequences.
     #[error("at position {position}: {error}")]
     At { position: u32, error: Box<Self> },
-    #[error("this node is starting: it has not caught up with the cluster yet")]
-    Starting,
-    #[error(transparent)]
-    Submit(#[from] SubmitError),
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error(transparent)]
-    LeaderTransfer(#[from] LeaderTransferError),
     #[error("{text:?} is no node id: it is a whole number")]
     InvalidNodeId { text: String },
     #[error(transparent)]
-    Members(#[from] MemberError),
-    #[error(transparent)]
-    Level(#[from] LevelError),
-    /// A joining node does not support the cluster's feature level.
-    #[error(transparent)]
-    OlderNode(#[from] UnsupportedLevel),
-    #[error("{UNAUTHENTICATED}")]
-    Unauthenticated,
-    #[error("this needs the scope {scope}, which the token {token} does not have")]
-    Denied { token: String, scope: String },
+    InvalidTokenName(TokenNameError),
     #[error(transparent)]
     CrossSite(#[from] CrossSite),
     #[error(transparent)]
-    Quota(#[from] QuotaError),
-    #[error(
-        "tokens are made by an admin, and this node asks nobody who that is: start it with --admin-token-file"
-    )]
-    NoAdmin,
-    #[error(transparent)]
-    InvalidTokenName(TokenNameError),
+    Service(#[from] ServiceError),
 }
 
 /// A response extension that carries the problem document. The middleware uses it to count the
@@ -156,12 +122,6 @@ fn problem_body(problem: &Problem) -> Body {
     Body::from(serde_json::to_vec(problem).unwrap_or_default())
 }
 
-/// The problem code and hint for a class of errors.
-pub(crate) struct Kind {
-    code: ProblemCode,
-    hint: &'static str,
-}
-
 impl ApiError {
     /// Attaches the position of the failing list element, if known.
     pub(crate) fn at(self, position: Option<u32>) -> Self {
@@ -174,22 +134,10 @@ impl ApiError {
         }
     }
 
-    /// Removes the list position, for a request that has only one part.
-    pub(super) fn without_position(self) -> Self {
-        match self {
-            Self::At { error, .. } => *error,
-            error => error,
-        }
-    }
-
-    /// Returns whether the request was not applied or has an unknown outcome.
-    pub(crate) fn outcome(&self) -> ProblemOutcome {
-        self.kind().code.outcome()
-    }
-
     fn position(&self) -> Option<u32> {
         match self {
             Self::At { position, .. } => Some(*position),
+            Self::Service(error) => error.position(),
             _ => None,
         }
     }
@@ -204,7 +152,10 @@ impl ApiError {
                 ProblemCode::MethodNotAllowed,
                 "the Allow header names the path's methods",
             ),
-            Self::TlsRequired => crate::service::error::auth::tls_required(),
+            Self::TlsRequired => kind(
+                ProblemCode::TlsRequired,
+                "write https:// in the node's address",
+            ),
             Self::Hosts { .. } => kind(ProblemCode::InvalidRequest, "send one Host header"),
             Self::InvalidName(_) | Self::NameEncoding => kind(
                 ProblemCode::InvalidName,
@@ -241,72 +192,15 @@ impl ApiError {
             ),
             Self::BodyTooLarge { .. } => kind(ProblemCode::BodyTooLarge, "send a smaller body"),
             Self::BodiesFull | Self::ResponsesFull | Self::StreamsFull { .. } => overloaded(),
-            Self::Refused(refusal) => refusal_kind(refusal),
             Self::At { error, .. } => error.kind(),
-            Self::Starting => kind(
-                ProblemCode::Starting,
-                "ask another node, or this one when /readyz is 200",
-            ),
-            Self::Submit(error) => submit_kind(*error),
-            Self::LeaderTransfer(error) => leader_transfer_kind(error),
             Self::InvalidNodeId { .. } => kind(
                 ProblemCode::InvalidNodeId,
                 "GET /v1/cluster/members to see the members",
             ),
-            Self::Members(error) => members_kind(error),
-            Self::Level(error) => level_kind(error),
-            Self::OlderNode(_) => older_node_kind(),
-            Self::Unauthenticated => crate::service::error::auth::unauthenticated(),
-            Self::Denied { .. } => crate::service::error::auth::denied(),
-            Self::CrossSite(_) => kind(ProblemCode::CrossSite, CROSS_SITE_HINT),
-            Self::Quota(error) => crate::service::error::auth::quota(error),
-            Self::NoAdmin => crate::service::error::auth::no_admin(),
             Self::InvalidTokenName(_) => kind(ProblemCode::InvalidTokenName, "correct the name"),
-            Self::Read(error) => read_kind(error),
+            Self::CrossSite(_) => kind(ProblemCode::CrossSite, CROSS_SITE_HINT),
+            Self::Service(error) => error.kind(),
         }
-    }
-}
-
-fn read_kind(error: &ReadError) -> Kind {
-    match error {
-        ReadError::Overloaded => overloaded(),
-        ReadError::NoLeader | ReadError::Stopped => kind(
-            ProblemCode::NoLeader,
-            "repeat the read; if it lasts, look for a quorum of nodes",
-        ),
-    }
-}
-
-pub(crate) fn kind(code: ProblemCode, hint: &'static str) -> Kind {
-    Kind { code, hint }
-}
-
-pub(crate) fn overloaded() -> Kind {
-    kind(
-        ProblemCode::Overloaded,
-        "send it again after a pause; lease more values at once to send fewer requests",
-    )
-}
-
-fn submit_kind(error: SubmitError) -> Kind {
-    const LEASE_AGAIN: &str = "lease again: should the lost request have been applied, its values are a gap and nobody else's";
-    match error {
-        SubmitError::Overloaded | SubmitError::Crowded => overloaded(),
-        SubmitError::NoLeader => kind(
-            ProblemCode::NoLeader,
-            "send it again; if it lasts, look for a quorum of nodes",
-        ),
-        SubmitError::DiskFull => kind(
-            ProblemCode::DiskFull,
-            "free space on the nodes' disks: grants resume by themselves",
-        ),
-        SubmitError::DiskStuck => kind(
-            ProblemCode::DiskStuck,
-            "send it again to another node; look at this node's disk",
-        ),
-        SubmitError::Stopping => kind(ProblemCode::Draining, "send it again to another node"),
-        SubmitError::TimedOut => kind(ProblemCode::TimedOut, LEASE_AGAIN),
-        SubmitError::LeaderLost => kind(ProblemCode::LeaderLost, LEASE_AGAIN),
     }
 }
 
@@ -332,8 +226,8 @@ impl ApiError {
     fn retry_after(&self) -> Option<u64> {
         match self {
             Self::At { error, .. } => error.retry_after(),
-            Self::Quota(error) => Some(error.wait()?.as_secs() + 1),
-            _ => (self.kind().code.status() == StatusCode::SERVICE_UNAVAILABLE).then_some(1),
+            Self::Service(error) => error.retry_after(),
+            _ => self.kind().retry_after(),
         }
     }
 
@@ -368,7 +262,7 @@ impl IntoResponse for ApiError {
         response
             .extensions_mut()
             .insert(ProblemExtension { code, problem });
-        if let Self::Denied { token, .. } = &self {
+        if let Self::Service(ServiceError::Denied { token, .. }) = &self {
             response.extensions_mut().insert(CallerName::new(token));
         }
         response

@@ -6,6 +6,7 @@
 
 use std::error::Error;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -19,17 +20,18 @@ use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use futures::pending;
 use highwater_common::sequence::SequenceName;
+use highwater_common::wire::IdempotencyKey;
 use serde::Deserialize;
 use serde::de::{self, DeserializeOwned, Deserializer};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
 use super::error::ApiError;
+use super::headers::{RequestId, idempotency_key};
+use super::middleware::ClientAddress;
 use super::middleware::audit::AuditedBody;
-use super::{Api, Service, json};
-use crate::service::auth::Caller;
-use crate::service::idempotency::KeyText;
-use crate::table::TokenId;
+use super::{Api, json};
+use crate::service::{Caller, Permission, RequestContext, Service};
 
 /// Maximum size of a request body.
 pub(super) const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -43,23 +45,22 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(10);
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The sequence name in the path. Extracting it also checks the caller's permission for that
-/// sequence.
+/// sequence, so that a denial precedes any error in the query or the body.
 pub(crate) struct Name(pub(crate) SequenceName);
 
-impl<S: Send + Sync> FromRequestParts<S> for Name {
+impl FromRequestParts<Api> for Name {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, ApiError> {
         let name = if let Some(name) = lease_path_sequence(parts.uri.path()) {
             name
-        } else if let Ok(Path(text)) = Path::<String>::from_request_parts(parts, state).await {
+        } else if let Ok(Path(text)) = Path::<String>::from_request_parts(parts, api).await {
             text.parse().map_err(ApiError::InvalidName)?
         } else {
             return Err(ApiError::NameEncoding);
         };
-        if let Some(caller) = parts.extensions.get::<Caller>() {
-            caller.check_path(&name)?;
-        }
+        let (caller, permission) = api.access()?;
+        caller.check_sequence(permission, &name)?;
         Ok(Self(name))
     }
 }
@@ -95,28 +96,14 @@ pub(super) trait WriteOptions {
 
 /// A fully read request that changes state. Every such handler takes one.
 pub(crate) struct WriteRequest<Q, B> {
-    pub(crate) service: Arc<Service>,
-    pub(crate) deadline: Instant,
+    pub(super) service: Arc<Service>,
+    pub(super) caller: Caller,
+    deadline: Instant,
+    peer: Option<SocketAddr>,
     pub(super) options: Q,
     pub(super) headers: HeaderMap,
-    pub(super) key: Option<KeyText>,
-    /// The authenticated client, or `None` if the node requires no tokens.
-    pub(super) caller: Option<Caller>,
-    pub(crate) body: B,
-}
-
-/// The deadline of a request and the token that authorizes it.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct RequestContext {
-    pub(crate) deadline: Instant,
-    pub(crate) token: Option<TokenId>,
-}
-
-impl From<Instant> for RequestContext {
-    fn from(deadline: Instant) -> Self {
-        let token = None;
-        Self { deadline, token }
-    }
+    pub(super) key: Option<IdempotencyKey>,
+    pub(super) body: B,
 }
 
 impl<Q, B> FromRequest<Api> for WriteRequest<Q, B>
@@ -131,11 +118,12 @@ where
         let Options(options) = Options::<Q>::from_request_parts(&mut parts, api).await?;
         let deadline = options.timeout().deadline();
         let service = api.service()?;
-        let caller = parts.extensions.remove::<Caller>();
-        if let Some(caller) = &caller {
-            Box::pin(api.confirm_admin_token(caller, &service, deadline)).await?;
+        let (caller, permission) = api.access()?;
+        let mut caller = caller.clone();
+        if permission == Permission::Admin {
+            Box::pin(service.confirm_admin(&mut caller, deadline)).await?;
         }
-        let key = KeyText::from_headers(&parts.headers, caller.as_ref().map(Caller::name))?;
+        let key = idempotency_key(&parts.headers)?;
         let bytes = read(&parts.headers, body).await?;
         let body = parse_body(&parts.headers, &bytes)?;
         if let Some(audited_body) = parts.extensions.remove::<AuditedBody>() {
@@ -148,23 +136,26 @@ where
             key,
             caller,
             body,
+            peer: parts.extensions.get().map(|ClientAddress(peer)| *peer),
             headers: parts.headers,
         })
     }
 }
 
 impl<Q, B> WriteRequest<Q, B> {
-    /// Returns the context in which to submit the request's commands.
-    pub(crate) fn context(&self) -> RequestContext {
+    /// Returns the context in which to call the service.
+    pub(super) fn context(&self) -> RequestContext<'_> {
         RequestContext {
+            caller: &self.caller,
             deadline: self.deadline,
-            token: self.caller.as_ref().and_then(Caller::token),
+            peer: self.peer,
+            request_id: RequestId::text_in(&self.headers),
         }
     }
 
     /// Fails if the request has an idempotency key. Ignoring the key would imply a stored reply
     /// that does not exist (idempotency, I4).
-    pub(crate) fn reject_idempotency_key(&self) -> Result<(), ApiError> {
+    pub(super) fn reject_idempotency_key(&self) -> Result<(), ApiError> {
         match self.key {
             Some(_) => Err(ApiError::NoKey),
             None => Ok(()),
@@ -189,7 +180,7 @@ pub(crate) struct Timeout(Duration);
 
 impl Timeout {
     /// Returns the deadline, counted from now.
-    pub(crate) fn deadline(self) -> Instant {
+    pub(super) fn deadline(self) -> Instant {
         Instant::now() + self.0
     }
 }
@@ -215,29 +206,6 @@ impl TryFrom<String> for Timeout {
             .filter(|timeout| TIMEOUT_MIN <= *timeout && *timeout <= TIMEOUT_MAX)
             .map(Self)
             .ok_or_else(|| format!("{text:?} is not 10ms to 60s, such as 500ms or 5s"))
-    }
-}
-
-/// The `consistency` query parameter: how fresh a read must be.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "String")]
-pub(crate) enum Consistency {
-    /// The read reflects every request that completed before it was sent (linearizable reads, I6).
-    #[default]
-    Linearizable,
-    /// The read reflects the entries that this node has applied so far.
-    Local,
-}
-
-impl TryFrom<String> for Consistency {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        match &*text {
-            "linearizable" => Ok(Self::Linearizable),
-            "local" => Ok(Self::Local),
-            _ => Err(format!("{text:?} is not linearizable or local")),
-        }
     }
 }
 
@@ -364,18 +332,6 @@ mod tests {
             "the body is not understood: the body did not arrive within 10 s"
         );
         assert_eq!(started.elapsed(), BODY_TIMEOUT);
-    }
-
-    #[test]
-    fn consistency_is_linearizable_or_local() {
-        let parse = |text: &str| Consistency::try_from(text.to_owned());
-
-        assert_eq!(parse("local"), Ok(Consistency::Local));
-        assert_eq!(parse("linearizable"), Ok(Consistency::Linearizable));
-        assert_eq!(
-            parse("Local").unwrap_err(),
-            "\"Local\" is not linearizable or local"
-        );
     }
 
     #[test]

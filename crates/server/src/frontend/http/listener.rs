@@ -4,51 +4,47 @@
 //! closes connections that stall (bounded resources, I9). Each HTTP/1.1 request goes next to the
 //! `Middleware`.
 
-use std::future::{Future, poll_fn, ready};
+use std::future::ready;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::response::IntoResponse;
 use axum_server::Handle;
 use axum_server::accept::Accept;
 use futures::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::{Sleep, sleep};
 
+use super::error::ApiError;
 use super::middleware::Middleware;
 use super::middleware::audit::MakeMiddleware;
-use crate::frontend::net::connections::{ConnectionPermit, Connections, TrackedService};
+use super::pipelining::{Throttle, TrackedService};
+use crate::frontend::net::connections::Connections;
+use crate::frontend::net::stream::TrackedStream;
 use crate::frontend::net::tls::{Stream, TlsAcceptor};
 use crate::security::ApiTls;
 
-/// Maximum open connections, if the file descriptor limit allows as many. A further connection
-/// evicts the one that has been idle longest.
-pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 /// How long a client may take to send its first complete request head.
 const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may take from one response to the end of the next request head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
-/// How long a write may stall because the client is not reading.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a request head.
-pub(crate) const HEAD_BYTES_MAX: usize = 16 * 1024;
+const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Serves the API on `listener` until `handle` shuts it down. Accepts at most `connections_max`
-/// connections, and requires TLS if `tls` is set.
+/// Serves the API on `listener` until `handle` shuts it down. Counts each connection against
+/// `connections`, and requires TLS if `tls` is set.
 pub(crate) async fn serve(
     listener: TcpListener,
     middleware: Middleware,
     handle: Handle<SocketAddr>,
-    connections_max: usize,
+    connections: Connections,
     tls: Option<ApiTls>,
 ) -> io::Result<()> {
     let acceptor = ConnectionAcceptor {
-        connections: Connections::with_limit(connections_max),
-        tls: tls.map(TlsAcceptor::new),
+        connections,
+        throttle: Throttle::default(),
+        tls: tls.map(|tls| TlsAcceptor::new(tls, plaintext_rejection)),
     };
     // Allow only HTTP/1.1. Otherwise the server would guess the protocol from the first bytes.
     let mut server = axum_server::from_tcp(listener)?
@@ -68,20 +64,8 @@ pub(crate) async fn serve(
 #[derive(Debug, Clone)]
 struct ConnectionAcceptor {
     connections: Connections,
+    throttle: Throttle,
     tls: Option<TlsAcceptor>,
-}
-
-impl ConnectionAcceptor {
-    fn track(&self, stream: TcpStream) -> io::Result<TrackedStream> {
-        let permit = self.connections.open();
-        let permit = permit.ok_or_else(|| io::Error::other("too many connections"))?;
-        stream.set_nodelay(true)?;
-        Ok(TrackedStream {
-            stream,
-            stalled: None,
-            permit: Arc::new(permit),
-        })
-    }
 }
 
 impl<S: Send + 'static> Accept<TcpStream, S> for ConnectionAcceptor {
@@ -90,12 +74,15 @@ impl<S: Send + 'static> Accept<TcpStream, S> for ConnectionAcceptor {
     type Future = BoxFuture<'static, io::Result<(Stream, TrackedService<S>)>>;
 
     fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
-        let stream = match self.track(stream) {
+        let stream = match TrackedStream::new(stream, &self.connections) {
             Ok(stream) => stream,
             Err(error) => return Box::pin(ready(Err(error))),
         };
-        let permit = Arc::clone(&stream.permit);
-        let tracked_service = TrackedService { service, permit };
+        let tracked_service = TrackedService {
+            service,
+            permit: Arc::clone(stream.permit()),
+            throttle: self.throttle.clone(),
+        };
         let Some(tls) = self.tls.clone() else {
             return Box::pin(ready(Ok((Stream::Plain(stream), tracked_service))));
         };
@@ -103,102 +90,22 @@ impl<S: Send + 'static> Accept<TcpStream, S> for ConnectionAcceptor {
     }
 }
 
-/// A TCP stream that counts against the connection limit. It closes if it is evicted or if the
-/// client stops reading.
-#[derive(Debug)]
-pub(crate) struct TrackedStream {
-    stream: TcpStream,
-    /// The write timeout. It runs only while a write is blocked.
-    stalled: Option<Pin<Box<Sleep>>>,
-    permit: Arc<ConnectionPermit>,
-}
-
-impl TrackedStream {
-    /// Returns the first byte without consuming it.
-    pub(crate) async fn first_byte(&self) -> io::Result<u8> {
-        let mut first = [0];
-        let mut first = ReadBuf::new(&mut first);
-        let peeked = poll_fn(|context| {
-            if self.permit.poll_evicted(context).is_ready() {
-                return Poll::Ready(Ok(0));
-            }
-            self.stream.poll_peek(context, &mut first)
-        });
-        peeked.await?;
-        let first = first.filled().first().copied();
-        first.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+/// Returns the response to a plaintext request on a TLS listener. It directs the client to
+/// `https://`.
+fn plaintext_rejection() -> Vec<u8> {
+    let (head, _) = ApiError::TlsRequired.into_response().into_parts();
+    let body = serde_json::to_vec(&ApiError::TlsRequired.problem()).unwrap_or_default();
+    let mut response = format!("HTTP/1.1 {}\r\nconnection: close\r\n", head.status).into_bytes();
+    for (name, value) in &head.headers {
+        response.extend_from_slice(name.as_str().as_bytes());
+        response.extend_from_slice(b": ");
+        response.extend_from_slice(value.as_bytes());
+        response.extend_from_slice(b"\r\n");
     }
-
-    /// Passes on the result of a write, or fails once the write has been blocked for
-    /// `WRITE_TIMEOUT`.
-    fn apply_write_timeout<T>(
-        &mut self,
-        context: &mut Context<'_>,
-        written: Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        if written.is_ready() {
-            self.stalled = None;
-            return written;
-        }
-        let timer = self
-            .stalled
-            .get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
-        timer
-            .as_mut()
-            .poll(context)
-            .map(|()| Err(io::ErrorKind::TimedOut.into()))
-    }
-}
-
-impl AsyncRead for TrackedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.permit.poll_evicted(context).is_ready() {
-            // Report end of file, as if the client had closed the connection.
-            return Poll::Ready(Ok(()));
-        }
-        let read = Pin::new(&mut self.stream).poll_read(context, into);
-        if read.is_ready() {
-            self.permit.reset_pipelined();
-        }
-        read
-    }
-}
-
-impl AsyncWrite for TrackedStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.apply_write_timeout(context, written)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.apply_write_timeout(context, written)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        self.apply_write_timeout(context, flushed)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
+    let length = format!("content-length: {}\r\n\r\n", body.len());
+    response.extend_from_slice(length.as_bytes());
+    response.extend_from_slice(&body);
+    response
 }
 
 #[cfg(test)]
@@ -210,19 +117,19 @@ mod tests {
     use highwater_common::trust;
     use rustls::ClientConfig;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::sync::{Notify, Semaphore, watch};
+    use tokio::sync::{Notify, Semaphore};
     use tokio::task::JoinSet;
-    use tokio::time::{Instant, timeout};
+    use tokio::time::{Instant, sleep, timeout};
     use tokio_rustls::TlsConnector;
     use tower_service::Service;
 
     use super::*;
     use crate::config::SecurityConfig;
-    use crate::frontend::net::connections::PIPELINED_MAX;
+    use crate::frontend::http::pipelining::PIPELINED_MAX;
+    use crate::frontend::net::stream::WRITE_TIMEOUT;
     use crate::frontend::net::tls::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
     use crate::security::NodeCredentials;
     use crate::security::testing::TestCa;
-    use crate::telemetry::events::Events;
     use crate::telemetry::metrics::Metrics;
 
     /// A timeout that is long enough for a slow machine.
@@ -257,19 +164,11 @@ mod tests {
             .route("/", get(async || "ok"))
             .route("/slow", get(slow))
             .route("/large", get(async || vec![b'x'; 64 * 1024 * 1024]));
-        let (_node, service) = watch::channel(None);
-        let access = crate::frontend::http::Authenticator::default();
-        let api = crate::frontend::http::Api::new(
-            Arc::default(),
-            service,
-            Metrics::default(),
-            access,
-            Events::default(),
-        );
-        let middleware = Middleware::new(api, routes);
+        let middleware = Middleware::new(crate::frontend::http::Api::starting(), routes);
+        let connections = Connections::with_limit(connections_max);
         let mut server = JoinSet::new();
         server.spawn(async move {
-            serve(listener, middleware, Handle::new(), connections_max, tls)
+            serve(listener, middleware, Handle::new(), connections, tls)
                 .await
                 .unwrap();
         });
@@ -400,6 +299,7 @@ mod tests {
         let mut client = TcpStream::connect(address).await.unwrap();
         let acceptor = ConnectionAcceptor {
             connections: Connections::with_limit(1),
+            throttle: Throttle::default(),
             tls: None,
         };
         let routes: Router = Router::new().route("/", get(async || "ok"));

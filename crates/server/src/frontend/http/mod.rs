@@ -1,173 +1,94 @@
-//! The HTTP API: parses requests into validated types, turns them into commands or reads, and
-//! encodes the outcomes.
+//! The HTTP front end: parses requests, calls the service, and encodes the results.
 //!
-//! A lease passes through these stages:
-//! - The listener accepts the connection and enforces connection limits.
-//! - `Middleware` applies the checks common to all requests and selects the handler.
-//! - `Guarded` authenticates the client, and the extractors parse the name, query and body.
-//! - The lease handler charges quotas and builds a command.
-//! - `Service::submit` passes the command to the batcher, which delivers it to the leader. The
-//!   outcome returns once the entry is committed and applied.
+//! A lease passes through these files:
 //!
-//! A single unkeyed lease of a cached sequence goes to `CachedHandle` instead of the log. Reads are
-//! served from the local table, by default after a leadership check (linearizable reads, I6).
+//! 1. `listener` accepts the connection within the limits of `frontend::net`, and `pipelining`
+//!    throttles a client that pipelines many requests.
+//! 2. `middleware` applies the checks common to all requests, and selects the handler in `routes`.
+//! 3. `guard` authenticates the bearer token.
+//! 4. `extract` parses the name, the query, the idempotency key and the body.
+//! 5. `handlers::leases` calls [`Service::lease`] and encodes the grant. See [`crate::service`] for
+//!    the way from there to the batcher.
+//! 6. `middleware` counts an error, writes the audit log and adds the common headers.
 //!
-//! Handlers reach Raft and the store only through [`Service`]. Every failure is an
-//! [`error::ApiError`], which states whether the request may have been applied.
+//! Errors take precedence in the same order, so a request without a valid token or without the
+//! scope for its path is rejected before its body is read. Every failure is an [`ApiError`], which
+//! states whether the request may have been applied.
 
-pub(crate) mod error;
-pub(crate) mod extract;
+mod error;
+mod extract;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod fuzzing;
-pub(crate) mod handlers;
-pub(crate) mod json;
-pub(super) mod listener;
+mod guard;
+mod handlers;
+mod headers;
+mod json;
+mod listener;
 mod middleware;
 mod openapi;
+mod pipelining;
 mod routes;
 mod status_page;
 
 use std::sync::{Arc, OnceLock};
 
 use axum::http::HeaderValue;
-use tokio::sync::watch;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Semaphore;
 
-pub(crate) use self::handlers::backup::Backups;
-pub(crate) use self::listener::{CONNECTIONS_MAX, serve};
+pub(crate) use self::listener::serve;
 pub(crate) use self::middleware::Middleware;
 pub use self::openapi::OPENAPI;
 pub(crate) use self::routes::Audience;
-pub(crate) use crate::service::auth::Authenticator;
-pub(crate) use crate::service::headroom::HeadroomMonitor;
-pub(crate) use crate::service::key_shares::KeyShares;
-pub(crate) use crate::service::name_gate::NameGate;
-pub(crate) use crate::service::quota::Quotas;
 
 use self::error::ApiError;
-use self::extract::Consistency;
+use self::extract::Timeout;
+use self::handlers::backup::BACKUPS_MAX;
 use self::handlers::events::EventStreams;
 use self::middleware::body_budget::BodyBudget;
-use crate::batcher::{self, SubmitError};
-use crate::config::AutoCreate;
-use crate::consensus::{Consensus, ReadError};
-use crate::table::Table;
-use crate::telemetry::audit::GrantLog;
+use crate::service::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHandle};
 use crate::telemetry::events::Events;
-use crate::telemetry::metrics::Metrics;
-use crate::types::{ClusterId, NodeId};
 
-/// The components that serve requests. They exist once the store is open and Raft is running.
-#[derive(Debug)]
-pub(crate) struct Service {
-    /// Submits commands to the log.
-    pub(crate) batcher: batcher::Handle,
-    /// Serves leases of cached sequences.
-    pub(crate) cached: batcher::CachedHandle,
-    /// Provides reads and the cluster's state.
-    pub(crate) consensus: Consensus,
-    pub(crate) cluster: ClusterId,
-    /// The cluster id, preformatted for lease responses.
-    pub(crate) cluster_text: String,
-    /// Reports how close sequences are to exhaustion.
-    pub(crate) headroom_monitor: HeadroomMonitor,
-    /// Usage rates and the concurrency limit for backups.
-    pub(crate) backups: Backups,
-    /// This node's per-prefix quotas, shared by all clients.
-    pub(crate) quotas: Quotas,
-    /// Limits each token's share of the idempotency keys.
-    pub(crate) key_shares: KeyShares,
-    /// Records which client received which range.
-    pub(crate) grant_log: GrantLog,
-    /// Whether a lease creates a missing sequence.
-    pub(crate) auto_create: AutoCreate,
-    /// Limits auto-create by non-admin tokens.
-    pub(crate) names: NameGate,
-    /// Cancelled when shutdown begins.
-    pub(crate) stopping: CancellationToken,
-    /// Whether the table again holds everything that this node may have served before its restart
-    /// (linearizable reads, I6).
-    pub(crate) recovered: watch::Receiver<bool>,
-}
-
-impl Service {
-    /// Returns the cluster's epoch, the generation of its history.
-    fn epoch(&self) -> u64 {
-        self.consensus.tables().epoch()
-    }
-
-    /// Returns the table at the requested consistency.
-    pub(crate) async fn read(
-        &self,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<Table, ApiError> {
-        match consistency {
-            Consistency::Linearizable => self.consensus.linearize(deadline).await?,
-            Consistency::Local => {}
-        }
-        Ok(self.consensus.tables().table())
-    }
-
-    /// Performs a linearizable read ahead of a write. Returns the table and the node that proposed
-    /// its last entry.
-    pub(crate) async fn table_for_write(
-        &self,
-        deadline: Instant,
-    ) -> Result<(Table, Option<NodeId>), ApiError> {
-        let read = self.consensus.linearize(deadline).await;
-        read.map_err(|error| match error {
-            ReadError::Overloaded => SubmitError::Crowded,
-            ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,
-        })?;
-        let (table, last) = self.consensus.tables().table_at();
-        Ok((table, last.map(|last| last.committed_leader_id().node_id)))
-    }
-}
-
-/// The state shared by all handlers. Cheap to clone.
+/// The state that every handler receives. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Api {
-    pub(crate) shared: Arc<Shared>,
+    shared: Arc<Shared>,
+    /// The request's caller and its route's permission. The guard sets this in the handler's copy,
+    /// because a request extension would allocate.
+    access: Option<(Caller, Permission)>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Shared {
-    /// This node's id. Unset while a joining node waits for one.
-    node: Arc<OnceLock<NodeId>>,
+struct Shared {
+    handle: ServiceHandle,
     /// The node id, preformatted for the response header.
     node_text: OnceLock<HeaderValue>,
-    /// `None` until the node has bootstrapped and opened its store.
-    service: watch::Receiver<Option<Arc<Service>>>,
-    metrics: Metrics,
     body_budget: BodyBudget,
-    pub(crate) authenticator: Authenticator,
+    backup_permits: Arc<Semaphore>,
     streams: EventStreams,
 }
 
 impl Api {
-    /// Creates the API. Requests that need the service fail with `starting` until `service` holds
-    /// one.
-    pub(crate) fn new(
-        node: Arc<OnceLock<NodeId>>,
-        service: watch::Receiver<Option<Arc<Service>>>,
-        metrics: Metrics,
-        access: Authenticator,
-        events: Events,
-    ) -> Self {
+    pub(crate) fn new(handle: ServiceHandle, events: Events) -> Self {
         let shared = Shared {
-            node,
+            handle,
             node_text: OnceLock::new(),
-            service,
-            metrics,
             body_budget: BodyBudget::default(),
-            authenticator: access,
+            backup_permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
             streams: EventStreams::new(events),
         };
         Self {
             shared: Arc::new(shared),
+            access: None,
         }
+    }
+
+    /// Creates the API of a node that never finishes starting.
+    #[cfg(test)]
+    fn starting() -> Self {
+        let (_node, service) = tokio::sync::watch::channel(None);
+        let metrics = crate::telemetry::metrics::Metrics::default();
+        let handle = ServiceHandle::new(Arc::default(), service, metrics, None);
+        Self::new(handle, Events::default())
     }
 
     /// Builds the routes for `audience` and wraps them in the middleware.
@@ -176,21 +97,22 @@ impl Api {
         Middleware::new(self, routes)
     }
 
-    /// Returns the service even during recovery, for status requests.
-    pub(crate) fn running(&self) -> Result<Arc<Service>, ApiError> {
-        let service = self.shared.service.borrow();
-        service.clone().ok_or(ApiError::Starting)
+    fn handle(&self) -> &ServiceHandle {
+        &self.shared.handle
     }
 
-    /// Returns the service once the table is recovered.
-    pub(crate) fn service(&self) -> Result<Arc<Service>, ApiError> {
-        self.running().and_then(|service| {
-            let recovered = *service.recovered.borrow();
-            if recovered {
-                Ok(service)
-            } else {
-                Err(ApiError::Starting)
-            }
-        })
+    fn service(&self) -> Result<Arc<Service>, ServiceError> {
+        self.handle().service()
+    }
+
+    /// Returns the caller and the route's permission. Fails on a route that takes no token.
+    fn access(&self) -> Result<(&Caller, Permission), ApiError> {
+        let (caller, permission) = self.access.as_ref().ok_or(ServiceError::Unauthenticated)?;
+        Ok((caller, *permission))
+    }
+
+    /// Returns the context in which a read calls the service.
+    fn context(&self, timeout: Timeout) -> Result<RequestContext<'_>, ApiError> {
+        Ok(RequestContext::new(self.access()?.0, timeout.deadline()))
     }
 }

@@ -12,12 +12,12 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 
 use super::error::ApiError;
 use super::extract::lease_path_sequence;
+use super::guard::Guarded;
 use super::handlers::{
     backup, cluster, events, import, leases, members, metrics, reads, restore, sequences, tokens,
 };
 use super::{Api, openapi, status_page};
-use crate::service::auth::{Guarded, Permission};
-use crate::service::name_gate;
+use crate::service::Permission;
 
 pub(super) const GET: MethodFilter = MethodFilter::GET;
 pub(super) const PUT: MethodFilter = MethodFilter::PUT;
@@ -99,8 +99,8 @@ pub(super) fn all() -> [Route; 32] {
         route(Permission::Admin, GET, "/v1/tokens/{name}", tokens::show),
         route(Permission::Admin, PUT, "/v1/tokens/{name}", tokens::put),
         route(Permission::Admin, DELETE, "/v1/tokens/{name}", tokens::revoke),
-        route(Permission::Admin, GET, "/v1/tokens/{name}/sequence-limit", name_gate::show_limit),
-        route(Permission::Admin, PUT, "/v1/tokens/{name}/sequence-limit", name_gate::set_limit),
+        route(Permission::Admin, GET, "/v1/tokens/{name}/sequence-limit", tokens::show_limit),
+        route(Permission::Admin, PUT, "/v1/tokens/{name}/sequence-limit", tokens::set_limit),
         route(Permission::Nothing, GET, "/livez", cluster::live),
         route(Permission::Nothing, GET, "/readyz", cluster::ready),
         route(Permission::Read, GET, "/metrics", metrics::show),

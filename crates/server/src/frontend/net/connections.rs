@@ -1,39 +1,28 @@
-//! Connection limits and pipelining control for one listener (bounded resources, I9).
+//! Connection limits (bounded resources, I9).
 //!
 //! A connection holds memory and a file descriptor for as long as its client likes. At the limit, a
 //! new connection therefore evicts the one that has been idle longest, starting with those that
 //! never sent a complete request. Only if every connection has a request in flight is the new one
 //! closed unread.
-//!
-//! A client that pipelines hundreds of requests (RFC 9112 §9.3.2) never blocks on its socket and
-//! could monopolize the node. All such clients share one throttled queue.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use axum::http::Request;
-use axum::http::header::AUTHORIZATION;
-use axum::response::Response;
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
 use highwater_common::sync::IgnorePoison as _;
-use tokio::sync::Semaphore;
-use tokio::time::sleep;
-use tower_service::Service;
 
-use crate::service::quota::{Quota, QuotaError, TokenConnectionPermit};
+use crate::service::quota::ConnectionSlot;
 
-/// Pipelined requests per socket read that are served without throttling.
-pub(crate) const PIPELINED_MAX: u64 = 8;
-/// Interval between throttled requests, across all connections. It limits them to a few percent of
-/// one thread.
-const PIPELINED_INTERVAL: Duration = Duration::from_millis(1);
+/// Maximum open connections, if the file descriptor limit allows as many. A further connection
+/// evicts the one that has been idle longest.
+pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 
-/// The open connections of one listener. Clones share state.
+/// A limited set of open connections. Clones share the limit.
+///
+/// The limit for clients takes all spare file descriptors, so every listener for clients must use a
+/// clone of the same set.
 #[derive(Debug, Clone)]
 pub(crate) struct Connections {
     shared: Arc<Shared>,
@@ -46,8 +35,6 @@ struct Shared {
     open: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
     /// A logical clock that provides connection ids and idle timestamps.
     last: AtomicU64,
-    /// A single permit for which throttled requests queue, at most one per connection.
-    throttle_queue: Semaphore,
 }
 
 /// The part of a connection's state that eviction reads and changes.
@@ -76,14 +63,13 @@ impl Connections {
                 max,
                 open: Mutex::default(),
                 last: AtomicU64::new(0),
-                throttle_queue: Semaphore::new(1),
             }),
         }
     }
 
     /// Admits a new connection, evicting an idle one at the limit. Returns `None` if all
     /// connections are busy.
-    pub(crate) fn open(&self) -> Option<ConnectionPermit> {
+    pub(super) fn open(&self) -> Option<ConnectionPermit> {
         let mut open = self.shared.open();
         if self.shared.max <= open.len() {
             let evicted = evict_longest_idle(&open)?;
@@ -98,7 +84,7 @@ impl Connections {
         drop(open);
         Some(ConnectionPermit {
             id,
-            token_permit: Mutex::default(),
+            slot: ConnectionSlot::default(),
             pipelined: AtomicU64::new(0),
             state,
             shared: Arc::clone(&self.shared),
@@ -149,8 +135,7 @@ impl ConnectionState {
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
     id: u64,
-    /// The connection's slot in the limit of the last token presented that has a connection limit.
-    token_permit: Mutex<Option<TokenConnectionPermit>>,
+    slot: ConnectionSlot,
     /// Requests since the last read from the socket.
     pipelined: AtomicU64,
     state: Arc<ConnectionState>,
@@ -159,7 +144,7 @@ pub(crate) struct ConnectionPermit {
 
 impl ConnectionPermit {
     /// Returns `Ready` once the connection has been evicted.
-    pub(crate) fn poll_evicted(&self, context: &Context<'_>) -> Poll<()> {
+    pub(super) fn poll_evicted(&self, context: &Context<'_>) -> Poll<()> {
         self.state.reader.register(context.waker());
         if self.state.idle_since() == EVICTED {
             Poll::Ready(())
@@ -169,39 +154,22 @@ impl ConnectionPermit {
     }
 
     /// Resets the count of pipelined requests after a read from the socket.
-    pub(crate) fn reset_pipelined(&self) {
+    pub(super) fn reset_pipelined(&self) {
         self.pipelined.store(0, Ordering::Relaxed);
     }
 
-    /// Counts a request and returns true if more than `PIPELINED_MAX` arrived in one read.
-    fn exceeds_pipeline_limit(&self) -> bool {
-        PIPELINED_MAX <= self.pipelined.fetch_add(1, Ordering::Relaxed)
+    /// Counts a request, and returns the number of requests since the last read from the socket.
+    pub(crate) fn count_request(&self) -> u64 {
+        self.pipelined.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    async fn throttle(&self) {
-        // The semaphore is never closed.
-        let _permit = self.shared.throttle_queue.acquire().await;
-        sleep(PIPELINED_INTERVAL).await;
-    }
-
-    /// Counts this connection against the token's connection limit, if it has one.
-    pub(crate) fn charge_token(&self, quota: &Arc<Quota>) -> Result<(), QuotaError> {
-        if quota.limits().connections.is_none() {
-            return Ok(());
-        }
-        // Nothing panics while the lock is held, and only this connection takes it.
-        let mut token_permit = self.token_permit.lock().ignore_poison();
-        if !token_permit
-            .as_ref()
-            .is_some_and(|token_permit| token_permit.belongs_to(quota))
-        {
-            *token_permit = Some(quota.connect()?);
-        }
-        Ok(())
+    /// Returns the connection's place in its token's connection limit.
+    pub(crate) fn slot(&self) -> &ConnectionSlot {
+        &self.slot
     }
 
     /// Marks the connection busy until the returned guard is dropped.
-    fn mark_busy(self: Arc<Self>) -> BusyGuard {
+    pub(crate) fn mark_busy(self: Arc<Self>) -> BusyGuard {
         // Only the connection's own task switches between idle and busy, so a failed transition
         // means that it was evicted.
         let since = self.state.idle_since();
@@ -218,7 +186,8 @@ impl Drop for ConnectionPermit {
     }
 }
 
-struct BusyGuard {
+/// Keeps a connection from being evicted while it has a request in flight.
+pub(crate) struct BusyGuard {
     permit: Arc<ConnectionPermit>,
 }
 
@@ -226,43 +195,6 @@ impl Drop for BusyGuard {
     fn drop(&mut self) {
         let since = SERVED | self.permit.shared.next();
         self.permit.state.transition(BUSY, since);
-    }
-}
-
-/// A connection's service. It marks the connection busy during each request and throttles pipelined
-/// requests.
-#[derive(Debug, Clone)]
-pub(crate) struct TrackedService<S> {
-    pub(crate) service: S,
-    pub(crate) permit: Arc<ConnectionPermit>,
-}
-
-impl<S, B> Service<Request<B>> for TrackedService<S>
-where
-    S: Service<Request<B>, Response = Response>,
-    S::Future: Send + 'static,
-{
-    type Response = Response;
-    type Error = S::Error;
-    type Future = BoxFuture<'static, Result<Response, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.service.poll_ready(context)
-    }
-
-    fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let busy = Arc::clone(&self.permit).mark_busy();
-        if request.headers().contains_key(AUTHORIZATION) {
-            request.extensions_mut().insert(Arc::clone(&self.permit));
-        }
-        let response = self.service.call(request);
-        if self.permit.exceeds_pipeline_limit() {
-            return Box::pin(async move {
-                busy.permit.throttle().await;
-                response.await
-            });
-        }
-        response.inspect(move |_| drop(busy)).boxed()
     }
 }
 

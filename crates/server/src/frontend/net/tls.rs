@@ -1,4 +1,5 @@
-//! TLS for the API listener: handshakes, limited in duration and number, and the resulting stream.
+//! TLS for client connections: handshakes, limited in duration and number, and the resulting
+//! stream.
 
 use std::io;
 use std::pin::Pin;
@@ -6,15 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::body::to_bytes;
-use axum::response::IntoResponse;
 use highwater_common::sync::IgnorePoison as _;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, copy, sink};
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 
-use crate::frontend::http::error::ApiError;
-use crate::frontend::http::listener::{HEAD_BYTES_MAX, TrackedStream};
+use super::stream::TrackedStream;
 use crate::security::{ApiTls, HandshakeLimiter};
 
 /// How long a client may take to complete its handshake.
@@ -23,6 +21,8 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// oldest.
 pub(crate) const HANDSHAKES_MAX: usize = 256;
 
+/// Maximum bytes read from a client after it is rejected for not speaking TLS.
+const DRAIN_BYTES_MAX: u64 = 16 * 1024;
 /// The first byte of a TLS handshake. It is not a letter, so no HTTP request starts with it.
 const TLS_HANDSHAKE: u8 = 22;
 
@@ -37,13 +37,16 @@ pub(crate) enum Stream {
 #[derive(Debug, Clone)]
 pub(crate) struct TlsAcceptor {
     tls: ApiTls,
+    /// Builds the error, in the front end's protocol, for a client that does not speak TLS.
+    plaintext_rejection: fn() -> Vec<u8>,
     handshakes: Arc<Mutex<HandshakeLimiter>>,
 }
 
 impl TlsAcceptor {
-    pub(crate) fn new(tls: ApiTls) -> Self {
+    pub(crate) fn new(tls: ApiTls, plaintext_rejection: fn() -> Vec<u8>) -> Self {
         Self {
             tls,
+            plaintext_rejection,
             handshakes: Arc::new(Mutex::new(HandshakeLimiter::new(HANDSHAKES_MAX))),
         }
     }
@@ -64,7 +67,7 @@ impl TlsAcceptor {
 
     async fn handshake(&self, mut stream: TrackedStream) -> io::Result<Stream> {
         if stream.first_byte().await? != TLS_HANDSHAKE {
-            reject_plaintext(&mut stream).await?;
+            reject_plaintext(&mut stream, &(self.plaintext_rejection)()).await?;
             return Err(io::Error::other("it does not speak TLS"));
         }
         let accepted = self.tls.acceptor().accept(stream).await?;
@@ -72,28 +75,13 @@ impl TlsAcceptor {
     }
 }
 
-/// Sends a plaintext HTTP error that directs the client to `https://`.
-async fn reject_plaintext(stream: &mut TrackedStream) -> io::Result<()> {
-    let (head, body) = ApiError::TlsRequired.into_response().into_parts();
-    let body = to_bytes(body, HEAD_BYTES_MAX)
-        .await
-        .map_err(io::Error::other)?;
-    let mut response = format!("HTTP/1.1 {}\r\nconnection: close\r\n", head.status).into_bytes();
-    for (name, value) in &head.headers {
-        response.extend_from_slice(name.as_str().as_bytes());
-        response.extend_from_slice(b": ");
-        response.extend_from_slice(value.as_bytes());
-        response.extend_from_slice(b"\r\n");
-    }
-    let length = format!("content-length: {}\r\n\r\n", body.len());
-    response.extend_from_slice(length.as_bytes());
-    response.extend_from_slice(&body);
-    stream.write_all(&response).await?;
+/// Sends `response` to a client that does not speak TLS, and closes the connection.
+async fn reject_plaintext(stream: &mut TrackedStream, response: &[u8]) -> io::Result<()> {
+    stream.write_all(response).await?;
     stream.shutdown().await?;
     // Drain the request. Closing a socket with unread input resets it, and the client could lose
     // the response.
-    let drain_limit = u64::try_from(HEAD_BYTES_MAX).unwrap_or(u64::MAX);
-    copy(&mut stream.take(drain_limit), &mut sink()).await?;
+    copy(&mut stream.take(DRAIN_BYTES_MAX), &mut sink()).await?;
     Ok(())
 }
 

@@ -1,5 +1,8 @@
 //! The token cache: an index of the cluster's credentials by hash, with each token's quota and last
 //! use at this node. It is rebuilt whenever the table's tokens change.
+//!
+//! Only hashes are stored, so a challenge-response login such as SCRAM cannot be verified. A front
+//! end needs the token in clear text, inside TLS.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +24,7 @@ const USE_STEP_MS: u64 = 1_000;
 
 /// One secret of a token, with the token's name, scopes and quota.
 #[derive(Debug)]
-pub(crate) struct CachedCredential {
+pub(super) struct CachedCredential {
     name: SmolStr,
     scopes: Scopes,
     id: Option<TokenId>,

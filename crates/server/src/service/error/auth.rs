@@ -2,31 +2,31 @@
 
 use highwater_common::wire::ProblemCode;
 
-use crate::frontend::http::error::{Kind, kind};
+use super::{Kind, kind};
 use crate::service::quota::QuotaError;
 
-pub(crate) fn unauthenticated() -> Kind {
+pub(super) fn unauthenticated() -> Kind {
     kind(
         ProblemCode::Unauthenticated,
         "send the header Authorization: Bearer TOKEN",
     )
 }
 
-pub(crate) fn denied() -> Kind {
+pub(super) fn denied() -> Kind {
     kind(
         ProblemCode::Denied,
         "use a token with that scope: highwater token create makes one",
     )
 }
 
-pub(crate) fn no_admin() -> Kind {
+pub(super) fn no_admin() -> Kind {
     kind(
         ProblemCode::Denied,
         "start every node with the same --admin-token-file",
     )
 }
 
-pub(crate) fn quota(error: &QuotaError) -> Kind {
+pub(super) fn quota(error: &QuotaError) -> Kind {
     let hint = match error {
         QuotaError::Keys => {
             "retry after a pause; lease more values in fewer requests, or omit the Idempotency-Key header"
@@ -36,13 +36,6 @@ pub(crate) fn quota(error: &QuotaError) -> Kind {
         }
     };
     kind(ProblemCode::Quota, hint)
-}
-
-pub(crate) fn tls_required() -> Kind {
-    kind(
-        ProblemCode::TlsRequired,
-        "write https:// in the node's address",
-    )
 }
 
 const LIST_TOKENS_HINT: &str = "GET /v1/tokens to see all of them";

@@ -2,12 +2,12 @@
 
 use highwater_common::wire::ProblemCode;
 
+use super::{Kind, kind};
 use crate::consensus::{
     LeaderTransferError, LeaderTransferRefusal, LevelError, MemberError, MemberRefusal,
 };
-use crate::frontend::http::error::{Kind, kind};
 
-pub(crate) fn leader_transfer_kind(error: &LeaderTransferError) -> Kind {
+pub(super) fn leader_transfer_kind(error: &LeaderTransferError) -> Kind {
     match error {
         LeaderTransferError::NoLeader => kind(
             ProblemCode::NoLeader,
@@ -27,7 +27,7 @@ pub(crate) fn leader_transfer_kind(error: &LeaderTransferError) -> Kind {
     }
 }
 
-pub(crate) fn members_kind(error: &MemberError) -> Kind {
+pub(super) fn members_kind(error: &MemberError) -> Kind {
     const LIST_MEMBERS_HINT: &str = "GET /v1/cluster/members to see the members";
     let refusal = match error {
         MemberError::NoLeader => {
@@ -69,7 +69,7 @@ pub(crate) fn members_kind(error: &MemberError) -> Kind {
     }
 }
 
-pub(crate) fn level_kind(error: &LevelError) -> Kind {
+pub(super) fn level_kind(error: &LevelError) -> Kind {
     match error {
         // Checking level support changes nothing, so a check without a response counts as not
         // applied.
@@ -84,7 +84,7 @@ pub(crate) fn level_kind(error: &LevelError) -> Kind {
     }
 }
 
-pub(crate) fn older_node_kind() -> Kind {
+pub(super) fn older_node_kind() -> Kind {
     kind(
         ProblemCode::OlderNode,
         "GET /v1/cluster to see which version the members run",

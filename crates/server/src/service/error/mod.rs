@@ -1,5 +1,180 @@
 //! Errors of the service layer.
+//!
+//! Each [`ServiceError`] maps to a problem code and a hint. The code states the outcome: either the
+//! request was not applied and changed nothing (I5), or its outcome is unknown. A front end must
+//! keep these two distinct in its own error format.
 
-pub(crate) mod auth;
-pub(crate) mod cluster;
-pub(crate) mod table;
+mod auth;
+mod cluster;
+mod table;
+
+use highwater_common::wire::{ProblemCode, ProblemOutcome};
+
+use super::quota::QuotaError;
+use crate::batcher::SubmitError;
+use crate::consensus::{LeaderTransferError, LevelError, MemberError, ReadError};
+use crate::table::{Refusal, UNAUTHENTICATED, UnsupportedLevel};
+
+/// The reason why a well-formed request failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ServiceError {
+    #[error(transparent)]
+    Refused(Refusal),
+    /// An error in one element of a list of leases or sequences. If it is a list of leases, none
+    /// was granted.
+    #[error("at position {position}: {error}")]
+    At { position: u32, error: Box<Self> },
+    #[error("this node is starting: it has not caught up with the cluster yet")]
+    Starting,
+    #[error(transparent)]
+    Submit(#[from] SubmitError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    LeaderTransfer(#[from] LeaderTransferError),
+    #[error(transparent)]
+    Members(#[from] MemberError),
+    #[error(transparent)]
+    Level(#[from] LevelError),
+    /// A joining node does not support the cluster's feature level.
+    #[error(transparent)]
+    OlderNode(#[from] UnsupportedLevel),
+    #[error("{UNAUTHENTICATED}")]
+    Unauthenticated,
+    #[error("this needs the scope {scope}, which the token {token} does not have")]
+    Denied { token: String, scope: String },
+    #[error(transparent)]
+    Quota(#[from] QuotaError),
+    #[error(
+        "tokens are made by an admin, and this node asks nobody who that is: start it with --admin-token-file"
+    )]
+    NoAdmin,
+}
+
+/// The problem code and hint for a class of errors.
+pub(crate) struct Kind {
+    pub(crate) code: ProblemCode,
+    pub(crate) hint: &'static str,
+}
+
+impl ServiceError {
+    /// Attaches the position of the failing list element, if known.
+    pub(crate) fn at(self, position: Option<u32>) -> Self {
+        match position {
+            Some(position) => Self::At {
+                position,
+                error: Box::new(self),
+            },
+            None => self,
+        }
+    }
+
+    /// Removes the list position, for a request that has only one part.
+    pub(super) fn without_position(self) -> Self {
+        match self {
+            Self::At { error, .. } => *error,
+            error => error,
+        }
+    }
+
+    /// Returns whether the request was not applied or has an unknown outcome.
+    pub(super) fn outcome(&self) -> ProblemOutcome {
+        self.kind().code.outcome()
+    }
+
+    /// Returns the position of the failing list element, if the error concerns one.
+    pub(crate) fn position(&self) -> Option<u32> {
+        match self {
+            Self::At { position, .. } => Some(*position),
+            _ => None,
+        }
+    }
+
+    /// Returns the seconds after which a retry may succeed, if known.
+    pub(crate) fn retry_after(&self) -> Option<u64> {
+        match self {
+            Self::At { error, .. } => error.retry_after(),
+            Self::Quota(error) => Some(error.wait()?.as_secs() + 1),
+            _ => self.kind().retry_after(),
+        }
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        match self {
+            Self::Refused(refusal) => table::refusal_kind(refusal),
+            Self::At { error, .. } => error.kind(),
+            Self::Starting => kind(
+                ProblemCode::Starting,
+                "ask another node, or this one when /readyz is 200",
+            ),
+            Self::Submit(error) => submit_kind(*error),
+            Self::Read(error) => read_kind(error),
+            Self::LeaderTransfer(error) => cluster::leader_transfer_kind(error),
+            Self::Members(error) => cluster::members_kind(error),
+            Self::Level(error) => cluster::level_kind(error),
+            Self::OlderNode(_) => cluster::older_node_kind(),
+            Self::Unauthenticated => auth::unauthenticated(),
+            Self::Denied { .. } => auth::denied(),
+            Self::Quota(error) => auth::quota(error),
+            Self::NoAdmin => auth::no_admin(),
+        }
+    }
+}
+
+impl Kind {
+    /// Returns the seconds after which a retry may succeed, if the code alone determines them.
+    pub(crate) fn retry_after(&self) -> Option<u64> {
+        self.code.is_unavailable().then_some(1)
+    }
+}
+
+fn read_kind(error: &ReadError) -> Kind {
+    match error {
+        ReadError::Overloaded => overloaded(),
+        ReadError::NoLeader | ReadError::Stopped => kind(
+            ProblemCode::NoLeader,
+            "repeat the read; if it lasts, look for a quorum of nodes",
+        ),
+    }
+}
+
+pub(crate) fn kind(code: ProblemCode, hint: &'static str) -> Kind {
+    Kind { code, hint }
+}
+
+pub(crate) fn overloaded() -> Kind {
+    kind(
+        ProblemCode::Overloaded,
+        "send it again after a pause; lease more values at once to send fewer requests",
+    )
+}
+
+fn submit_kind(error: SubmitError) -> Kind {
+    const LEASE_AGAIN: &str = "lease again: should the lost request have been applied, its values are a gap and nobody else's";
+    match error {
+        SubmitError::Overloaded | SubmitError::Crowded => overloaded(),
+        SubmitError::NoLeader => kind(
+            ProblemCode::NoLeader,
+            "send it again; if it lasts, look for a quorum of nodes",
+        ),
+        SubmitError::DiskFull => kind(
+            ProblemCode::DiskFull,
+            "free space on the nodes' disks: grants resume by themselves",
+        ),
+        SubmitError::DiskStuck => kind(
+            ProblemCode::DiskStuck,
+            "send it again to another node; look at this node's disk",
+        ),
+        SubmitError::Stopping => kind(ProblemCode::Draining, "send it again to another node"),
+        SubmitError::TimedOut => kind(ProblemCode::TimedOut, LEASE_AGAIN),
+        SubmitError::LeaderLost => kind(ProblemCode::LeaderLost, LEASE_AGAIN),
+    }
+}
+
+/// Logs and returns the error for an outcome that does not match its command. An entry's outcomes
+/// are in command order, so this indicates a bug. The error reports the request's outcome as
+/// unknown.
+pub(super) fn unexpected_outcome() -> ServiceError {
+    tracing::error!("a command was answered with another command's outcome");
+    SubmitError::LeaderLost.into()
+}

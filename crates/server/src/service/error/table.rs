@@ -2,11 +2,10 @@
 
 use highwater_common::wire::ProblemCode;
 
-use super::auth;
-use crate::frontend::http::error::{Kind, kind, overloaded};
+use super::{Kind, auth, kind, overloaded};
 use crate::table::Refusal;
 
-pub(crate) fn refusal_kind(refusal: &Refusal) -> Kind {
+pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
     let (code, hint) = match refusal {
         Refusal::UnknownSequence => (
             ProblemCode::UnknownSequence,

@@ -196,4 +196,3 @@ fn list_error_keeps_its_code_and_reports_its_position() {
     assert_eq!(error.kind().code, ProblemCode::Retired);
     assert_eq!(error.position(), Some(3));
 }
-type ServiceError = ApiError;

@@ -7,7 +7,6 @@
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
 use axum::extract::State;
@@ -19,32 +18,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::{Consistency, Options, Timeout};
-use crate::store::{Backup, RateTracker};
+use crate::frontend::http::extract::{Options, Timeout};
 
 /// Maximum concurrent backups per node. Each occupies a thread and reads the whole table.
-const BACKUPS_MAX: usize = 2;
+pub(crate) const BACKUPS_MAX: usize = 2;
 /// Size of a chunk passed to the connection.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Maximum chunks queued for the connection.
 const CHUNKS_MAX: usize = 4;
-
-/// The state that backups need besides the table: usage rates and the concurrency limit.
-#[derive(Debug)]
-pub(crate) struct Backups {
-    rate_tracker: RateTracker,
-    permits: Arc<Semaphore>,
-}
-
-impl Backups {
-    /// Creates the state. Backups include the usage rates from `rate_tracker`.
-    pub(crate) fn new(rate_tracker: RateTracker) -> Self {
-        Self {
-            rate_tracker,
-            permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
-        }
-    }
-}
 
 fn acquire_permit(permits: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, ApiError> {
     let permit = Arc::clone(permits).try_acquire_owned();
@@ -65,29 +46,16 @@ pub(crate) async fn download(
     State(api): State<Api>,
     Options(options): Options<BackupOptions>,
 ) -> Result<Response, ApiError> {
-    let deadline = options.timeout.deadline();
+    let context = api.context(options.timeout)?;
     let service = api.service()?;
-    let permit = acquire_permit(&service.backups.permits)?;
-    service.read(Consistency::Linearizable, deadline).await?;
-    let (table, last) = service.consensus.tables().table_at();
-    let taken = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let taken_ms = u64::try_from(taken.unwrap_or(Duration::ZERO).as_millis());
+    let permit = acquire_permit(&api.shared.backup_permits)?;
+    let write_backup = service.backup(context).await?;
 
-    // Do not move the service into the thread: a slow reader must not keep it alive during
-    // shutdown.
-    let (cluster, rate_tracker) = (service.cluster, service.backups.rate_tracker.clone());
     let (chunks, sent) = mpsc::channel(CHUNKS_MAX);
     tokio::task::spawn_blocking(move || {
-        let backup = Backup {
-            cluster,
-            taken_ms: taken_ms.unwrap_or(u64::MAX),
-            growth: rate_tracker.growth(&table),
-            last,
-            table: table.restored(table.header().epoch),
-        };
         let file = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(chunks));
         // A write fails only if the client has disconnected.
-        if let Err(error) = backup.write(file) {
+        if let Err(error) = write_backup(file) {
             tracing::debug!(%error, "backup not sent");
         }
         drop(permit);

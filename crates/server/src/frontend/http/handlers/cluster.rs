@@ -11,26 +11,22 @@ use highwater_common::wire::{
     TransferredBody,
 };
 use serde::Deserialize;
-use tokio::time::Instant;
 
 use super::restore;
-use crate::consensus::{ClusterView, MemberView};
+use crate::consensus::MemberView;
+use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{Options, Timeout, WriteOptions, WriteRequest};
 use crate::frontend::http::json::Object;
-use crate::frontend::http::{Api, Service};
+use crate::service::{ClusterStatus, NotReady};
 use crate::store::DiskState;
 use crate::types::{LogId, NodeId};
-
-/// How long to wait for the members' status: longer than a slow fsync, but short enough for
-/// interactive use.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct StatusOptions {
     #[serde(default)]
-    pub(crate) timeout: Timeout,
+    pub(super) timeout: Timeout,
 }
 
 impl WriteOptions for StatusOptions {
@@ -43,22 +39,10 @@ pub(crate) async fn show(
     State(api): State<Api>,
     Options(options): Options<StatusOptions>,
 ) -> Result<Json<ClusterStatusBody>, ApiError> {
-    let deadline = options.timeout.deadline();
-    let service = api.running()?;
-    let cluster = collect_status(&service, deadline).await?;
-    let tables = service.consensus.tables();
-    let restore = tables.with_table(|table| restore::describe(table.restore_steps()));
+    let context = api.context(options.timeout)?;
+    let cluster = describe(api.handle().members(context).await?);
+    let restore = api.handle().with_restore_steps(restore::describe).flatten();
     Ok(Json(ClusterStatusBody { cluster, restore }))
-}
-
-/// Queries every member and returns the current cluster status.
-pub(super) async fn collect_status(
-    service: &Service,
-    deadline: Instant,
-) -> Result<ClusterBody, ApiError> {
-    let latest = deadline.min(Instant::now() + STATUS_TIMEOUT);
-    let view = service.consensus.cluster(latest).await?;
-    Ok(describe(service, view))
 }
 
 /// Transfers leadership to the named voter, or to any healthy voter if none is named.
@@ -67,11 +51,7 @@ pub(crate) async fn transfer_leader(
 ) -> Result<Json<TransferredBody>, ApiError> {
     write.reject_idempotency_key()?;
     let to = write.body.0.to.map(NodeId::from);
-    let leader = write
-        .service
-        .consensus
-        .request_leader_transfer(to, write.deadline)
-        .await?;
+    let leader = write.service.transfer_leader(write.context(), to).await?;
     Ok(Json(TransferredBody {
         leader: leader.get(),
     }))
@@ -86,24 +66,19 @@ pub(crate) async fn live() -> &'static str {
 /// Returns 200 if a request sent now would reach a leader with a quorum and this node's disk is
 /// healthy.
 pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) {
-    let unready = |reason| (StatusCode::SERVICE_UNAVAILABLE, reason);
-    let Ok(service) = api.service() else {
-        return unready("starting\n");
+    let reason = match api.handle().readiness() {
+        Ok(()) => return (StatusCode::OK, "ok\n"),
+        Err(NotReady::Starting) => "starting\n",
+        Err(NotReady::Draining) => "draining\n",
+        Err(NotReady::DiskStuck) => "disk does not answer\n",
+        Err(NotReady::NoLeader) => "no leader\n",
+        Err(NotReady::DiskFull) => "disk full\n",
     };
-    if service.stopping.is_cancelled() {
-        return unready("draining\n");
-    }
-    match service.consensus.disk().state() {
-        // Check this first, because a stuck disk also keeps the node from hearing from its leader.
-        DiskState::Stuck => unready("disk does not answer\n"),
-        _ if !service.consensus.has_leader_contact() => unready("no leader\n"),
-        DiskState::Full => unready("disk full\n"),
-        DiskState::Fit if !service.batcher.has_session() => unready("starting\n"),
-        DiskState::Fit => (StatusCode::OK, "ok\n"),
-    }
+    (StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-fn describe(service: &Service, view: ClusterView) -> ClusterBody {
+pub(super) fn describe(status: ClusterStatus) -> ClusterBody {
+    let view = status.view;
     let leader = view.leader;
     let voters = view.members.values().filter(|member| member.votes).count();
     let reachable = view
@@ -114,9 +89,9 @@ fn describe(service: &Service, view: ClusterView) -> ClusterBody {
     let quorum = voters / 2 + 1;
     let spare = u64::try_from(reachable.saturating_sub(quorum)).unwrap_or(u64::MAX);
     ClusterBody {
-        cluster: service.cluster.to_string(),
-        epoch: service.epoch(),
-        node: service.consensus.node().get(),
+        cluster: status.cluster.to_string(),
+        epoch: status.epoch,
+        node: status.node.get(),
         leader: leader.map(NodeId::get),
         term: view.term,
         members: view
@@ -125,7 +100,7 @@ fn describe(service: &Service, view: ClusterView) -> ClusterBody {
             .map(|(id, member)| describe_member(id, leader, member))
             .collect(),
         tolerates_loss_of: leader.map(|_| spare),
-        feature_level: service.consensus.level().get(),
+        feature_level: status.level.get(),
     }
 }
 

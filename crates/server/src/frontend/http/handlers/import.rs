@@ -5,12 +5,12 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use highwater_common::wire::{ImportBody, ImportResult, ImportedBody, ImportsBody, Number};
 
-use super::leases::unexpected_outcome;
 use super::sequences::{ANY_VALUE, ChangeOptions, bounded, settings};
 use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::WriteRequest;
 use crate::frontend::http::json::{List, Object};
-use crate::table::{Command, ImportOutcome, ImportPart, ImportParts, NamedSettings, Outcome};
+use crate::service::ServiceError;
+use crate::table::{ImportOutcome, ImportPart, ImportParts, NamedSettings};
 
 pub(crate) async fn import(
     mut write: WriteRequest<ChangeOptions, List<Object<ImportBody>>>,
@@ -18,13 +18,9 @@ pub(crate) async fn import(
     write.reject_idempotency_key()?;
     let parts = parts(std::mem::take(&mut write.body))?;
     let names: Vec<String> = parts.iter().map(|part| part.sequence.to_string()).collect();
-    let Outcome::Imported { parts } = write.outcome(Command::Import { parts }).await? else {
-        return Err(unexpected_outcome());
-    };
-    if parts.len() != names.len() {
-        return Err(unexpected_outcome());
-    }
-    let parts = names.into_iter().zip(parts);
+    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let outcomes = service.import(write.context(), parts, dry_run).await?;
+    let parts = names.into_iter().zip(outcomes);
     let body = ImportsBody {
         sequences: parts.map(|(name, part)| describe(name, part)).collect(),
     };
@@ -87,7 +83,7 @@ fn describe(sequence: String, part: ImportOutcome) -> ImportedBody {
             changed: false,
             previous: None,
             high: None,
-            problem: Some(ApiError::Refused(refusal).problem()),
+            problem: Some(ApiError::from(ServiceError::Refused(refusal)).problem()),
         },
     }
 }

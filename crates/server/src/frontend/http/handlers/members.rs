@@ -7,15 +7,13 @@ use highwater_common::wire::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, MemberChangedBody, MembersBody, ReplaceBody,
 };
 
-use super::cluster::{StatusOptions, collect_status};
-use super::leases::unexpected_outcome;
-use crate::batcher::SubmitError;
-use crate::consensus::{MemberChange, MemberChangeOutcome};
+use super::cluster::{StatusOptions, describe};
 use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::{Consistency, NoBody, Options, WriteRequest};
+use crate::frontend::http::extract::{NoBody, Options, WriteRequest};
 use crate::frontend::http::json::Object;
-use crate::table::{Command, FeatureLevel, NodeInfo, Outcome};
+use crate::service::MemberChange;
+use crate::table::{FeatureLevel, NodeInfo};
 use crate::types::{Address, Incarnation, NodeId};
 
 /// The node id in the path.
@@ -38,47 +36,29 @@ pub(crate) async fn list(
     State(api): State<Api>,
     Options(options): Options<StatusOptions>,
 ) -> Result<Json<MembersBody>, ApiError> {
-    let service = api.running()?;
-    let members = collect_status(&service, options.timeout.deadline())
-        .await?
-        .members;
+    let context = api.context(options.timeout)?;
+    let members = describe(api.handle().members(context).await?).members;
     Ok(Json(MembersBody { members }))
 }
 
-/// Assigns an id to a joining node. The leader adds the node as a learner once it sees the entry.
+/// Assigns an id to a joining node.
 pub(crate) async fn admit(
     write: WriteRequest<StatusOptions, Object<AdmitBody>>,
 ) -> Result<Json<AdmittedBody>, ApiError> {
     write.reject_idempotency_key()?;
     let node = node_info(&write.body.0)?;
-    let service = &write.service;
-    // Reject a node that does not support the cluster's feature level: it could not read the
-    // replicated state.
-    let table = service.read(Consistency::Linearizable, write.deadline);
-    level_max(&write.body.0)?.check(table.await?.header().level)?;
-    let command = Command::Admit { node };
-    let committed = service.submit(command, write.context()).await?;
-    let id = match committed.outcome {
-        Outcome::Admitted { id } => id,
-        Outcome::Refused(refusal) => return Err(ApiError::Refused(refusal)),
-        _ => return Err(unexpected_outcome()),
-    };
-    let table = service.read(Consistency::Linearizable, write.deadline);
-    // The id is already assigned, so report an unknown outcome. A rejection would imply that
-    // nothing changed (I5).
-    let table = table.await.map_err(|_unread| SubmitError::TimedOut)?;
-    let members = table.nodes().iter().filter(|(_, node)| node.member);
-    Ok(Json(AdmittedBody {
+    let (service, level_max) = (&write.service, level_max(&write.body.0));
+    let admitted = service.admit(write.context(), node, level_max).await?;
+    let member = |(id, node): (u64, NodeInfo)| AdmittedMemberBody {
         id,
-        cluster: service.cluster.to_string(),
-        members: members
-            .map(|(id, node)| AdmittedMemberBody {
-                id: *id,
-                incarnation: Incarnation::from_bits(node.info.incarnation).to_string(),
-                api: node.info.api.clone(),
-                peer: node.info.peer.clone(),
-            })
-            .collect(),
+        incarnation: Incarnation::from_bits(node.incarnation).to_string(),
+        api: node.api,
+        peer: node.peer,
+    };
+    Ok(Json(AdmittedBody {
+        id: admitted.id,
+        cluster: service.cluster_id().to_owned(),
+        members: admitted.members.into_iter().map(member).collect(),
     }))
 }
 
@@ -127,9 +107,7 @@ async fn change<B>(
     change: MemberChange,
 ) -> Result<Json<MemberChangedBody>, ApiError> {
     write.reject_idempotency_key()?;
-    let consensus = &write.service.consensus;
-    let done = consensus.change_member(change, write.deadline).await?;
-    let changed = done == MemberChangeOutcome::Changed;
+    let changed = write.service.change_member(write.context(), change).await?;
     Ok(Json(MemberChangedBody { changed }))
 }
 

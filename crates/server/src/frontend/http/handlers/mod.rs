@@ -1,13 +1,13 @@
 //! One module of HTTP handlers per resource.
 
 pub(super) mod backup;
-pub(crate) mod cluster;
+pub(super) mod cluster;
 pub(super) mod events;
 pub(super) mod import;
-pub(crate) mod leases;
+pub(super) mod leases;
 pub(super) mod members;
 pub(super) mod metrics;
 pub(super) mod reads;
 pub(super) mod restore;
 pub(super) mod sequences;
-pub(crate) mod tokens;
+pub(super) mod tokens;

@@ -8,11 +8,8 @@ use serde::Deserialize;
 
 use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::{Consistency, Name, Options, Timeout};
-use crate::host;
-use crate::service::headroom::Headroom;
-use crate::store::Rates;
-use crate::table::{Refusal, Sequence, Table};
+use crate::frontend::http::extract::{Name, Options, Timeout};
+use crate::service::{Consistency, ListQuery, Page, SequenceStatus};
 
 /// Maximum sequences per page: about 0.5 MB.
 const PAGE_MAX: usize = 1_000;
@@ -31,13 +28,10 @@ pub(crate) async fn show(
     Name(sequence): Name,
     Options(options): Options<ShowOptions>,
 ) -> Result<Json<SequenceBody>, ApiError> {
-    let deadline = options.timeout.deadline();
+    let context = api.context(options.timeout)?;
     let service = api.service()?;
-    let table = service.read(options.consistency, deadline).await?;
-    let found = table.get(&sequence);
-    let found = found.ok_or(ApiError::Refused(Refusal::UnknownSequence))?;
-    let rates = service.headroom_monitor.rates();
-    Ok(Json(describe(&sequence, &found, rates.as_ref())))
+    let found = service.get(context, sequence, options.consistency).await?;
+    Ok(Json(describe(found)))
 }
 
 #[derive(Debug, Deserialize)]
@@ -100,49 +94,32 @@ pub(crate) async fn list(
     State(api): State<Api>,
     Options(options): Options<ListOptions>,
 ) -> Result<Json<SequencesBody>, ApiError> {
-    let deadline = options.timeout.deadline();
-    let service = api.service()?;
-    let table = service.read(options.consistency, deadline).await?;
-    let rates = service.headroom_monitor.rates();
-    if !options.near_end {
-        return Ok(Json(page(&table, &options, rates.as_ref())));
-    }
-    // The filter may scan a million sequences without a match, so run it on a blocking thread.
-    let page = host::blocking(move || page(&table, &options, rates.as_ref())).await;
-    page.map(Json).map_err(|_shutdown| ApiError::Starting)
-}
-
-fn page(table: &Table, options: &ListOptions, rates: Option<&Rates>) -> SequencesBody {
-    let (OptionalName(prefix), OptionalName(after)) = (&options.prefix, &options.after);
-    let rest = table.page(prefix.as_ref(), after.as_ref());
-    let mut in_order = rates.map(Rates::in_order);
-    let matches_filter = |(name, found): &(&SequenceName, Sequence)| {
-        let mut rise = || in_order.as_mut().map(|rate| rate(name, found));
-        !options.near_end
-            || !found.retired && Headroom::with_rate(found, rise()).is_near_exhaustion()
+    let context = api.context(options.timeout)?;
+    let query = ListQuery {
+        prefix: options.prefix.0,
+        after: options.after.0,
+        limit: options.limit.0,
+        near_end: options.near_end,
     };
-    let mut rest = rest.filter(matches_filter).peekable();
-    let Limit(limit) = options.limit;
-    let page = rest.by_ref().take(limit);
-    let page = page.map(|(name, found)| describe(name, &found, rates));
-    let sequences: Vec<SequenceBody> = page.collect();
-    let last = sequences.last().map(|last| last.sequence.clone());
-    let next = last.filter(|_| rest.peek().is_some());
-    SequencesBody { sequences, next }
+    let service = api.service()?;
+    let Page { sequences, next } = service.list(context, query, options.consistency).await?;
+    let sequences = sequences.into_iter().map(describe).collect();
+    Ok(Json(SequencesBody { sequences, next }))
 }
 
 /// Builds the response body for a sequence.
 pub(super) fn describe(
-    name: &SequenceName,
-    sequence: &Sequence,
-    rates: Option<&Rates>,
+    SequenceStatus {
+        name,
+        sequence,
+        headroom,
+    }: SequenceStatus,
 ) -> SequenceBody {
     let settings = &sequence.settings;
     let form = settings.id_form();
     let number = |value: u64| Number::new(value, form);
-    let headroom = Headroom::of(name, sequence, rates);
     SequenceBody {
-        sequence: name.clone(),
+        sequence: name,
         start: number(settings.start()),
         increment: number(settings.increment().get()),
         max_value: number(settings.max_value()),

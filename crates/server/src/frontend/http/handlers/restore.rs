@@ -4,10 +4,9 @@ use axum::Json;
 use highwater_common::wire::{FinishedRestoreBody, RestoreBody};
 
 use super::cluster::StatusOptions;
-use super::leases::unexpected_outcome;
 use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::{Consistency, NoBody, WriteRequest};
-use crate::table::{Command, Outcome, RestoreSteps, Skip};
+use crate::frontend::http::extract::{NoBody, WriteRequest};
+use crate::table::{RestoreSteps, Skip};
 
 /// Maximum number of names listed in a response.
 const LISTED_FLOORS_MAX: usize = 100;
@@ -36,19 +35,7 @@ pub(crate) async fn finish(
     write: WriteRequest<StatusOptions, NoBody>,
 ) -> Result<Json<FinishedRestoreBody>, ApiError> {
     write.reject_idempotency_key()?;
-    let service = &write.service;
-    let table = service.read(Consistency::Linearizable, write.deadline);
-    let steps = table.await?.restore_steps().clone();
-    // Without a pending restore the command would only raise the feature level.
-    let changed = !steps.pending().is_empty()
-        && match service
-            .submit(Command::FinishRestore, write.context())
-            .await?
-            .outcome
-        {
-            Outcome::RestoreFinished { changed } => changed,
-            _ => return Err(unexpected_outcome()),
-        };
+    let (changed, steps) = write.service.finish_restore(write.context()).await?;
     Ok(Json(FinishedRestoreBody {
         changed,
         unused_floors: steps.names().len() as u64,

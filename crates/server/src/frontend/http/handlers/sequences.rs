@@ -6,19 +6,17 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 use highwater_common::wire::{
-    AdvanceBody, AdvancedBody, AlterBody, ColumnType, CreateBody, Number, WithColumn,
+    AdvanceBody, AdvancedBody, AlterBody, ColumnType, CreateBody, Number, SequenceBody, WithColumn,
 };
 use serde::{Deserialize, Serialize};
 
-use super::leases::unexpected_outcome;
 use super::reads::describe;
 use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::{
-    Consistency, Name, NoBody, Timeout, WriteOptions, WriteRequest,
-};
+use crate::frontend::http::extract::{Name, NoBody, Timeout, WriteOptions, WriteRequest};
+use crate::frontend::http::headers::mark_replayed;
 use crate::frontend::http::json::Object;
-use crate::service::idempotency::{Execution, mark_replayed};
-use crate::table::{Changes, Command, KeyedReply, Outcome};
+use crate::service::{Advance, DryRun, SequenceStatus};
+use crate::table::{Changes, Sequence};
 
 /// The response header that marks a dry run.
 pub(crate) const DRY_RUN_HEADER: HeaderName = HeaderName::from_static("highwater-dry-run");
@@ -29,7 +27,7 @@ pub(crate) struct ChangeOptions {
     #[serde(default)]
     timeout: Timeout,
     #[serde(default)]
-    dry_run: DryRun,
+    pub(super) dry_run: DryRun,
 }
 
 impl WriteOptions for ChangeOptions {
@@ -38,44 +36,7 @@ impl WriteOptions for ChangeOptions {
     }
 }
 
-/// The `dry_run` query parameter: whether to evaluate a change without applying it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "String")]
-enum DryRun {
-    #[default]
-    No,
-    Yes,
-}
-
-impl TryFrom<String> for DryRun {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        match &*text {
-            "true" => Ok(Self::Yes),
-            "false" => Ok(Self::No),
-            _ => Err(format!("{text:?} is not true or false")),
-        }
-    }
-}
-
 impl<B> WriteRequest<ChangeOptions, B> {
-    /// Submits the command, or evaluates it against a linearizable read for a dry run. Both use the
-    /// same state machine code.
-    pub(super) async fn outcome(&self, command: Command) -> Result<Outcome, ApiError> {
-        let outcome = match self.options.dry_run {
-            DryRun::No => self.service.change(command, self.context()).await?,
-            DryRun::Yes => {
-                let read = self.service.read(Consistency::Linearizable, self.deadline);
-                read.await?.dry_run(&command)
-            }
-        };
-        match outcome {
-            Outcome::Refused(refusal) => Err(ApiError::Refused(refusal)),
-            done => Ok(done),
-        }
-    }
-
     pub(super) fn respond(&self, status: StatusCode, body: impl Serialize) -> Response {
         match self.options.dry_run {
             DryRun::No => (status, Json(body)).into_response(),
@@ -90,64 +51,48 @@ impl<B> WriteRequest<ChangeOptions, B> {
 }
 
 pub(crate) async fn create(
-    Name(sequence): Name,
+    Name(name): Name,
     write: WriteRequest<ChangeOptions, Object<WithColumn<CreateBody>>>,
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
-    let command = Command::Create {
-        sequence: sequence.clone(),
-        settings: settings(&write.body.0.body, write.body.0.column)?,
-    };
-    let Outcome::Created {
-        fresh,
-        sequence: created,
-    } = write.outcome(command).await?
-    else {
-        return Err(unexpected_outcome());
-    };
-    let status = if fresh {
+    let settings = settings(&write.body.0.body, write.body.0.column)?;
+    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let created = service.create(write.context(), name.clone(), settings, dry_run);
+    let created = created.await?;
+    let status = if created.fresh {
         StatusCode::CREATED
     } else {
         StatusCode::OK
     };
-    Ok(write.respond(status, describe(&sequence, &created, None)))
+    Ok(write.respond(status, body(name, created.sequence)))
 }
 
 pub(crate) async fn alter(
-    Name(sequence): Name,
+    Name(name): Name,
     write: WriteRequest<ChangeOptions, Object<WithColumn<AlterBody>>>,
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
-    let command = Command::Alter {
-        sequence: sequence.clone(),
-        changes: changes(&write.body.0.body, write.body.0.column)?,
-    };
-    match write.outcome(command).await? {
-        Outcome::Altered { sequence: altered } => {
-            Ok(write.respond(StatusCode::OK, describe(&sequence, &altered, None)))
-        }
-        _ => Err(unexpected_outcome()),
-    }
+    let changes = changes(&write.body.0.body, write.body.0.column)?;
+    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let altered = service.alter(write.context(), name.clone(), changes, dry_run);
+    let altered = altered.await?;
+    Ok(write.respond(StatusCode::OK, body(name, altered)))
 }
 
 pub(crate) async fn retire(
-    Name(sequence): Name,
+    Name(name): Name,
     write: WriteRequest<ChangeOptions, NoBody>,
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
-    let command = Command::Retire {
-        sequence: sequence.clone(),
-    };
-    match write.outcome(command).await? {
-        Outcome::Retired { sequence: retired } => {
-            Ok(write.respond(StatusCode::OK, describe(&sequence, &retired, None)))
-        }
-        _ => Err(unexpected_outcome()),
-    }
+    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let retired = service
+        .retire(write.context(), name.clone(), dry_run)
+        .await?;
+    Ok(write.respond(StatusCode::OK, body(name, retired)))
 }
 
 pub(crate) async fn advance(
-    Name(sequence): Name,
+    Name(name): Name,
     write: WriteRequest<ChangeOptions, Option<Object<AdvanceBody>>>,
 ) -> Result<Response, ApiError> {
     // The target has no default, so the body is required.
@@ -155,60 +100,27 @@ pub(crate) async fn advance(
         reason: "missing field `to`".to_owned(),
     };
     let Object(body) = write.body.as_ref().ok_or_else(missing)?;
-    let to = bounded(body.to, "to", ANY_VALUE)?;
-    let outcome = write
-        .outcome(advance_command(&write, &sequence, to))
-        .await?;
-    let execution = match outcome {
-        Outcome::Replayed { .. } => Execution::Replayed,
-        _ => Execution::Fresh,
+    let advance = Advance {
+        sequence: name.clone(),
+        to: bounded(body.to, "to", ANY_VALUE)?,
+        key: write.key.as_ref(),
     };
-    let (Outcome::Advanced {
-        previous,
-        high,
-        id_form,
-    }
-    | Outcome::Replayed {
-        reply:
-            KeyedReply::Advanced {
-                previous,
-                high,
-                id_form,
-            },
-        ..
-    }) = outcome
-    else {
-        return Err(unexpected_outcome());
+    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let advanced = service.advance(write.context(), advance, dry_run).await?;
+    let number = |value: u64| Number::new(value, advanced.id_form);
+    let body = AdvancedBody {
+        sequence: name,
+        previous: advanced.previous.map(number),
+        high: advanced.high.map(number),
+        changed: advanced.previous != advanced.high,
     };
-    let number = |value: u64| Number::new(value, id_form);
-    let advanced = AdvancedBody {
-        sequence,
-        previous: previous.map(number),
-        high: high.map(number),
-        changed: previous != high,
-    };
-    Ok(mark_replayed(
-        write.respond(StatusCode::OK, advanced),
-        execution,
-    ))
+    let response = write.respond(StatusCode::OK, body);
+    Ok(mark_replayed(response, advanced.execution))
 }
 
-/// Builds the advance command. A dry run ignores the idempotency key, because repeating it is
-/// harmless.
-fn advance_command<B>(
-    write: &WriteRequest<ChangeOptions, B>,
-    sequence: &SequenceName,
-    to: u64,
-) -> Command {
-    let sequence = sequence.clone();
-    match &write.key {
-        Some(key) if write.options.dry_run == DryRun::No => Command::AdvanceKeyed {
-            key: key.of_advance(&sequence, to),
-            sequence,
-            to,
-        },
-        _ => Command::Advance { sequence, to },
-    }
+/// Builds the response body for a changed sequence. It reports no usage rate.
+fn body(name: SequenceName, sequence: Sequence) -> SequenceBody {
+    describe(SequenceStatus::without_rate(name, sequence))
 }
 
 pub(super) fn settings(

@@ -1,29 +1,21 @@
-//! `/v1/tokens`: creates, rotates, revokes and lists tokens. The client generates the secret and
-//! sends only its hash.
-//!
-//! A change responds once every reachable node has applied it, so a new token works and a revoked
-//! token fails at all of them immediately. The response lists the nodes that did not confirm in
-//! time.
-
-use std::time::Duration;
+//! `/v1/tokens`: creates, rotates, revokes and lists tokens, and limits the sequences that they
+//! create. The client generates the secret and sends only its hash.
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, State};
 use axum::http::request::Parts;
 use highwater_common::sequence::TokenName;
-use highwater_common::wire::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
-use tokio::time::{Instant, sleep};
+use highwater_common::wire::{
+    PutTokenBody, RevokedTokenBody, SequenceLimitBody, SetSequenceLimitBody, TokenBody, TokensBody,
+};
 
 use super::cluster::StatusOptions;
-use super::leases::unexpected_outcome;
-use crate::consensus::APPLY_BARRIER_TIMEOUT;
+use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::{Consistency, NoBody, Options, WriteRequest};
+use crate::frontend::http::extract::{NoBody, Options, WriteRequest};
 use crate::frontend::http::json::Object;
-use crate::frontend::http::{Api, Service};
-use crate::service::auth::now_ms;
-use crate::table::{Command, Outcome, Refusal, Token, TokenChange, TokenHash, TokenId};
-use crate::types::NodeId;
+use crate::service::{ServiceError, TokenUses, now_ms};
+use crate::table::{NameShare, Refusal, Token, TokenChange, TokenHash, Tokens};
 
 /// The token name in the path.
 pub(crate) struct Name(pub(crate) TokenName);
@@ -43,15 +35,14 @@ pub(crate) async fn list(
     State(api): State<Api>,
     Options(options): Options<StatusOptions>,
 ) -> Result<Json<TokensBody>, ApiError> {
-    let deadline = options.timeout.deadline();
-    let service = api.service()?;
-    let table = service.read(Consistency::Linearizable, deadline).await?;
-    let uses = api.token_uses(&service);
-    let tokens = table.tokens().iter();
+    let context = api.context(options.timeout)?;
+    let tokens = api.service()?.tokens(context).await?;
+    let uses = api.handle().token_uses();
+    let tokens = tokens
+        .iter()
+        .map(|(name, token)| describe(name, token, &uses));
     Ok(Json(TokensBody {
-        tokens: tokens
-            .map(|(name, token)| describe(name, token, &uses))
-            .collect(),
+        tokens: tokens.collect(),
     }))
 }
 
@@ -60,12 +51,9 @@ pub(crate) async fn show(
     Name(name): Name,
     Options(options): Options<StatusOptions>,
 ) -> Result<Json<TokenBody>, ApiError> {
-    let deadline = options.timeout.deadline();
-    let service = api.service()?;
-    let table = service.read(Consistency::Linearizable, deadline).await?;
-    let token = table.tokens().get(&name);
-    let token = token.ok_or(ApiError::Refused(Refusal::UnknownToken))?;
-    Ok(Json(describe(&name, token, &api.token_uses(&service))))
+    let context = api.context(options.timeout)?;
+    let tokens = api.service()?.tokens(context).await?;
+    Ok(Json(describe_named(&api, &name, &tokens)?))
 }
 
 /// Creates a token. If the body has `overlap_seconds`, rotates the secret instead and keeps the old
@@ -76,24 +64,20 @@ pub(crate) async fn put(
     write: WriteRequest<StatusOptions, Option<Object<PutTokenBody>>>,
 ) -> Result<Json<TokenBody>, ApiError> {
     write.reject_idempotency_key()?;
-    if write.caller.is_none() {
-        return Err(ApiError::NoAdmin);
+    if write.caller.name().is_none() {
+        return Err(ServiceError::NoAdmin.into());
     }
     let Some(Object(body)) = &write.body else {
         return Err(ApiError::InvalidBody {
             reason: "missing field `hash`".to_owned(),
         });
     };
-    let service = &write.service;
-    let table = service.read(Consistency::Linearizable, write.deadline);
-    let change = change(&name, body, table.await?.tokens().get(&name))?;
-    let unconfirmed = service.change_tokens(change, write.deadline).await?;
-    let table = service.consensus.tables().tokens();
-    let token = table.get(&name);
-    let token = token.ok_or(ApiError::Refused(Refusal::UnknownToken))?;
+    let (service, context) = (&write.service, write.context());
+    let change = change(&name, body, service.tokens(context).await?.get(&name))?;
+    let changed = service.change_tokens(context, change).await?;
     Ok(Json(TokenBody {
-        unconfirmed,
-        ..describe(&name, token, &api.token_uses(service))
+        unconfirmed: changed.unconfirmed,
+        ..describe_named(&api, &name, &changed.tokens)?
     }))
 }
 
@@ -103,85 +87,47 @@ pub(crate) async fn revoke(
 ) -> Result<Json<RevokedTokenBody>, ApiError> {
     write.reject_idempotency_key()?;
     let change = TokenChange::Revoke { name: name.clone() };
-    let service = &write.service;
-    let unconfirmed = service.change_tokens(change, write.deadline).await?;
+    let changed = write.service.change_tokens(write.context(), change).await?;
+    let unconfirmed = changed.unconfirmed;
     Ok(Json(RevokedTokenBody { name, unconfirmed }))
 }
 
-impl Service {
-    /// Commits a token change and returns the ids of the nodes that did not confirm in time that
-    /// they applied it.
-    async fn change_tokens(
-        &self,
-        change: TokenChange,
-        deadline: Instant,
-    ) -> Result<Vec<u64>, ApiError> {
-        let change = Command::Token(change);
-        let committed = self.submit(change, deadline.into()).await?;
-        match committed.outcome {
-            Outcome::TokensChanged => {}
-            Outcome::Refused(refusal) => return Err(ApiError::Refused(refusal)),
-            _ => return Err(unexpected_outcome()),
-        }
-        let until = deadline.min(Instant::now() + APPLY_BARRIER_TIMEOUT);
-        let index = committed.entry.index;
-        let unconfirmed = self.consensus.wait_for_apply_barrier(index, until).await;
-        Ok(unconfirmed.into_iter().map(NodeId::get).collect())
-    }
+pub(crate) async fn show_limit(
+    State(api): State<Api>,
+    Name(name): Name,
+    Options(options): Options<StatusOptions>,
+) -> Result<Json<SequenceLimitBody>, ApiError> {
+    let context = api.context(options.timeout)?;
+    let share = api.service()?.sequence_limit(context, &name).await?;
+    Ok(describe_limit(share, name))
 }
 
-impl Api {
-    /// Returns the time of each credential's last use at this node.
-    fn token_uses(&self, service: &Service) -> Vec<(TokenId, u64)> {
-        let cache = self
-            .shared
-            .authenticator
-            .token_cache(service.consensus.tables());
-        cache.uses().collect()
-    }
+pub(crate) async fn set_limit(
+    Name(name): Name,
+    write: WriteRequest<StatusOptions, Option<Object<SetSequenceLimitBody>>>,
+) -> Result<Json<SequenceLimitBody>, ApiError> {
+    write.reject_idempotency_key()?;
+    let Some(Object(body)) = &write.body else {
+        return Err(ApiError::InvalidBody {
+            reason: "missing field `limit`".to_owned(),
+        });
+    };
+    let (service, context) = (&write.service, write.context());
+    let share = service
+        .set_sequence_limit(context, name.clone(), body.limit)
+        .await?;
+    Ok(describe_limit(share, name))
 }
 
-/// How often a node checks for token uses to replicate.
-const USES_INTERVAL: Duration = Duration::from_secs(5);
-/// A use is replicated only if it is this much later than the last replicated one, so most uses
-/// write nothing.
-const USE_RESOLUTION_MS: u64 = 5 * 60 * 1_000;
-
-impl Api {
-    /// Periodically replicates the last-use times of tokens through the log. Runs until the node
-    /// stops.
-    pub(crate) async fn replicate_token_uses(self) {
-        loop {
-            sleep(USES_INTERVAL).await;
-            let Ok(service) = self.service() else {
-                continue;
-            };
-            let uses = self.token_uses(&service);
-            let tokens = service.consensus.tables().tokens();
-            let used = tokens
-                .iter()
-                .filter_map(|(_, token)| Some((token.used_ms, last_local_use(token, &uses)?)));
-            let later = used.filter(|(recorded_ms, (_, used_ms))| {
-                recorded_ms.is_none_or(|recorded_ms| recorded_ms + USE_RESOLUTION_MS <= *used_ms)
-            });
-            let uses: Vec<(TokenId, u64)> = later.map(|(_, used)| used).collect();
-            if uses.is_empty() {
-                continue;
-            }
-            let note = Command::Token(TokenChange::RecordUses { uses });
-            let until = Instant::now() + USES_INTERVAL;
-            if let Err(error) = service.submit(note, until.into()).await {
-                tracing::debug!(%error, "uses of tokens were not noted");
-            }
-        }
-    }
-}
-
-/// Returns the token's most recently used credential at this node, and the time of that use.
-fn last_local_use(token: &Token, uses: &[(TokenId, u64)]) -> Option<(TokenId, u64)> {
-    let own = token.credentials().map(|credential| credential.id);
-    let used = own.filter_map(|id| uses.iter().find(|(used, _)| *used == id));
-    used.copied().max_by_key(|(_, used_ms)| *used_ms)
+fn describe_limit(
+    NameShare { created, limit }: NameShare,
+    name: TokenName,
+) -> Json<SequenceLimitBody> {
+    Json(SequenceLimitBody {
+        name,
+        created,
+        limit,
+    })
 }
 
 fn change(
@@ -239,9 +185,16 @@ fn hash(text: &str) -> Result<TokenHash, ApiError> {
     Ok(TokenHash(*hash.as_bytes()))
 }
 
-fn describe(name: &TokenName, token: &Token, uses: &[(TokenId, u64)]) -> TokenBody {
+fn describe_named(api: &Api, name: &TokenName, tokens: &Tokens) -> Result<TokenBody, ApiError> {
+    let token = tokens
+        .get(name)
+        .ok_or(ServiceError::Refused(Refusal::UnknownToken))?;
+    Ok(describe(name, token, &api.handle().token_uses()))
+}
+
+fn describe(name: &TokenName, token: &Token, uses: &TokenUses) -> TokenBody {
     let seconds = |ms: u64| ms / 1_000;
-    let used_ms = last_local_use(token, uses).map(|(_, used_ms)| used_ms);
+    let used_ms = uses.last(token).map(|(_, used_ms)| used_ms);
     TokenBody {
         name: name.clone(),
         scopes: token.scopes.clone(),

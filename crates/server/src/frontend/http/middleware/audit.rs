@@ -17,8 +17,8 @@ use serde_json::Value;
 use tower_service::Service;
 
 use super::Middleware;
+use crate::frontend::http::guard::CallerName;
 use crate::frontend::http::handlers::sequences::DRY_RUN_HEADER;
-use crate::service::auth::CallerName;
 use crate::telemetry::audit::{Audit, Event, RequestRecord};
 
 /// Maximum characters logged of a path or of a string in a body.

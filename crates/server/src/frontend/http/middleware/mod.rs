@@ -4,8 +4,8 @@
 //! budget, rejects cross-site browser requests and starts a trace span if the client sampled one.
 //! It then passes a single lease directly to its guarded handler, and anything else to the router.
 //!
-//! On the way out, it writes the grant log and the audit log, reserves budget for a large response,
-//! counts errors and adds the node id and request id headers.
+//! On the way out, it writes the audit log, reserves budget for a large response, counts errors and
+//! adds the node id and request id headers.
 //!
 //! It wraps the router instead of being a router layer, because a layer adds several microseconds
 //! to every request.
@@ -33,10 +33,10 @@ use tower_service::Service;
 use self::audit::AuditedRequest;
 use super::Api;
 use super::error::{ApiError, ProblemExtension};
+use super::headers::RequestId;
 use super::routes::is_lease;
 use crate::cross_site::{BrowserPolicy, CrossSite};
-use crate::service::accounting::{PendingGrantRecord, RequestId};
-use crate::telemetry::audit::Audit;
+use crate::telemetry::audit::{Audit, GrantLog};
 use crate::telemetry::trace::Span;
 
 /// The response header that identifies the serving node.
@@ -44,12 +44,18 @@ const NODE_HEADER: HeaderName = HeaderName::from_static("highwater-node");
 /// The W3C Trace Context request header.
 const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
 
+/// A request extension that carries the client's address to the grant log.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ClientAddress(pub(super) SocketAddr);
+
 /// The router, wrapped in the checks and logging common to all requests.
 #[derive(Debug, Clone)]
 pub(crate) struct Middleware {
     api: Api,
     routes: Router,
     audit: Audit,
+    /// Whether requests need a `ClientAddress`. Adding one allocates.
+    logs_grants: bool,
     browsers: Arc<BrowserPolicy>,
     /// The client's address. Set once this value serves a connection.
     client: Option<SocketAddr>,
@@ -62,14 +68,21 @@ impl Middleware {
             api,
             routes,
             audit: Audit::default(),
+            logs_grants: false,
             browsers: Arc::default(),
             client: None,
         }
     }
 
-    /// Sets the audit log, which records admin actions and denied requests.
-    pub(crate) fn with_audit(self, audit: Audit) -> Self {
-        Self { audit, ..self }
+    /// Sets the audit log, which records admin actions and denied requests, and passes client
+    /// addresses to the service if it writes a grant log.
+    pub(crate) fn with_logs(self, audit: Audit, grant_log: &GrantLog) -> Self {
+        let logs_grants = grant_log.is_enabled();
+        Self {
+            audit,
+            logs_grants,
+            ..self
+        }
     }
 
     /// Sets the policy for browser requests.
@@ -126,7 +139,11 @@ where
         let is_read = request.method() == Method::GET;
         let audit = self.audit.is_enabled().then(|| self.audit.clone());
         let record = audit.map(|audit| (audit, AuditedRequest::new(&mut request, self.client)));
-        let client = self.client;
+        if self.logs_grants
+            && let Some(client) = self.client
+        {
+            request.extensions_mut().insert(ClientAddress(client));
+        }
         let sampled_span = sampled_span(&request);
         let request = request.map(Body::new);
         let response = if let Err(rejected) = self.check_browser(&request) {
@@ -148,11 +165,8 @@ where
                 span.serve(&request_line, response, status).await
             })),
         };
-        Box::pin(response.map(move |mut response| {
+        Box::pin(response.map(move |response| {
             drop(body_permit);
-            if let Some(grant_record) = response.extensions_mut().remove::<PendingGrantRecord>() {
-                grant_record.write(client, id.as_ref());
-            }
             if let Some((audit, audited)) = record {
                 audited.record(&response, &audit);
             }
@@ -171,7 +185,7 @@ impl Api {
     /// logs an error response.
     fn finish_response(&self, mut response: Response, request_id: Option<RequestId>) -> Response {
         if let Some(record) = response.extensions_mut().remove::<ProblemExtension>() {
-            self.shared.metrics.leases.refused(record.code.name());
+            self.handle().record_refusal(record.code);
             let client_request_id = request_id.as_ref().map(RequestId::text);
             record.log(client_request_id.as_deref());
             if let Some(id) = client_request_id {
@@ -183,7 +197,7 @@ impl Api {
         if let Some(id) = request_id {
             id.echo(&mut response);
         }
-        if let Some(id) = self.shared.node.get() {
+        if let Some(id) = self.handle().node() {
             let id = self.shared.node_text.get_or_init(|| id.get().into());
             response.headers_mut().insert(NODE_HEADER, id.clone());
         }
@@ -214,13 +228,9 @@ fn check_single_host<B>(request: &Request<B>) -> Result<(), ApiError> {
 #[cfg(test)]
 mod tests {
     use axum::routing::get;
-    use tokio::sync::watch;
 
     use super::body_budget::{RESPONSES_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
     use super::*;
-    use crate::frontend::http::Authenticator;
-    use crate::telemetry::events::Events;
-    use crate::telemetry::metrics::Metrics;
 
     const PAGE: usize = 512 * 1024;
 
@@ -230,17 +240,7 @@ mod tests {
         let routes = Router::new()
             .route("/", get(page).post(page))
             .route("/small", get(small));
-        let (_node, service) = watch::channel(None);
-        Middleware::new(
-            Api::new(
-                Arc::default(),
-                service,
-                Metrics::default(),
-                Authenticator::default(),
-                Events::default(),
-            ),
-            routes,
-        )
+        Middleware::new(Api::starting(), routes)
     }
 
     async fn send(middleware: &mut Middleware, method: Method, path: &str) -> Response {

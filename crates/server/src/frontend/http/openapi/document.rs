@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::OPENAPI;
 use super::operations::{self, Operation, RequestBody, ResponseBody};
 use crate::frontend::http::routes::{self, DELETE, GET, PATCH, POST, PUT, Route};
-use crate::service::auth::Permission;
+use crate::service::Permission;
 
 const PROBLEM: &str = "application/problem+json";
 

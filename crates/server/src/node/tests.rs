@@ -1,0 +1,217 @@
+//! Tests that call the service of a single node directly, as a front end other than HTTP would.
+
+use std::num::NonZeroU32;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use highwater_common::secrets::TokenSecret;
+use highwater_common::sequence::{RangeCount, Scope, TokenLimits};
+use tempfile::TempDir;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::engine::{Engine, EngineStore};
+use crate::config::{AutoCreate, Exposure, SnapshotInterval, Timing};
+use crate::consensus::{self, InitialMembers, MemberAddresses};
+use crate::security::PeerAuth;
+use crate::service::quota::{QuotaError, Quotas};
+use crate::service::{
+    Caller, DryRun, Permission, RequestContext, Service, ServiceError, ServiceHandle,
+};
+use crate::store::{DataDir, Disk, Store};
+use crate::table::{FeatureLevel, GrantPart, TokenChange, TokenHash};
+use crate::tasks::Tasks;
+use crate::telemetry::audit::{Audit, GrantLog};
+use crate::telemetry::events::Events;
+use crate::telemetry::metrics::Metrics;
+
+/// A single node without listeners. It auto-creates sequences and writes a grant log.
+struct Fixture {
+    handle: ServiceHandle,
+    service: Arc<Service>,
+    admin: Caller,
+    grant_log: GrantLog,
+    tasks: Tasks,
+    _data: DataDir,
+    directory: TempDir,
+}
+
+impl Fixture {
+    async fn start() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let mut data = DataDir::open(&directory.path().join("data")).unwrap();
+        let addresses = MemberAddresses {
+            api: "127.0.0.1:22100".parse().unwrap(),
+            peer: "127.0.0.1:22101".parse().unwrap(),
+        };
+        let plan = InitialMembers {
+            node: 1.into(),
+            members: [(1.into(), addresses)].into(),
+            peer_auth: PeerAuth::default(),
+        };
+        let identity = watch::Sender::new(data.identity().clone());
+        let record = consensus::form(&mut data, &plan, &identity).await.unwrap();
+        let store = Store::open(&data, FeatureLevel::LATEST).unwrap();
+        let (store, _failed, _closed) = EngineStore::split(store, Disk::default());
+        let grant_log = GrantLog::open(&directory.path().join("grants")).unwrap();
+        let (metrics, tasks) = (Metrics::default(), Tasks::default());
+        let engine = Engine {
+            plan: plan.clone(),
+            record: record.clone(),
+            incarnation: data.identity().incarnation,
+            exposure: Exposure::Secure,
+            peer_auth: PeerAuth::default(),
+            timing: Timing::default(),
+            snapshot_interval: SnapshotInterval::from_entries(1_000).unwrap(),
+            metrics: metrics.clone(),
+            auto_create: AutoCreate::On,
+            quotas: Quotas::new(&["photos.small lease_max=2".parse().unwrap()]),
+            stopping: CancellationToken::new(),
+            tasks: tasks.clone(),
+            audit: Audit::default(),
+            events: Events::default(),
+            grant_log: grant_log.clone(),
+        };
+        let inbound = watch::Sender::new(None);
+        let (consensus, service) = engine.start(store, &inbound).await.unwrap();
+        consensus::initialize(&consensus, &plan, Some(&record))
+            .await
+            .unwrap();
+
+        let (service, secret) = (Arc::new(service), TokenSecret::generate());
+        let (_sender, receiver) = watch::channel(Some(Arc::clone(&service)));
+        let node = Arc::new(OnceLock::from(plan.node));
+        let handle = ServiceHandle::new(node, receiver, metrics, Some(&secret));
+        let hash = Some(TokenHash::of(secret.reveal()));
+        let admin = handle.authenticate(hash, Permission::Admin, None).unwrap();
+        // A linearizable read waits for the election.
+        service.tokens(context(&admin)).await.unwrap();
+        Self {
+            handle,
+            service,
+            admin,
+            grant_log,
+            tasks,
+            _data: data,
+            directory,
+        }
+    }
+
+    /// Creates a token that may lease up to 5 values at once from `photos*`, and authenticates it.
+    async fn worker(&self) -> Caller {
+        let hash = TokenHash::of("worker");
+        let create = TokenChange::Create {
+            name: "worker".parse().unwrap(),
+            hash,
+            scopes: "lease:photos*".parse::<Scope>().unwrap().into(),
+            limits: TokenLimits {
+                lease_max: NonZeroU32::new(5),
+                ..TokenLimits::default()
+            },
+            now_ms: 0,
+            expires_ms: None,
+        };
+        let created = self.service.change_tokens(context(&self.admin), create);
+        created.await.unwrap();
+        let caller = self
+            .handle
+            .authenticate(Some(hash), Permission::Token, None);
+        caller.unwrap()
+    }
+
+    /// Returns the errors of a single lease and of a multi-sequence lease with this one part.
+    async fn lease_errors(&self, caller: &Caller, part: GrantPart) -> [ServiceError; 2] {
+        let single = self
+            .service
+            .lease(context(caller), part.clone(), None)
+            .await;
+        let many = self
+            .service
+            .lease_many(context(caller), part.into(), None)
+            .await;
+        [single.unwrap_err(), many.unwrap_err()]
+    }
+}
+
+fn context(caller: &Caller) -> RequestContext<'_> {
+    RequestContext::new(caller, Instant::now() + Duration::from_secs(30))
+}
+
+fn part(sequence: &str, count: u32) -> GrantPart {
+    GrantPart {
+        sequence: sequence.parse().unwrap(),
+        count: RangeCount::constant(count),
+    }
+}
+
+fn denied(scope: &str) -> ServiceError {
+    ServiceError::Denied {
+        token: "worker".to_owned(),
+        scope: scope.to_owned(),
+    }
+}
+
+#[tokio::test]
+async fn service_rejects_operations_outside_the_tokens_scopes() {
+    let node = Fixture::start().await;
+    let worker = node.worker().await;
+
+    let errors = node.lease_errors(&worker, part("albums", 1)).await;
+    let name = "photos".parse().unwrap();
+    let retired = node
+        .service
+        .retire(context(&worker), name, DryRun::No)
+        .await;
+
+    let lease_denied = denied("lease:albums");
+    assert_eq!(errors, [lease_denied.clone(), lease_denied.at(Some(0))]);
+    assert_eq!(retired.unwrap_err(), denied("admin"));
+    // A permission that needs no token must not yield a caller that could then lease.
+    let anonymous = node.handle.authenticate(None, Permission::Nothing, None);
+    assert_eq!(anonymous.unwrap_err(), ServiceError::Unauthenticated);
+    node.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn service_rejects_leases_over_the_token_and_prefix_quotas() {
+    let node = Fixture::start().await;
+    let worker = node.worker().await;
+
+    for (sequence, count, limit) in [("photos", 6, 5), ("photos.small", 3, 2)] {
+        let errors = node.lease_errors(&worker, part(sequence, count)).await;
+
+        let requested = count.into();
+        let expected = ServiceError::Quota(QuotaError::Lease { requested, limit });
+        assert_eq!(errors, [expected.clone(), expected]);
+    }
+    node.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn service_counts_and_logs_every_grant() {
+    let node = Fixture::start().await;
+    let worker = node.worker().await;
+    let context = RequestContext {
+        peer: "127.0.0.1:9".parse().ok(),
+        request_id: Some("r-1"),
+        ..context(&worker)
+    };
+
+    let single = node.service.lease(context, part("photos", 3), None);
+    single.await.unwrap();
+    let many = node
+        .service
+        .lease_many(context, part("photos", 4).into(), None);
+    many.await.unwrap();
+
+    let metrics = node.handle.metrics_text(&node.admin).await.unwrap();
+    for line in ["highwater_grants_total 2\n", "highwater_ids_total 7\n"] {
+        assert!(metrics.contains(line), "{line} is not in {metrics}");
+    }
+    node.grant_log.flush().await;
+    let log = std::fs::read_to_string(node.directory.path().join("grants")).unwrap();
+    let requester = r#""from":"127.0.0.1:9","token":"worker","request_id":"r-1""#;
+    assert_eq!(log.matches(requester).count(), 2, "{log}");
+    node.tasks.stop().await;
+}

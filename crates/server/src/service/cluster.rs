@@ -1,0 +1,185 @@
+//! Operations on the cluster as a whole: status, readiness, membership, leadership, backup and
+//! restore.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::error::unexpected_outcome;
+use super::{Permission, RequestContext, Service, ServiceError, ServiceHandle, now_ms};
+use crate::batcher::SubmitError;
+use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome};
+use crate::store::{Backup, DiskState};
+use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps};
+use crate::types::{ClusterId, NodeId};
+
+/// How long to wait for the members' status: longer than a slow fsync, but short enough for
+/// interactive use.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The state of the cluster as this node sees it.
+#[derive(Debug)]
+pub(crate) struct ClusterStatus {
+    pub(crate) cluster: ClusterId,
+    pub(crate) epoch: u64,
+    /// This node.
+    pub(crate) node: NodeId,
+    pub(crate) level: FeatureLevel,
+    pub(crate) view: ClusterView,
+}
+
+/// The reason why a node should not receive requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NotReady {
+    Starting,
+    Draining,
+    DiskStuck,
+    NoLeader,
+    DiskFull,
+}
+
+/// The id assigned to a joining node, and the members that it can contact.
+#[derive(Debug)]
+pub(crate) struct Admitted {
+    pub(crate) id: u64,
+    pub(crate) members: Vec<(u64, NodeInfo)>,
+}
+
+impl ServiceHandle {
+    /// Succeeds if a request sent now would reach a leader with a quorum and this node's disk is
+    /// healthy.
+    pub(crate) fn readiness(&self) -> Result<(), NotReady> {
+        let service = self.service().map_err(|_starting| NotReady::Starting)?;
+        if service.stopping.is_cancelled() {
+            return Err(NotReady::Draining);
+        }
+        match service.consensus.disk().state() {
+            // Check this first: a stuck disk also keeps the node from hearing from its leader.
+            DiskState::Stuck => Err(NotReady::DiskStuck),
+            _ if !service.consensus.has_leader_contact() => Err(NotReady::NoLeader),
+            DiskState::Full => Err(NotReady::DiskFull),
+            DiskState::Fit if !service.batcher.has_session() => Err(NotReady::Starting),
+            DiskState::Fit => Ok(()),
+        }
+    }
+
+    /// Queries every member and returns the cluster's status. Any caller may do this, even during
+    /// recovery.
+    pub(crate) async fn members(
+        &self,
+        context: RequestContext<'_>,
+    ) -> Result<ClusterStatus, ServiceError> {
+        let service = self.running()?;
+        let latest = context.deadline.min(Instant::now() + STATUS_TIMEOUT);
+        let view = service.consensus.cluster(latest).await?;
+        Ok(ClusterStatus {
+            cluster: service.cluster,
+            epoch: service.epoch(),
+            node: service.consensus.node(),
+            level: service.consensus.level(),
+            view,
+        })
+    }
+
+    /// Calls `read` with the restore steps in this node's table, if the store is open.
+    pub(crate) fn with_restore_steps<T>(&self, read: impl FnOnce(&RestoreSteps) -> T) -> Option<T> {
+        Some(
+            self.tables()?
+                .with_table(|table| read(table.restore_steps())),
+        )
+    }
+}
+
+impl Service {
+    /// Assigns an id to a joining node that supports feature levels up to `level_max`. The leader
+    /// adds the node as a learner once it sees the entry.
+    ///
+    /// An error in `level_max` is returned after the read, so an unavailable cluster is reported
+    /// first.
+    pub(crate) async fn admit<E: From<ServiceError>>(
+        &self,
+        context: RequestContext<'_>,
+        node: NodeInfo,
+        level_max: Result<FeatureLevel, E>,
+    ) -> Result<Admitted, E> {
+        self.authorize_change(context).await?;
+        let level = self.read_latest(context).await?.header().level;
+        // A node that does not support the cluster's level could not read the replicated state.
+        level_max?.check(level).map_err(ServiceError::from)?;
+        let id = match self.submit(Command::Admit { node }, context).await?.outcome {
+            Outcome::Admitted { id } => id,
+            Outcome::Refused(refusal) => return Err(ServiceError::Refused(refusal).into()),
+            _ => return Err(unexpected_outcome().into()),
+        };
+        // The id is already assigned, so report an unknown outcome. A rejection would imply that
+        // nothing changed (I5).
+        let table = self.read_latest(context).await;
+        let table = table.map_err(|_unread| ServiceError::from(SubmitError::TimedOut))?;
+        let members = table.nodes().iter().filter(|(_, node)| node.member);
+        let members = members.map(|(id, node)| (*id, node.info.clone())).collect();
+        Ok(Admitted { id, members })
+    }
+
+    /// Changes the membership. Returns false if the change was already in effect.
+    pub(crate) async fn change_member(
+        &self,
+        context: RequestContext<'_>,
+        change: MemberChange,
+    ) -> Result<bool, ServiceError> {
+        self.authorize_change(context).await?;
+        let outcome = self.consensus.change_member(change, context.deadline);
+        Ok(outcome.await? == MemberChangeOutcome::Changed)
+    }
+
+    /// Transfers leadership to `to`, or to any healthy voter. Returns the new leader.
+    pub(crate) async fn transfer_leader(
+        &self,
+        context: RequestContext<'_>,
+        to: Option<NodeId>,
+    ) -> Result<NodeId, ServiceError> {
+        self.authorize_change(context).await?;
+        let leader = self.consensus.request_leader_transfer(to, context.deadline);
+        Ok(leader.await?)
+    }
+
+    /// Records that every sequence of the old cluster is accounted for. Returns whether a restore
+    /// was pending, and the steps as they were before.
+    pub(crate) async fn finish_restore(
+        &self,
+        context: RequestContext<'_>,
+    ) -> Result<(bool, RestoreSteps), ServiceError> {
+        self.authorize_change(context).await?;
+        let steps = self.read_latest(context).await?.restore_steps().clone();
+        // Without a pending restore the command would only raise the feature level.
+        if steps.pending().is_empty() {
+            return Ok((false, steps));
+        }
+        match self.submit(Command::FinishRestore, context).await?.outcome {
+            Outcome::RestoreFinished { changed } => Ok((changed, steps)),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    /// Takes a consistent copy of the table, and returns a function that encodes it as a backup.
+    /// The function blocks. It does not hold the service, so a slow reader cannot delay shutdown.
+    pub(crate) async fn backup<W: Write>(
+        &self,
+        context: RequestContext<'_>,
+    ) -> Result<impl FnOnce(W) -> io::Result<()> + Send + use<W>, ServiceError> {
+        context.caller.check(Permission::Admin)?;
+        self.read_latest(context).await?;
+        let (table, last) = self.consensus.tables().table_at();
+        let (cluster, taken_ms, rate_tracker) = (self.cluster, now_ms(), self.rate_tracker.clone());
+        Ok(move |file| {
+            let backup = Backup {
+                cluster,
+                taken_ms,
+                growth: rate_tracker.growth(&table),
+                last,
+                table: table.restored(table.header().epoch),
+            };
+            backup.write(file)
+        })
+    }
+}

@@ -1,0 +1,66 @@
+//! The handle through which a front end reaches the service. It exists before the service does, so
+//! that a starting node can authenticate requests and reject them with `Starting`.
+
+use std::sync::{Arc, OnceLock};
+
+use highwater_common::secrets::TokenSecret;
+use highwater_common::wire::ProblemCode;
+use tokio::sync::watch;
+
+use super::auth::Authenticator;
+use super::{Service, ServiceError};
+use crate::telemetry::metrics::Metrics;
+use crate::types::NodeId;
+
+/// A handle to a node's service. Clones share the token cache and so the tokens' quotas: give every
+/// front end a clone of the same handle.
+#[derive(Debug, Clone)]
+pub(crate) struct ServiceHandle {
+    /// This node's id. Unset while a joining node waits for one.
+    node: Arc<OnceLock<NodeId>>,
+    /// `None` until the node has bootstrapped and opened its store.
+    service: watch::Receiver<Option<Arc<Service>>>,
+    pub(super) metrics: Metrics,
+    pub(super) authenticator: Arc<Authenticator>,
+}
+
+impl ServiceHandle {
+    /// Creates the handle. With an `admin_token`, the node requires tokens from the start.
+    pub(crate) fn new(
+        node: Arc<OnceLock<NodeId>>,
+        service: watch::Receiver<Option<Arc<Service>>>,
+        metrics: Metrics,
+        admin_token: Option<&TokenSecret>,
+    ) -> Self {
+        let authenticator = Arc::new(Authenticator::new(admin_token));
+        Self {
+            node,
+            service,
+            metrics,
+            authenticator,
+        }
+    }
+
+    /// Returns this node's id, once it is assigned.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        self.node.get().copied()
+    }
+
+    /// Counts a rejected request. A front end calls this once per error that it sends, including
+    /// its own parse errors.
+    pub(crate) fn record_refusal(&self, code: ProblemCode) {
+        self.metrics.leases.refused(code.name());
+    }
+
+    /// Returns the service even during recovery, for status requests.
+    pub(super) fn running(&self) -> Result<Arc<Service>, ServiceError> {
+        self.service.borrow().clone().ok_or(ServiceError::Starting)
+    }
+
+    /// Returns the service, or `Starting` until the table is recovered.
+    pub(crate) fn service(&self) -> Result<Arc<Service>, ServiceError> {
+        let service = self.running()?;
+        let recovered = *service.recovered.borrow();
+        recovered.then_some(service).ok_or(ServiceError::Starting)
+    }
+}

@@ -1,0 +1,226 @@
+//! Leases: [`Service::lease`] for one sequence, and [`Service::lease_many`] for several in one
+//! commit.
+//!
+//! Both check the caller's scopes, charge the token's and the node's quotas, and take one of three
+//! paths:
+//! - Leases of uncached sequences become one command, which `Service::submit` passes to the batcher
+//!   and so to the Raft log.
+//! - A single lease of a cached sequence without a key goes to `CachedHandle`. The leader serves it
+//!   from a window, with no log entry of its own.
+//! - A keyed or multi-sequence lease that involves a cached sequence goes to
+//!   `Service::lease_from_windows`, which takes values from windows and then commits a command.
+//!
+//! Both then record the grants in the metrics and the grant log.
+
+use std::{iter, slice};
+
+use highwater_common::sequence::Settings;
+use highwater_common::wire::IdempotencyKey;
+use tokio::time::Instant;
+
+use super::error::unexpected_outcome;
+use super::idempotency::KeyText;
+use super::{Caller, Execution, Permission, RequestContext, Service, ServiceError};
+use crate::batcher::Committed;
+use crate::config::AutoCreate;
+use crate::table::{
+    Command, EntryId, Grant, GrantPart, GrantParts, KeyedReply, Outcome, Refusal, RequestKey,
+};
+
+/// The result of a successful lease request.
+#[derive(Debug)]
+pub(crate) struct Leased<G> {
+    pub(crate) granted: G,
+    /// The entry that granted the values or reserved their window.
+    pub(crate) entry: EntryId,
+    pub(crate) execution: Execution,
+}
+
+/// One lease and the range that it was granted.
+#[derive(Debug)]
+pub(crate) struct GrantedLease {
+    pub(crate) part: GrantPart,
+    pub(crate) grant: Grant,
+    /// Whether the sequence is cached.
+    pub(crate) cached: bool,
+}
+
+impl<G> Leased<G> {
+    fn with<T>(&self, granted: T) -> Leased<T> {
+        Leased {
+            granted,
+            entry: self.entry,
+            execution: self.execution,
+        }
+    }
+}
+
+impl Service {
+    /// Leases a range of one sequence. A retry with the same `key` returns the same range.
+    pub(crate) async fn lease(
+        &self,
+        context: RequestContext<'_>,
+        part: GrantPart,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<Leased<GrantedLease>, ServiceError> {
+        let started = Instant::now();
+        let caller = context.caller;
+        caller.check_sequence(Permission::Lease, &part.sequence)?;
+        self.charge_quotas(caller, iter::once(&part))?;
+        let cached = self.consensus.is_cached(&part.sequence);
+        let committed = match key {
+            Some(key) => {
+                let parts = GrantParts::from(part.clone());
+                let key = KeyText::new(key, caller).of_lease(&parts);
+                Box::pin(self.grant_all(Some(key), parts, context)).await?
+            }
+            None if cached => self.grant_cached(&part, context).await?,
+            None => self.grant(&part, context).await?,
+        };
+        let leased = grants(committed).map_err(ServiceError::without_position)?;
+        let grant = *leased.granted.first().ok_or_else(unexpected_outcome)?;
+        let granted = GrantedLease {
+            part,
+            grant,
+            cached,
+        };
+        self.record_grants(context, leased.with(slice::from_ref(&granted)), started);
+        Ok(leased.with(granted))
+    }
+
+    /// Leases several ranges atomically: all are granted, or none.
+    pub(crate) async fn lease_many(
+        &self,
+        context: RequestContext<'_>,
+        parts: GrantParts,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<Leased<Vec<GrantedLease>>, ServiceError> {
+        let started = Instant::now();
+        let caller = context.caller;
+        for (position, part) in (0..).zip(parts.iter()) {
+            let allowed = caller.check_sequence(Permission::Leases, &part.sequence);
+            allowed.map_err(|denied| denied.at(Some(position)))?;
+        }
+        let key = key.map(|key| KeyText::new(key, caller).of_leases(&parts));
+        self.charge_quotas(caller, parts.iter())?;
+        let leased = grants(self.grant_all(key, parts.clone(), context).await?)?;
+        let parts = Vec::from(parts);
+        if parts.len() != leased.granted.len() {
+            return Err(unexpected_outcome());
+        }
+        let granted = parts.into_iter().zip(&leased.granted);
+        let granted: Vec<GrantedLease> = granted
+            .map(|(part, &grant)| GrantedLease {
+                cached: self.consensus.is_cached(&part.sequence),
+                part,
+                grant,
+            })
+            .collect();
+        self.record_grants(context, leased.with(granted.as_slice()), started);
+        Ok(leased.with(granted))
+    }
+
+    /// Charges leases to the caller's quota and to this node's quotas. The charge stands even if
+    /// the request then fails.
+    fn charge_quotas<'a>(
+        &self,
+        caller: &Caller,
+        parts: impl Iterator<Item = &'a GrantPart> + Clone,
+    ) -> Result<(), ServiceError> {
+        caller.charge_ids(parts.clone())?;
+        Ok(self.quotas.charge(parts)?)
+    }
+
+    /// Grants one lease from a cached sequence's window, without a commit of its own. Falls back to
+    /// the log if the leader reports that the sequence is not cached.
+    async fn grant_cached(
+        &self,
+        part: &GrantPart,
+        context: RequestContext<'_>,
+    ) -> Result<Committed, ServiceError> {
+        let (token, deadline) = (context.caller.token(), context.deadline);
+        match self.cached.lease(part.clone(), token, deadline).await? {
+            Some(committed) => Ok(committed),
+            None => Box::pin(self.grant(part, context)).await,
+        }
+    }
+
+    /// Grants one lease through the log. With `--auto-create`, retries for an unknown sequence with
+    /// a command that creates it.
+    async fn grant(
+        &self,
+        part: &GrantPart,
+        context: RequestContext<'_>,
+    ) -> Result<Committed, ServiceError> {
+        let grant = Command::Grant {
+            sequence: part.sequence.clone(),
+            count: part.count,
+        };
+        let committed = self.submit(grant, context).await?;
+        let unknown = committed.outcome == Outcome::Refused(Refusal::UnknownSequence);
+        if unknown && self.auto_create == AutoCreate::On {
+            // Create and grant in one command, so that a rejected request creates nothing (I5).
+            return Box::pin(self.grant_all(None, part.clone().into(), context)).await;
+        }
+        Ok(committed)
+    }
+
+    /// Grants several leases, or one keyed lease, in one command.
+    async fn grant_all(
+        &self,
+        key: Option<RequestKey>,
+        parts: GrantParts,
+        context: RequestContext<'_>,
+    ) -> Result<Committed, ServiceError> {
+        let ranges = parts.iter().len();
+        let charge = match key {
+            Some(key) => self.charge_key(key, ranges, context).await?,
+            None => None,
+        };
+        let is_cached = |part: &GrantPart| self.consensus.is_cached(&part.sequence);
+        let committed = if parts.iter().any(is_cached) {
+            Box::pin(self.lease_from_windows(key, &parts, context)).await
+        } else {
+            let create = self.settings_to_create();
+            let command = match key {
+                Some(key) => Command::GrantAllKeyed { key, parts, create },
+                None => Command::GrantAll { parts, create },
+            };
+            self.submit(command, context).await
+        };
+        if let Some(charge) = charge {
+            charge.settle(&committed);
+        }
+        committed
+    }
+
+    /// Returns the settings with which a lease creates a missing sequence, or `None` without
+    /// `--auto-create`.
+    pub(super) fn settings_to_create(&self) -> Option<Settings> {
+        match self.auto_create {
+            AutoCreate::Off => None,
+            AutoCreate::On => Some(Settings::default()),
+        }
+    }
+}
+
+fn grants(Committed { outcome, entry }: Committed) -> Result<Leased<Vec<Grant>>, ServiceError> {
+    let (granted, entry, execution) = match outcome {
+        Outcome::Granted(grant) => (vec![grant], entry, Execution::Fresh),
+        Outcome::GrantedAll { grants } => (grants, entry, Execution::Fresh),
+        Outcome::Replayed {
+            entry,
+            reply: KeyedReply::Granted(grants),
+        } => (grants, entry, Execution::Replayed),
+        Outcome::Refused(refusal) => return Err(ServiceError::Refused(refusal)),
+        Outcome::RefusedAt { position, refusal } => {
+            return Err(ServiceError::Refused(refusal).at(Some(position)));
+        }
+        _ => return Err(unexpected_outcome()),
+    };
+    Ok(Leased {
+        granted,
+        entry,
+        execution,
+    })
+}

@@ -1,0 +1,186 @@
+//! Reads of the local table, by default after a leadership check (linearizable reads, I6).
+
+use highwater_common::sequence::SequenceName;
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::headroom::Headroom;
+use super::{Permission, RequestContext, Service, ServiceError};
+use crate::batcher::SubmitError;
+use crate::consensus::ReadError;
+use crate::host;
+use crate::store::Rates;
+use crate::table::{Refusal, Sequence, Table};
+use crate::types::NodeId;
+
+/// How fresh a read must be.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) enum Consistency {
+    /// The read reflects every request that completed before it was sent (linearizable reads, I6).
+    #[default]
+    Linearizable,
+    /// The read reflects the entries that this node has applied so far.
+    Local,
+}
+
+impl TryFrom<String> for Consistency {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match &*text {
+            "linearizable" => Ok(Self::Linearizable),
+            "local" => Ok(Self::Local),
+            _ => Err(format!("{text:?} is not linearizable or local")),
+        }
+    }
+}
+
+/// A sequence and how close it is to exhaustion.
+#[derive(Debug)]
+pub(crate) struct SequenceStatus {
+    pub(crate) name: SequenceName,
+    pub(crate) sequence: Sequence,
+    pub(crate) headroom: Headroom,
+}
+
+impl SequenceStatus {
+    pub(crate) fn without_rate(name: SequenceName, sequence: Sequence) -> Self {
+        Self::new(name, sequence, None)
+    }
+
+    fn new(name: SequenceName, sequence: Sequence, rates: Option<&Rates>) -> Self {
+        let headroom = Headroom::of(&name, &sequence, rates);
+        Self {
+            name,
+            sequence,
+            headroom,
+        }
+    }
+}
+
+/// The sequences that a list request selects.
+#[derive(Debug)]
+pub(crate) struct ListQuery {
+    pub(crate) prefix: Option<SequenceName>,
+    /// The last name of the previous page.
+    pub(crate) after: Option<SequenceName>,
+    /// The page size.
+    pub(crate) limit: usize,
+    /// Whether to list only sequences that are near exhaustion.
+    pub(crate) near_end: bool,
+}
+
+/// One page of sequences, in name order.
+#[derive(Debug)]
+pub(crate) struct Page {
+    pub(crate) sequences: Vec<SequenceStatus>,
+    /// The `after` of the next page, if there is one.
+    pub(crate) next: Option<SequenceName>,
+}
+
+impl Service {
+    /// Returns one sequence. Requires the `read` scope or a lease scope for the sequence.
+    pub(crate) async fn get(
+        &self,
+        context: RequestContext<'_>,
+        name: SequenceName,
+        consistency: Consistency,
+    ) -> Result<SequenceStatus, ServiceError> {
+        context
+            .caller
+            .check_sequence(Permission::ReadSequence, &name)?;
+        let found = self.read(context, consistency).await?.get(&name);
+        let found = found.ok_or(ServiceError::Refused(Refusal::UnknownSequence))?;
+        let rates = self.headroom_monitor.rates();
+        Ok(SequenceStatus::new(name, found, rates.as_ref()))
+    }
+
+    /// Returns a page of sequences. Requires the `read` scope.
+    pub(crate) async fn list(
+        &self,
+        context: RequestContext<'_>,
+        query: ListQuery,
+        consistency: Consistency,
+    ) -> Result<Page, ServiceError> {
+        context.caller.check(Permission::Read)?;
+        let table = self.read(context, consistency).await?;
+        let rates = self.headroom_monitor.rates();
+        if !query.near_end {
+            return Ok(page(&table, &query, rates.as_ref()));
+        }
+        // The filter may scan a million sequences without a match, so run it on a blocking thread.
+        let page = host::blocking(move || page(&table, &query, rates.as_ref())).await;
+        page.map_err(|_shutdown| ServiceError::Starting)
+    }
+
+    /// Returns the table at the requested consistency, unless the caller's token is revoked in it.
+    async fn read(
+        &self,
+        context: RequestContext<'_>,
+        consistency: Consistency,
+    ) -> Result<Table, ServiceError> {
+        match consistency {
+            Consistency::Linearizable => self.consensus.linearize(context.deadline).await?,
+            Consistency::Local => {}
+        }
+        self.recheck_token(context.caller)?;
+        Ok(self.consensus.tables().table())
+    }
+
+    /// Performs a linearizable read.
+    pub(super) async fn read_latest(
+        &self,
+        context: RequestContext<'_>,
+    ) -> Result<Table, ServiceError> {
+        self.read(context, Consistency::Linearizable).await
+    }
+
+    /// Performs a linearizable read ahead of a write. Returns the table and the node that proposed
+    /// its last entry.
+    pub(super) async fn table_for_write(
+        &self,
+        deadline: Instant,
+    ) -> Result<(Table, Option<NodeId>), ServiceError> {
+        let read = self.consensus.linearize(deadline).await;
+        read.map_err(|error| match error {
+            ReadError::Overloaded => SubmitError::Crowded,
+            ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,
+        })?;
+        let (table, last) = self.consensus.tables().table_at();
+        Ok((table, last.map(|last| last.committed_leader_id().node_id)))
+    }
+}
+
+fn page(table: &Table, query: &ListQuery, rates: Option<&Rates>) -> Page {
+    let rest = table.page(query.prefix.as_ref(), query.after.as_ref());
+    let mut in_order = rates.map(Rates::in_order);
+    let matches_filter = |(name, found): &(&SequenceName, Sequence)| {
+        let mut rise = || in_order.as_mut().map(|rate| rate(name, found));
+        !query.near_end || !found.retired && Headroom::with_rate(found, rise()).is_near_exhaustion()
+    };
+    let mut rest = rest.filter(matches_filter).peekable();
+    let page = rest.by_ref().take(query.limit);
+    let page = page.map(|(name, found)| SequenceStatus::new(name.clone(), found, rates));
+    let sequences: Vec<SequenceStatus> = page.collect();
+    let last = sequences.last().map(|last| last.name.clone());
+    let next = last.filter(|_| rest.peek().is_some());
+    Page { sequences, next }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consistency_is_linearizable_or_local() {
+        let parse = |text: &str| Consistency::try_from(text.to_owned());
+
+        assert_eq!(parse("local"), Ok(Consistency::Local));
+        assert_eq!(parse("linearizable"), Ok(Consistency::Linearizable));
+        assert_eq!(
+            parse("Local").unwrap_err(),
+            "\"Local\" is not linearizable or local"
+        );
+    }
+}

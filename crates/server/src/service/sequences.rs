@@ -1,0 +1,180 @@
+//! Changes to sequences: create, alter, retire, advance and import. Each requires the `admin` scope
+//! and supports a dry run.
+
+use highwater_common::sequence::{IdForm, SequenceName, Settings};
+use highwater_common::wire::IdempotencyKey;
+use serde::Deserialize;
+
+use super::error::unexpected_outcome;
+use super::idempotency::KeyText;
+use super::{Execution, RequestContext, Service, ServiceError};
+use crate::table::{Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, Sequence};
+
+/// Whether to evaluate a change without applying it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) enum DryRun {
+    #[default]
+    No,
+    Yes,
+}
+
+impl TryFrom<String> for DryRun {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match &*text {
+            "true" => Ok(Self::Yes),
+            "false" => Ok(Self::No),
+            _ => Err(format!("{text:?} is not true or false")),
+        }
+    }
+}
+
+/// The result of a create.
+#[derive(Debug)]
+pub(crate) struct Created {
+    /// False if the sequence already existed with the same settings.
+    pub(crate) fresh: bool,
+    pub(crate) sequence: Sequence,
+}
+
+/// A request to raise a sequence's high-water mark to at least `to`.
+#[derive(Debug)]
+pub(crate) struct Advance<'a> {
+    pub(crate) sequence: SequenceName,
+    pub(crate) to: u64,
+    /// A dry run ignores the key, because repeating it is harmless.
+    pub(crate) key: Option<&'a IdempotencyKey>,
+}
+
+/// The high-water mark before and after an advance.
+#[derive(Debug)]
+pub(crate) struct Advanced {
+    pub(crate) previous: Option<u64>,
+    pub(crate) high: Option<u64>,
+    pub(crate) id_form: IdForm,
+    pub(crate) execution: Execution,
+}
+
+impl Service {
+    pub(crate) async fn create(
+        &self,
+        context: RequestContext<'_>,
+        sequence: SequenceName,
+        settings: Settings,
+        dry_run: DryRun,
+    ) -> Result<Created, ServiceError> {
+        let command = Command::Create { sequence, settings };
+        match self.execute(context, command, dry_run).await? {
+            Outcome::Created { fresh, sequence } => Ok(Created { fresh, sequence }),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    pub(crate) async fn alter(
+        &self,
+        context: RequestContext<'_>,
+        sequence: SequenceName,
+        changes: Changes,
+        dry_run: DryRun,
+    ) -> Result<Sequence, ServiceError> {
+        let command = Command::Alter { sequence, changes };
+        match self.execute(context, command, dry_run).await? {
+            Outcome::Altered { sequence } => Ok(sequence),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    pub(crate) async fn retire(
+        &self,
+        context: RequestContext<'_>,
+        sequence: SequenceName,
+        dry_run: DryRun,
+    ) -> Result<Sequence, ServiceError> {
+        let command = Command::Retire { sequence };
+        match self.execute(context, command, dry_run).await? {
+            Outcome::Retired { sequence } => Ok(sequence),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    pub(crate) async fn advance(
+        &self,
+        context: RequestContext<'_>,
+        Advance { sequence, to, key }: Advance<'_>,
+        dry_run: DryRun,
+    ) -> Result<Advanced, ServiceError> {
+        let command = match key {
+            Some(key) if dry_run == DryRun::No => Command::AdvanceKeyed {
+                key: KeyText::new(key, context.caller).of_advance(&sequence, to),
+                sequence,
+                to,
+            },
+            _ => Command::Advance { sequence, to },
+        };
+        let outcome = self.execute(context, command, dry_run).await?;
+        let execution = match outcome {
+            Outcome::Replayed { .. } => Execution::Replayed,
+            _ => Execution::Fresh,
+        };
+        let (Outcome::Advanced {
+            previous,
+            high,
+            id_form,
+        }
+        | Outcome::Replayed {
+            reply:
+                KeyedReply::Advanced {
+                    previous,
+                    high,
+                    id_form,
+                },
+            ..
+        }) = outcome
+        else {
+            return Err(unexpected_outcome());
+        };
+        Ok(Advanced {
+            previous,
+            high,
+            id_form,
+            execution,
+        })
+    }
+
+    /// Imports the high-water marks of external counters in one commit. Returns one result per
+    /// part, in order.
+    pub(crate) async fn import(
+        &self,
+        context: RequestContext<'_>,
+        parts: ImportParts,
+        dry_run: DryRun,
+    ) -> Result<Vec<ImportOutcome>, ServiceError> {
+        let count = parts.iter().count();
+        let command = Command::Import { parts };
+        match self.execute(context, command, dry_run).await? {
+            Outcome::Imported { parts } if parts.len() == count => Ok(parts),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    /// Authorizes the command and submits it, or evaluates it against a linearizable read for a dry
+    /// run. Both use the same state machine code.
+    async fn execute(
+        &self,
+        context: RequestContext<'_>,
+        command: Command,
+        dry_run: DryRun,
+    ) -> Result<Outcome, ServiceError> {
+        self.authorize_change(context).await?;
+        let outcome = match dry_run {
+            DryRun::No => self.change(command, context).await?,
+            DryRun::Yes => self.read_latest(context).await?.dry_run(&command),
+        };
+        match outcome {
+            Outcome::Refused(refusal) => Err(ServiceError::Refused(refusal)),
+            done => Ok(done),
+        }
+    }
+}
