@@ -1,7 +1,9 @@
-//! Routes leases of cached sequences from the API to the leader's windows.
+//! Routes leases of cached sequences from the service to the leader's windows.
 //!
 //! If this node is the leader, [`CachedHandle`] calls `Consensus::lease_cached` directly. Otherwise
-//! the [`Relay`] task combines concurrent leases into one peer call to the leader.
+//! the [`Relay`] task combines concurrent leases into one `Call::LeaseCached` to the leader, and
+//! passes the replies through `Consensus::confirm_cached_replies`, which may have to complete the
+//! leadership check. Either way, `consensus::cached` takes the values.
 //!
 //! These leases bypass the batcher and its sessions, because they write no log entry that could be
 //! applied twice. A lease without a response is retried, and any values taken for the lost attempt

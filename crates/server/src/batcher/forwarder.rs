@@ -1,8 +1,9 @@
 //! Delivers batches to the leader, retrying across leader changes.
 //!
 //! [`Forwarder`] receives a numbered batch from the batcher and encodes it. If this node is the
-//! leader, it queues the batch for the proposer. Otherwise it sends the batch to the leader's
-//! proposer in a peer call. It returns each outcome to its waiting request.
+//! leader, it queues the batch for the proposer. Otherwise it sends the batch as `Call::Forward`
+//! through `consensus::peer::pool`, and the leader's RPC server queues it. The forwarder returns
+//! each outcome to its waiting request.
 //!
 //! Once a send may have been appended, the batch is frozen: every retry carries the same bytes and
 //! number, so the session applies it at most once. Until then, abandoned requests are removed

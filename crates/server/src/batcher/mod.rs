@@ -1,16 +1,17 @@
 //! The batcher: combines this node's commands into batches and delivers them to the leader.
 //!
-//! The API calls [`Handle::submit`], which queues a command. The [`Batcher`] task takes the queued
-//! commands, numbers the batch and passes it to the `Forwarder`. That sends it to the leader's
-//! proposer, which appends it to the Raft log. The outcomes return the same way once the entry is
-//! committed and applied.
+//! The service calls [`Handle::submit`], which queues a command. The [`Batcher`] task takes the
+//! queued commands, numbers the batch and passes it to the `Forwarder`. That sends it to the
+//! leader's proposer, which appends it to the Raft log. The outcomes return the same way once the
+//! entry is committed and applied. Leases from cached sequences take a separate path, in `cached`.
 //!
 //! Up to `BATCHES_IN_FLIGHT_MAX` batches are in flight. Commands that arrive meanwhile form the
 //! next batch, so there is no timer and no request waits for a batch to fill.
 //!
 //! Invariants:
-//! - A batch is applied at most once. It has a number in this node's session, so a batch with an
-//!   unknown outcome can safely be sent again, also to a new leader.
+//! - A batch is applied at most once. It has a number in this node's session, the table's record of
+//!   applied batches (`table::state::sessions`), so a batch with an unknown outcome can safely be
+//!   sent again, also to a new leader.
 //! - A request fails as not applied only if it was never sent, or if every send was rejected before
 //!   an append (I5). A request that was sent and has no response by its deadline fails with an
 //!   unknown outcome.

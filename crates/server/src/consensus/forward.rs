@@ -1,4 +1,5 @@
-//! Runs leader-only operations on behalf of any node.
+//! Runs leader-only operations on behalf of any node: membership changes, leadership transfers and
+//! feature level checks. Leases do not pass through here; see `batcher::forwarder`.
 //!
 //! The call goes to the known leader, and is retried at the next leader if that node no longer
 //! leads. An unknown outcome is returned to the caller and is not retried here.

@@ -1,4 +1,5 @@
-//! Records granted leases in the metrics and the grant log.
+//! Records granted leases in the metrics and the grant log, an optional record of which client was
+//! granted which values.
 
 use tokio::time::Instant;
 

@@ -5,10 +5,11 @@
 //! paths:
 //! - Leases of uncached sequences become one command, which `Service::submit` passes to the batcher
 //!   and so to the Raft log.
-//! - A single lease of a cached sequence without a key goes to `CachedHandle`. The leader serves it
-//!   from a window, with no log entry of its own.
+//! - A single lease of a cached sequence without an idempotency key goes to
+//!   `batcher::CachedHandle`. The leader serves it from a window, with no log entry of its own.
 //! - A keyed or multi-sequence lease that involves a cached sequence goes to
-//!   `Service::lease_from_windows`, which takes values from windows and then commits a command.
+//!   `Service::lease_from_windows` in `cached_leases`, which takes values from windows and then
+//!   commits a command.
 //!
 //! Both then record the grants in the metrics and the grant log.
 

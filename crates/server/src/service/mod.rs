@@ -12,7 +12,8 @@
 //! 2. The front end parses the request, builds a [`RequestContext`], and calls [`Service::lease`]
 //!    or [`Service::lease_many`] (`lease`).
 //! 3. The service checks the lease scopes and charges the values to the quotas (`quota`). It
-//!    charges an idempotency key (`idempotency`) to the token's share of the keys (`key_shares`).
+//!    charges an idempotency key (`idempotency`) to the token's share of the stored keys
+//!    (`key_shares`).
 //! 4. `submit` passes the command to the batcher, which delivers it to the leader. The outcome
 //!    returns once the entry is committed and applied. A cached sequence is served from the
 //!    leader's window instead (`lease`, `cached_leases`).

@@ -1,11 +1,12 @@
 //! Cached sequences: the leader reserves windows of values in the log and grants from them in
 //! memory.
 //!
-//! Leases arrive from the batcher, either locally or from a follower as `Call::LeaseCached`. The
-//! leader takes their values from a window, and its leadership is confirmed before the client gets
-//! a response. Such a lease writes nothing to disk. Only reservations go through the proposer and
-//! the log. Values taken for a command are returned unconfirmed, because the log checks them when
-//! it applies the command.
+//! Leases arrive from `batcher::cached`, either locally or from a follower as `Call::LeaseCached`.
+//! The leader takes their values from a window, and its leadership is confirmed before the client
+//! gets a response: by a round of `read::leader_check`, or by the leader and the forwarding
+//! follower if those two form a quorum. Such a lease writes nothing to disk. Only reservations go
+//! through the proposer and the log. Values taken for a command (a keyed or multi-sequence lease)
+//! are returned unconfirmed, because the log checks them when it applies the command.
 //!
 //! [`WindowCache`] owns the windows. `windows` and `sequence_windows` keep track of their values,
 //! `reserve` proposes new windows, and `pause` holds them while the proposer commits an entry.

@@ -2,8 +2,9 @@
 //! order.
 //!
 //! The listener hands over a connection after its handshake. Each frame is decoded as a `Call`,
-//! checked against the caller's identity (I12) and dispatched to the `PeerService`. A forwarded
-//! batch goes into the proposer's queue, and its outcome is sent back as the reply.
+//! checked against the caller's identity (I12) and dispatched to the `PeerService`, which
+//! `consensus::inbound` implements. A forwarded batch goes into the proposer's queue, and its
+//! outcome is sent back as the reply.
 
 use std::io;
 use std::time::Duration;

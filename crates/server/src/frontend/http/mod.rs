@@ -4,7 +4,8 @@
 //!
 //! 1. `listener` accepts the connection within the limits of `frontend::net`, and `pipelining`
 //!    throttles a client that pipelines many requests.
-//! 2. `middleware` applies the checks common to all requests, and selects the handler in `routes`.
+//! 2. `middleware` applies the checks common to all requests, and passes a single lease directly to
+//!    its guarded handler. Other requests go through the router in `routes`.
 //! 3. `guard` authenticates the bearer token.
 //! 4. `extract` parses the name, the query, the idempotency key and the body.
 //! 5. `handlers::leases` calls [`Service::lease`] and encodes the grant. See [`crate::service`] for

@@ -1,6 +1,6 @@
 //! The Raft log: openraft's `RaftLogStorage` and `RaftLogReader`.
 //!
-//! openraft appends each proposed batch here, on the leader and on every follower. Each operation
+//! openraft appends each proposed entry here, on the leader and on every follower. Each operation
 //! updates the in-memory `LogCache` for readers and queues a command for the writer thread, which
 //! makes it durable.
 //!

@@ -1,5 +1,5 @@
 //! Sessions make batches safe to retry (Raft dissertation §6.3). A batch is applied at most once,
-//! and its result is stored until its origin acknowledges it.
+//! and its result is stored until its origin, the batcher that sent it, acknowledges it.
 //!
 //! The origin numbers its batches from 1. Each batch also carries `ack`, the number up to which the
 //! origin waits for no more results. The entry applier consults the session before it applies a

@@ -1,8 +1,8 @@
 //! Pipelined log replication (AppendEntries): the wire format and the follower's side.
 //!
-//! The leader sends appends without waiting for replies. The follower decodes and validates each
-//! one and passes it to Raft in arrival order. Raft writes the entries to the log store, and the
-//! follower replies once they are durable.
+//! The leader (`sender`) sends appends without waiting for replies. The follower decodes and
+//! validates each one and passes it to Raft in arrival order. Raft writes the entries to the log
+//! store, and the follower replies once they are durable.
 //!
 //! openraft opens many streams over one connection, one at a time, and may drop any of them midway.
 //! Each heartbeat is a stream of its own. Every request therefore carries its stream number, and

@@ -1,10 +1,10 @@
 //! Confirms that this node is still the leader, for reads and cached leases (ReadIndex, Raft
 //! dissertation §6.4).
 //!
-//! A round asks the other voters for the latest leadership that each has seen. Every reply is
-//! matched to its own request, so only replies to this round count. If a quorum has seen no later
-//! leadership, no other node can have committed anything before the round began (ordering, I2;
-//! linearizable reads, I6; no grant without a quorum, I11).
+//! A leadership is a term and its leader. A round asks the other voters for the latest leadership
+//! that each has seen. Every reply is matched to its own request, so only replies to this round
+//! count. If a quorum has seen no later leadership, no other node can have committed anything
+//! before the round began (ordering, I2; linearizable reads, I6; no grant without a quorum, I11).
 //!
 //! openraft's own check is not used. In 0.10.0-alpha.37 it credits a delayed acknowledgment with
 //! the send time of a later request, so a deposed leader can pass it.
