@@ -42,6 +42,25 @@ node            | node offline       | http_crates client table cross_site confi
 fuzzing         | fuzzing            | shared store consensus frontend
 ";
 
+/// The layers inside `consensus`, lowest first. `below` and `above` are the rest of the server crate.
+const CONSENSUS: &str = "
+below         | codec config cross_site formats host injected_bugs panic_guard security store table tasks telemetry types |
+peer          | consensus::peer consensus::ticks            | below
+handle        | consensus::handle                           | below peer
+forward       | consensus::forward                          | below peer handle
+retention     | consensus::retention consensus::raft_config | below peer handle
+bootstrap     | consensus::bootstrap                        | below peer handle
+read          | consensus::read                             | below peer handle
+cached        | consensus::cached                           | below peer handle read
+monitor       | consensus::monitor                          | below peer handle read
+leadership    | consensus::leadership                       | below peer handle forward
+feature_level | consensus::feature_level                    | below peer handle forward read
+membership    | consensus::membership                       | below peer handle forward read monitor leadership
+proposer      | consensus::proposer                         | below peer handle cached leadership
+inbound       | consensus::inbound                          | below peer handle read cached monitor leadership feature_level membership
+above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap read cached monitor leadership feature_level membership proposer inbound
+";
+
 /// The layers of the root package, lowest first.
 const ROOT: &str = "
 history            | ::highwater_history            |
@@ -163,6 +182,11 @@ fn assert_obeys(table: &'static str, folder: &str) {
 #[test]
 fn server_modules_import_only_allowed_layers() {
     assert_obeys(SERVER, "crates/server/src/");
+}
+
+#[test]
+fn consensus_modules_import_only_allowed_layers() {
+    assert_obeys(CONSENSUS, "crates/server/src/");
 }
 
 #[test]

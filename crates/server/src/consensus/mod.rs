@@ -1,7 +1,7 @@
 //! Raft integration and the peer protocol.
 //!
 //! [`Consensus`] assembles one component per subject, and is the facade through which the layers
-//! above use them. No component refers to it. This module knows nothing of HTTP.
+//! above use them. Only this file and `tasks` refer to it. This module knows nothing of HTTP.
 //!
 //! # Map
 //!
@@ -20,21 +20,7 @@
 //! | `feature_level` | `LevelCheck`: whether all nodes support a feature level |
 //! | `membership/` | `MembershipManager`: membership changes |
 //! | `proposer`, `inbound` | Group commit at the leader; dispatch of requests from peers |
-//!
-//! # Tasks
-//!
-//! The node spawns these in this order. Simulation seeds depend on the order.
-//!
-//! 1. [`Proposer::run`] commits batches.
-//! 2. [`Consensus::run_leader_checks`] confirms leadership for reads and cached leases.
-//! 3. [`Consensus::reserve_windows`] proposes reservations for cached sequences.
-//! 4. [`Consensus::maintain_peer_connections`] keeps a connection open to every member.
-//! 5. [`Consensus::trigger_snapshots_by_size`] limits the size of the log.
-//! 6. [`pause_ticks_while_blocked`] keeps a stalled Raft core from deadlocking.
-//! 7. [`Consensus::transfer_on_disk_fault`] moves leadership away from a faulty disk.
-//! 8. [`Consensus::run_reconciler`] adds learners and finishes interrupted membership changes.
-//! 9. [`Consensus::emit_leader_events`] and [`Consensus::emit_peer_events`] publish events.
-//! 10. [`Consensus::announce`] reports this node's addresses if they have changed.
+//! | `tasks` | The background tasks of all components |
 //!
 //! # The path of a proposal
 //!
@@ -60,6 +46,7 @@ mod proposer;
 mod raft_config;
 mod read;
 mod retention;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod ticks;
@@ -98,7 +85,6 @@ pub(crate) use proposer::Proposer;
 pub(crate) use read::ReadError;
 pub(crate) use read::apply_barrier::APPLY_BARRIER_TIMEOUT;
 pub(crate) use retention::Retention;
-pub(crate) use ticks::pause_ticks_while_blocked;
 
 use self::cached::WindowCache;
 use self::feature_level::LevelCheck;
@@ -117,8 +103,6 @@ use crate::store::{
     Disk, FormationRecord, LogSize, LogStore, SnapshotInbox, StateMachine, TableReader,
 };
 use crate::table::FeatureLevel;
-use crate::telemetry::audit::Audit;
-use crate::telemetry::events::Events;
 use crate::telemetry::metrics::{LoadSampler, Metrics};
 use crate::types::{Leadership, LogId, Member, NodeId, TypeConfig};
 
@@ -384,48 +368,6 @@ impl Consensus {
 
     pub(crate) fn warn_about_non_members(&self, initial: &InitialMembers) {
         bootstrap::warn_about_non_members(&self.handle, initial);
-    }
-
-    // Tasks.
-
-    pub(crate) async fn run_leader_checks(self) {
-        self.reads.run_leader_checks().await;
-    }
-
-    pub(crate) async fn reserve_windows(self, proposals: mpsc::Sender<ForwardedBatch>) {
-        self.cached.reserve_windows(proposals).await;
-    }
-
-    pub(crate) async fn maintain_peer_connections(self) {
-        self.handle.maintain_peer_connections().await;
-    }
-
-    pub(crate) async fn trigger_snapshots_by_size(self) {
-        self.snapshot_trigger.run().await;
-    }
-
-    pub(crate) async fn transfer_on_disk_fault(self) {
-        self.transfer.transfer_on_disk_fault().await;
-    }
-
-    pub(crate) async fn run_reconciler(self) {
-        self.membership.run_reconciler().await;
-    }
-
-    pub(crate) async fn emit_leader_events(
-        self,
-        sinks: (Audit, Events),
-        started_with: Option<LogId>,
-    ) {
-        self.monitor.emit_leader_events(sinks, started_with).await;
-    }
-
-    pub(crate) async fn emit_peer_events(self, events: Events) {
-        self.monitor.emit_peer_events(events).await;
-    }
-
-    pub(crate) async fn announce(self, own: Member) {
-        self.membership.announce(own).await;
     }
 }
 

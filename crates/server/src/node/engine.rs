@@ -123,7 +123,9 @@ impl Engine {
             self.record.clone(),
         )));
         consensus.run();
-        self.spawn_maintenance_tasks(consensus, last_log_id);
+        let sinks = (self.audit.clone(), self.events.clone());
+        let own = self.plan.own_member(self.incarnation);
+        consensus.spawn_maintenance_tasks(&self.tasks, sinks, last_log_id, own);
         let recovered = self.watch_recovery(consensus.clone(), last_log_id);
         let rate_tracker = RateTracker::new(consensus.tables().clone());
         self.tasks
@@ -145,24 +147,6 @@ impl Engine {
             stopping: self.stopping,
             recovered,
         })
-    }
-
-    /// Spawns the maintenance tasks, which run for the life of the node.
-    fn spawn_maintenance_tasks(&self, consensus: &Consensus, last_log_id: Option<LogId>) {
-        let tasks = &self.tasks;
-        tasks.spawn(consensus.clone().maintain_peer_connections());
-        tasks.spawn(consensus.recent().clone().run());
-        tasks.spawn(consensus.clone().trigger_snapshots_by_size());
-        let (raft, interval) = (consensus.raft().clone(), consensus.timing().quorum_check());
-        tasks.spawn(crate::consensus::pause_ticks_while_blocked(raft, interval));
-        tasks.spawn(consensus.clone().transfer_on_disk_fault());
-        tasks.spawn(consensus.clone().run_reconciler());
-        let sinks = (self.audit.clone(), self.events.clone());
-        tasks.spawn(consensus.clone().emit_leader_events(sinks, last_log_id));
-        tasks.spawn(consensus.clone().emit_peer_events(self.events.clone()));
-        if let Some(own) = self.plan.own_member(self.incarnation) {
-            tasks.spawn(consensus.clone().announce(own));
-        }
     }
 
     fn watch_recovery(

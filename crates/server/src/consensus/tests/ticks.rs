@@ -4,7 +4,7 @@ use openraft::{Config, Raft, ServerState};
 
 use super::stored::cluster;
 use super::*;
-use crate::consensus::pause_ticks_while_blocked;
+use crate::consensus::ticks::pause_ticks_while_blocked;
 use crate::store::{DataDir, Store};
 use crate::table::FeatureLevel;
 

@@ -1,0 +1,62 @@
+//! The background tasks of the consensus components. Simulation seeds depend on the order in which
+//! they are spawned.
+
+use tokio::sync::mpsc;
+
+use super::Consensus;
+use super::peer::handler::ForwardedBatch;
+use super::ticks::pause_ticks_while_blocked;
+use crate::tasks::Tasks;
+use crate::telemetry::audit::Audit;
+use crate::telemetry::events::Events;
+use crate::types::{LogId, Member};
+
+impl Consensus {
+    /// Confirms leadership for reads and cached leases.
+    pub(crate) async fn run_leader_checks(self) {
+        self.reads.run_leader_checks().await;
+    }
+
+    /// Proposes reservations for cached sequences.
+    pub(crate) async fn reserve_windows(self, proposals: mpsc::Sender<ForwardedBatch>) {
+        self.cached.reserve_windows(proposals).await;
+    }
+
+    /// Keeps a connection open to every member.
+    pub(super) async fn maintain_peer_connections(self) {
+        self.handle.maintain_peer_connections().await;
+    }
+
+    /// Limits the size of the log.
+    pub(super) async fn trigger_snapshots_by_size(self) {
+        self.snapshot_trigger.run().await;
+    }
+
+    /// Spawns the tasks that are not on the path of a request. If `own` is given, the node reports
+    /// those addresses to the leader when the membership has others.
+    pub(crate) fn spawn_maintenance_tasks(
+        &self,
+        tasks: &Tasks,
+        sinks: (Audit, Events),
+        started_with: Option<LogId>,
+        own: Option<Member>,
+    ) {
+        tasks.spawn(self.clone().maintain_peer_connections());
+        tasks.spawn(self.recent().clone().run());
+        tasks.spawn(self.clone().trigger_snapshots_by_size());
+        let (raft, interval) = (self.raft().clone(), self.timing().quorum_check());
+        tasks.spawn(pause_ticks_while_blocked(raft, interval));
+        let this = self.clone();
+        tasks.spawn(async move { this.transfer.transfer_on_disk_fault().await });
+        let this = self.clone();
+        tasks.spawn(async move { this.membership.run_reconciler().await });
+        let (this, events) = (self.clone(), sinks.1.clone());
+        tasks.spawn(async move { this.monitor.emit_leader_events(sinks, started_with).await });
+        let this = self.clone();
+        tasks.spawn(async move { this.monitor.emit_peer_events(events).await });
+        if let Some(own) = own {
+            let this = self.clone();
+            tasks.spawn(async move { this.membership.announce(own).await });
+        }
+    }
+}
