@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `peer/`, `ticks` | The peer protocol and all its messages; a workaround for openraft's ticks |
 //! | `handle` | `RaftHandle`: Raft, the peers, the applied state and the known leader |
-//! | `forward`, `retention` | Calls to the leader; the limits of the log |
+//! | `forward`, `retention` | Admin calls that only the leader serves; the limits of the log |
 //! | `bootstrap/`, `raft_config` | The first start of a cluster; openraft's configuration |
 //! | `read/` | `Reads`: leadership confirmation and linearizable reads |
 //! | `cached/` | `WindowCache`: windows of cached sequences, granted from memory |
@@ -31,6 +31,8 @@
 //! 3. Raft appends the entry to the local `store` and replicates it through `peer::append`.
 //! 4. Once a quorum has made the entry durable, every node applies it.
 //! 5. The proposer resumes or closes the paused windows, and returns each batch's outcomes.
+//!
+//! A cached lease needs no proposal: see `cached`.
 
 mod bootstrap;
 mod cached;

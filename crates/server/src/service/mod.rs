@@ -20,6 +20,12 @@
 //! 5. `accounting` records the grants in the metrics and the grant log.
 //! 6. The front end encodes the result. For an error it calls [`ServiceHandle::record_refusal`].
 //!
+//! A front end has three duties that the service cannot enforce:
+//!
+//! - Authenticate every request, and do not keep its [`Caller`] for the next one.
+//! - Write the audit log for admin changes, backups and denied requests.
+//! - Limit concurrent backups, and show token uses and restored sequence names only to admins.
+//!
 //! The other operations are in `sequences`, `reads`, `tokens`, `cluster` and `gauges`.
 
 mod accounting;

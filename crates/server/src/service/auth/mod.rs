@@ -94,8 +94,8 @@ impl Authenticator {
 pub(crate) struct Caller {
     /// `None` if the node requires no tokens.
     credential: Option<Arc<CachedCredential>>,
-    /// Whether the token was rechecked after a linearizable read.
-    is_confirmed: bool,
+    /// The deadline of the request for which the token was rechecked after a linearizable read.
+    confirmed_until: Option<Instant>,
 }
 
 impl Caller {
@@ -103,7 +103,7 @@ impl Caller {
     pub(super) fn unrestricted() -> Self {
         Self {
             credential: None,
-            is_confirmed: false,
+            confirmed_until: None,
         }
     }
 
@@ -247,7 +247,7 @@ impl ServiceHandle {
         };
         let caller = Caller {
             credential: Some(credential),
-            is_confirmed: false,
+            confirmed_until: None,
         };
         caller.check(permission)?;
         if let Some(credential) = &caller.credential {
@@ -286,7 +286,7 @@ impl Service {
     ) -> Result<(), ServiceError> {
         self.authorize_change(RequestContext::new(caller, deadline))
             .await?;
-        caller.is_confirmed = true;
+        caller.confirmed_until = Some(deadline);
         Ok(())
     }
 
@@ -299,19 +299,22 @@ impl Service {
             caller, deadline, ..
         }: RequestContext<'_>,
     ) -> Result<(), ServiceError> {
-        if caller.is_confirmed {
+        if caller
+            .confirmed_until
+            .is_some_and(|until| Instant::now() < until)
+        {
             return Ok(());
         }
         caller.check(Permission::Admin)?;
         if caller.token().is_some() {
             self.consensus.linearize(deadline).await?;
         }
-        self.recheck_token(caller)
+        caller.check_not_revoked(Some(self.consensus.tables()))
     }
 
     /// Fails if a read has brought this node the revocation of the caller's token.
     pub(super) fn recheck_token(&self, caller: &Caller) -> Result<(), ServiceError> {
-        if caller.is_confirmed {
+        if caller.confirmed_until.is_some() {
             return Ok(());
         }
         caller.check_not_revoked(Some(self.consensus.tables()))
