@@ -253,8 +253,8 @@ impl State {
         }
         self.leaderships += 1;
         let won = self.leaderships;
-        for heard in [node, voter] {
-            self.observe_leadership(heard, won);
+        for received in [node, voter] {
+            self.observe_leadership(received, won);
         }
         self.nodes[node].leads = true;
         Some(())
@@ -660,8 +660,8 @@ impl Model for Cluster {
             highest: 0,
             violated: false,
         };
-        for heard in 0..NODES {
-            state.observe_leadership(heard, 1);
+        for received in 0..NODES {
+            state.observe_leadership(received, 1);
         }
         state.nodes[0].leads = true;
         vec![state]

@@ -51,10 +51,9 @@ async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
 async fn node_that_leads_right_after_restart_grants_no_duplicates() {
     let mut world = TestCluster::new().await;
     let back = world.leader().await % 3 + 1;
-    let crowd = LeaseLoad::start(&world.cluster.urls_without(back), 16);
+    let load = LeaseLoad::start(&world.cluster.urls_without(back), 16);
     world.cluster.kill(&[back]).await.unwrap();
-    crowd
-        .wait_until_granted(setting("FAILOVER_MISSED_GRANTS").unwrap_or(2_000))
+    load.wait_until_granted(setting("FAILOVER_MISSED_GRANTS").unwrap_or(2_000))
         .await;
 
     world.cluster.start_all().unwrap();
@@ -62,9 +61,9 @@ async fn node_that_leads_right_after_restart_grants_no_duplicates() {
     // last entry.
     let client = world.client();
     while client.transfer_leader(Some(back)).await.is_err() {}
-    crowd.wait_until_granted(100).await;
+    load.wait_until_granted(100).await;
 
-    let taken = crowd.stop().await;
+    let taken = load.stop().await;
     world.all_ready().await;
     world.check(lease_load::values(&taken)).await;
 }
@@ -76,17 +75,17 @@ async fn values_increase_when_leadership_moves_away_and_back() {
     let first = world.leader().await;
     let second = first % 3 + 1;
     let client = world.client();
-    let crowd = LeaseLoad::start(&[world.url(first)], 8);
+    let load = LeaseLoad::start(&[world.url(first)], 8);
     for gap_ms in (0..setting("FAILOVER_RETURNS").unwrap_or(4)).map(|round| round * 50 % 250) {
         let led = client.transfer_leader(Some(second)).await.unwrap();
         assert_eq!(led.leader, second);
         wait_between(gap_ms).await;
         let led = client.transfer_leader(Some(first)).await.unwrap();
         assert_eq!(led.leader, first);
-        crowd.wait_until_granted(20).await;
+        load.wait_until_granted(20).await;
     }
 
-    let taken = crowd.stop().await;
+    let taken = load.stop().await;
     world.check(lease_load::values(&taken)).await;
 }
 
@@ -126,7 +125,7 @@ async fn follower_rejoins_after_repeated_restarts() {
     let leader = world.leader().await;
     let follower = leader % 3 + 1;
     let term = world.client().cluster().await.unwrap().term;
-    let crowd = LeaseLoad::start(&world.cluster.urls_without(follower), 2);
+    let load = LeaseLoad::start(&world.cluster.urls_without(follower), 2);
     let restarts = setting("FAILOVER_RESTARTS");
     for round in 0..restarts.unwrap_or(4) {
         if round % 2 == 0 {
@@ -138,11 +137,11 @@ async fn follower_rejoins_after_repeated_restarts() {
                 .await
                 .unwrap();
         }
-        crowd.wait_until_granted(20).await;
+        load.wait_until_granted(20).await;
         world.restart().await;
     }
 
-    let taken = crowd.stop().await;
+    let taken = load.stop().await;
     // Check this only in scripted runs: a busy machine can cause an unrelated election.
     if restarts.is_some() {
         let shown = world.client().cluster().await.unwrap();
@@ -200,10 +199,10 @@ async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
     for node in &followers {
         world.cluster.thaw(*node).unwrap();
     }
-    let crowd = LeaseLoad::start(&[world.url(leader)], 8);
-    crowd.wait_until_granted(50).await;
+    let load = LeaseLoad::start(&[world.url(leader)], 8);
+    load.wait_until_granted(50).await;
 
-    crowd.stop().await;
+    load.stop().await;
 }
 
 // Sessions are replicated in the log, so a batch is applied once even if its connection is cut
@@ -211,8 +210,8 @@ async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_peer_connections_cause_no_errors_or_gaps() {
     let mut world = TestCluster::with_network(ClusterSize::Three).await;
-    let crowd = LeaseLoad::start(&world.cluster.urls(), 4);
-    crowd.wait_until_granted(100).await;
+    let load = LeaseLoad::start(&world.cluster.urls(), 4);
+    load.wait_until_granted(100).await;
     let every = FlowFault::LoseEvery(NonZeroU64::new(40).unwrap());
 
     world.network().set_all(every);
@@ -221,13 +220,13 @@ async fn dropped_peer_connections_cause_no_errors_or_gaps() {
         flows.iter().map(Flow::lost).sum::<u64>()
     };
     while lost(&world) < setting("FAILOVER_CUT_CONNECTIONS").unwrap_or(50) {
-        crowd.wait_until_granted(1).await;
+        load.wait_until_granted(1).await;
     }
     world.network().heal();
     world.all_ready().await;
-    crowd.wait_until_granted(100).await;
+    load.wait_until_granted(100).await;
 
-    let taken = crowd.stop().await;
+    let taken = load.stop().await;
     world.check(lease_load::values(&taken)).await;
 }
 
@@ -252,16 +251,16 @@ async fn rolled_back_node_is_rejected_without_crashing_others() {
     let rolled_back = leader % 3 + 1;
     let data = world.cluster.data_dir(rolled_back).unwrap().to_owned();
     let kept = tempfile::tempdir().unwrap();
-    let crowd = LeaseLoad::start(&[world.url(rolled_back)], 4);
-    crowd.wait_until_granted(200).await;
-    let mut values = lease_load::values(&crowd.stop().await);
+    let load = LeaseLoad::start(&[world.url(rolled_back)], 4);
+    load.wait_until_granted(200).await;
+    let mut values = lease_load::values(&load.stop().await);
     let down = [rolled_back];
     world.cluster.terminate(&down, WAIT_TIMEOUT).await.unwrap();
     copy_tree(&data, &kept.path().join("old"));
     world.restart().await;
-    let crowd = LeaseLoad::start(&world.cluster.urls(), 4);
-    crowd.wait_until_granted(500).await;
-    values.extend(lease_load::values(&crowd.stop().await));
+    let load = LeaseLoad::start(&world.cluster.urls(), 4);
+    load.wait_until_granted(500).await;
+    values.extend(lease_load::values(&load.stop().await));
 
     world.cluster.kill(&down).await.unwrap();
     std::fs::remove_dir_all(&data).unwrap();
@@ -270,9 +269,9 @@ async fn rolled_back_node_is_rejected_without_crashing_others() {
     world.cluster.start_all().unwrap();
     // The cluster distinguishes the node from one that merely lags. It exits, and the other nodes
     // are unaffected.
-    let told = wait_for_node_exit(&mut world).await;
+    let output = wait_for_node_exit(&mut world).await;
     let expected = format!("node {rolled_back} was given an older copy of its data directory");
-    assert!(told.contains(&expected), "{told}");
+    assert!(output.contains(&expected), "{output}");
     others.wait_until_granted(500).await;
 
     values.extend(lease_load::values(&others.stop().await));

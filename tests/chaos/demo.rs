@@ -16,13 +16,13 @@ fn demo(arguments: &[&str]) -> DemoOutput {
         .args(arguments)
         .output()
         .unwrap();
-    let told = String::from_utf8(output.stderr).unwrap();
+    let reported = String::from_utf8(output.stderr).unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(text.lines().count(), 1, "{text}\n{told}");
+    assert_eq!(text.lines().count(), 1, "{text}\n{reported}");
     DemoOutput {
         exit: output.status.code(),
         summary: serde_json::from_str(&text).unwrap(),
-        stderr: told,
+        stderr: reported,
     }
 }
 
@@ -62,13 +62,13 @@ fn guarantees_hold_while_leaders_are_killed() {
     assert_eq!(summary["verdict"], "holds");
     assert!(0 < count(summary, "grants"), "{summary}");
     assert!(0 < count(summary, "leader_kills"), "{summary}");
-    let told = std::fs::read_to_string(history).unwrap();
+    let reported = std::fs::read_to_string(history).unwrap();
     for kind in [
         r#""sequence":"demo","#,
         r#""sequence":"demo-cached","#,
         r#""cached":true"#,
     ] {
-        assert!(told.lines().any(|line| line.contains(kind)), "{kind}");
+        assert!(reported.lines().any(|line| line.contains(kind)), "{kind}");
     }
     let verified = Command::new(env!("CARGO_BIN_EXE_highwater"))
         .args(["verify", "--json", history])

@@ -133,7 +133,7 @@ async fn leader_shutdown_transfers_leadership_without_errors() {
         let leader = world.leader().await;
         let crowds = LeaseLoads::start(&world.cluster.urls_without(leader), CONNECTIONS_PER_NODE);
         crowds.wait_until_granted(250).await;
-        let (told, before) = (Instant::now(), world.log_of(leader).len());
+        let (output, before) = (Instant::now(), world.log_of(leader).len());
         let ended = world
             .cluster
             .terminate(&[leader], WAIT_TIMEOUT)
@@ -144,7 +144,7 @@ async fn leader_shutdown_transfers_leadership_without_errors() {
         crowds.wait_until_granted(250).await;
         let taken = crowds.stop().await;
         if said.contains("leadership handed over before this node ends") {
-            seen.pauses(&taken, told);
+            seen.pauses(&taken, output);
             stops -= 1;
         } else {
             // A busy machine may have caused an election in the meantime. The node then has no
@@ -363,9 +363,9 @@ async fn paused_follower_does_not_disrupt_other_nodes() {
         let leader = world.leader().await;
         let stopped = leader % 3 + 1;
         for latencies in [&mut quiet, &mut broken] {
-            let crowd = LeaseLoad::start(&world.cluster.urls_without(stopped), 8);
-            crowd.wait_until_granted(grants).await;
-            let taken = crowd.stop().await;
+            let load = LeaseLoad::start(&world.cluster.urls_without(stopped), 8);
+            load.wait_until_granted(grants).await;
+            let taken = load.stop().await;
             latencies.0.extend(taken.iter().map(|taken| taken.latency));
             values.extend(lease_load::values(&taken));
             world.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();

@@ -132,9 +132,9 @@ async fn write_slowly(stream: &mut TcpStream, text: &str) -> io::Result<()> {
 
 /// Runs the workers for `grants` grants. Returns the grants and their p99 latency.
 async fn measure_load(world: &TestCluster, grants: u64) -> (Vec<TimedGrant>, Duration) {
-    let crowd = LeaseLoad::start(&world.cluster.urls(), WORKERS);
-    crowd.wait_until_granted(grants).await;
-    let taken = crowd.stop().await;
+    let load = LeaseLoad::start(&world.cluster.urls(), WORKERS);
+    load.wait_until_granted(grants).await;
+    let taken = load.stop().await;
     let mut after: Vec<Duration> = taken.iter().map(|one| one.latency).collect();
     after.sort_unstable();
     let p99 = after[after.len() * 99 / 100];

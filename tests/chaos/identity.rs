@@ -50,15 +50,15 @@ async fn wait_until_clone_is_detected(world: &mut TestCluster, original: u64) {
         world.cluster.thaw(original).unwrap();
         world.all_ready().await;
 
-        let told = run_duplicate_node(world, original, &copied).await;
+        let reported = run_duplicate_node(world, original, &copied).await;
 
-        if told.contains(&format!("node {original} runs twice: node ")) {
+        if reported.contains(&format!("node {original} runs twice: node ")) {
             return;
         }
         // A busy machine may have caused an election since the copy was made.
         let older = "was given an older copy of its data directory, or there are two";
-        assert!(told.contains(older), "{told}");
-        assert!(Instant::now() < deadline, "{told}");
+        assert!(reported.contains(older), "{reported}");
+        assert!(Instant::now() < deadline, "{reported}");
     }
 }
 
@@ -68,17 +68,17 @@ async fn wait_until_clone_is_detected(world: &mut TestCluster, original: u64) {
 async fn clone_of_running_node_is_rejected_and_exits() {
     let mut world = TestCluster::new().await;
     let original = world.leader().await % 3 + 1;
-    let crowd = LeaseLoad::start(&world.cluster.urls(), 2);
-    crowd.wait_until_granted(50).await;
-    let mut values = lease_load::values(&crowd.stop().await);
+    let load = LeaseLoad::start(&world.cluster.urls(), 2);
+    load.wait_until_granted(50).await;
+    let mut values = lease_load::values(&load.stop().await);
     world.wait_for_convergence().await;
 
     wait_until_clone_is_detected(&mut world, original).await;
 
-    let crowd = LeaseLoad::start(&world.cluster.urls(), 2);
-    crowd.wait_until_granted(50).await;
+    let load = LeaseLoad::start(&world.cluster.urls(), 2);
+    load.wait_until_granted(50).await;
     world.cluster.check_alive().unwrap();
-    values.extend(lease_load::values(&crowd.stop().await));
+    values.extend(lease_load::values(&load.stop().await));
     world.check(values).await;
 }
 
@@ -86,21 +86,24 @@ async fn clone_of_running_node_is_rejected_and_exits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_directory_with_id_of_running_node_is_rejected() {
     let mut world = TestCluster::new().await;
-    let crowd = LeaseLoad::start(&world.cluster.urls(), 2);
+    let load = LeaseLoad::start(&world.cluster.urls(), 2);
     for node in [world.leader().await, world.leader().await % 3 + 1] {
         let directory = tempfile::tempdir().unwrap();
 
-        let told = run_duplicate_node(&world, node, &directory.path().join("new")).await;
+        let reported = run_duplicate_node(&world, node, &directory.path().join("new")).await;
 
         let expected = format!("node {node} has lost its data: cluster ");
-        assert!(told.contains(&expected), "{told}");
+        assert!(reported.contains(&expected), "{reported}");
         let both = ["knows it as incarnation ", "this directory is incarnation "];
-        assert!(both.iter().all(|text| told.contains(text)), "{told}");
+        assert!(
+            both.iter().all(|text| reported.contains(text)),
+            "{reported}"
+        );
     }
-    crowd.wait_until_granted(50).await;
+    load.wait_until_granted(50).await;
     world.cluster.check_alive().unwrap();
 
-    let taken = crowd.stop().await;
+    let taken = load.stop().await;
     world.check(lease_load::values(&taken)).await;
 }
 
@@ -123,9 +126,9 @@ async fn wiped_node_forms_no_majority_with_lagging_node() {
     let forgets = lagging % 3 + 1;
     let away = forgets % 3 + 1;
     world.cluster.kill(&[lagging]).await.unwrap();
-    let crowd = LeaseLoad::start(&world.cluster.urls_without(lagging), 2);
-    crowd.wait_until_granted(50).await;
-    let mut values = lease_load::values(&crowd.stop().await);
+    let load = LeaseLoad::start(&world.cluster.urls_without(lagging), 2);
+    load.wait_until_granted(50).await;
+    let mut values = lease_load::values(&load.stop().await);
     world.cluster.kill(&[forgets, away]).await.unwrap();
     std::fs::remove_dir_all(world.cluster.data_dir(forgets).unwrap()).unwrap();
 
@@ -147,8 +150,8 @@ async fn wiped_node_forms_no_majority_with_lagging_node() {
     for node in [away, lagging] {
         wait_until_ready(&world.url(node)).await;
     }
-    let crowd = LeaseLoad::start(&[world.url(away), world.url(lagging)], 1);
-    crowd.wait_until_granted(50).await;
-    values.extend(lease_load::values(&crowd.stop().await));
+    let load = LeaseLoad::start(&[world.url(away), world.url(lagging)], 1);
+    load.wait_until_granted(50).await;
+    values.extend(lease_load::values(&load.stop().await));
     world.check_values(values).await;
 }

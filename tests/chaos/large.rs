@@ -46,16 +46,16 @@ impl Rate {
 
 /// Waits for `SNAPSHOTS` snapshots. Returns the grant rates while the leader writes a snapshot and
 /// while it does not.
-async fn wait_for_snapshots(crowd: &LeaseLoad, files: &SnapshotFiles) -> (Rate, Rate) {
+async fn wait_for_snapshots(load: &LeaseLoad, files: &SnapshotFiles) -> (Rate, Rate) {
     let (mut saving, mut idle) = (Rate::default(), Rate::default());
     let (mut saves, mut saved_before) = (0, false);
-    let (mut granted, mut at) = (crowd.granted(), Instant::now());
+    let (mut granted, mut at) = (load.granted(), Instant::now());
     let deadline = at + WAIT_TIMEOUT * 10;
     while saves < SNAPSHOTS {
         sleep(SAMPLE_INTERVAL).await;
         assert!(Instant::now() < deadline, "saved {saves} times only");
         let saves_now = files.has_unfinished();
-        let (now, granted_now) = (Instant::now(), crowd.granted());
+        let (now, granted_now) = (Instant::now(), load.granted());
         let rate = if saved_before { &mut saving } else { &mut idle };
         rate.add(granted_now - granted, now - at);
         if saved_before && !saves_now {
@@ -86,15 +86,15 @@ async fn large_table_is_snapshotted_under_load_and_survives_restart() {
     eprintln!("{sequences} sequences made in {:?}", begun.elapsed());
     let leader = world.leader().await;
 
-    let crowd = LeaseLoad::start(&[world.url(leader)], WORKERS);
-    let (saving, idle) = wait_for_snapshots(&crowd, &SnapshotFiles::of(&world, leader)).await;
+    let load = LeaseLoad::start(&[world.url(leader)], WORKERS);
+    let (saving, idle) = wait_for_snapshots(&load, &SnapshotFiles::of(&world, leader)).await;
     let (with, without) = (saving.per_second(), idle.per_second());
     eprintln!(
         "grants/s while it is saved {with} (for {:?}), else {without}",
         saving.time
     );
     print_memory(&world);
-    let taken = crowd.stop().await;
+    let taken = load.stop().await;
 
     let follower = leader % 3 + 1;
     world.cluster.kill(&[follower]).await.unwrap();

@@ -26,13 +26,13 @@ async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
 async fn transfer_under_load_moves_leadership_to_the_target() {
     let mut world = TestCluster::with_cached().await;
     let urls = world.cluster.urls();
-    let (crowd, of_cached) = (
+    let (load, of_cached) = (
         LeaseLoad::start(&urls, 4),
         LeaseLoad::start_cached(&urls, 4),
     );
 
     for round in 0..setting("FAILOVER_TRANSFERS").unwrap_or(12) {
-        crowd.wait_until_granted(20).await;
+        load.wait_until_granted(20).await;
         of_cached.wait_until_granted(20).await;
         let (asked, to) = (&urls[round % 2], round % 3 + 1);
         let (answer, body) = transfer(asked, &json!({ "to": to })).await;
@@ -51,7 +51,7 @@ async fn transfer_under_load_moves_leadership_to_the_target() {
         (404, &json!("unknown_voter"))
     );
     assert_eq!(nobody["outcome"], "not_applied");
-    let taken = crowd.stop().await;
+    let taken = load.stop().await;
     world.check(lease_load::values(&taken)).await;
     lease_load::check_order(of_cached.stop().await);
 }
@@ -65,8 +65,8 @@ async fn transfer_to_unresponsive_node_keeps_the_leader() {
     let stopped = leader % 3 + 1;
     let url = world.url(leader);
     world.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();
-    let crowd = LeaseLoad::start(std::slice::from_ref(&url), 4);
-    crowd.wait_until_granted(20).await;
+    let load = LeaseLoad::start(std::slice::from_ref(&url), 4);
+    load.wait_until_granted(20).await;
 
     let (refused, body) = transfer(&url, &json!({ "to": stopped })).await;
 
@@ -74,12 +74,12 @@ async fn transfer_to_unresponsive_node_keeps_the_leader() {
         (refused.status, &body["code"]),
         (503, &json!("no_successor"))
     );
-    let told = format!("no other voter is fit to lead: node {stopped} does not answer");
-    assert_eq!(body["detail"], told);
-    crowd.wait_until_granted(100).await;
+    let output = format!("no other voter is fit to lead: node {stopped} does not answer");
+    assert_eq!(body["detail"], output);
+    load.wait_until_granted(100).await;
     assert_eq!(world.leader().await, leader);
     world.cluster.thaw(stopped).unwrap();
-    let taken = crowd.stop().await;
+    let taken = load.stop().await;
     world.check(lease_load::values(&taken)).await;
 }
 
@@ -99,10 +99,10 @@ async fn transfer_to_lagging_voter_keeps_cluster_available() {
     for fault in faults {
         let leader = world.leader().await;
         let lags = leader % 3 + 1;
-        let crowd = LeaseLoad::start(&[world.url(leader)], 8);
-        crowd.wait_until_granted(50).await;
+        let load = LeaseLoad::start(&[world.url(leader)], 8);
+        load.wait_until_granted(50).await;
         world.network().set_to(lags, fault);
-        crowd.wait_until_granted(50).await;
+        load.wait_until_granted(50).await;
 
         let (answer, body) = transfer(&world.url(leader), &json!({ "to": lags })).await;
 
@@ -115,11 +115,11 @@ async fn transfer_to_lagging_voter_keeps_cluster_available() {
         if answer.status == 504 {
             assert_eq!(body["outcome"], "unknown");
         }
-        crowd.wait_until_granted(50).await;
+        load.wait_until_granted(50).await;
         world.network().heal();
         world.all_ready().await;
-        crowd.wait_until_granted(50).await;
-        values.extend(lease_load::values(&crowd.stop().await));
+        load.wait_until_granted(50).await;
+        values.extend(lease_load::values(&load.stop().await));
     }
 
     world.check(values).await;

@@ -116,8 +116,8 @@ async fn has_voted_for_a_leader(data_dir: &Path) -> bool {
         .arg(data_dir)
         .output();
     let output = inspect.await.unwrap();
-    let told: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    told["vote"]["committed"].as_bool().unwrap()
+    let reported: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    reported["vote"]["committed"].as_bool().unwrap()
 }
 
 // Raft dissertation, section 4.2.3: a node that does not know it was removed would start elections

@@ -103,8 +103,8 @@ impl TestCluster {
         let ended = self.cluster.left(node, WAIT_TIMEOUT).await.unwrap();
         let (status, line) = ended.unwrap();
         assert_eq!(status.code(), Some(1), "{line}");
-        let told = format!("highwater: node {node} was removed from its cluster, as node ");
-        assert!(line.starts_with(&told), "{line}");
+        let output = format!("highwater: node {node} was removed from its cluster, as node ");
+        assert!(line.starts_with(&output), "{line}");
     }
 
     /// Asserts that the members are exactly `expected` and that all are voters.

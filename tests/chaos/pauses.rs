@@ -44,8 +44,8 @@ impl Pauses {
 /// Appends a line to the script's summary file, if one is configured.
 pub(crate) fn report(text: &str) {
     if let Some(path) = setting::<PathBuf>("FAILOVER_SUMMARY") {
-        let mut told = std::fs::read_to_string(&path).unwrap_or_default();
-        writeln!(told, "{text}").unwrap();
-        std::fs::write(path, told).unwrap();
+        let mut output = std::fs::read_to_string(&path).unwrap_or_default();
+        writeln!(output, "{text}").unwrap();
+        std::fs::write(path, output).unwrap();
     }
 }

@@ -56,13 +56,13 @@ fn chaos(arguments: &[&str]) -> ChaosOutput {
 
 fn ended(command: &mut Command) -> ChaosOutput {
     let output = command.arg("--json").output().unwrap();
-    let told = String::from_utf8(output.stderr).unwrap();
+    let reported = String::from_utf8(output.stderr).unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    eprintln!("{told}{text}");
+    eprintln!("{reported}{text}");
     ChaosOutput {
         exit: output.status.code(),
         summary: serde_json::from_str(&text).unwrap_or_default(),
-        stderr: told,
+        stderr: reported,
     }
 }
 
@@ -130,19 +130,19 @@ fn run_fails_if_a_selected_fault_never_happens() {
     let directory = tempfile::tempdir().unwrap();
     let kept = directory.path().join("kept");
     let faults = ["--faults", "kill-leader,isolate", "--duration", "1s"];
-    let planted = ["--plant", "idle", "--directory", kept.to_str().unwrap()];
-    let ended = chaos(&[&faults[..], &planted].concat());
+    let injected = ["--plant", "idle", "--directory", kept.to_str().unwrap()];
+    let ended = chaos(&[&faults[..], &injected].concat());
 
     assert_eq!(ended.exit, Some(1));
     assert_eq!(ended.summary["verdict"], "harness_failure");
-    let told = "kill-leader, isolate never happened: the run proves nothing about it";
-    assert!(ended.stderr.contains(told));
+    let reported = "kill-leader, isolate never happened: the run proves nothing about it";
+    assert!(ended.stderr.contains(reported));
 
     let ended = chaos(&["--faults", "kill,ring"]);
 
     assert_eq!(ended.exit, Some(1));
-    let told = "ring cannot be had on this machine: it needs --nodes 5";
-    assert!(ended.stderr.contains(told));
+    let reported = "ring cannot be had on this machine: it needs --nodes 5";
+    assert!(ended.stderr.contains(reported));
 }
 
 #[test]

@@ -89,7 +89,7 @@ async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     let mut world = cluster_with_sequences(setting("SNAPSHOT_SEQUENCES").unwrap_or(10_000)).await;
     let leader = world.leader().await;
     let behind = leader % 3 + 1;
-    let crowd = LeaseLoad::start(&world.cluster.urls_without(behind), 1);
+    let load = LeaseLoad::start(&world.cluster.urls_without(behind), 1);
     world.cluster.kill(&[behind]).await.unwrap();
     let left = wait_until_member(&world, leader, |member| member.snapshot_index.is_some()).await;
     let missed = left.match_index.unwrap() + setting("SNAPSHOT_MISSED_ENTRIES").unwrap_or(500);
@@ -106,9 +106,9 @@ async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     };
     wait_until_member(&world, behind, normal).await;
     eprintln!("caught up after {:?}", begun.elapsed());
-    crowd.wait_until_granted(100).await;
+    load.wait_until_granted(100).await;
 
-    let taken = crowd.stop().await;
+    let taken = load.stop().await;
     world.check(lease_load::values(&taken)).await;
 }
 

@@ -102,7 +102,7 @@ impl Replay<'_> {
         file_system: FileSystem,
         cuts: &[Moment],
         random: &mut StdRng,
-        judge: impl Fn(PathBuf, u64) -> J,
+        check: impl Fn(PathBuf, u64) -> J,
     ) -> Tally
     where
         J: Future<Output = Verdict> + Send + 'static,
@@ -120,10 +120,10 @@ impl Replay<'_> {
             let directory = tempfile::tempdir_in(self.scratch).unwrap();
             let root = directory.path().join("root");
             image.write(&root);
-            let judged = judge(root, self.trace.time_before(*cut));
+            let checked = check(root, self.trace.time_before(*cut));
             let cut = *cut;
             judges.spawn(async move {
-                let verdict = judged.await;
+                let verdict = checked.await;
                 drop(directory);
                 Fault {
                     cut,
@@ -137,18 +137,18 @@ impl Replay<'_> {
                 tally.count(judges.join_next().await.unwrap().unwrap());
             }
         }
-        while let Some(judged) = judges.join_next().await {
-            tally.count(judged.unwrap());
+        while let Some(checked) = judges.join_next().await {
+            tally.count(checked.unwrap());
         }
         tally
     }
 }
 
 impl Tally {
-    fn count(&mut self, judged: Fault) {
+    fn count(&mut self, checked: Fault) {
         self.images += 1;
-        if judged.verdict != Verdict::Recovered {
-            self.faults.push(judged);
+        if checked.verdict != Verdict::Recovered {
+            self.faults.push(checked);
         }
     }
 }

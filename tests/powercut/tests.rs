@@ -90,11 +90,11 @@ impl RecordedNode {
         let mut tally = Tally::default();
         for file_system in FileSystem::ALL {
             let cuts = cuts(replay.trace, wanted / FileSystem::ALL.len(), random);
-            let judged = replay.run(file_system, &cuts, random, |root, at_ns| {
+            let checked = replay.run(file_system, &cuts, random, |root, at_ns| {
                 let owed = self.recording.history.expected_at(at_ns);
                 async move { check_recovery(&root, &owed).await }
             });
-            tally.add(judged.await);
+            tally.add(checked.await);
         }
         tally
     }
@@ -122,9 +122,9 @@ async fn replayed_trace_matches_the_real_directory() {
         let trace = &recorded.recording.trace;
         let mut disk = Disk::new(trace, FileSystem::Journal, Omission::Nothing);
         disk.replay_until(trace.records.len());
-        let told = Image::of(&disk, Loss::Nothing, &mut seeded());
+        let output = Image::of(&disk, Loss::Nothing, &mut seeded());
         let real = Image::read(&recorded.scratch.path().join("root"));
-        let differ = real.differences(&told);
+        let differ = real.differences(&output);
         assert!(differ.is_empty(), "{end:?}: {differ:?}");
     }
 }
@@ -245,11 +245,11 @@ async fn acknowledged_state_survives_power_cut_during_recovery() {
             scratch: scratch.path(),
         };
         let second = cuts(replay.trace, 8, &mut random);
-        let judged = replay.run(file_system, &second, &mut random, |root, at_ns| {
+        let checked = replay.run(file_system, &second, &mut random, |root, at_ns| {
             let owed = again.history.expected_at(at_ns);
             async move { check_recovery(&root, &owed).await }
         });
-        tally.add(judged.await);
+        tally.add(checked.await);
     }
 
     assert_no_fault(&tally);
@@ -303,10 +303,10 @@ async fn cut_sled(broken: BrokenRule, wanted: usize, random: &mut StdRng) -> Tal
     while tally.images < wanted && (broken == BrokenRule::None || tally.faults.is_empty()) {
         for file_system in FileSystem::ALL {
             let cuts = cuts(replay.trace, POWER_CUTS_PER_BATCH, random);
-            let judged = replay.run(file_system, &cuts, random, |root, at_ns| {
+            let checked = replay.run(file_system, &cuts, random, |root, at_ns| {
                 sled_only::check_recovery(root, broken, recording.expected_at(at_ns))
             });
-            tally.add(judged.await);
+            tally.add(checked.await);
         }
     }
     tally

@@ -68,7 +68,7 @@ impl Checker {
     ///
     /// # Errors
     /// As for [`Checker::check`].
-    pub fn check_telling(mut self, tell: &dyn Fn(u64)) -> Result<Report, CheckError> {
+    pub fn check_telling(mut self, report_progress: &dyn Fn(u64)) -> Result<Report, CheckError> {
         let mut evaluator = Evaluator::new(self.gap_rule, self.memory_bytes);
         let mut entry = 0;
         // The entry number at which each source ends.
@@ -83,7 +83,7 @@ impl Checker {
                 evaluator.add(entry, &line).map_err(spill_error)?;
                 entry += 1;
                 if entry.is_multiple_of(PROGRESS_INTERVAL_LINES) {
-                    tell(entry);
+                    report_progress(entry);
                 }
             }
             ends.push(entry);

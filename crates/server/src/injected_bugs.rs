@@ -38,7 +38,7 @@ pub(crate) enum Bug {
     /// A read is served without confirming leadership.
     ReadUnproved,
     /// A request that was sent, and whose outcome is unknown, is reported as not applied.
-    UnknownToldAsRefused,
+    UnknownReportedAsRejected,
     /// A lost peer connection is not reopened.
     LinkNotReopened,
     /// The queue of waiting requests has no limit.
@@ -71,7 +71,7 @@ impl Bug {
         Self::StateTimeFromClock,
         Self::HashOrder,
         Self::ReadUnproved,
-        Self::UnknownToldAsRefused,
+        Self::UnknownReportedAsRejected,
         Self::LinkNotReopened,
         Self::QueueUnbounded,
         Self::ProofTooEarly,

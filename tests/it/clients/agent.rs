@@ -334,9 +334,9 @@ async fn invalid_requests_get_problem_documents() {
     for (path, body, status, code, detail) in INVALID_REQUESTS {
         let answer = agent.post(path, body, &[]).await;
 
-        let told = (answer.status, answer.field("code"));
+        let reported = (answer.status, answer.field("code"));
         assert_eq!(
-            told,
+            reported,
             (*status, (*code).to_owned()),
             "{path}: {}",
             answer.text

@@ -84,10 +84,10 @@ async fn odd_even_example_succeeds_with_expected_output() {
     let (_odd, odd) = node(directory.path(), "odd").await;
     let (_even, even) = node(directory.path(), "even").await;
 
-    let told = run_example("odd_even", &[&odd, &even]).await;
+    let output = run_example("odd_even", &[&odd, &even]).await;
 
     assert_eq!(
-        told,
+        output,
         "tickets, one after another: [1, 3, 5, 2, 7, 4]\n\
          none came twice, and they are not in order\n\
          both are retired, and one sequence begins above 7\n\

@@ -105,8 +105,8 @@ fn usage_error_exits_2_with_hint_on_stderr() {
         let said = highwater(arguments);
 
         assert_eq!(said.exit, 2, "{arguments:?}");
-        let told = format!("highwater: {what}\n  do: {hint}\n");
-        assert_eq!((said.out.as_str(), said.err), ("", told));
+        let output = format!("highwater: {what}\n  do: {hint}\n");
+        assert_eq!((said.out.as_str(), said.err), ("", output));
     }
 }
 

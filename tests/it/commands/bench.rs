@@ -169,7 +169,7 @@ async fn compare_reports_ratios_and_fails_below_threshold() {
     let shown = beside(&earlier, &[]);
     let json = beside(&slow, &["--json", "--fail-below", "0.9"]);
     let worse = beside(&fast, &["--fail-below", "0.9"]);
-    let told_only = beside(&fast, &[]);
+    let reported_only = beside(&fast, &[]);
     let unread = beside(&none, &[]);
 
     assert_eq!(shown.exit, 0, "{}", shown.err);
@@ -184,7 +184,7 @@ async fn compare_reports_ratios_and_fails_below_threshold() {
     );
     assert_eq!(ratios.len(), 6);
     assert_eq!(compared["differs"], json!([]));
-    assert_eq!((worse.exit, told_only.exit), (10, 0), "{}", worse.out);
+    assert_eq!((worse.exit, reported_only.exit), (10, 0), "{}", worse.out);
     assert!(
         worse.out.contains(", which had another load: clients\n"),
         "{}",

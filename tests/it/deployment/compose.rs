@@ -197,11 +197,11 @@ async fn chaos_verifies_external_secured_cluster() {
         run_to_exit(command).await
     };
 
-    let judged = run(&files).await;
+    let checked = run(&files).await;
     let unshown = run(&files[2..]).await;
 
-    let summary: Value = serde_json::from_slice(&judged.stdout).unwrap();
-    assert_eq!(summary["verdict"], "holds", "{judged:?}");
+    let summary: Value = serde_json::from_slice(&checked.stdout).unwrap();
+    assert_eq!(summary["verdict"], "holds", "{checked:?}");
     let repeat = summary["repeat"].as_str().unwrap();
     let named = compose.localize("node1", &files.join(" "));
     assert!(repeat.ends_with(&named), "{repeat}");

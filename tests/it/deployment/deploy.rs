@@ -153,7 +153,7 @@ impl Supervisor {
     }
 
     async fn wait_for_notification(&self, text: &str) {
-        let told = async {
+        let reported = async {
             let mut message = [0; 512];
             loop {
                 let length = self.socket.recv(&mut message).await.unwrap();
@@ -162,7 +162,7 @@ impl Supervisor {
                 }
             }
         };
-        timeout(WAIT_TIMEOUT, told).await.expect(text);
+        timeout(WAIT_TIMEOUT, reported).await.expect(text);
     }
 }
 
@@ -230,8 +230,8 @@ async fn unit_passes_systemd_verify_and_security_checks() {
 
     let (verified, [_, complaints]) = analyzed(&["verify"]).await;
     let threshold = format!("--threshold={EXPOSURE_MAX}");
-    let judged = ["security", "--offline=yes", "--no-pager", &threshold];
-    let (hardened, [report, _]) = analyzed(&judged).await;
+    let checked = ["security", "--offline=yes", "--no-pager", &threshold];
+    let (hardened, [report, _]) = analyzed(&checked).await;
 
     assert_eq!((verified, complaints.as_str()), (true, ""));
     assert!(hardened, "{report}");

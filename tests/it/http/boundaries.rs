@@ -214,12 +214,12 @@ async fn burst_on_new_sequence_is_granted_or_retryable() {
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
 
-    let mut crowd = JoinSet::new();
+    let mut burst = JoinSet::new();
     for url in cluster.urls().into_iter().cycle().take(1_000) {
         let leases = format!("{url}/v1/sequences/cold/leases?timeout=30s");
-        crowd.spawn(lease_with_retry(http.clone(), leases));
+        burst.spawn(lease_with_retry(http.clone(), leases));
     }
-    let values = crowd.join_all().await;
+    let values = burst.join_all().await;
 
     let different: BTreeSet<u64> = values.into_iter().collect();
     assert_eq!(different, (1..=1_000).collect());

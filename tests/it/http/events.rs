@@ -32,10 +32,10 @@ impl Events {
         loop {
             if let Some((event, rest)) = self.text.split_once("\n\n") {
                 let field = |name| event.lines().find_map(|line| line.strip_prefix(name));
-                let told = field("id: ").zip(field("data: "));
-                let told = told.map(|(id, data)| (id.to_owned(), serde_json::from_str(data)));
+                let output = field("id: ").zip(field("data: "));
+                let output = output.map(|(id, data)| (id.to_owned(), serde_json::from_str(data)));
                 self.text = rest.to_owned();
-                if let Some((id, data)) = told {
+                if let Some((id, data)) = output {
                     return Some((id, data.unwrap()));
                 }
                 // A keep-alive, not an event.

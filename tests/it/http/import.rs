@@ -224,8 +224,8 @@ async fn file_with_invalid_line_imports_nothing() {
                digits";
     let hint = "nothing was sent: correct the list, then repeat this";
     assert_eq!((said.exit, said.out.as_str()), (2, ""));
-    let told = format!("highwater: {what}\n  why: {why}\n  do: {hint}\n");
-    assert_eq!(said.err, told);
+    let output = format!("highwater: {what}\n  why: {why}\n  do: {hint}\n");
+    assert_eq!(said.err, output);
     let error: Value = serde_json::from_str(&json.err).unwrap();
     let text = format!("{place} (and 1 other line): {why}");
     assert_eq!(

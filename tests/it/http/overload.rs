@@ -88,20 +88,20 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
 
     // The first requests each form their own batch, so all later ones wait in the queue.
     let lease = "/v1/sequences/p/leases?timeout=60s";
-    let mut crowd = Vec::new();
+    let mut burst = Vec::new();
     for number in 0..BURST_SIZE {
         let mut connection = Connection::open(&url).await.unwrap();
         if number < 10 {
             connection.ask("GET", "/livez", "").await.unwrap();
         }
         connection.send("POST", lease, "").await.unwrap();
-        crowd.push(connection);
+        burst.push(connection);
     }
-    let (told, mut answers) = tokio::sync::mpsc::unbounded_channel();
+    let (output, mut answers) = tokio::sync::mpsc::unbounded_channel();
     let mut waiting = JoinSet::new();
-    for mut connection in crowd {
-        let told = told.clone();
-        waiting.spawn(async move { told.send(connection.receive().await.unwrap()).unwrap() });
+    for mut connection in burst {
+        let output = output.clone();
+        waiting.spawn(async move { output.send(connection.receive().await.unwrap()).unwrap() });
     }
     let mut refused = 0;
     // Queued requests get no response until there is a quorum.

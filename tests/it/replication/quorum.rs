@@ -133,14 +133,14 @@ async fn leader_without_quorum_rejects_leases_as_not_applied() {
     cluster.kill(&others).await.unwrap();
     cluster::wait_for_readyz(&url, 503, "no leader\n").await;
 
-    let mut crowd = tokio::task::JoinSet::new();
+    let mut burst = tokio::task::JoinSet::new();
     for number in 0..60 {
         let timeout = 100 + number * 17;
         let leases = format!("{url}/v1/sequences/p/leases?timeout={timeout}ms");
-        crowd.spawn(async move { send("POST", &leases, "", &[]).await });
+        burst.spawn(async move { send("POST", &leases, "", &[]).await });
     }
 
-    for answer in crowd.join_all().await {
+    for answer in burst.join_all().await {
         assert_eq!(
             (answer.status, answer.field("code").as_str()),
             (503, "no_leader")
@@ -293,7 +293,7 @@ async fn can_stop_reports_whether_quorum_would_remain() {
 
     let (exit, text) = can_stop(&cluster, "2");
     assert_eq!(exit, 8, "{text}");
-    let told = "node 2 cannot be stopped: of 3 voters 1 would serve on, and 2 must; node 3 does not answer\n";
-    assert_eq!(text, told);
+    let output = "node 2 cannot be stopped: of 3 voters 1 would serve on, and 2 must; node 3 does not answer\n";
+    assert_eq!(text, output);
     assert_eq!(can_stop(&cluster, "3").0, 0);
 }

@@ -21,8 +21,8 @@ async fn send_with_token(
 #[track_caller]
 fn quota_error(answer: &HttpResponse) -> (String, bool) {
     assert_eq!(answer.status, 429, "{}", answer.text);
-    let told = ["code", "outcome"].map(|field| answer.field(field));
-    assert_eq!(told, ["quota", "not_applied"]);
+    let output = ["code", "outcome"].map(|field| answer.field(field));
+    assert_eq!(output, ["quota", "not_applied"]);
     let retryable = answer.json()["retryable"].as_bool().unwrap();
     assert_eq!(answer.headers.contains_key("retry-after"), retryable);
     (answer.field("detail"), retryable)

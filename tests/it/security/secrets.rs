@@ -74,8 +74,8 @@ impl Operator {
             .env("HIGHWATER_TOKEN_FILE", self.keys.join(token))
             .current_dir(&self.keys);
         let output = run_to_exit(command).await;
-        let heard = [output.stdout, output.stderr].concat();
-        self.outputs.push((arguments.join(" "), heard));
+        let received = [output.stdout, output.stderr].concat();
+        self.outputs.push((arguments.join(" "), received));
         output.status.code()
     }
 
@@ -170,8 +170,8 @@ async fn trigger_reload_errors(operator: &Operator, node: &Node) {
     for (path, bytes) in files.iter().zip(&whole) {
         fs::write(path, &bytes[..bytes.len() / 4]).unwrap();
     }
-    let told = "certificate or secret stays as it was";
-    node.wait_until_logged(told, files.len()).await;
+    let reported = "certificate or secret stays as it was";
+    node.wait_until_logged(reported, files.len()).await;
     for (path, bytes) in files.iter().zip(&whole) {
         fs::write(path, bytes).unwrap();
     }

@@ -251,9 +251,9 @@ async fn every_route_rejects_insufficient_credentials() {
             let what = format!("{method} {path} {header}: {}", answer.text);
             assert_eq!(answer.status, 401, "{what}");
             assert_eq!(answer.headers["www-authenticate"], "Bearer", "{what}");
-            let told = ["code", "outcome", "detail"].map(|field| answer.field(field));
+            let reported = ["code", "outcome", "detail"].map(|field| answer.field(field));
             let text = "this needs a token, and none that is valid now was shown";
-            assert_eq!(told, ["unauthenticated", "not_applied", text], "{what}");
+            assert_eq!(reported, ["unauthenticated", "not_applied", text], "{what}");
         }
         let (token, scope) = match need {
             "Admin" => (&reads, "admin"),
@@ -555,7 +555,7 @@ async fn first_token_enables_authentication_permanently() {
     let secret = TokenSecret::generate();
     let body = json!({"hash": hash(&secret), "scopes": ["admin"]}).to_string();
     let token = format!("{}/v1/tokens/w", bare.cluster.urls()[2]);
-    let by_nobody = send("PUT", &token, &body, &[]).await;
+    let anonymous = send("PUT", &token, &body, &[]).await;
 
     bare.create_token("w", &["lease:*"], None).await;
     let asked_for = send("POST", &lease, "", &[]).await;
@@ -564,7 +564,7 @@ async fn first_token_enables_authentication_permanently() {
 
     assert_eq!(open.status, 201);
     assert_eq!(
-        (by_nobody.status, by_nobody.field("code").as_str()),
+        (anonymous.status, anonymous.field("code").as_str()),
         (403, "denied")
     );
     assert_eq!([asked_for.status, still.status], [401; 2]);
@@ -742,8 +742,8 @@ async fn audit_log_has_token_name_but_not_secret() {
     let lines = text
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let told = lines.filter(|line| line["request"].is_string());
-    let told: Vec<_> = told
+    let reported = lines.filter(|line| line["request"].is_string());
+    let reported: Vec<_> = reported
         .map(|line| ["event", "token", "body"].map(|field| line[field].clone()))
         .collect();
     let asked_for = json!({"scopes": ["read"], "expires_in_seconds": 60});
@@ -756,7 +756,7 @@ async fn audit_log_has_token_name_but_not_secret() {
         ["refused".into(), "w".into(), Value::Null],
         ["refused".into(), Value::Null, Value::Null],
     ];
-    assert_eq!(told, expected);
+    assert_eq!(reported, expected);
 }
 
 #[tokio::test]

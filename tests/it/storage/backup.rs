@@ -77,12 +77,15 @@ async fn backup_from_any_node_includes_all_acknowledged_grants() {
             .unwrap();
         let file = files.path().join(format!("{id}.backup"));
 
-        let told = take_backup(&url, &file);
+        let output = take_backup(&url, &file);
 
-        assert_eq!(told["cluster"], grant.cluster());
-        assert_eq!(told["epoch"], 1);
-        assert!(grant.index() <= told["index"].as_u64().unwrap(), "{told}");
-        assert_eq!(told["bytes"], fs::metadata(&file).unwrap().len());
+        assert_eq!(output["cluster"], grant.cluster());
+        assert_eq!(output["epoch"], 1);
+        assert!(
+            grant.index() <= output["index"].as_u64().unwrap(),
+            "{output}"
+        );
+        assert_eq!(output["bytes"], fs::metadata(&file).unwrap().len());
         let marks = marks(&file);
         assert_eq!(
             marks,

@@ -6,7 +6,7 @@
 //! disabled, to show that the experiment detects losses.
 
 #[path = "../../../crates/server/src/store/tests/damage/corruption.rs"]
-mod harm;
+mod corruption;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use self::harm::{Corruption, CorruptionKind, corruption_count, seeded_rng};
+use self::corruption::{Corruption, CorruptionKind, corruption_count, seeded_rng};
 use crate::lone::{SingleNode, StartOutcome};
 use crate::support::expected_state::ExpectedState;
 use crate::support::files::copy_tree;
@@ -149,22 +149,22 @@ async fn corrupt_directory_starts_without_loss_or_is_rejected() {
         let scratch = tempfile::tempdir().unwrap();
         let damaged = scratch.path().join("damaged");
         copy_tree(data_dir, &damaged);
-        let harm = Corruption::random(&damaged, &mut random);
-        harm.apply(&damaged);
+        let corruption = Corruption::random(&damaged, &mut random);
+        corruption.apply(&damaged);
         let owed = owed.clone();
         starting.spawn(async move {
             let fate = start_on(&damaged, &owed).await;
             drop(scratch);
-            (harm, after, fate)
+            (corruption, after, fate)
         });
         while CONCURRENT_STARTS <= starting.len()
             || (number + 1 == corruption_count(CORRUPTIONS) && !starting.is_empty())
         {
-            let (harm, after, fate) = starting.join_next().await.unwrap().unwrap();
+            let (corruption, after, fate) = starting.join_next().await.unwrap().unwrap();
             if let Recovery::Fault(fault) = &fate {
-                faults.push(format!("after {after}, {harm:?}: {fault}"));
+                faults.push(format!("after {after}, {corruption:?}: {fault}"));
             }
-            *tally.entry((harm.kind, fate)).or_default() += 1;
+            *tally.entry((corruption.kind, fate)).or_default() += 1;
         }
     }
 

@@ -30,10 +30,14 @@ pub(crate) fn inspect_json(data_dir: &Path) -> Value {
     let output = inspect(&["--json"], data_dir);
     assert_unchanged(data_dir, &before);
     assert_eq!(String::from_utf8(output.stderr).unwrap(), "");
-    let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let exit = if told["verdict"] == "starts" { 0 } else { 1 };
-    assert_eq!(output.status.code(), Some(exit), "{told}");
-    told
+    let reported: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let exit = if reported["verdict"] == "starts" {
+        0
+    } else {
+        1
+    };
+    assert_eq!(output.status.code(), Some(exit), "{reported}");
+    reported
 }
 
 #[tokio::test]
@@ -41,37 +45,40 @@ async fn reports_every_part_of_intact_directory() {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = populated_data_dir(guard.path(), "data").await;
 
-    let told = inspect_json(&data_dir);
+    let reported = inspect_json(&data_dir);
     let text = String::from_utf8(inspect(&[], &data_dir).stdout).unwrap();
 
-    assert_eq!(told["verdict"], "starts");
-    assert_eq!(told["reason"], Value::Null);
-    assert_eq!(told["identity"]["node"], 1);
-    assert_eq!(told["superblock"]["cluster"], told["identity"]["cluster"]);
+    assert_eq!(reported["verdict"], "starts");
+    assert_eq!(reported["reason"], Value::Null);
+    assert_eq!(reported["identity"]["node"], 1);
     assert_eq!(
-        told["vote"],
+        reported["superblock"]["cluster"],
+        reported["identity"]["cluster"]
+    );
+    assert_eq!(
+        reported["vote"],
         json!({"term": 1, "node": 1, "committed": true})
     );
     // The membership, the leader's first entry, the session, the creation and the grant.
-    assert_eq!(told["log"]["records"], 5);
+    assert_eq!(reported["log"]["records"], 5);
     assert_eq!(
-        told["log"]["last"],
+        reported["log"]["last"],
         json!({"index": 4, "term": 1, "node": 1})
     );
-    assert_eq!(told["superblock"]["last"], told["log"]["last"]);
+    assert_eq!(reported["superblock"]["last"], reported["log"]["last"]);
     for nothing in ["snapshot", "table"] {
-        assert_eq!(told[nothing], Value::Null);
+        assert_eq!(reported[nothing], Value::Null);
     }
-    assert_eq!(told["sequences"], json!([]));
+    assert_eq!(reported["sequences"], json!([]));
 
-    let cluster = told["identity"]["cluster"].as_str().unwrap();
-    let incarnation = told["identity"]["incarnation"].as_str().unwrap();
-    let member = &told["identity"]["members"][0];
+    let cluster = reported["identity"]["cluster"].as_str().unwrap();
+    let incarnation = reported["identity"]["incarnation"].as_str().unwrap();
+    let member = &reported["identity"]["members"][0];
     let (api, peer) = (
         member["api"].as_str().unwrap(),
         member["peer"].as_str().unwrap(),
     );
-    let committed = told["log"]["committed"]["index"].as_u64().unwrap();
+    let committed = reported["log"]["committed"]["index"].as_u64().unwrap();
     assert_eq!(
         text,
         format!(
@@ -126,12 +133,12 @@ async fn text_lists_50_sequences_and_json_lists_all() {
     .await;
     assert!(node.terminate().await.success());
 
-    let told = inspect_json(&data_dir);
+    let reported = inspect_json(&data_dir);
     let text = String::from_utf8(inspect(&[], &data_dir).stdout).unwrap();
 
-    let marks = told["sequences"].as_array().unwrap();
-    assert_eq!(marks.len(), 53, "{told:#}");
-    assert_eq!(told["table"]["sequences"], 53);
+    let marks = reported["sequences"].as_array().unwrap();
+    assert_eq!(marks.len(), 53, "{reported:#}");
+    assert_eq!(reported["table"]["sequences"], 53);
     assert_eq!(
         marks[1],
         json!({"name": "gone", "high": 5, "next": null, "retired": true})
@@ -166,15 +173,15 @@ async fn member_directory_is_intact_after_stop_and_kill() {
         }
 
         for node in 1..=3 {
-            let told = inspect_json(cluster.data_dir(node).unwrap());
-            assert_eq!(told["verdict"], "starts", "{last}: {told}");
-            assert_eq!(told["identity"]["node"], node);
-            assert_eq!(told["identity"]["members"].as_array().unwrap().len(), 3);
+            let reported = inspect_json(cluster.data_dir(node).unwrap());
+            assert_eq!(reported["verdict"], "starts", "{last}: {reported}");
+            assert_eq!(reported["identity"]["node"], node);
+            assert_eq!(reported["identity"]["members"].as_array().unwrap().len(), 3);
             // At least a quorum has the grant in its log. On every node, the superblock matches the
             // log.
             assert_eq!(
-                told["superblock"]["last"], told["log"]["last"],
-                "{last}: {told}"
+                reported["superblock"]["last"], reported["log"]["last"],
+                "{last}: {reported}"
             );
         }
         cluster.start_all().unwrap();
@@ -189,15 +196,15 @@ async fn reports_same_error_as_failed_start() {
     let data_dir = populated_data_dir(guard.path(), "data").await;
     fs::write(data_dir.join("superblock"), [7; 8192]).unwrap();
 
-    let told = inspect_json(&data_dir);
+    let reported = inspect_json(&data_dir);
     let text = String::from_utf8(inspect(&[], &data_dir).stdout).unwrap();
 
-    assert_eq!(told["verdict"], "refused");
-    assert_eq!(told["superblock"], Value::Null);
-    assert_eq!(told["unreadable"][0]["part"], "superblock");
+    assert_eq!(reported["verdict"], "refused");
+    assert_eq!(reported["superblock"], Value::Null);
+    assert_eq!(reported["unreadable"][0]["part"], "superblock");
     // The intact parts are still reported.
-    assert_eq!(told["log"]["records"], 5);
-    let reason = told["reason"].as_str().unwrap();
+    assert_eq!(reported["log"]["records"], 5);
+    let reason = reported["reason"].as_str().unwrap();
     assert!(
         text.starts_with(&format!("refused: {reason}\n\ncluster ")),
         "{text}"
@@ -232,9 +239,9 @@ async fn empty_and_unbootstrapped_directories_would_start() {
     let node = Node::start(&log, member_args(&file, 1, &data_dir));
     node.wait_until_logged("waiting for a member", 2).await;
     node.kill().await;
-    let told = inspect_json(&data_dir);
-    assert_eq!(told["verdict"], "starts");
-    assert_eq!(told["identity"]["cluster"], Value::Null);
+    let reported = inspect_json(&data_dir);
+    assert_eq!(reported["verdict"], "starts");
+    assert_eq!(reported["identity"]["cluster"], Value::Null);
     let text = String::from_utf8(inspect(&[], &data_dir).stdout).unwrap();
     assert!(
         text.starts_with("starts: it belongs to no cluster yet\n"),

@@ -353,17 +353,17 @@ async fn killed_restore_leaves_complete_or_rejected_directory() {
         wait_until(part, async || target.join(part).exists()).await;
         process.kill().await.unwrap();
 
-        let told = if fs::read_dir(&target).unwrap().next().is_none() {
+        let output = if fs::read_dir(&target).unwrap().next().is_none() {
             continue;
         } else {
             inspect_json(&target)
         };
 
         if target.join("identity").exists() {
-            assert_eq!(told["verdict"], "starts", "{told:#}");
+            assert_eq!(output["verdict"], "starts", "{output:#}");
             continue;
         }
-        let line = told["reason"].as_str().unwrap().to_owned();
+        let line = output["reason"].as_str().unwrap().to_owned();
         assert!(
             line.contains("identity is missing beside a store"),
             "{line}"

@@ -369,12 +369,15 @@ async fn waiter_times_out_while_a_lease_is_in_flight() {
     let (sender, receiver) = oneshot::channel();
     supply.add_waiter_for_test(std::time::Instant::now(), sender);
 
-    let told = refill::run_with_waiter_timeouts(&supply, None, receiver)
+    let output = refill::run_with_waiter_timeouts(&supply, None, receiver)
         .await
         .unwrap();
 
-    let told = told.unwrap_err().to_string();
-    assert!(told.contains("in-memory gave no answer in time"), "{told}");
+    let output = output.unwrap_err().to_string();
+    assert!(
+        output.contains("in-memory gave no answer in time"),
+        "{output}"
+    );
 }
 
 fn bounds(ranges: &[Range]) -> Vec<(u64, u64)> {

@@ -35,7 +35,7 @@ impl RunContext<'_> {
     pub(super) async fn damage_directory(
         &self,
         victim: Victim,
-        harm: Damage,
+        fault: Damage,
     ) -> Result<StepOutcome, HarnessError> {
         let _membership_guard = self.membership_lock.lock().await;
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
@@ -44,7 +44,7 @@ impl RunContext<'_> {
         let node = held.node;
         let directory = self.kill_and_get_directory(node).await?;
         let failed = HarnessError::file(&directory, "harmed");
-        let description = match harm {
+        let description = match fault {
             Damage::Wiped => fs::remove_dir_all(&directory).map(|()| "nothing is left".to_owned()),
             Damage::FlippedBits(seed) => {
                 corruption::flip_bits(&directory, seed).map(|(file, flips)| {
@@ -64,7 +64,7 @@ impl RunContext<'_> {
                 self.log(format_args!("node {node} is refused: {line}"));
                 self.replace(node).await?;
             }
-            StartOutcome::Ready if harm == Damage::Wiped => {
+            StartOutcome::Ready if fault == Damage::Wiped => {
                 self.report_violation(
                     "I7",
                     format!("node {node} serves though it lost its directory"),

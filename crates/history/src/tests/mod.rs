@@ -464,8 +464,8 @@ fn only_an_advance_explains_an_off_lattice_mark() {
         history(unknown_advance((3, 9), 20)).verdict(),
         Verdict::Holds
     );
-    let by_nobody = history(unknown((3, 9), 1));
-    assert_eq!(reported(&by_nobody), [(ViolationKind::Read, vec![1, 3])]);
+    let anonymous = history(unknown((3, 9), 1));
+    assert_eq!(reported(&anonymous), [(ViolationKind::Read, vec![1, 3])]);
 }
 
 #[test]

@@ -71,7 +71,7 @@ pub(crate) enum SubmitError {
     NoLeader,
     /// Not applied: the request was still queued at its deadline.
     #[error("the request waited behind others until its deadline")]
-    Crowded,
+    ExpiredInQueue,
     /// Not applied: the leader's disk is full.
     #[error("the leader's disk is full, and no node with room can lead")]
     DiskFull,
@@ -141,7 +141,7 @@ impl Handle {
             Ok(Err(_gone)) => Err(SubmitError::LeaderLost),
             Err(_elapsed) if !send_state.abandon() => Err(SubmitError::TimedOut),
             Err(_elapsed) if !self.consensus.has_leader_contact() => Err(SubmitError::NoLeader),
-            Err(_elapsed) => Err(SubmitError::Crowded),
+            Err(_elapsed) => Err(SubmitError::ExpiredInQueue),
         }
     }
 }

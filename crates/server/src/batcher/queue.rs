@@ -330,8 +330,8 @@ mod tests {
                 "{command:?}"
             );
         }
-        let entitled = largest_taken().with_token(Some(token()));
-        for largest in [largest_lease(), entitled, largest_import()] {
+        let authorized = largest_taken().with_token(Some(token()));
+        for largest in [largest_lease(), authorized, largest_import()] {
             assert!(ENVELOPE_BYTES + size(&largest) <= BATCH_BYTES_MAX);
         }
     }

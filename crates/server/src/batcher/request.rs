@@ -62,7 +62,7 @@ impl SendState {
     pub(super) fn abandon(&self) -> bool {
         let before = self.0.swap(Self::ABANDONED, Ordering::AcqRel);
         #[cfg(test)]
-        if Bug::UnknownToldAsRefused.is_injected() {
+        if Bug::UnknownReportedAsRejected.is_injected() {
             return true;
         }
         before == Self::QUEUED

@@ -144,7 +144,7 @@ impl Service {
     ) -> Result<(Table, Option<NodeId>), ServiceError> {
         let read = self.consensus.linearize(deadline).await;
         read.map_err(|error| match error {
-            ReadError::Overloaded => SubmitError::Crowded,
+            ReadError::Overloaded => SubmitError::ExpiredInQueue,
             ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,
         })?;
         let (table, last) = self.consensus.tables().table_at();

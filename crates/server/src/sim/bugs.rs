@@ -24,7 +24,7 @@ const FOUND_BY: [(Bug, u64); 16] = [
     (Bug::StateTimeFromClock, 1),
     (Bug::HashOrder, 1),
     (Bug::ReadUnproved, 4),
-    (Bug::UnknownToldAsRefused, 24),
+    (Bug::UnknownReportedAsRejected, 24),
     (Bug::LinkNotReopened, 1),
     (Bug::WindowOpenAfterAdvance, 1),
     (Bug::WindowsKept, 1),

@@ -152,7 +152,7 @@ pub(crate) fn overloaded() -> Kind {
 fn submit_kind(error: SubmitError) -> Kind {
     const LEASE_AGAIN: &str = "lease again: should the lost request have been applied, its values are a gap and nobody else's";
     match error {
-        SubmitError::Overloaded | SubmitError::Crowded => overloaded(),
+        SubmitError::Overloaded | SubmitError::ExpiredInQueue => overloaded(),
         SubmitError::NoLeader => kind(
             ProblemCode::NoLeader,
             "send it again; if it lasts, look for a quorum of nodes",

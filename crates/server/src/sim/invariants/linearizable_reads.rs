@@ -5,6 +5,6 @@ use highwater_history::ViolationKind;
 
 use super::CheckedRun;
 
-pub(super) fn violations(judged: &CheckedRun<'_>) -> Vec<String> {
-    judged.violations_of(&[ViolationKind::Read])
+pub(super) fn violations(checked: &CheckedRun<'_>) -> Vec<String> {
+    checked.violations_of(&[ViolationKind::Read])
 }

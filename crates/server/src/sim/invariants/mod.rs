@@ -40,20 +40,20 @@ pub(super) fn violations(run: &Run) -> Vec<String> {
         .source(Source::text("run", lines.join("\n")))
         .check()
         .unwrap();
-    let judged = CheckedRun { run, report };
+    let checked = CheckedRun { run, report };
     let found = [
-        unique::violations(&judged),
-        ordered::violations(&judged),
-        durable::violations(&judged),
-        idempotent::violations(&judged),
-        no_gaps::violations(&judged),
-        linearizable_reads::violations(&judged),
-        no_regression::violations(&judged),
-        same_state::violations(&judged),
-        quorum::violations(&judged),
-        identity::violations(&judged),
+        unique::violations(&checked),
+        ordered::violations(&checked),
+        durable::violations(&checked),
+        idempotent::violations(&checked),
+        no_gaps::violations(&checked),
+        linearizable_reads::violations(&checked),
+        no_regression::violations(&checked),
+        same_state::violations(&checked),
+        quorum::violations(&checked),
+        identity::violations(&checked),
         // Liveness comes last, because its failure says the least about the cause.
-        live::violations(&judged),
+        live::violations(&checked),
     ];
     found.into_iter().flatten().collect()
 }

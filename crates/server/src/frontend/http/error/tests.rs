@@ -68,7 +68,7 @@ fn service_errors() -> Vec<ServiceError> {
         ServiceError::Refused(Refusal::Retired).at(Some(3)),
         ServiceError::Starting,
         SubmitError::Overloaded.into(),
-        SubmitError::Crowded.into(),
+        SubmitError::ExpiredInQueue.into(),
         SubmitError::DiskFull.into(),
         SubmitError::DiskStuck.into(),
         SubmitError::NoLeader.into(),
