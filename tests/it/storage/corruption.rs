@@ -6,7 +6,7 @@
 //! disabled, to show that the experiment detects losses.
 
 #[path = "../../../crates/server/src/store/tests/damage/corruption.rs"]
-mod corruption;
+mod corrupter;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use self::corruption::{Corruption, CorruptionKind, corruption_count, seeded_rng};
+use self::corrupter::{Corruption, CorruptionKind, corruption_count, seeded_rng};
 use crate::lone::{SingleNode, StartOutcome};
 use crate::support::expected_state::ExpectedState;
 use crate::support::files::copy_tree;
