@@ -44,7 +44,7 @@ pub enum FakeFault {
 /// last client are dropped.
 ///
 /// ```
-/// # mod highwater { pub use highwater_client as client; }
+/// # mod highwater { pub mod client { pub use highwater_client::*; } }
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 /// use highwater::client::FakeCluster;
 ///

@@ -33,7 +33,10 @@ type Environment = Box<dyn Fn(&str) -> Vec<(OsString, OsString)> + Send + Sync>;
 /// A cluster of node processes on this machine. Dropping it kills all of them.
 ///
 /// ```no_run
-/// # mod highwater { pub use highwater_harness as chaos; }
+/// # mod highwater {
+/// #     pub mod chaos { pub use highwater_harness::*; }
+/// #     pub mod client { pub use highwater_client::*; }
+/// # }
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 ///
