@@ -108,8 +108,9 @@ impl<'a> Changes<'a> {
         response.parse_body(Some)
     }
 
-    /// Imports 1 to [`crate::IMPORT_PARTS_MAX`] sequences in one commit. Creates the missing
-    /// sequences and raises each high-water mark to at least its `at_least`.
+    /// Imports 1 to [`IMPORT_PARTS_MAX`](highwater_common::sequence::IMPORT_PARTS_MAX) sequences
+    /// in one commit. Creates the missing sequences and raises each high-water mark to at least its
+    /// `at_least`.
     ///
     /// Each entry succeeds or fails independently. The results are in request order and include the
     /// rejected entries. In a dry run, [`ImportResult::Unchanged`] shows that a sequence has
