@@ -221,6 +221,12 @@ check_features() {
     cargo clippy --locked -p highwater --no-default-features --features "$1" -- -D warnings
 }
 
+# The checks that need only Rust.
+basic_checks() {
+    step "format" cargo fmt --all --check
+    step "clippy" cargo clippy --locked --all-targets -- -D warnings
+}
+
 # The checks beyond formatting and clippy. They write only to the target directory.
 further_checks() {
     step "format, benchmark" cargo fmt --manifest-path bench/Cargo.toml --check
