@@ -1,15 +1,15 @@
 //! Formats errors for users, in three parts: the problem, its cause and the fix.
 
 use std::error::Error;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 
 use clap::error::{ContextKind, ContextValue};
 use highwater_client::ClientError;
 use highwater_common::sequence::SequenceName;
 use highwater_history::CheckError;
 
-use super::error::{CliError, other_lines_suffix};
-use super::sequence::marks::Location;
+use super::error::CliError;
+use super::input::Location;
 
 /// An error message with an optional cause and fix. If both are absent, `what` holds the whole
 /// message.
@@ -18,6 +18,20 @@ pub(super) struct Diagnostic {
     pub(super) what: String,
     pub(super) why: Option<String>,
     pub(super) hint: Option<String>,
+}
+
+/// Formats all parts on one line.
+impl Display for Diagnostic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.what)?;
+        if let Some(why) = &self.why {
+            write!(f, ": {why}")?;
+        }
+        match &self.hint {
+            Some(hint) => write!(f, "; {hint}"),
+            None => Ok(()),
+        }
+    }
 }
 
 impl Diagnostic {
@@ -122,7 +136,7 @@ impl CliError {
     /// Returns the user-facing form of this error.
     pub(super) fn diagnostic(&self) -> Diagnostic {
         match self {
-            Self::Usage { diagnostic, .. } => diagnostic.clone(),
+            Self::Usage { diagnostic, .. } | Self::Input { diagnostic, .. } => diagnostic.clone(),
             Self::Client(error) => Diagnostic::from_client_error(error),
             Self::Sequence { sequence, source } => Diagnostic::for_sequence(sequence, source),
             Self::NotImported {
@@ -156,16 +170,6 @@ impl CliError {
             }
             Self::NoLearner => Diagnostic::new("no new node has joined")
                 .hint("start one with highwater serve --join, then repeat this"),
-            Self::List {
-                location,
-                others,
-                source,
-            } => Diagnostic::new(format_args!(
-                "{location} is not understood{}",
-                other_lines_suffix(*others)
-            ))
-            .because(one_line(source))
-            .hint("nothing was sent: correct the list, then repeat this"),
             Self::Exists { path } => {
                 Diagnostic::new(format_args!("{} is there already", path.display()))
                     .hint("choose another name, or replace it with --force")

@@ -16,7 +16,7 @@ use highwater_server::node::ServerError;
 use highwater_server::offline::{BackupError, InitError, InspectError, RestoreError};
 
 use super::diagnostic::Diagnostic;
-use super::sequence::marks::{LineError, Location};
+use super::input::Location;
 use crate::agent::AgentError;
 
 /// Process exit codes. They are a stable part of the interface.
@@ -123,15 +123,12 @@ pub(super) enum CliError {
     /// A history is malformed or could not be checked.
     #[error(transparent)]
     Check(#[from] CheckError),
-    /// An import list is invalid.
-    #[error("{location}{}", other_lines_suffix(*others))]
-    List {
-        /// The first invalid line.
-        location: Location,
-        /// The number of other invalid lines.
-        others: usize,
-        /// The error in the first invalid line.
-        source: LineError,
+    /// The content of an input file is invalid.
+    #[error("{diagnostic}")]
+    Input {
+        /// The machine-readable error code.
+        code: &'static str,
+        diagnostic: Diagnostic,
     },
     /// An import stopped partway.
     #[error("{location}: {sequence}{}", partial_import_suffix(*done))]
@@ -220,7 +217,7 @@ impl CliError {
             | Self::SeveralLearners { .. }
             | Self::Nodes(_)
             | Self::Check(CheckError::Open { .. } | CheckError::Read { .. })
-            | Self::List { .. }
+            | Self::Input { .. }
             | Self::Read { .. }
             | Self::Open { .. }
             | Self::Config(_)
@@ -257,7 +254,7 @@ impl CliError {
             Self::Nodes(BuildError::Token(_)) => "invalid_token_file",
             Self::Nodes(_) => "invalid_url",
             Self::Check(CheckError::Read { .. }) => "invalid_history",
-            Self::List { .. } => "invalid_list",
+            Self::Input { code, .. } => code,
             Self::Read { .. } => "cannot_read",
             Self::Open { .. } | Self::Check(CheckError::Open { .. }) => "cannot_open",
             Self::NoMember { .. } => "unknown_member",
@@ -302,14 +299,6 @@ impl CliError {
 fn join_ids(ids: &[u64]) -> String {
     let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
     ids.join(", ")
-}
-
-pub(super) fn other_lines_suffix(others: usize) -> String {
-    match others {
-        0 => String::new(),
-        1 => " (and 1 other line)".to_owned(),
-        _ => format!(" (and {others} other lines)"),
-    }
 }
 
 fn partial_import_suffix(done: usize) -> String {

@@ -17,6 +17,7 @@ mod diagnostic;
 mod error;
 mod errors;
 mod init;
+mod input;
 mod inspect;
 mod lease;
 #[cfg(feature = "cli")]

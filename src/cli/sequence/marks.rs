@@ -4,7 +4,6 @@
 //! The whole list is read and validated before anything is sent, so a malformed export is never
 //! partly imported.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -15,7 +14,9 @@ use highwater_common::wire::{ColumnOverflow, ImportBody, Number, WithColumn};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::super::error::CliError;
+use crate::cli::diagnostic::Diagnostic;
+use crate::cli::error::CliError;
+use crate::cli::input::Location;
 
 /// Help text that describes the list formats.
 pub(super) const FORMATS: &str = "\
@@ -49,19 +50,6 @@ pub(super) struct Mark {
     pub(super) location: Location,
     pub(super) sequence: SequenceName,
     pub(super) body: ImportBody,
-}
-
-/// A file name and line number, such as `marks.csv:7`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Location {
-    pub(super) file: Arc<str>,
-    pub(super) line: usize,
-}
-
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.file, self.line)
-    }
 }
 
 /// The reason why a line is invalid.
@@ -183,13 +171,13 @@ impl<'text> ListParser<'text> {
         let others = self.errors.len().saturating_sub(1);
         match self.errors.into_iter().next() {
             None => Ok(self.marks),
-            Some((line, source)) => Err(CliError::List {
-                location: Location {
-                    file: self.file,
-                    line,
-                },
-                others,
-                source,
+            Some((line, source)) => Err(CliError::Input {
+                code: "invalid_list",
+                diagnostic: Diagnostic::new(format_args!(
+                    "{}:{line} is invalid ({others} other errors)",
+                    self.file
+                ))
+                .because(source),
             }),
         }
     }

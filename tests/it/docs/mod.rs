@@ -4,4 +4,5 @@ mod clients;
 mod migrating;
 pub(crate) mod pages;
 mod range_size;
+mod reference;
 mod scaling;

@@ -1,0 +1,175 @@
+//! Reads the text files that users supply, with a size limit and in the encoding they were saved in.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
+
+use super::error::CliError;
+
+/// A file name and line number, such as `marks.csv:7`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Location {
+    pub(super) file: Arc<str>,
+    pub(super) line: usize,
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.file, self.line)
+    }
+}
+
+/// Returns the name of an input for messages. The path `-` is standard input.
+pub(super) fn display_name(path: &Path) -> String {
+    if path == Path::new("-") {
+        "standard input".to_owned()
+    } else {
+        path.display().to_string()
+    }
+}
+
+/// Reads a whole file, or standard input for `-`, and decodes it. The result has no byte order
+/// mark. Fails if the input is larger than `limit` bytes.
+pub(super) fn read_text(path: &Path, limit: u64) -> Result<String, CliError> {
+    let name = display_name(path);
+    let bytes = if path == Path::new("-") {
+        read_bytes(io::stdin(), 0, limit)
+    } else {
+        let file = File::open(path).map_err(|source| CliError::Open {
+            name: name.clone(),
+            source,
+        })?;
+        let size = file.metadata().map_or(0, |metadata| metadata.len());
+        read_bytes(file, size, limit)
+    };
+    bytes
+        .and_then(decode)
+        .map_err(|source| CliError::Read { name, source })
+}
+
+/// Reads at most `limit` bytes. `size` is the expected size, or 0 for a stream.
+fn read_bytes(source: impl Read, size: u64, limit: u64) -> io::Result<Vec<u8>> {
+    let too_large = || {
+        let reason = format!("it is larger than the limit of {} MiB", limit >> 20);
+        io::Error::new(io::ErrorKind::FileTooLarge, reason)
+    };
+    if limit < size {
+        return Err(too_large());
+    }
+    let mut bytes = Vec::with_capacity(usize::try_from(size).unwrap_or(0));
+    let mut source = source.take(limit);
+    source.read_to_end(&mut bytes)?;
+    match source.into_inner().read(&mut [0])? {
+        0 => Ok(bytes),
+        _ => Err(too_large()),
+    }
+}
+
+/// Returns the encoding that the first bytes of a file reveal, and the length of its byte order
+/// mark. UTF-16 without a mark is recognized by the zero bytes of its first two ASCII characters.
+pub(super) fn sniff(start: &[u8]) -> Option<(&'static Encoding, usize)> {
+    Encoding::for_bom(start).or(match start {
+        [1..=255, 0, 1..=255, 0, ..] => Some((UTF_16LE, 0)),
+        [0, 1..=255, 0, 1..=255, ..] => Some((UTF_16BE, 0)),
+        _ => None,
+    })
+}
+
+/// Describes a file that starts with the signature of a common binary format, and says what to do.
+pub(super) fn binary_format(start: &[u8]) -> Option<&'static str> {
+    Some(match start {
+        [b'P', b'K', 3, 4, ..] => {
+            "it is a ZIP archive or a spreadsheet (.xlsx, .ods); unpack it, or save it as CSV"
+        }
+        [0xd0, 0xcf, 0x11, 0xe0, ..] => "it is an Excel workbook (.xls); save it as CSV",
+        [0x1f, 0x8b, ..] => "it is compressed with gzip; decompress it first",
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => "it is compressed with zstd; decompress it first",
+        [0xfd, b'7', b'z', b'X', b'Z', ..] => "it is compressed with xz; decompress it first",
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => "it is UTF-32; save it as UTF-8",
+        [b'{', b'\\', b'r', b't', b'f', ..] => "it is rich text (.rtf); save it as plain text",
+        _ => return None,
+    })
+}
+
+/// Decodes UTF-8, UTF-16 or, failing those, Windows-1252. The other legacy code pages agree with
+/// Windows-1252 on ASCII, which is all that names and numbers contain.
+fn decode(bytes: Vec<u8>) -> io::Result<String> {
+    let invalid = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
+    if let Some(reason) = binary_format(&bytes) {
+        return Err(invalid(reason));
+    }
+    let text = match sniff(&bytes) {
+        Some((encoding, mark)) => {
+            let body = bytes.get(mark..).unwrap_or_default();
+            let text = encoding.decode_without_bom_handling_and_without_replacement(body);
+            let cut = || {
+                invalid(&format!(
+                    "it is not valid {}, or it is truncated",
+                    encoding.name()
+                ))
+            };
+            text.ok_or_else(cut)?.into_owned()
+        }
+        None => String::from_utf8(bytes).unwrap_or_else(|error| {
+            let (text, _) = WINDOWS_1252.decode_without_bom_handling(error.as_bytes());
+            text.into_owned()
+        }),
+    };
+    if text.contains('\0') {
+        return Err(invalid("it contains zero bytes, so it is not a text file"));
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "sequence,at_least\r\ncafé,1\r\n";
+
+    fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(to_bytes).collect()
+    }
+
+    #[test]
+    fn common_encodings_decode_to_the_same_text() {
+        let marked = format!("\u{feff}{TEXT}");
+        for bytes in [
+            TEXT.into(),
+            marked.clone().into(),
+            utf16(&marked, u16::to_le_bytes),
+            utf16(&marked, u16::to_be_bytes),
+            utf16(TEXT, u16::to_le_bytes),
+            utf16(TEXT, u16::to_be_bytes),
+            b"sequence,at_least\r\ncaf\xe9,1\r\n".to_vec(),
+        ] {
+            assert_eq!(decode(bytes).unwrap(), TEXT);
+        }
+    }
+
+    #[test]
+    fn binary_and_truncated_files_are_rejected_with_the_cause() {
+        for (bytes, cause) in [
+            (&b"PK\x03\x04\x14\x00"[..], "spreadsheet"),
+            (b"\x1f\x8b\x08", "gzip"),
+            (b"\xff\xfe1\x002", "truncated"),
+            (b"photos,12\0\0\0", "zero bytes"),
+        ] {
+            let error = decode(bytes.to_vec()).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+
+    #[test]
+    fn stream_is_accepted_up_to_the_limit_and_rejected_past_it() {
+        let read = |size| read_bytes(io::repeat(b'a').take(size), 0, 1 << 20);
+
+        assert_eq!(read(1 << 20).unwrap().len(), 1 << 20);
+        let error = read(u64::MAX).unwrap_err();
+        assert_eq!(error.to_string(), "it is larger than the limit of 1 MiB");
+    }
+}

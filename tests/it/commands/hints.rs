@@ -1,0 +1,1 @@
+//! Makes common mistakes and checks that each error names its cause and fix.

@@ -1,0 +1,1 @@
+//! Imports lists of marks as spreadsheets and database clients write them.

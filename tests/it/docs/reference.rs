@@ -1,0 +1,1 @@
+//! Checks the documentation against the command line.
