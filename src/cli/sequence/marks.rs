@@ -4,6 +4,7 @@
 //! The whole list is read and validated before anything is sent, so a malformed export is never
 //! partly imported.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
