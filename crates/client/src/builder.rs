@@ -190,10 +190,10 @@ impl ClientBuilder {
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
     /// No node address was given.
-    #[error("no node is named: give at least one address, for example http://127.0.0.1:7101")]
+    #[error("no node address was given: pass at least one, for example http://127.0.0.1:7101")]
     NoNodes,
     /// More than [`NODES_MAX`] addresses were given.
-    #[error("{count} nodes are too many: name at most {NODES_MAX}")]
+    #[error("too many node addresses: got {count}, the limit is {NODES_MAX}")]
     TooManyNodes {
         /// The number of addresses given.
         count: usize,
@@ -202,9 +202,7 @@ pub enum BuildError {
     #[error(transparent)]
     Node(#[from] NodeUrlError),
     /// The deadline is below [`DEADLINE_MIN`] or above [`DEADLINE_MAX`].
-    #[error(
-        "a deadline of {deadline:?} is out of bounds: use {DEADLINE_MIN:?} to {DEADLINE_MAX:?}"
-    )]
+    #[error("timeout {deadline:?} is out of range: use {DEADLINE_MIN:?} to {DEADLINE_MAX:?}")]
     Deadline {
         /// The rejected deadline.
         deadline: Duration,
@@ -216,13 +214,13 @@ pub enum BuildError {
     #[error(transparent)]
     Authorities(#[from] TrustError),
     /// The TLS library could not be initialized.
-    #[error("TLS cannot be set up")]
+    #[error("cannot initialize TLS")]
     Tls {
         /// The underlying error.
         source: rustls::Error,
     },
     /// The HTTP client could not be initialized.
-    #[error("the HTTP client cannot be set up")]
+    #[error("cannot initialize the HTTP client")]
     Http {
         /// The underlying error.
         source: reqwest::Error,

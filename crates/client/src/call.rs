@@ -53,9 +53,9 @@ impl Effect {
     pub(crate) fn advice(self) -> &'static str {
         match self {
             Self::Keyed | Self::Cached => {
-                "lease again, which gives other values and leaves at the worst a gap"
+                "retry the lease; if the first one was applied, its ids become a gap"
             }
-            Self::None | Self::Idempotent => "send it again, which is safe",
+            Self::None | Self::Idempotent => "retry the request, which is safe to send twice",
         }
     }
 }

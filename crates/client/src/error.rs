@@ -72,21 +72,19 @@ impl ClientError {
     #[must_use]
     pub fn what(&self) -> String {
         match self {
-            Self::Refused { .. } => "the cluster refused this, nothing was changed".to_owned(),
+            Self::Refused { .. } => "the cluster rejected the request".to_owned(),
             Self::Unavailable {
                 deadline, attempts, ..
             } => format!(
-                "no node served this within {deadline:?} ({attempts} attempts), nothing was changed"
+                "the request failed after {attempts} attempts in {deadline:?} and was not applied"
             ),
             Self::Unknown { .. } => {
-                "the outcome is unknown, the request may have been applied".to_owned()
+                "the outcome is unknown: the request may have been applied".to_owned()
             }
             Self::Fenced { grant, .. } => {
                 let (first, last, epoch) = (grant.first(), grant.last(), grant.epoch());
                 let sequence = &grant.body().sequence;
-                format!(
-                    "the cluster granted {first} to {last} of {sequence} in epoch {epoch}, which must not be used"
-                )
+                format!("do not use ids {first} to {last} of {sequence}, granted in epoch {epoch}")
             }
         }
     }
@@ -182,14 +180,14 @@ impl fmt::Display for Setback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ", self.node)?;
         match &self.reason {
-            SetbackReason::NotConnected { cause } => write!(f, "could not be reached ({cause})"),
-            SetbackReason::Lost { cause } => write!(f, "lost the connection ({cause})"),
-            SetbackReason::Elapsed => f.write_str("gave no answer in time"),
+            SetbackReason::NotConnected { cause } => write!(f, "is unreachable: {cause}"),
+            SetbackReason::Lost { cause } => write!(f, "closed the connection: {cause}"),
+            SetbackReason::Elapsed => f.write_str("did not respond in time"),
             SetbackReason::Problem(problem) => {
-                write!(f, "answered {}: {}", problem.code, problem.detail)
+                write!(f, "returned {}: {}", problem.code, problem.detail)
             }
             SetbackReason::Foreign { status } => {
-                write!(f, "answered {status} in a way that no Highwater node does")
+                write!(f, "returned HTTP {status}, but not a Highwater response")
             }
         }
     }

@@ -104,7 +104,7 @@ impl FakeCluster {
 
     pub(crate) async fn handle(&self, request: &Request) -> Result<Response, SendError> {
         let fault = self.state.lock().ignore_poison().fault;
-        let fault_message = |what: &str| format!("the cluster in memory is told to {what}");
+        let fault_message = |what: &str| format!("the fake cluster is configured to {what}");
         match fault {
             FakeFault::None => Ok(self.execute(request)),
             FakeFault::Unreachable => Err(SendError::NotConnected {
@@ -113,7 +113,7 @@ impl FakeCluster {
             FakeFault::AnswersLost => {
                 drop(self.execute(request));
                 Err(SendError::Lost {
-                    cause: fault_message("lose its answers"),
+                    cause: fault_message("drop its responses"),
                 })
             }
             FakeFault::NotAnswered => pending().await,
@@ -157,7 +157,7 @@ impl State {
                 self.advance(&parse_name(name)?, request)
             }
             _ => {
-                let detail = "the cluster in memory does not do this".to_owned();
+                let detail = "the fake cluster does not support this request".to_owned();
                 Err((404, "unknown_path", detail))
             }
         }
@@ -168,7 +168,7 @@ impl State {
             (
                 404,
                 "unknown_sequence",
-                format!("there is no sequence {name}"),
+                format!("sequence {name} does not exist"),
             )
         };
         self.sequences.get_mut(name).ok_or_else(unknown)
@@ -179,7 +179,7 @@ impl State {
         let status = match self.sequences.get(&name) {
             Some(entry) if entry.settings == settings => 200,
             Some(_) => {
-                let detail = format!("sequence {name} exists with other settings");
+                let detail = format!("sequence {name} already exists with different settings");
                 return Err((409, "sequence_exists", detail));
             }
             None => {
@@ -237,7 +237,7 @@ impl State {
         let settings = entry.settings;
         let most = settings.max_lease();
         if most < count {
-            let detail = format!("{name} gives at most {most} values at once, not {count}");
+            let detail = format!("count {count} exceeds the max_lease of {name}, which is {most}");
             return Err((400, "invalid_count", detail));
         }
         let next = settings.next_above(entry.high);
@@ -245,7 +245,8 @@ impl State {
         let range = range.filter(|range| range.last() <= settings.max_value());
         let Some(range) = range else {
             let left = settings.remaining_above(entry.high);
-            let detail = format!("{name} has {left} values left, not {count}");
+            let detail =
+                format!("sequence {name} is exhausted: {count} requested, {left} remaining");
             return Err((409, "exhausted", detail));
         };
         entry.high = Some(range.last());

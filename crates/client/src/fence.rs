@@ -26,22 +26,25 @@ const REMEMBERED_MAX: usize = 100_000;
 pub enum FenceReason {
     /// The grant is not above the ids that this client had received before it sent the request.
     #[error(
-        "it is not above {highest}, which this client was granted before: the cluster was restored with too small an \
-         advance"
+        "this client has already received ids up to {highest}, so the cluster was restored with \
+         too small an advance"
     )]
     NotAbove {
         /// The highest id received before the request.
         highest: u64,
     },
     /// The grant has a lower epoch than one that this client has already seen.
-    #[error("this client has seen epoch {seen}: an old cluster runs on beside the restored one")]
+    #[error(
+        "this client has already seen epoch {seen}, so the old cluster is still running after a \
+         restore"
+    )]
     OldEpoch {
         /// The highest epoch that the client has seen.
         seen: u64,
     },
     /// The grant comes from a different cluster than the one that this client is pinned to, or has
     /// seen in the same epoch.
-    #[error("this client belongs to cluster {seen}")]
+    #[error("this client is bound to cluster {seen}")]
     OtherCluster {
         /// The id of the expected cluster.
         seen: String,
@@ -53,10 +56,13 @@ impl FenceReason {
     pub(crate) fn advice(&self) -> &'static str {
         match self {
             Self::NotAbove { .. } => {
-                "raise the sequence above all that was ever granted (highwater sequence advance)"
+                "run `highwater sequence advance` with a value above every id that was ever \
+                 granted"
             }
             Self::OldEpoch { .. } => "stop the old cluster",
-            Self::OtherCluster { .. } => "give it the addresses of one cluster only",
+            Self::OtherCluster { .. } => {
+                "configure the client with the addresses of a single cluster"
+            }
         }
     }
 }
@@ -283,9 +289,9 @@ mod tests {
             .unwrap_err();
         assert_eq!(
             overlapping.to_string(),
-            "the cluster granted 20 to 29 of photos in epoch 2, which must not be used: it is not above 20, which this \
-             client was granted before: the cluster was restored with too small an advance; raise the sequence above all \
-             that was ever granted (highwater sequence advance)"
+            "do not use ids 20 to 29 of photos, granted in epoch 2: this client has already \
+             received ids up to 20, so the cluster was restored with too small an advance; run \
+             `highwater sequence advance` with a value above every id that was ever granted"
         );
         fence.admit(grant(21, 1, "a"), previous_highest).unwrap();
     }
@@ -371,7 +377,7 @@ mod tests {
         assert_eq!(
             fence.sequence_state(&name()).highest,
             Some(10),
-            "what is refused counts for nothing"
+            "a rejected grant must not raise the mark"
         );
     }
 }

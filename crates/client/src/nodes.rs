@@ -105,7 +105,7 @@ impl fmt::Display for NodeUrl {
 
 /// An error for a string that is not a valid node address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a node's address: {reason}")]
+#[error("invalid node address {text:?}: {reason}")]
 pub struct NodeUrlError {
     text: String,
     reason: NodeUrlFault,
@@ -113,11 +113,11 @@ pub struct NodeUrlError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 enum NodeUrlFault {
-    #[error("write http://host:port, for example http://127.0.0.1:7101")]
+    #[error("expected http://HOST:PORT, for example http://127.0.0.1:7101")]
     Syntax,
-    #[error("only http:// and https:// are spoken")]
+    #[error("the scheme must be http:// or https://")]
     Scheme,
-    #[error("write http://host:port without a path, a query or a user")]
+    #[error("expected http://HOST:PORT with no path, query or user name")]
     Parts,
 }
 
@@ -445,30 +445,30 @@ mod tests {
         for (text, reason) in [
             (
                 "",
-                "write http://host:port, for example http://127.0.0.1:7101",
+                "expected http://HOST:PORT, for example http://127.0.0.1:7101",
             ),
             (
                 "http://",
-                "write http://host:port, for example http://127.0.0.1:7101",
+                "expected http://HOST:PORT, for example http://127.0.0.1:7101",
             ),
             (
                 "ftp://127.0.0.1:7101",
-                "only http:// and https:// are spoken",
+                "the scheme must be http:// or https://",
             ),
             (
                 "http://127.0.0.1:7101/v1",
-                "write http://host:port without a path, a query or a user",
+                "expected http://HOST:PORT with no path, query or user name",
             ),
             (
                 "http://me@127.0.0.1:7101",
-                "write http://host:port without a path, a query or a user",
+                "expected http://HOST:PORT with no path, query or user name",
             ),
         ] {
             let error = text.parse::<NodeUrl>().unwrap_err();
 
             assert_eq!(
                 error.to_string(),
-                format!("{text:?} is not a node's address: {reason}")
+                format!("invalid node address {text:?}: {reason}")
             );
         }
     }

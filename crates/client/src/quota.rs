@@ -39,7 +39,7 @@ mod tests {
         };
 
         assert_eq!(rate("more than 100 values a second"), Some(100));
-        assert_eq!(rate("more than 100 requests a second"), None);
-        assert_eq!(rate("more than 100 connections at once"), None);
+        assert_eq!(rate("more than 100 requests per second"), None);
+        assert_eq!(rate("more than 100 concurrent connections"), None);
     }
 }

@@ -28,7 +28,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
     /// The file cannot be read or is larger than 1 MiB.
-    #[error("{} cannot be read", path.display())]
+    #[error("cannot read {}", path.display())]
     Unreadable {
         /// The path of the file.
         path: PathBuf,
@@ -36,7 +36,7 @@ pub enum TrustError {
         source: io::Error,
     },
     /// The file contains no certificate, or contains an invalid one.
-    #[error("{} holds no certificate: name a file with BEGIN CERTIFICATE in it", path.display())]
+    #[error("{} contains no valid PEM certificate: expected a block that starts with BEGIN CERTIFICATE", path.display())]
     NoCertificate {
         /// The path of the file.
         path: PathBuf,
@@ -46,7 +46,7 @@ pub enum TrustError {
 /// Returns the shared crypto provider.
 #[expect(
     deprecated,
-    reason = "what the library would rather have needs more than a C compiler to be built"
+    reason = "the recommended provider needs more than a C compiler to build"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
@@ -64,7 +64,7 @@ pub fn read_bounded(mut file: File) -> io::Result<Vec<u8>> {
     if file.read(&mut [0])? != 0 {
         return Err(io::Error::new(
             io::ErrorKind::FileTooLarge,
-            format!("it has more than {FILE_BYTES_MAX} bytes"),
+            format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes"),
         ));
     }
     Ok(bytes)

@@ -19,7 +19,7 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The hint included in a rejection.
 pub const CROSS_SITE_HINT: &str =
-    "if you trust the page, start the server with --allowed-origin and the page's origin";
+    "if you trust the page, start the server with --allowed-origin set to the page's origin";
 
 /// The origin of a web page, normalized as browsers send it: lower case and without the default
 /// port.
@@ -33,7 +33,8 @@ pub struct WebOrigin {
 /// The error for a string that is not a valid origin.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not an origin: write http:// or https://, a host and an optional port, for example https://ids.example.com"
+    "invalid origin {0:?}: expected http:// or https://, a host and an optional port, for example \
+     https://ids.example.com"
 )]
 pub struct WebOriginError(String);
 
@@ -41,7 +42,7 @@ pub struct WebOriginError(String);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CrossSite {
     /// A page of another origin sent it.
-    #[error("a web page of another origin sent this request")]
+    #[error("cross-origin browser requests are not allowed")]
     Origin,
     /// Its `Host` header has a name that the server is not configured with.
     #[error("a browser sent this request to {0:?}, which is not a configured host name")]

@@ -84,7 +84,7 @@ async fn refresh_members(client: Client) {
     loop {
         // On failure, keep the known addresses.
         if let Err(error) = client.learn_members().await {
-            tracing::debug!(target: crate::LOG_TARGET, %error, "members were not learned");
+            tracing::debug!(target: crate::LOG_TARGET, %error, "cannot refresh the member list");
         }
         ticks.tick().await;
         client.shared().check.repeat_if_provisional();

@@ -13,12 +13,13 @@ pub enum NextError {
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The handle is closed.
-    #[error("this handle is closed: ask its client for another")]
+    #[error("the sequence handle is closed: open a new one from the client")]
     Closed,
     /// This process is a forked child and could not start its own background thread. The next call
     /// tries again.
     #[error(
-        "this process was forked from process {parent} and cannot start its own thread to lease ranges: check its limits on threads and open files"
+        "cannot start the refill thread after a fork from process {parent}: check the limits on \
+         threads and open files"
     )]
     Forked {
         /// The id of the process that opened the handle.
@@ -34,7 +35,8 @@ pub enum OpenError {
     Name(#[from] NameError),
     /// The range of sizes is empty or includes 0.
     #[error(
-        "ranges of {smallest} to {largest} values are none: the smallest has at least 1, the largest no less"
+        "invalid range size {smallest} to {largest}: the minimum must be at least 1 and no \
+         greater than the maximum"
     )]
     Sizes {
         /// The given lower limit.
@@ -46,7 +48,7 @@ pub enum OpenError {
     #[error(transparent)]
     Build(#[from] BuildError),
     /// The background thread could not be started.
-    #[error("the thread that fetches ranges cannot be started")]
+    #[error("cannot start the refill thread")]
     Thread {
         /// The underlying I/O error.
         source: io::Error,

@@ -43,7 +43,7 @@ pub(super) fn record_lease(sequence: &SequenceName, count: u32, elapsed: Duratio
 
 /// Records a lease that failed after all its retries.
 pub(super) fn record_failure(sequence: &SequenceName, error: &ClientError) {
-    tracing::debug!(target: crate::LOG_TARGET, %sequence, %error, "no range was leased");
+    tracing::debug!(target: crate::LOG_TARGET, %sequence, %error, "range lease failed");
     facade::count("highwater_client_leases_failed_total", sequence, 1);
 }
 

@@ -108,7 +108,7 @@ async fn shared_handle_gives_each_caller_unique_increasing_ids() {
     }
 
     assert_eq!(all.len(), 8 * 5_000);
-    assert_eq!(all.last(), Some(&(8 * 5_000)), "none was left out");
+    assert_eq!(all.last(), Some(&(8 * 5_000)), "no id may be skipped");
 }
 
 #[tokio::test]
@@ -145,12 +145,12 @@ async fn empty_handle_reports_outage_and_recovers() {
     cluster.set_fault(FakeFault::Unreachable);
 
     let NextError::Client(error) = photos.next_id().await.unwrap_err() else {
-        panic!("not the cluster's")
+        panic!("expected a client error")
     };
 
     assert_eq!(error.outcome(), ProblemOutcome::NotApplied);
     assert!(
-        error.to_string().starts_with("no node served this"),
+        error.to_string().starts_with("the request failed after"),
         "{error}"
     );
     cluster.set_fault(FakeFault::None);
@@ -169,7 +169,11 @@ async fn lost_response_wastes_no_ids() {
 
     let id = waiting.join_next().await.unwrap().unwrap();
     assert_eq!(id.unwrap(), 1);
-    assert_eq!(cluster.leases(), 1, "it was asked for again under its key");
+    assert_eq!(
+        cluster.leases(),
+        1,
+        "the retry must reuse the idempotency key"
+    );
 }
 
 #[tokio::test]
@@ -179,7 +183,7 @@ async fn rejection_is_reported_and_next_call_retries() {
 
     let refused = albums.next_id().await.unwrap_err();
 
-    assert_eq!(refused.to_string(), "there is no sequence albums");
+    assert_eq!(refused.to_string(), "sequence albums does not exist");
     let name = "albums".parse().unwrap();
     let created = client.create_sequence(&name, &CreateBody::default()).await;
     created.unwrap();
@@ -198,7 +202,7 @@ async fn handle_uses_sequence_up_to_its_last_id() {
 
     let NextError::Client(ClientError::Refused { problem }) = photos.next_id().await.unwrap_err()
     else {
-        panic!("not refused")
+        panic!("expected a rejection")
     };
     assert_eq!(problem.code, "exhausted");
     assert_eq!(cluster.leases(), 1);
@@ -328,7 +332,10 @@ async fn waiter_that_drains_the_buffer_requests_a_refill() {
 
     assert_eq!(supply.wait(10).await.unwrap(), ten);
 
-    assert!(!supply.claim_refill_for_test(), "nobody was asked");
+    assert!(
+        !supply.claim_refill_for_test(),
+        "no refill may be requested"
+    );
 }
 
 #[tokio::test]
@@ -341,7 +348,7 @@ async fn huge_count_fails_as_exhausted_without_allocating() {
 
     let refused = photos.next_ids(u32::MAX).await.unwrap_err();
 
-    assert!(refused.to_string().contains("values left"), "{refused}");
+    assert!(refused.to_string().contains("is exhausted"), "{refused}");
 }
 
 #[tokio::test]
@@ -375,7 +382,7 @@ async fn waiter_times_out_while_a_lease_is_in_flight() {
 
     let output = output.unwrap_err().to_string();
     assert!(
-        output.contains("in-memory gave no answer in time"),
+        output.contains("in-memory did not respond in time"),
         "{output}"
     );
 }
@@ -489,10 +496,16 @@ async fn cancelled_advance_drops_the_buffer() {
 async fn invalid_sizes_and_names_are_rejected() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(5)).await;
 
-    #[expect(clippy::reversed_empty_ranges, reason = "that is what is refused")]
+    #[expect(
+        clippy::reversed_empty_ranges,
+        reason = "the test passes an invalid range on purpose"
+    )]
     for sizes in [0..=5, 3..=2] {
         let refused = client.sequence_sized("photos", sizes).unwrap_err();
-        assert!(refused.to_string().starts_with("ranges of "), "{refused}");
+        assert!(
+            refused.to_string().starts_with("invalid range size "),
+            "{refused}"
+        );
     }
     assert!(client.sequence("a/b").is_err());
     assert_eq!(
@@ -518,7 +531,7 @@ async fn background_thread_exits_with_the_last_handle() {
 
     drop(photos);
 
-    wait_until("the thread ends", || threads() == before).await;
+    wait_until("the thread exits", || threads() == before).await;
 }
 
 #[test]

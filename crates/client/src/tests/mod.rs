@@ -324,7 +324,7 @@ async fn attempt_budget_doubles_with_each_node() {
     assert_eq!(
         given,
         [800, 1_750, 3_750],
-        "a second, two, four, less the margin"
+        "the budgets are 1, 2 and 4 s, minus the margin"
     );
 }
 
@@ -506,7 +506,7 @@ async fn malformed_success_is_unknown_without_retry() {
 
         let leased = lease(&client_for(&[&stub, &other])).await;
 
-        let error = leased.expect_err("another answer would be no better");
+        let error = leased.expect_err("a rejection must not be retried");
         assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
         assert_eq!(error.outcome(), ProblemOutcome::Unknown);
         assert_eq!((stub.requests().len(), other.requests().len()), (1, 0));
@@ -535,7 +535,7 @@ async fn rejection_after_lost_response_is_unknown() {
     assert!(
         error
             .to_string()
-            .ends_with("; send it again, which is safe")
+            .ends_with("; retry the request, which is safe to send twice")
     );
 }
 
@@ -556,12 +556,13 @@ async fn unanswered_lease_is_unknown_at_the_deadline() {
     assert_eq!(error.outcome(), ProblemOutcome::Unknown);
     let text = error.to_string();
     assert!(
-        text.starts_with("the outcome is unknown, the request may have been applied: http://"),
+        text.starts_with("the outcome is unknown: the request may have been applied: http://"),
         "{text}"
     );
     assert!(
         text.ends_with(
-            " gave no answer in time; lease again, which gives other values and leaves at the worst a gap"
+            " did not respond in time; retry the lease; if the first one was applied, its ids \
+             become a gap"
         ),
         "{text}"
     );
@@ -575,10 +576,7 @@ async fn rejection_is_returned_with_its_problem_without_retry() {
     let error = lease(&client_for(&[&stub])).await.unwrap_err();
 
     assert_eq!(error.to_string(), "the detail of unknown_sequence");
-    assert_eq!(
-        error.what(),
-        "the cluster refused this, nothing was changed"
-    );
+    assert_eq!(error.what(), "the cluster rejected the request");
     assert_eq!(error.why(), "the detail of unknown_sequence");
     assert_eq!(error.way_out(), error.problem().unwrap().hint);
     assert_eq!(error.problem().unwrap().code, "unknown_sequence");
@@ -604,9 +602,9 @@ async fn refused_connection_is_reported_as_unavailable() {
     assert_eq!(
         error.to_string(),
         format!(
-            "no node served this within 1s ({attempts} attempts), nothing was changed: http://{address} could not \
-             be reached (Connection refused (os error 111)); check that a majority of the nodes runs and that the \
-             addresses are right"
+            "the request failed after {attempts} attempts in 1s and was not applied: \
+             http://{address} is unreachable: connection refused; no node is listening at this \
+             address: start one, or correct the address"
         )
     );
 }
@@ -753,12 +751,15 @@ fn builder_rejects_invalid_node_count_and_deadline() {
 
     assert_eq!(
         none.to_string(),
-        "no node is named: give at least one address, for example http://127.0.0.1:7101"
+        "no node address was given: pass at least one, for example http://127.0.0.1:7101"
     );
-    assert_eq!(many.to_string(), "65 nodes are too many: name at most 64");
+    assert_eq!(
+        many.to_string(),
+        "too many node addresses: got 65, the limit is 64"
+    );
     assert_eq!(
         long.to_string(),
-        "a deadline of 61s is out of bounds: use 50ms to 60s"
+        "timeout 61s is out of range: use 50ms to 60s"
     );
 }
 
@@ -919,7 +920,7 @@ async fn stalled_backup_times_out() {
 
     assert_eq!(begun.elapsed().as_secs(), 30);
     let text = error.to_string();
-    assert!(text.contains("gave no answer in time"), "{text}");
+    assert!(text.contains("did not respond in time"), "{text}");
 }
 
 #[tokio::test]
@@ -936,7 +937,10 @@ async fn truncated_backup_reports_lost_connection() {
     };
 
     assert_eq!(pieces, ["{"]);
-    assert!(error.to_string().contains("lost the connection"), "{error}");
+    assert!(
+        error.to_string().contains("closed the connection"),
+        "{error}"
+    );
 }
 
 /// The node responds only after the whole burst has arrived, so each call opens its own connection.
@@ -954,7 +958,7 @@ async fn idle_connections_are_limited_after_a_burst() {
             streams.push(stream);
         }
         let Reply::Http { body, .. } = granted() else {
-            panic!("an answer")
+            panic!("expected an HTTP reply")
         };
         let answer = format!(
             "HTTP/1.1 201 X\r\ncontent-length: {}\r\n\r\n{body}",
@@ -986,5 +990,5 @@ async fn idle_connections_are_limited_after_a_burst() {
         }
     };
     let within = tokio::time::timeout(Duration::from_secs(4), closed).await;
-    within.expect("more connections are kept than the bound");
+    within.expect("the pool exceeds its limit of idle connections");
 }

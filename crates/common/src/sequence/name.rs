@@ -119,18 +119,22 @@ impl fmt::Debug for SequenceName {
 pub enum NameError {
     /// The string is empty.
     #[error(
-        "a sequence name is empty: use 1 to {NAME_LENGTH_MAX} letters, digits, '.', '_', ':' or '-'"
+        "the sequence name is empty: use 1 to {NAME_LENGTH_MAX} letters, digits, '.', '_', ':' or \
+         '-'"
     )]
     Empty,
     /// The string is longer than [`NAME_LENGTH_MAX`] bytes.
-    #[error("a sequence name of {length} bytes is too long: use at most {NAME_LENGTH_MAX}")]
+    #[error(
+        "the sequence name is too long: it has {length} bytes, and the limit is {NAME_LENGTH_MAX}"
+    )]
     TooLong {
         /// The string's length in bytes.
         length: usize,
     },
     /// The string contains a character that is not allowed at its position.
     #[error(
-        "a sequence name has {found:?} at byte {at}: use letters and digits, and after the first also '.', '_', ':' and '-'"
+        "invalid character {found:?} at byte {at} of the sequence name: start with a letter or \
+         digit, then use letters, digits, '.', '_', ':' or '-'"
     )]
     Character {
         /// The first invalid character.
@@ -228,7 +232,8 @@ mod tests {
         }
         assert_eq!(
             "a/b".parse::<SequenceName>().unwrap_err().to_string(),
-            "a sequence name has '/' at byte 1: use letters and digits, and after the first also '.', '_', ':' and '-'"
+            "invalid character '/' at byte 1 of the sequence name: start with a letter or digit, \
+             then use letters, digits, '.', '_', ':' or '-'"
         );
     }
 

@@ -27,10 +27,10 @@ impl RangeCount {
     #[must_use]
     #[expect(
         clippy::expect_used,
-        reason = "only for constants, where it fails the build"
+        reason = "used only in constants, so a panic fails the build"
     )]
     pub const fn constant(count: u32) -> Self {
-        Self(NonZeroU32::new(count).expect("a range has at least one value"))
+        Self(NonZeroU32::new(count).expect("a range must contain at least one id"))
     }
 }
 
@@ -145,13 +145,13 @@ impl fmt::Display for Range {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     /// The count is 0 or above 2^32 − 1.
-    #[error("{count} is not a count: lease 1 to {max} values at once", max = u32::MAX)]
+    #[error("invalid count {count}: expected an integer from 1 to {max}", max = u32::MAX)]
     Count {
         /// The requested count.
         count: u64,
     },
     /// `last` cannot be reached from `first` in steps of `increment`.
-    #[error("{first}..={last} is not a range in steps of {increment}")]
+    #[error("{first}..={last} is not a valid range with increment {increment}")]
     Bounds {
         /// The given lower bound.
         first: u64,
@@ -204,7 +204,7 @@ mod tests {
         }
         assert_eq!(
             RangeError::Count { count: 0 }.to_string(),
-            "0 is not a count: lease 1 to 4294967295 values at once"
+            "invalid count 0: expected an integer from 1 to 4294967295"
         );
     }
 

@@ -162,10 +162,10 @@ pub enum IdForm {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
     /// The increment is 0, which would grant the same value repeatedly.
-    #[error("increment is 0: use 1 or more")]
+    #[error("increment must be at least 1")]
     Increment,
     /// `max_value` is below `start`.
-    #[error("max_value {max_value} is below start {start}: no value could be granted")]
+    #[error("max_value {max_value} is below start {start}, so the sequence would have no ids")]
     Empty {
         /// The requested first value.
         start: u64,
@@ -263,7 +263,7 @@ mod tests {
                 max_value: 8
             }
             .to_string(),
-            "max_value 8 is below start 9: no value could be granted"
+            "max_value 8 is below start 9, so the sequence would have no ids"
         );
     }
 

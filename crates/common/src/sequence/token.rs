@@ -79,8 +79,8 @@ impl fmt::Display for TokenName {
 /// The error for a string that is not a valid token name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is no name of a token: use 1 to {TOKEN_NAME_LENGTH_MAX} letters, digits, '.', '_' or '-', and begin with a letter \
-     or digit"
+    "invalid token name {text:?}: use 1 to {TOKEN_NAME_LENGTH_MAX} letters, digits, '.', '_' or \
+     '-', starting with a letter or digit"
 )]
 pub struct TokenNameError {
     text: String,
@@ -176,13 +176,13 @@ impl fmt::Display for Scope {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScopeError {
     /// The string is not one of the known forms.
-    #[error("{text:?} is no scope: use read, lease:NAME, lease:PREFIX* or admin")]
+    #[error("invalid scope {text:?}: expected read, lease:NAME, lease:PREFIX* or admin")]
     Unknown {
         /// The rejected string.
         text: String,
     },
     /// The sequence name or prefix is invalid.
-    #[error("a scope names no sequence, because {0}")]
+    #[error("invalid lease scope: {0}")]
     Name(#[from] NameError),
 }
 
@@ -252,7 +252,8 @@ impl fmt::Display for Scopes {
 /// The error for an empty list of scopes, or one that is too long.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{found} scopes are not 1 to {SCOPES_MAX}: use a prefix, such as lease:photos*, or several tokens"
+    "a token needs 1 to {SCOPES_MAX} scopes, got {found}: a prefix such as lease:photos* covers \
+     many sequences"
 )]
 pub struct ScopesError {
     found: usize,
@@ -290,16 +291,17 @@ mod tests {
         for (text, error) in [
             (
                 "write",
-                "\"write\" is no scope: use read, lease:NAME, lease:PREFIX* or admin",
+                "invalid scope \"write\": expected read, lease:NAME, lease:PREFIX* or admin",
             ),
             (
                 "lease:a/b",
-                "a scope names no sequence, because a sequence name has '/' at byte 1: use letters and digits, and after the first \
-                 also '.', '_', ':' and '-'",
+                "invalid lease scope: invalid character '/' at byte 1 of the sequence name: start \
+                 with a letter or digit, then use letters, digits, '.', '_', ':' or '-'",
             ),
             (
                 "lease:",
-                "a scope names no sequence, because a sequence name is empty: use 1 to 128 letters, digits, '.', '_', ':' or '-'",
+                "invalid lease scope: the sequence name is empty: use 1 to 128 letters, digits, \
+                 '.', '_', ':' or '-'",
             ),
         ] {
             assert_eq!(text.parse::<Scope>().unwrap_err().to_string(), error);
@@ -351,7 +353,8 @@ mod tests {
             assert_eq!(
                 error.to_string(),
                 format!(
-                    "{length} scopes are not 1 to 16: use a prefix, such as lease:photos*, or several tokens"
+                    "a token needs 1 to 16 scopes, got {length}: a prefix such as lease:photos* \
+                     covers many sequences"
                 )
             );
         }
@@ -375,10 +378,7 @@ mod tests {
             &format!("{longest}a"),
         ] {
             let error = text.parse::<TokenName>().unwrap_err();
-            assert!(
-                error.to_string().contains("is no name of a token"),
-                "{text}"
-            );
+            assert!(error.to_string().contains("invalid token name"), "{text}");
         }
     }
 }

@@ -39,7 +39,7 @@ pub(super) struct Quota {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum QuotaError {
     /// The request rate is exceeded.
-    #[error("more than {limit} requests a second")]
+    #[error("rate limit exceeded: more than {limit} requests per second")]
     Requests {
         /// Requests per second.
         limit: NonZeroU32,
@@ -47,7 +47,7 @@ pub(crate) enum QuotaError {
         wait: Duration,
     },
     /// The rate of leased values is exceeded.
-    #[error("more than {limit} values a second")]
+    #[error("rate limit exceeded: more than {limit} ids per second")]
     Ids {
         /// Values per second.
         limit: NonZeroU64,
@@ -55,7 +55,7 @@ pub(crate) enum QuotaError {
         wait: Duration,
     },
     /// The lease is too large ever to be served.
-    #[error("a lease of {requested} values is too large here: lease at most {limit} at once")]
+    #[error("a lease of {requested} ids exceeds the quota: lease at most {limit} per request")]
     Lease {
         /// The number of values requested.
         requested: u64,
@@ -63,10 +63,10 @@ pub(crate) enum QuotaError {
         limit: u64,
     },
     /// The token has exhausted its share of the idempotency keys.
-    #[error("the token has used up its share of the recent idempotency keys")]
+    #[error("the token has exhausted its share of the stored idempotency keys")]
     Keys,
     /// The connection limit is reached.
-    #[error("more than {limit} connections at once")]
+    #[error("connection limit exceeded: more than {limit} concurrent connections")]
     Connections {
         /// Maximum concurrent connections.
         limit: NonZeroU32,
@@ -328,12 +328,15 @@ mod tests {
             .charge_request()
             .and_then(|()| quota.charge_request())
             .unwrap_err();
-        assert_eq!(refused.to_string(), "more than 4 requests a second");
+        assert_eq!(
+            refused.to_string(),
+            "rate limit exceeded: more than 4 requests per second"
+        );
         tokio::time::advance(refused.wait().unwrap()).await;
         assert_eq!(
             quota.charge_request(),
             Ok(()),
-            "it was told how long to wait"
+            "a rate limit error must include a delay"
         );
     }
 
@@ -352,7 +355,7 @@ mod tests {
         let too_large = lease(&[6_000, 1]).unwrap_err();
         assert_eq!(
             too_large.to_string(),
-            "a lease of 6001 values is too large here: lease at most 6000 at once"
+            "a lease of 6001 ids exceeds the quota: lease at most 6000 per request"
         );
         assert_eq!(too_large.wait(), None);
     }
@@ -391,7 +394,10 @@ mod tests {
 
         let refused = quota.connect().unwrap_err();
 
-        assert_eq!(refused.to_string(), "more than 2 connections at once");
+        assert_eq!(
+            refused.to_string(),
+            "connection limit exceeded: more than 2 concurrent connections"
+        );
         drop(permits);
         assert!(quota.connect().is_ok());
     }

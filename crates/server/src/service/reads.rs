@@ -31,7 +31,7 @@ impl TryFrom<String> for Consistency {
         match &*text {
             "linearizable" => Ok(Self::Linearizable),
             "local" => Ok(Self::Local),
-            _ => Err(format!("{text:?} is not linearizable or local")),
+            _ => Err(format!("expected linearizable or local, got {text:?}")),
         }
     }
 }
@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(parse("linearizable"), Ok(Consistency::Linearizable));
         assert_eq!(
             parse("Local").unwrap_err(),
-            "\"Local\" is not linearizable or local"
+            "expected linearizable or local, got \"Local\""
         );
     }
 }

@@ -26,7 +26,7 @@ impl TryFrom<String> for DryRun {
         match &*text {
             "true" => Ok(Self::Yes),
             "false" => Ok(Self::No),
-            _ => Err(format!("{text:?} is not true or false")),
+            _ => Err(format!("expected true or false, got {text:?}")),
         }
     }
 }

@@ -144,7 +144,7 @@ impl ServiceHandle {
             let node = Caller::unrestricted();
             let context = RequestContext::new(&node, until);
             if let Err(error) = service.submit(note, context).await {
-                tracing::debug!(%error, "uses of tokens were not noted");
+                tracing::debug!(%error, "cannot record token usage");
             }
         }
     }

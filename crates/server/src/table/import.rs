@@ -70,7 +70,7 @@ impl From<ImportParts> for Vec<ImportPart> {
 
 /// The error for an import with no sequences or too many.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{found} sequences are not 1 to {IMPORT_PARTS_MAX}")]
+#[error("an import must list 1 to {IMPORT_PARTS_MAX} sequences, got {found}")]
 pub(crate) struct ImportPartsError {
     found: usize,
 }
@@ -273,7 +273,10 @@ mod tests {
             assert_eq!(parts.is_ok(), fits, "{length}");
         }
         let error = ImportParts::try_from(Vec::new()).unwrap_err();
-        assert_eq!(error.to_string(), "0 sequences are not 1 to 128");
+        assert_eq!(
+            error.to_string(),
+            "an import must list 1 to 128 sequences, got 0"
+        );
     }
 
     #[test]

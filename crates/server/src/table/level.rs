@@ -97,8 +97,8 @@ impl fmt::Display for FeatureLevel {
 /// The error for a cluster whose feature level is higher than this node supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster is at feature level {found}, and this node knows levels up to {known}: start the version that the other nodes \
-     run, without --feature-level-max"
+    "the cluster is at feature level {found}, but this node supports only levels up to {known}: \
+     run the same version as the other nodes, without --feature-level-max"
 )]
 pub struct UnsupportedLevel {
     /// The cluster's level.

@@ -88,7 +88,7 @@ impl<P: Clone> From<Parts<P>> for Vec<P> {
 
 /// The error for a command with no leases or too many.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{found} leases are not 1 to {GRANT_PARTS_MAX}")]
+#[error("a request must list 1 to {GRANT_PARTS_MAX} leases, got {found}")]
 pub(crate) struct GrantPartsError {
     found: usize,
 }

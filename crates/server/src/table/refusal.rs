@@ -12,13 +12,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
     /// The sequence was never created. A typo must not start a second id space.
-    #[error("no such sequence: create it first")]
+    #[error("the sequence does not exist")]
     UnknownSequence,
     /// The sequence exists with different settings.
-    #[error("the sequence exists with other settings")]
+    #[error("the sequence already exists with different settings")]
     SequenceExists,
     /// The count exceeds the sequence's `max_lease`.
-    #[error("a lease of {requested} values is too large: lease at most {limit} at once")]
+    #[error(
+        "a lease of {requested} ids exceeds the sequence's max_lease: lease at most {limit} per \
+         request"
+    )]
     LeaseTooLarge {
         /// The requested count.
         requested: RangeCount,
@@ -26,7 +29,7 @@ pub(crate) enum Refusal {
         limit: RangeCount,
     },
     /// The requested range does not fit entirely at or below `max_value`.
-    #[error("{requested} values do not fit: {left} are left up to max_value")]
+    #[error("the sequence is exhausted: {requested} requested, {left} remaining up to max_value")]
     Exhausted {
         /// The requested count.
         requested: RangeCount,
@@ -42,10 +45,13 @@ pub(crate) enum Refusal {
         max_value: u64,
     },
     /// The sequence is retired. It keeps its mark and grants nothing.
-    #[error("the sequence is retired: create it again, and it continues above its mark")]
+    #[error("the sequence is retired")]
     Retired,
     /// `start` and `increment` cannot change, because they define the values of all grants.
-    #[error("{setting} is {fixed} for the sequence's whole life: it cannot become {requested}")]
+    #[error(
+        "cannot change {setting} from {fixed} to {requested}: it is fixed when the sequence is \
+         created"
+    )]
     ImmutableSetting {
         setting: FixedSetting,
         /// The current value.
@@ -55,7 +61,7 @@ pub(crate) enum Refusal {
     },
     /// The requested maximum is on the other side of 2^53 − 1, which would change the JSON type of
     /// the ids.
-    #[error("max_value cannot become {max_value}: {}", id_form_advice(*id_form))]
+    #[error("cannot change max_value to {max_value}: {}", id_form_advice(*id_form))]
     FormFixed {
         /// The requested maximum.
         max_value: u64,
@@ -71,7 +77,7 @@ pub(crate) enum Refusal {
         high: u64,
     },
     /// The requested maximum is below `start`, so no value could be granted.
-    #[error("max_value {max_value} is below start {start}: no value could be granted")]
+    #[error("max_value {max_value} is below start {start}, so the sequence would have no ids")]
     BelowStart {
         /// The requested maximum.
         max_value: u64,
@@ -79,14 +85,16 @@ pub(crate) enum Refusal {
         start: u64,
     },
     /// The table is full. Retired sequences count, because their marks are kept permanently.
-    #[error("the cluster holds {limit} sequences, retired ones among them: use one that is there")]
+    #[error("the cluster has reached its limit of {limit} sequences, including retired ones")]
     TooManySequences { limit: u64 },
     /// The idempotency key was used for a different request.
-    #[error("the request key was used for another request: use a new key for each")]
+    #[error("the idempotency key was already used for a different request")]
     KeyReused,
     /// The store of idempotency keys is full, and the oldest keys are too recent to evict: their
     /// requests may still be retried.
-    #[error("{limit} keyed grants of the last {seconds} s are kept already")]
+    #[error(
+        "the cluster has reached its limit of {limit} grants with idempotency keys in {seconds} s"
+    )]
     TooManyKeys {
         /// The maximum number of grants stored for keys.
         limit: u64,
@@ -94,31 +102,30 @@ pub(crate) enum Refusal {
         seconds: u64,
     },
     /// The cluster has the maximum number of nodes.
-    #[error("the cluster knows {limit} nodes, and no more fit: remove one that is not needed")]
+    #[error("the cluster has reached its limit of {limit} nodes")]
     TooManyNodes { limit: u64 },
     /// The range was taken from a window that has since closed.
-    #[error("the sequence was changed since the values were taken for this lease")]
+    #[error("the sequence changed while this lease was in progress")]
     WindowClosed,
     /// The presented token has been revoked.
     #[error("{UNAUTHENTICATED}")]
     Revoked,
     /// A different token has this name.
-    #[error("the token exists: rotate it to give it another secret, or use another name")]
+    #[error("a token with this name already exists")]
     TokenExists,
     /// The secret belongs to another token, or is this token's previous secret.
-    #[error("the secret is known already: make a new one for each token and rotation")]
+    #[error("this secret is already in use: generate a new one for each token and each rotation")]
     TokenReused,
     /// No token has this name.
-    #[error("no such token")]
+    #[error("the token does not exist")]
     UnknownToken,
     /// The cluster has the maximum number of tokens.
-    #[error(
-        "the cluster holds {limit} tokens, expired ones among them: revoke one that is not needed"
-    )]
+    #[error("the cluster has reached its limit of {limit} tokens, including expired ones")]
     TooManyTokens { limit: u64 },
     /// A restore would exhaust a new sequence.
     #[error(
-        "the cluster was restored, and this sequence may have granted ids up to {high}: none are left below max_value {max_value}"
+        "this sequence may have granted ids up to {high} before the cluster was restored, so none \
+         remain up to max_value {max_value}"
     )]
     RestoreExhausts {
         /// The mark that the sequence would get.
@@ -142,7 +149,7 @@ pub(crate) enum Refusal {
 
 /// The message for every authentication failure. It does not give the reason, which would help an
 /// attacker who guesses tokens.
-pub(crate) const UNAUTHENTICATED: &str = "this needs a token, and none that is valid now was shown";
+pub(crate) const UNAUTHENTICATED: &str = "the token is unknown, expired or revoked";
 
 /// A setting that cannot be altered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,7 +171,11 @@ impl fmt::Display for FixedSetting {
 
 fn id_form_advice(id_form: IdForm) -> &'static str {
     match id_form {
-        IdForm::Number => "the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below",
-        IdForm::Text => "the sequence's ids are JSON strings, so stay above 2^53 - 1",
+        IdForm::Number => {
+            "the sequence's ids are JSON numbers, so max_value must stay at or below 2^53 - 1"
+        }
+        IdForm::Text => {
+            "the sequence's ids are JSON strings, so max_value must stay above 2^53 - 1"
+        }
     }
 }

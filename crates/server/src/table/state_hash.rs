@@ -441,7 +441,7 @@ mod tests {
             let same = known.insert(table.state_hash().to_string(), table);
             assert_eq!(
                 same, None,
-                "I8: one hash for two tables, of which one is {table:?}"
+                "I8: two different tables have the same hash; one is {table:?}"
             );
         }
     }

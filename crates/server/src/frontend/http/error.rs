@@ -22,35 +22,39 @@ const DETAIL_CHARS_MAX: usize = 500;
 /// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ApiError {
-    #[error("there is nothing at this path")]
+    #[error("no endpoint exists at this path")]
     UnknownPath,
-    #[error("the path has no such method")]
+    #[error("this endpoint does not support the request's method")]
     MethodNotAllowed,
-    #[error("this node is reached over TLS only")]
+    #[error("this port requires TLS, but the request used plain HTTP")]
     TlsRequired,
     #[error(transparent)]
     InvalidName(NameError),
-    #[error("a sequence name is not UTF-8: use letters, digits, '.', '_', ':' or '-'")]
+    #[error("the sequence name is not valid UTF-8")]
     NameEncoding,
-    #[error("the request has {count} Host headers: HTTP/1.1 has exactly one")]
+    #[error("the request has {count} Host headers, but HTTP/1.1 requires exactly one")]
     Hosts { count: usize },
-    #[error("count {} is not 1 to {max}", quoted_count(count), max = u32::MAX)]
+    #[error("invalid count {}: expected an integer from 1 to {max}", quoted_count(count), max = u32::MAX)]
     InvalidCount { count: String },
-    #[error("the count is given twice, in the query and in the body")]
+    #[error("the count appears in both the query and the body")]
     CountTwice,
     #[error(
-        "a request key is one Idempotency-Key header of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"
+        "invalid idempotency key: expected one Idempotency-Key header of 1 to \
+         {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"
     )]
     InvalidKey,
-    #[error("this request takes no Idempotency-Key: repeated, it changes nothing more anyway")]
+    #[error(
+        "this endpoint does not accept an Idempotency-Key header, because it is already safe to \
+         retry"
+    )]
     NoKey,
-    #[error("the query is not understood: {reason}")]
+    #[error("invalid query: {reason}")]
     InvalidQuery { reason: String },
-    #[error("the body is not understood: {reason}")]
+    #[error("invalid request body: {reason}")]
     InvalidBody { reason: String },
-    #[error("the body is not understood: {reason}")]
+    #[error("invalid request body: {reason}")]
     NoCount { reason: String },
-    #[error("the body has an {reason}")]
+    #[error("invalid request body: {reason}")]
     UnknownField { reason: String },
     #[error(transparent)]
     InvalidSettings(SettingsError),
@@ -58,29 +62,35 @@ pub(crate) enum ApiError {
     InvalidLeases(GrantPartsError),
     #[error(transparent)]
     InvalidImport(ImportPartsError),
-    #[error("no setting is named: name max_value, column, cache or max_lease")]
+    #[error("no setting to change: set max_value, column, cache or max_lease")]
     NothingToAlter,
-    #[error("{field} is out of bounds: {limit}")]
+    #[error("{field} is out of range: expected {limit}")]
     OutOfBounds {
         field: &'static str,
         limit: &'static str,
     },
     #[error(transparent)]
     ColumnOverflow(ColumnOverflow),
-    #[error("the body is not read: {reason}")]
+    #[error("unsupported request body: {reason}")]
     UnsupportedMediaType { reason: String },
-    #[error("the body has more than {limit} bytes")]
+    #[error("the request body exceeds the limit of {limit} bytes")]
     BodyTooLarge { limit: usize },
-    #[error("large bodies of {BODIES_BYTES_MAX} bytes are on their way to this node already")]
+    #[error(
+        "this node has reached its limit of {BODIES_BYTES_MAX} bytes of large request bodies in \
+         flight"
+    )]
     BodiesFull,
-    #[error("large answers of {RESPONSES_BYTES_MAX} bytes are on their way from this node already")]
+    #[error(
+        "this node has reached its limit of {RESPONSES_BYTES_MAX} bytes of large responses in \
+         flight"
+    )]
     ResponsesFull,
-    #[error("{max} {what} are being sent by this node already")]
+    #[error("this node has reached its limit of {max} concurrent {what}")]
     StreamsFull { max: usize, what: &'static str },
     /// An invalid element in a list of leases or sequences.
     #[error("at position {position}: {error}")]
     At { position: u32, error: Box<Self> },
-    #[error("{text:?} is no node id: it is a whole number")]
+    #[error("invalid node id {text:?}: expected an integer")]
     InvalidNodeId { text: String },
     #[error(transparent)]
     InvalidTokenName(TokenNameError),
@@ -146,31 +156,30 @@ impl ApiError {
         match self {
             Self::UnknownPath => kind(
                 ProblemCode::UnknownPath,
-                "sequences are at /v1/sequences/NAME",
+                "GET /openapi.json lists the endpoints; sequences are at /v1/sequences/NAME",
             ),
             Self::MethodNotAllowed => kind(
                 ProblemCode::MethodNotAllowed,
-                "the Allow header names the path's methods",
+                "use one of the methods in the Allow response header",
             ),
-            Self::TlsRequired => kind(
-                ProblemCode::TlsRequired,
-                "write https:// in the node's address",
-            ),
-            Self::Hosts { .. } => kind(ProblemCode::InvalidRequest, "send one Host header"),
+            Self::TlsRequired => kind(ProblemCode::TlsRequired, "use https:// in the URL"),
+            Self::Hosts { .. } => kind(ProblemCode::InvalidRequest, "send exactly one Host header"),
             Self::InvalidName(_) | Self::NameEncoding => kind(
                 ProblemCode::InvalidName,
-                "rename the sequence: it starts with a letter or digit and has at most 128 characters",
+                "use 1 to 128 letters, digits, '.', '_', ':' or '-', starting with a letter or \
+                 digit",
             ),
             Self::InvalidCount { .. } | Self::NoCount { .. } | Self::CountTwice => kind(
                 ProblemCode::InvalidCount,
-                "give the count once, as ?count=N or {\"count\":N}",
+                "pass the count once, as ?count=N or {\"count\":N}",
             ),
-            Self::InvalidKey | Self::NoKey => {
-                kind(ProblemCode::InvalidKey, "correct it, or leave it out")
-            }
+            Self::InvalidKey | Self::NoKey => kind(
+                ProblemCode::InvalidKey,
+                "correct or remove the Idempotency-Key header",
+            ),
             Self::InvalidQuery { .. } => kind(
                 ProblemCode::InvalidQuery,
-                "correct the query and send it again",
+                "GET /openapi.json describes the query parameters of each endpoint",
             ),
             Self::InvalidBody { .. }
             | Self::InvalidSettings(_)
@@ -180,24 +189,30 @@ impl ApiError {
             | Self::ColumnOverflow(_)
             | Self::OutOfBounds { .. } => kind(
                 ProblemCode::InvalidBody,
-                "correct the body and send it again",
+                "GET /openapi.json describes the request body of each endpoint",
             ),
             Self::UnknownField { .. } => kind(
                 ProblemCode::UnknownField,
-                "remove or correct the field's name",
+                "correct the field name, or remove the field",
             ),
             Self::UnsupportedMediaType { .. } => kind(
                 ProblemCode::UnsupportedMediaType,
-                "send JSON as it is, with content type application/json",
+                "send uncompressed JSON with Content-Type: application/json",
             ),
-            Self::BodyTooLarge { .. } => kind(ProblemCode::BodyTooLarge, "send a smaller body"),
+            Self::BodyTooLarge { .. } => kind(
+                ProblemCode::BodyTooLarge,
+                "split the list across several requests",
+            ),
             Self::BodiesFull | Self::ResponsesFull | Self::StreamsFull { .. } => overloaded(),
             Self::At { error, .. } => error.kind(),
             Self::InvalidNodeId { .. } => kind(
                 ProblemCode::InvalidNodeId,
-                "GET /v1/cluster/members to see the members",
+                "GET /v1/cluster/members lists the members",
             ),
-            Self::InvalidTokenName(_) => kind(ProblemCode::InvalidTokenName, "correct the name"),
+            Self::InvalidTokenName(_) => kind(
+                ProblemCode::InvalidTokenName,
+                "use the token's name in the path, not its secret; GET /v1/tokens lists the names",
+            ),
             Self::CrossSite(_) => kind(ProblemCode::CrossSite, CROSS_SITE_HINT),
             Self::Service(error) => error.kind(),
         }

@@ -169,7 +169,7 @@ pub(crate) struct NoBody;
 
 impl<'de> Deserialize<'de> for NoBody {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-        Err(de::Error::custom("this request has no body"))
+        Err(de::Error::custom("this endpoint does not accept a body"))
     }
 }
 
@@ -205,7 +205,9 @@ impl TryFrom<String> for Timeout {
         parsed
             .filter(|timeout| TIMEOUT_MIN <= *timeout && *timeout <= TIMEOUT_MAX)
             .map(Self)
-            .ok_or_else(|| format!("{text:?} is not 10ms to 60s, such as 500ms or 5s"))
+            .ok_or_else(|| {
+                format!("expected a duration from 10ms to 60s, such as 500ms or 5s, got {text:?}")
+            })
     }
 }
 
@@ -227,7 +229,7 @@ fn check_media_type(headers: &HeaderMap) -> Result<(), ApiError> {
     let reject = |value: &HeaderValue, what| {
         let text = String::from_utf8_lossy(value.as_bytes());
         Err(ApiError::UnsupportedMediaType {
-            reason: format!("its {what} is {text:?}"),
+            reason: format!("the {what} is {text:?}"),
         })
     };
     let mut types = headers.get_all(CONTENT_TYPE).iter();
@@ -276,7 +278,7 @@ async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
             Err(ApiError::InvalidBody { reason })
         }
         Err(_elapsed) => Err(ApiError::InvalidBody {
-            reason: "the body did not arrive within 10 s".to_owned(),
+            reason: "the client did not send it within 10 s".to_owned(),
         }),
     }
 }
@@ -329,7 +331,7 @@ mod tests {
         let error = read.unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the body is not understood: the body did not arrive within 10 s"
+            "invalid request body: the client did not send it within 10 s"
         );
         assert_eq!(started.elapsed(), BODY_TIMEOUT);
     }
@@ -376,7 +378,7 @@ mod tests {
         ] {
             assert_eq!(
                 Timeout::try_from(text.to_owned()).unwrap_err(),
-                format!("{text:?} is not 10ms to 60s, such as 500ms or 5s")
+                format!("expected a duration from 10ms to 60s, such as 500ms or 5s, got {text:?}")
             );
         }
     }

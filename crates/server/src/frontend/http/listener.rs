@@ -228,7 +228,7 @@ mod tests {
         let mut rest = Vec::new();
         let ended = timeout(10 * HEAD_TIMEOUT, stream.read_to_end(&mut rest)).await;
         // The read fails if the server closed the connection with unread input.
-        drop(ended.expect("it should be closed by now"));
+        drop(ended.expect("the server must close the connection"));
         rest.len()
     }
 
@@ -289,7 +289,10 @@ mod tests {
         wait_on_a_paused_clock(WRITE_TIMEOUT * 2).await;
         let received = wait_for_close(&mut stream).await;
 
-        assert!(received < 64 * 1024 * 1024, "the answer came whole");
+        assert!(
+            received < 64 * 1024 * 1024,
+            "the response must be cut short"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -316,7 +319,10 @@ mod tests {
 
         client.write_u8(b'G').await.unwrap();
         stream.read_u8().await.unwrap();
-        assert!(send().now_or_never().is_some(), "this one came by itself");
+        assert!(
+            send().now_or_never().is_some(),
+            "a request that is not pipelined must not wait"
+        );
     }
 
     #[tokio::test]
@@ -369,7 +375,7 @@ mod tests {
         assert_eq!(
             send(&mut kept, REQUEST).await,
             "ok",
-            "it was answered before"
+            "an established connection must keep working"
         );
         assert_eq!(send(&mut normal, REQUEST).await, "ok");
         api.release.notify_one();
@@ -439,10 +445,7 @@ mod tests {
         assert!(is_served(&api, &connector).await);
         let response = send(&mut api.connect().await, REQUEST).await;
         assert!(response.contains("\"code\":\"tls_required\""), "{response}");
-        assert!(
-            response.contains("write https:// in the node's address"),
-            "{response}"
-        );
+        assert!(response.contains("use https:// in the URL"), "{response}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -214,23 +214,26 @@ mod tests {
         let busy = Arc::clone(&second).mark_busy();
 
         let fourth = connections.open().unwrap();
-        assert!(is_evicted(&third), "it never asked anything");
+        assert!(
+            is_evicted(&third),
+            "a connection that sent no request is evicted first"
+        );
         let fifth = connections.open().unwrap();
-        assert!(is_evicted(&fourth), "nor did this one");
+        assert!(
+            is_evicted(&fourth),
+            "the next unused connection is evicted too"
+        );
         assert!(!is_evicted(&first) && !is_evicted(&second));
 
         let fifth = Arc::new(fifth);
         let also_busy = Arc::clone(&fifth).mark_busy();
         let sixth = Arc::new(connections.open().unwrap());
-        assert!(
-            is_evicted(&first),
-            "it was answered, and asked nothing since"
-        );
+        assert!(is_evicted(&first), "an idle connection is evicted");
 
         let all_busy = Arc::clone(&sixth).mark_busy();
         assert!(
             connections.open().is_none(),
-            "all of them wait for an answer"
+            "connections with requests in flight are never evicted"
         );
         drop((busy, also_busy, all_busy));
         connections.open().unwrap();

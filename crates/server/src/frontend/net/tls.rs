@@ -61,14 +61,14 @@ impl TlsAcceptor {
         match cancellation.run_until_cancelled(opened).await {
             Some(Ok(opened)) => opened,
             Some(Err(_elapsed)) => Err(io::ErrorKind::TimedOut.into()),
-            None => Err(io::Error::other("too many others came after it")),
+            None => Err(io::Error::other("too many concurrent TLS handshakes")),
         }
     }
 
     async fn handshake(&self, mut stream: TrackedStream) -> io::Result<Stream> {
         if stream.first_byte().await? != TLS_HANDSHAKE {
             reject_plaintext(&mut stream, &(self.plaintext_rejection)()).await?;
-            return Err(io::Error::other("it does not speak TLS"));
+            return Err(io::Error::other("the client does not use TLS"));
         }
         let accepted = self.tls.acceptor().accept(stream).await?;
         Ok(Stream::Tls(Box::new(accepted)))

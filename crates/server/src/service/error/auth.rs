@@ -8,14 +8,14 @@ use crate::service::quota::QuotaError;
 pub(super) fn unauthenticated() -> Kind {
     kind(
         ProblemCode::Unauthenticated,
-        "send the header Authorization: Bearer TOKEN",
+        "send a valid token in the header Authorization: Bearer TOKEN",
     )
 }
 
 pub(super) fn denied() -> Kind {
     kind(
         ProblemCode::Denied,
-        "use a token with that scope: highwater token create makes one",
+        "use a token that has this scope; an admin can create one with PUT /v1/tokens/NAME",
     )
 }
 
@@ -29,16 +29,18 @@ pub(super) fn no_admin() -> Kind {
 pub(super) fn quota(error: &QuotaError) -> Kind {
     let hint = match error {
         QuotaError::Keys => {
-            "retry after a pause; lease more values in fewer requests, or omit the Idempotency-Key header"
+            "retry after a pause; lease more ids in fewer requests, or omit the Idempotency-Key \
+             header"
         }
         _ => {
-            "ask less often, or have the limit raised: highwater token list and the node's --quota show it"
+            "stay within the limit, or have an admin raise it; it comes from the token (GET \
+             /v1/tokens) or the node's --quota"
         }
     };
     kind(ProblemCode::Quota, hint)
 }
 
-const LIST_TOKENS_HINT: &str = "GET /v1/tokens to see all of them";
+const LIST_TOKENS_HINT: &str = "GET /v1/tokens lists the tokens";
 
 pub(super) fn unknown_token() -> Kind {
     kind(ProblemCode::UnknownToken, LIST_TOKENS_HINT)
@@ -51,6 +53,6 @@ pub(super) fn token_exists() -> Kind {
 pub(super) fn too_many_tokens() -> Kind {
     kind(
         ProblemCode::TooManyTokens,
-        "revoke one with DELETE /v1/tokens/NAME",
+        "revoke an unused token with DELETE /v1/tokens/NAME",
     )
 }

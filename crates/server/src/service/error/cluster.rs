@@ -11,35 +11,38 @@ pub(super) fn leader_transfer_kind(error: &LeaderTransferError) -> Kind {
     match error {
         LeaderTransferError::NoLeader => kind(
             ProblemCode::NoLeader,
-            "send it again; if it lasts, look for a quorum of nodes",
+            "retry; if the error persists, check with GET /v1/cluster that a majority of the \
+             voters is running and reachable",
         ),
         LeaderTransferError::Refused(LeaderTransferRefusal::NotVoter { .. }) => kind(
             ProblemCode::UnknownVoter,
-            "GET /v1/cluster to see the members",
+            "GET /v1/cluster lists the voters",
         ),
         LeaderTransferError::Refused(LeaderTransferRefusal::NoEligibleVoter { .. }) => kind(
             ProblemCode::NoSuccessor,
-            "the leader leads on: send it again once another voter is well",
+            "the leader is unchanged; retry when GET /v1/cluster shows another healthy voter",
         ),
-        LeaderTransferError::Unknown { .. } => {
-            kind(ProblemCode::TimedOut, "GET /v1/cluster to see who leads")
-        }
+        LeaderTransferError::Unknown { .. } => kind(
+            ProblemCode::TimedOut,
+            "check the current leader with GET /v1/cluster",
+        ),
     }
 }
 
 pub(super) fn members_kind(error: &MemberError) -> Kind {
-    const LIST_MEMBERS_HINT: &str = "GET /v1/cluster/members to see the members";
+    const LIST_MEMBERS_HINT: &str = "GET /v1/cluster/members lists the members";
     let refusal = match error {
         MemberError::NoLeader => {
             return kind(
                 ProblemCode::NoLeader,
-                "send it again; if it lasts, look for a quorum of nodes",
+                "retry; if the error persists, check with GET /v1/cluster that a majority of the \
+                 voters is running and reachable",
             );
         }
         MemberError::Unknown { .. } => {
             return kind(
                 ProblemCode::TimedOut,
-                "send it again, which is safe: what is done already stays done",
+                "retry the request, which continues the change from its last completed step",
             );
         }
         MemberError::Refused(refusal) => refusal,
@@ -48,24 +51,27 @@ pub(super) fn members_kind(error: &MemberError) -> Kind {
         MemberRefusal::NotMember { .. } => kind(ProblemCode::UnknownMember, LIST_MEMBERS_HINT),
         MemberRefusal::HasLeft { .. } => kind(
             ProblemCode::MemberLeft,
-            "start the node with an empty data directory and --join: it is given a new id",
+            "start the node with --join and an empty data directory, so that it gets a new id",
         ),
         MemberRefusal::OtherIncarnation { .. } => {
             kind(ProblemCode::OtherIncarnation, LIST_MEMBERS_HINT)
         }
         MemberRefusal::LosesQuorum { .. } => kind(
             ProblemCode::QuorumAtRisk,
-            "grants would stop: make the named nodes answer first",
+            "start or replace the unreachable voters first; GET /v1/cluster shows them",
         ),
         MemberRefusal::NotCaughtUp { .. } => kind(
             ProblemCode::NotCaughtUp,
-            "send it again; a node that is new or was away needs a moment",
+            "retry when the node has caught up; GET /v1/cluster shows its lag",
         ),
         MemberRefusal::LeaderTransferFailed { .. } => kind(
             ProblemCode::NoSuccessor,
-            "send it again once another voter is fit to lead",
+            "retry when GET /v1/cluster shows another healthy voter",
         ),
-        MemberRefusal::Busy => kind(ProblemCode::ChangeInProgress, "send it again after a pause"),
+        MemberRefusal::Busy => kind(
+            ProblemCode::ChangeInProgress,
+            "retry when the current membership change has finished",
+        ),
     }
 }
 
@@ -75,11 +81,12 @@ pub(super) fn level_kind(error: &LevelError) -> Kind {
         // applied.
         LevelError::NoLeader | LevelError::Unknown { .. } => kind(
             ProblemCode::NoLeader,
-            "send it again; if it lasts, look for a quorum of nodes",
+            "retry; if the error persists, check with GET /v1/cluster that a majority of the \
+             voters is running and reachable",
         ),
         LevelError::Refused(_) => kind(
             ProblemCode::UpgradeUnfinished,
-            "send it again once every node runs this version; highwater cluster status shows who does not",
+            "finish the upgrade, then retry; GET /v1/cluster shows each node's version",
         ),
     }
 }
@@ -87,6 +94,6 @@ pub(super) fn level_kind(error: &LevelError) -> Kind {
 pub(super) fn older_node_kind() -> Kind {
     kind(
         ProblemCode::OlderNode,
-        "GET /v1/cluster to see which version the members run",
+        "run the same version as the members; GET /v1/cluster shows it",
     )
 }

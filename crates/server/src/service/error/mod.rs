@@ -24,7 +24,7 @@ pub(crate) enum ServiceError {
     /// was granted.
     #[error("at position {position}: {error}")]
     At { position: u32, error: Box<Self> },
-    #[error("this node is starting: it has not caught up with the cluster yet")]
+    #[error("this node is starting and has not caught up with the cluster yet")]
     Starting,
     #[error(transparent)]
     Submit(#[from] SubmitError),
@@ -41,13 +41,11 @@ pub(crate) enum ServiceError {
     OlderNode(#[from] UnsupportedLevel),
     #[error("{UNAUTHENTICATED}")]
     Unauthenticated,
-    #[error("this needs the scope {scope}, which the token {token} does not have")]
+    #[error("token {token} does not have the required scope {scope}")]
     Denied { token: String, scope: String },
     #[error(transparent)]
     Quota(#[from] QuotaError),
-    #[error(
-        "tokens are made by an admin, and this node asks nobody who that is: start it with --admin-token-file"
-    )]
+    #[error("cannot manage tokens: this node was started without --admin-token-file")]
     NoAdmin,
 }
 
@@ -105,7 +103,7 @@ impl ServiceError {
             Self::At { error, .. } => error.kind(),
             Self::Starting => kind(
                 ProblemCode::Starting,
-                "ask another node, or this one when /readyz is 200",
+                "use another node, or retry when GET /readyz returns 200",
             ),
             Self::Submit(error) => submit_kind(*error),
             Self::Read(error) => read_kind(error),
@@ -133,7 +131,8 @@ fn read_kind(error: &ReadError) -> Kind {
         ReadError::Overloaded => overloaded(),
         ReadError::NoLeader | ReadError::Stopped => kind(
             ProblemCode::NoLeader,
-            "repeat the read; if it lasts, look for a quorum of nodes",
+            "retry; if the error persists, check with GET /v1/cluster that a majority of the \
+             voters is running and reachable",
         ),
     }
 }
@@ -145,27 +144,30 @@ pub(crate) fn kind(code: ProblemCode, hint: &'static str) -> Kind {
 pub(crate) fn overloaded() -> Kind {
     kind(
         ProblemCode::Overloaded,
-        "send it again after a pause; lease more values at once to send fewer requests",
+        "retry after a pause; lease larger ranges to send fewer requests",
     )
 }
 
 fn submit_kind(error: SubmitError) -> Kind {
-    const LEASE_AGAIN: &str = "lease again: should the lost request have been applied, its values are a gap and nobody else's";
+    const LEASE_AGAIN: &str = "retry with the same Idempotency-Key, if any; a lease without one may leave a gap, but \
+         never a duplicate";
     match error {
         SubmitError::Overloaded | SubmitError::ExpiredInQueue => overloaded(),
         SubmitError::NoLeader => kind(
             ProblemCode::NoLeader,
-            "send it again; if it lasts, look for a quorum of nodes",
+            "retry; if the error persists, check with GET /v1/cluster that a majority of the \
+             voters is running and reachable",
         ),
         SubmitError::DiskFull => kind(
             ProblemCode::DiskFull,
-            "free space on the nodes' disks: grants resume by themselves",
+            "free disk space on the nodes, and leases resume automatically; GET /v1/cluster shows \
+             which disks are full",
         ),
         SubmitError::DiskStuck => kind(
             ProblemCode::DiskStuck,
-            "send it again to another node; look at this node's disk",
+            "retry on another node, and check this node's disk",
         ),
-        SubmitError::Stopping => kind(ProblemCode::Draining, "send it again to another node"),
+        SubmitError::Stopping => kind(ProblemCode::Draining, "retry on another node"),
         SubmitError::TimedOut => kind(ProblemCode::TimedOut, LEASE_AGAIN),
         SubmitError::LeaderLost => kind(ProblemCode::LeaderLost, LEASE_AGAIN),
     }
@@ -175,6 +177,6 @@ fn submit_kind(error: SubmitError) -> Kind {
 /// are in command order, so this indicates a bug. The error reports the request's outcome as
 /// unknown.
 pub(super) fn unexpected_outcome() -> ServiceError {
-    tracing::error!("a command was answered with another command's outcome");
+    tracing::error!("outcome does not match its command");
     SubmitError::LeaderLost.into()
 }

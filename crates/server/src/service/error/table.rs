@@ -13,39 +13,43 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         ),
         Refusal::SequenceExists => (
             ProblemCode::SequenceExists,
-            "GET the sequence to see its settings, or use another name",
+            "compare the settings with GET /v1/sequences/NAME, or use another name",
         ),
-        Refusal::LeaseTooLarge { .. } => (ProblemCode::InvalidCount, "lease less, more often"),
+        Refusal::LeaseTooLarge { .. } => (
+            ProblemCode::InvalidCount,
+            "lease fewer ids, or raise max_lease with PATCH /v1/sequences/NAME",
+        ),
         Refusal::Exhausted { .. } => (
             ProblemCode::Exhausted,
-            "lease what is left, or move to a sequence with a larger max_value",
+            "lease fewer ids, or raise max_value with PATCH /v1/sequences/NAME",
         ),
-        Refusal::AboveMaximum { .. } => {
-            (ProblemCode::AboveMaxValue, "advance to max_value at most")
-        }
+        Refusal::AboveMaximum { .. } => (
+            ProblemCode::AboveMaxValue,
+            "advance to max_value or less, or first raise max_value with PATCH \
+                 /v1/sequences/NAME",
+        ),
         Refusal::Retired => (
             ProblemCode::Retired,
-            "use another sequence, or create this one again with PUT /v1/sequences/NAME",
+            "use another sequence, or recreate this one with PUT /v1/sequences/NAME",
         ),
         Refusal::ImmutableSetting { .. } | Refusal::FormFixed { .. } => (
             ProblemCode::ImmutableSetting,
-            "leave it out, or create another sequence with the settings you need",
+            "omit this setting, or create a new sequence with PUT /v1/sequences/NAME",
         ),
         Refusal::BelowGranted { .. } => (
             ProblemCode::BelowGranted,
-            "GET the sequence to see its high-water mark",
+            "GET /v1/sequences/NAME shows the high-water mark",
         ),
-        Refusal::BelowStart { .. } => (
-            ProblemCode::InvalidBody,
-            "correct the body and send it again",
-        ),
+        Refusal::BelowStart { .. } => {
+            (ProblemCode::InvalidBody, "set max_value to start or higher")
+        }
         Refusal::TooManySequences { .. } => (
             ProblemCode::TooManySequences,
-            "use a sequence that is there: the marks of retired ones are kept for ever",
+            "use an existing sequence; retiring one does not free its slot",
         ),
         Refusal::NameShareExceeded { .. } => (
             ProblemCode::TooManySequences,
-            "use an existing sequence, or have an admin run highwater token sequence-limit",
+            "use an existing sequence, or have an admin raise the token's sequence limit",
         ),
         Refusal::NamesReserved { .. } => (
             ProblemCode::TooManySequences,
@@ -53,11 +57,12 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         ),
         Refusal::RestoreExhausts { .. } => (
             ProblemCode::Exhausted,
-            "use a larger max_value; if the name has no floor, you can run highwater cluster finish-restore and import its last id",
+            "use a larger max_value; if the name has no floor, you can instead finish the restore \
+             and import its last id",
         ),
         Refusal::KeyReused => (
             ProblemCode::KeyReused,
-            "make a new key for each request, and repeat it only with the same request",
+            "use a new Idempotency-Key for each request, and reuse it only for retries",
         ),
         Refusal::TooManyKeys { .. } | Refusal::WindowClosed => return overloaded(),
         Refusal::Revoked => return auth::unauthenticated(),
@@ -66,7 +71,7 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         Refusal::TooManyTokens { .. } => return auth::too_many_tokens(),
         Refusal::TooManyNodes { .. } => (
             ProblemCode::TooManyNodes,
-            "remove a node that is not needed, with DELETE /v1/cluster/members/ID",
+            "remove an unused node with DELETE /v1/cluster/members/ID",
         ),
     };
     kind(code, hint)

@@ -259,7 +259,7 @@ mod tests {
         let mut table = table();
         let Outcome::GrantedAll { grants } = run(&mut table, 0, vec![leases(key(1), 2)]).remove(0)
         else {
-            panic!("not granted");
+            panic!("expected a grant");
         };
         run(&mut table, 0, vec![leases(key(2), 1)]);
 
@@ -393,7 +393,7 @@ mod tests {
         assert_eq!(refused, [Outcome::Refused(refusal(seconds))]);
         assert_eq!(
             refusal(seconds).to_string(),
-            "1000000 keyed grants of the last 15 s are kept already"
+            "the cluster has reached its limit of 1000000 grants with idempotency keys in 15 s"
         );
         assert_eq!(table, before, "I5");
 

@@ -226,7 +226,7 @@ mod tests {
         let refusal = Refusal::TooManyNodes { limit: 16 };
         assert_eq!(
             refusal.to_string(),
-            "the cluster knows 16 nodes, and no more fit: remove one that is not needed"
+            "the cluster has reached its limit of 16 nodes"
         );
         assert_eq!(admit(&mut table, 2, 99), Outcome::Refused(refusal));
         assert_eq!(admit(&mut table, 3, 104), Outcome::Admitted { id: 4 });

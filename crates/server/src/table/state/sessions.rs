@@ -210,7 +210,7 @@ mod tests {
                 [Outcome::Opened { session }] => session,
                 _ => panic!("{outcomes:?}"),
             },
-            BatchOutcome::Stale => panic!("it is in no session"),
+            BatchOutcome::Stale => panic!("a batch without a session cannot be stale"),
         }
     }
 
@@ -393,7 +393,11 @@ mod tests {
         );
         table.set_members(BTreeMap::new());
         assert_eq!(table.sessions().len(), 0);
-        assert_ne!(table.state_hash(), empty_hash, "the grants are there still");
+        assert_ne!(
+            table.state_hash(),
+            empty_hash,
+            "the stored grants must remain"
+        );
     }
 
     /// Generates batches as (number, ack) pairs, and a delivery order that may reorder, drop and

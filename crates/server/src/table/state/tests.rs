@@ -116,21 +116,15 @@ fn rejected_command_changes_nothing_and_later_commands_run() {
 
     assert_eq!(table, before);
     let expected = [
-        (
-            Refusal::UnknownSequence,
-            "no such sequence: create it first",
-        ),
+        (Refusal::UnknownSequence, "the sequence does not exist"),
         (
             Refusal::LeaseTooLarge {
                 requested: count(5),
                 limit: count(4),
             },
-            "a lease of 5 values is too large: lease at most 4 at once",
+            "a lease of 5 ids exceeds the sequence's max_lease: lease at most 4 per request",
         ),
-        (
-            Refusal::UnknownSequence,
-            "no such sequence: create it first",
-        ),
+        (Refusal::UnknownSequence, "the sequence does not exist"),
         (
             Refusal::AboveMaximum {
                 to: 11,
@@ -140,7 +134,7 @@ fn rejected_command_changes_nothing_and_later_commands_run() {
         ),
         (
             Refusal::SequenceExists,
-            "the sequence exists with other settings",
+            "the sequence already exists with different settings",
         ),
     ];
     for (outcome, (refusal, text)) in outcomes.iter().zip(expected) {
@@ -421,17 +415,17 @@ fn invalid_alterations() -> [(Command, Refusal, &'static str); 7] {
         (
             alter("unknown", Changes::default()),
             Refusal::UnknownSequence,
-            "no such sequence: create it first",
+            "the sequence does not exist",
         ),
         (
             alter("p", start),
             fixed(FixedSetting::Start, 10, 11),
-            "start is 10 for the sequence's whole life: it cannot become 11",
+            "cannot change start from 10 to 11: it is fixed when the sequence is created",
         ),
         (
             alter("p", increment),
             fixed(FixedSetting::Increment, 2, 0),
-            "increment is 2 for the sequence's whole life: it cannot become 0",
+            "cannot change increment from 2 to 0: it is fixed when the sequence is created",
         ),
         (
             alter("p", new_max_value(13)),
@@ -447,17 +441,19 @@ fn invalid_alterations() -> [(Command, Refusal, &'static str); 7] {
                 max_value: 4,
                 start: 5,
             },
-            "max_value 4 is below start 5: no value could be granted",
+            "max_value 4 is below start 5, so the sequence would have no ids",
         ),
         (
             alter("p", new_max_value(NUMBER_SAFE_MAX + 1)),
             form(NUMBER_SAFE_MAX + 1, IdForm::Number),
-            "max_value cannot become 9007199254740992: the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below",
+            "cannot change max_value to 9007199254740992: the sequence's ids are JSON numbers, so \
+             max_value must stay at or below 2^53 - 1",
         ),
         (
             alter("wide", new_max_value(NUMBER_SAFE_MAX)),
             form(NUMBER_SAFE_MAX, IdForm::Text),
-            "max_value cannot become 9007199254740991: the sequence's ids are JSON strings, so stay above 2^53 - 1",
+            "cannot change max_value to 9007199254740991: the sequence's ids are JSON strings, so \
+             max_value must stay above 2^53 - 1",
         ),
     ]
 }
@@ -514,7 +510,7 @@ fn retired_sequence_rejects_commands_and_keeps_mark() {
     let outcomes = run(&mut table, vec![retire("p"), retire("p")]);
 
     assert_eq!(outcomes, [retired.clone(), retired]);
-    let text = "the sequence is retired: create it again, and it continues above its mark";
+    let text = "the sequence is retired";
     assert_rejected(
         &mut table,
         [
@@ -530,7 +526,7 @@ fn retired_sequence_rejects_commands_and_keeps_mark() {
             (
                 retire("unknown"),
                 Refusal::UnknownSequence,
-                "no such sequence: create it first",
+                "the sequence does not exist",
             ),
             (
                 create("p", settings(1, 1, 9)),
@@ -729,7 +725,7 @@ fn auto_create_takes_effect_only_if_all_leases_succeed() {
         }
     );
     assert!(matches!(too_large, Outcome::RefusedAt { position: 0, .. }));
-    assert!(still_none, "I5: what was refused created nothing");
+    assert!(still_none, "I5: a rejected command must create nothing");
     assert_eq!(first, [granted_all(&[(1, 2), (1, 1), (3, 4)])]);
     assert_eq!(again, [granted_all(&[(5, 5)])]);
     assert_eq!(table.get(&name("b")).unwrap().settings, Settings::default());
@@ -747,7 +743,10 @@ fn multi_lease_holds_1_to_256_parts() {
         assert_eq!(parts.is_ok(), fits, "{length}");
     }
     let error = GrantParts::try_from(Vec::new()).unwrap_err();
-    assert_eq!(error.to_string(), "0 leases are not 1 to 256");
+    assert_eq!(
+        error.to_string(),
+        "a request must list 1 to 256 leases, got 0"
+    );
 }
 
 #[test]
@@ -789,7 +788,7 @@ fn full_table_rejects_new_names_and_counts_retired_ones() {
         [(
             create("b", Settings::default()),
             full,
-            "the cluster holds 1000000 sequences, retired ones among them: use one that is there",
+            "the cluster has reached its limit of 1000000 sequences, including retired ones",
         )],
     );
     let known = run(&mut table, vec![create("s000000", Settings::default())]).remove(0);
@@ -1283,10 +1282,10 @@ proptest! {
             same.apply(at(index), &batch);
 
             let whole = rebuilt(&table);
-            let message = "I8: what the hash became entry by entry is not the hash of the table";
+            let message = "I8: the incremental hash differs from the full hash of the table";
             prop_assert_eq!(table.state_hash(), whole.state_hash(), "{}: {:?}", message, table);
             prop_assert_eq!(&table, &whole);
-            prop_assert_eq!(table.state_hash(), same.state_hash(), "I8: of the same entries");
+            prop_assert_eq!(table.state_hash(), same.state_hash(), "I8: the same entries must produce the same state");
         }
     }
 }

@@ -518,7 +518,7 @@ mod tests {
         let full = Refusal::TooManyTokens { limit: 1_024 };
         assert_eq!(
             full.to_string(),
-            "the cluster holds 1024 tokens, expired ones among them: revoke one that is not needed"
+            "the cluster has reached its limit of 1024 tokens, including expired ones"
         );
         assert_eq!(
             change(&mut table, create(TOKENS_MAX)),
@@ -557,7 +557,7 @@ mod tests {
         assert_eq!(
             table.tokens().changes(),
             changes,
-            "who may do what is the same"
+            "permissions must not change"
         );
     }
 

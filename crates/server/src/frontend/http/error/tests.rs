@@ -83,7 +83,7 @@ fn service_errors() -> Vec<ServiceError> {
 
 #[rustfmt::skip]
 fn cluster_errors() -> Vec<ServiceError> {
-    let reason = || "node 2 does not answer".to_owned();
+    let reason = || "node 2 is unreachable".to_owned();
     let transfer = |refusal| LeaderTransferError::Refused(refusal).into();
     let member = |refusal| MemberError::Refused(refusal).into();
     let node = 4.into();

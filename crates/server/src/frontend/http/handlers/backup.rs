@@ -56,7 +56,7 @@ pub(crate) async fn download(
         let file = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(chunks));
         // A write fails only if the client has disconnected.
         if let Err(error) = write_backup(file) {
-            tracing::debug!(%error, "backup not sent");
+            tracing::debug!(%error, "backup transfer failed");
         }
         drop(permit);
     });
@@ -96,7 +96,10 @@ mod tests {
             .collect();
 
         let refused = acquire_permit(&permits).unwrap_err().to_string();
-        assert_eq!(refused, "2 backups are being sent by this node already");
+        assert_eq!(
+            refused,
+            "this node has reached its limit of 2 concurrent backups"
+        );
         drop(held);
         drop(acquire_permit(&permits).unwrap());
     }

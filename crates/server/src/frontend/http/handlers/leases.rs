@@ -185,11 +185,14 @@ mod tests {
             );
         }
         let error = count(None, number(0)).unwrap_err();
-        assert_eq!(error.to_string(), "count 0 is not 1 to 4294967295");
+        assert_eq!(
+            error.to_string(),
+            "invalid count 0: expected an integer from 1 to 4294967295"
+        );
         let all = Some(Number::new(1_u128 << 64, IdForm::Text));
         assert_eq!(
             count(None, all).unwrap_err().to_string(),
-            "count 18446744073709551616 is not 1 to 4294967295"
+            "invalid count 18446744073709551616: expected an integer from 1 to 4294967295"
         );
     }
 
@@ -206,18 +209,19 @@ mod tests {
         let error = parts(list(&[("p", 1), ("a/b", 1)])).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "at position 1: a sequence name has '/' at byte 1: use letters and digits, and after the first also '.', '_', ':' and '-'"
+            "at position 1: invalid character '/' at byte 1 of the sequence name: start with a \
+             letter or digit, then use letters, digits, '.', '_', ':' or '-'"
         );
         let error = parts(list(&[("p", 0)])).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "at position 0: count 0 is not 1 to 4294967295"
+            "at position 0: invalid count 0: expected an integer from 1 to 4294967295"
         );
         for length in [0, 257] {
             let error = parts(list(&vec![("p", 1); length])).unwrap_err();
             assert_eq!(
                 error.to_string(),
-                format!("{length} leases are not 1 to 256")
+                format!("a request must list 1 to 256 leases, got {length}")
             );
         }
     }

@@ -114,7 +114,7 @@ async fn change<B>(
 fn level_max(body: &AdmitBody) -> Result<FeatureLevel, ApiError> {
     let number = body.feature_level_max.unwrap_or(FeatureLevel::FIRST.get());
     FeatureLevel::from_number(number).ok_or_else(|| ApiError::InvalidBody {
-        reason: "feature_level_max is 0, and the first level is 1".to_owned(),
+        reason: "feature_level_max must be at least 1".to_owned(),
     })
 }
 
@@ -122,7 +122,7 @@ fn node_info(body: &AdmitBody) -> Result<NodeInfo, ApiError> {
     let address = |text: &str| match text.parse::<Address>() {
         Ok(address) if address.port() != 0 => Ok(address.to_string()),
         Ok(_) => Err(ApiError::InvalidBody {
-            reason: format!("{text:?} has port 0, which nobody can call"),
+            reason: format!("invalid address {text:?}: other nodes cannot connect to port 0"),
         }),
         Err(error) => Err(ApiError::InvalidBody {
             reason: error.to_string(),

@@ -86,7 +86,7 @@ impl TryFrom<String> for Limit {
         limit
             .filter(|limit| (1..=PAGE_MAX).contains(limit))
             .map(Self)
-            .ok_or_else(|| format!("{text:?} is not 1 to {PAGE_MAX}"))
+            .ok_or_else(|| format!("expected an integer from 1 to {PAGE_MAX}, got {text:?}"))
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
         for text in ["", "0", "1001", "-1", "+1", "1.5", "18446744073709551617"] {
             assert_eq!(
                 Limit::try_from(text.to_owned()).unwrap_err(),
-                format!("{text:?} is not 1 to 1000")
+                format!("expected an integer from 1 to 1000, got {text:?}")
             );
         }
     }

@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(error, ApiError::NothingToAlter);
         assert_eq!(
             error.to_string(),
-            "no setting is named: name max_value, column, cache or max_lease"
+            "no setting to change: set max_value, column, cache or max_lease"
         );
     }
 
@@ -234,21 +234,21 @@ mod tests {
                     max_value: too_large,
                     ..AlterBody::default()
                 },
-                "max_value is out of bounds: 0 to 2^64 - 1",
+                "max_value is out of range: expected 0 to 2^64 - 1",
             ),
             (
                 AlterBody {
                     max_lease: Some(Number::from(1 << 32)),
                     ..AlterBody::default()
                 },
-                "max_lease is out of bounds: 1 to 2^32 - 1",
+                "max_lease is out of range: expected 1 to 2^32 - 1",
             ),
             (
                 AlterBody {
                     cache: Some(Number::from(1 << 32)),
                     ..AlterBody::default()
                 },
-                "cache is out of bounds: 0 to 2^32 - 1",
+                "cache is out of range: expected 0 to 2^32 - 1",
             ),
         ];
 

@@ -142,8 +142,10 @@ fn change(
     let expires_ms = body.expires_in_seconds.map(after);
     if body.overlap_seconds.is_some() && body.limits.is_some() {
         return Err(ApiError::InvalidBody {
-            reason: "with overlap_seconds a token is given another secret, and keeps its limits"
-                .to_owned(),
+            reason:
+                "`limits` cannot be combined with `overlap_seconds`: a rotation keeps the token's \
+                 limits"
+                    .to_owned(),
         });
     }
     match (body.overlap_seconds, &body.scopes) {
@@ -166,12 +168,15 @@ fn change(
             })
         }
         (Some(_), Some(_)) => Err(ApiError::InvalidBody {
-            reason: "with overlap_seconds a token is given another secret, and keeps its scopes"
-                .to_owned(),
+            reason:
+                "`scopes` cannot be combined with `overlap_seconds`: a rotation keeps the token's \
+                 scopes"
+                    .to_owned(),
         }),
         (None, None) => Err(ApiError::InvalidBody {
-            reason: "missing field `scopes`, or `overlap_seconds` where the token is there"
-                .to_owned(),
+            reason:
+                "missing field `scopes` (to create a token) or `overlap_seconds` (to rotate one)"
+                    .to_owned(),
         }),
     }
 }
@@ -179,7 +184,7 @@ fn change(
 /// Parses a token hash from 64 hexadecimal digits.
 fn hash(text: &str) -> Result<TokenHash, ApiError> {
     let wrong = || ApiError::InvalidBody {
-        reason: "hash is not the BLAKE3 of a token, in 64 hexadecimal digits".to_owned(),
+        reason: "`hash` must be the token's BLAKE3 hash, as 64 hexadecimal digits".to_owned(),
     };
     let hash = blake3::Hash::from_hex(text).map_err(|_not_hex| wrong())?;
     Ok(TokenHash(*hash.as_bytes()))

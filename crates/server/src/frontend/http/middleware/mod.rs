@@ -265,7 +265,8 @@ mod tests {
         assert_eq!(refused.status(), 503);
         let text = axum::body::to_bytes(refused.into_body(), 4096).await;
         let text = String::from_utf8(text.unwrap().to_vec()).unwrap();
-        let expected = "large answers of 33554432 bytes are on their way from this node already";
+        let expected =
+            "this node has reached its limit of 33554432 bytes of large responses in flight";
         assert!(text.contains(expected), "{text}");
         // Responses to changes and small responses are not charged to the budget.
         assert_eq!(send(&mut middleware, Method::POST, "/").await.status(), 200);
