@@ -108,14 +108,14 @@ impl Forwarder {
                     return in_flight.end_session();
                 }
                 ForwardReply::Unknown => {
-                    tracing::debug!(?place, ?leader, "a batch has no answer");
+                    tracing::debug!(?place, ?leader, "no response to forwarded batch");
                     in_flight.freeze(batch);
                 }
                 ForwardReply::NotLeader { .. }
                 | ForwardReply::Overloaded
                 | ForwardReply::Expired
                 | ForwardReply::DiskFull => {
-                    tracing::debug!(?place, ?leader, ?reply, "a batch was not taken");
+                    tracing::debug!(?place, ?leader, ?reply, "leader rejected forwarded batch");
                     in_flight.release_requests();
                 }
             }
@@ -332,7 +332,7 @@ impl InFlightBatch {
             }
         } else {
             let index = entry.index;
-            tracing::error!(index, "a batch came back with another number of outcomes");
+            tracing::error!(index, "outcome count does not match the batch size");
             self.waiting
                 .into_iter()
                 .for_each(PendingRequest::fail_as_unknown);

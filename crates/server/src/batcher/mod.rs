@@ -64,28 +64,31 @@ pub(crate) struct Committed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SubmitError {
     /// Not applied: the node's queue is full.
-    #[error("{QUEUE_MAX} requests, or {QUEUE_BYTES_MAX} bytes of them, wait at this node already")]
+    #[error(
+        "this node's request queue is full (limit: {QUEUE_MAX} requests or {QUEUE_BYTES_MAX} \
+         bytes)"
+    )]
     Overloaded,
     /// Not applied: no leader took the request before its deadline.
-    #[error("no leader took the request before its deadline")]
+    #[error("no leader accepted the request before its deadline")]
     NoLeader,
     /// Not applied: the request was still queued at its deadline.
-    #[error("the request waited behind others until its deadline")]
+    #[error("the request timed out in this node's queue")]
     ExpiredInQueue,
     /// Not applied: the leader's disk is full.
-    #[error("the leader's disk is full, and no node with room can lead")]
+    #[error("the leader's disk is full, and no node with free space can take over")]
     DiskFull,
     /// Not applied: this node's disk is stuck, so the node does not hear from its leader.
-    #[error("this node's disk does not answer")]
+    #[error("this node's disk is not responding")]
     DiskStuck,
     /// Not applied: the node is shutting down.
-    #[error("this node is going down")]
+    #[error("this node is shutting down")]
     Stopping,
     /// Unknown outcome: the request was sent, and the deadline passed without a response.
-    #[error("the request was sent, and its deadline passed without an answer")]
+    #[error("the request was sent to the leader but timed out without a response")]
     TimedOut,
     /// Unknown outcome: the request was sent, and the leader was lost before it responded.
-    #[error("the request was sent, and the leader was lost before it answered")]
+    #[error("the request was sent, but the leader was lost before it responded")]
     LeaderLost,
 }
 
@@ -206,7 +209,7 @@ impl Batcher {
             // Use a new nonce. The same origin would get the same session again, in which every
             // batch is stale.
             self.origin.nonce = rand::random();
-            tracing::warn!("the session of this node's batches is over: it opens another");
+            tracing::warn!("batch session expired; opening a new session");
         }
     }
 
@@ -428,7 +431,7 @@ mod tests {
     async fn wait_until_taken(handle: &Handle) {
         let deadline = Instant::now() + Duration::from_secs(20);
         while handle.queue.capacity() < QUEUE_MAX {
-            assert!(Instant::now() < deadline, "no batch is formed");
+            assert!(Instant::now() < deadline, "timed out waiting for a batch");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -462,12 +465,14 @@ mod tests {
 
         let surplus = handle.submit(grant_command(), Instant::now() + late);
 
-        let surplus = surplus.now_or_never().expect("it waits beyond the bound");
+        let surplus = surplus
+            .now_or_never()
+            .expect("a request over the limit must fail immediately");
         let error = surplus.unwrap_err();
         assert_eq!(error, SubmitError::Overloaded);
         assert_eq!(
             error.to_string(),
-            "4096 requests, or 8388608 bytes of them, wait at this node already"
+            "this node's request queue is full (limit: 4096 requests or 8388608 bytes)"
         );
         // None of the queued requests was sent, so all fail as not applied.
         for response in waiting.await {
@@ -515,7 +520,7 @@ mod tests {
         handle.submit(grant_command(), deadline).await.unwrap();
 
         let OpenSessionResult::Opened(session) = forwarder.open_session(origin).await else {
-            panic!("it leads");
+            panic!("expected this node to be the leader");
         };
         let header = BatchHeader {
             session,

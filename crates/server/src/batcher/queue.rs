@@ -395,7 +395,7 @@ mod tests {
             .flatten()
             .map(|pending| pending.command)
             .collect();
-        assert!(sent == commands, "nobody is lost, and nobody overtakes");
+        assert!(sent == commands, "requests were dropped or reordered");
     }
 
     // The batcher calls `next` in `select!`, which drops the future if another branch is ready
@@ -408,12 +408,16 @@ mod tests {
         }
         let mut queue = Queue::new(receiver);
         let first = queue.next().await.unwrap();
-        assert_eq!(queue.fill(first).len(), 1, "the second does not fit");
+        assert_eq!(
+            queue.fill(first).len(),
+            1,
+            "the second request must not fit in the batch"
+        );
 
         let mut waits = std::iter::repeat_with(|| queue.next().now_or_never().flatten());
 
         let found = waits.by_ref().take(10).flatten().count();
-        assert_eq!(found, 1, "a request is lost, and nobody answers it");
+        assert_eq!(found, 1, "a request was dropped without a response");
     }
 
     #[tokio::test]

@@ -98,16 +98,22 @@ mod tests {
     fn request_abandoned_while_queued_is_never_sent() {
         let send_state = SendState::default();
         assert!(send_state.claim());
-        assert!(!send_state.abandon(), "it was sent: nobody knows");
-        assert!(!send_state.release(), "its waiter has gone");
+        assert!(
+            !send_state.abandon(),
+            "a sent request has an unknown outcome"
+        );
+        assert!(
+            !send_state.release(),
+            "an abandoned request must not be retried"
+        );
 
         let send_state = SendState::default();
-        assert!(send_state.abandon(), "it was never sent");
+        assert!(send_state.abandon(), "an unsent request can be abandoned");
         assert!(!send_state.claim());
         assert!(send_state.is_abandoned());
 
         let send_state = SendState::default();
         assert!(send_state.claim() && send_state.release());
-        assert!(send_state.abandon(), "its only send was refused");
+        assert!(send_state.abandon(), "a rejected request can be abandoned");
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn call_leader<D, R: std::error::Error, F: Future<Output = Lead
         };
         let reply = match reply {
             Ok(reply) => reply.unwrap_or_else(|| LeaderReply::Unknown {
-                reason: "the leader answered another question".to_owned(),
+                reason: "unexpected response type from the leader".to_owned(),
             }),
             Err(CallError::NotSent { .. }) => LeaderReply::NotLeader,
             Err(error) => LeaderReply::Unknown {
@@ -85,6 +85,6 @@ pub(super) async fn call_leader<D, R: std::error::Error, F: Future<Output = Lead
 
 fn unfinished<R: std::error::Error>(why: impl std::error::Error) -> LeaderError<R> {
     LeaderError::Unknown {
-        reason: format!("it was begun and is not finished: {why}"),
+        reason: format!("the operation started but did not complete: {why}"),
     }
 }

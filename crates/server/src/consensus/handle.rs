@@ -244,7 +244,7 @@ impl RaftHandle {
         while changes.changed().await.is_ok() {}
         match &self.raft.metrics().borrow_watched().running_state {
             Err(fatal) => fatal.to_string(),
-            Ok(()) => "raft's core is gone".to_owned(),
+            Ok(()) => "the raft core task has stopped".to_owned(),
         }
     }
 

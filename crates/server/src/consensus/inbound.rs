@@ -190,7 +190,7 @@ impl PeerService for Inbound {
                 )
             }
             _ => Reply::Failed {
-                reason: "this is no call for the leader".to_owned(),
+                reason: "unexpected request type for the leader".to_owned(),
             },
         }
     }

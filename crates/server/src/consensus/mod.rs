@@ -423,7 +423,7 @@ pub(crate) async fn initialize(
 #[expect(private_interfaces, reason = "other crates only print this error")]
 pub enum ConsensusError {
     /// A timeout is outside the range that openraft accepts.
-    #[error("raft refuses its settings: choose another heartbeat")]
+    #[error("invalid raft configuration: choose a different --heartbeat-ms")]
     Config(#[from] openraft::ConfigError),
     /// The store cannot be read.
     #[error("raft cannot read the store")]

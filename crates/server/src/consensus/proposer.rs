@@ -212,7 +212,7 @@ impl StagedEntry {
                 return requests;
             }
             Ok(_) => {
-                tracing::error!("an entry was applied without its outcomes");
+                tracing::error!("log entry applied without outcomes");
                 ForwardReply::Unknown
             }
             Err(refusal) => refusal,
@@ -357,7 +357,7 @@ fn admit(forwarded: ForwardedBatch) -> Option<DecodedBatch> {
     {
         return Some(DecodedBatch { forwarded, decoded });
     }
-    tracing::error!("a forwarded batch does not decode: the sender runs another version");
+    tracing::error!("cannot decode forwarded batch; the sender runs a different version");
     answer(forwarded, ForwardReply::Overloaded);
     None
 }

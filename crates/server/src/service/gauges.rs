@@ -39,33 +39,33 @@ fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
     let count = |read: fn(&Progress) -> u64| progress.map(|progress| float(read(progress)));
     gauges.add(
         "ready",
-        "1 where this node leads with a quorum, or heard of its leader just now",
+        "1 if this node is a leader with a quorum or recently heard from the leader, otherwise 0",
         consensus.map(|consensus| consensus.has_leader_contact()),
     );
     gauges.add(
         "leads",
-        "1 where this node leads",
+        "1 if this node is the leader, otherwise 0",
         progress.map(|progress| progress.is_leader),
     );
-    gauges.add("term", "The term of Raft", count(|progress| progress.term));
+    gauges.add("term", "Current Raft term", count(|progress| progress.term));
     gauges.add(
         "voters",
-        "Members that vote",
+        "Number of voting members",
         progress.map(|progress| progress.voters),
     );
     gauges.add(
         "log_last_index",
-        "The last entry in the log",
+        "Index of the last log entry",
         count(|progress| progress.last),
     );
     gauges.add(
         "log_committed_index",
-        "The last entry that a quorum has",
+        "Index of the last committed log entry",
         count(|progress| progress.committed),
     );
     gauges.add(
         "log_applied_index",
-        "The last entry in the table",
+        "Index of the last log entry applied to the state machine",
         count(|progress| progress.applied),
     );
     let peers = progress.into_iter().flat_map(|progress| &progress.peers);
@@ -78,12 +78,12 @@ fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
     };
     gauges.add_labeled(
         "peer_lag_entries",
-        "Entries that another member lacks, as its leader knows",
+        "Log entries that a peer is missing, reported by the leader",
         peers().map(|(labels, peer)| (labels, float(peer.lag))),
     );
     gauges.add_labeled(
         "peer_answers",
-        "1 where another member answered its leader within an election time-out",
+        "1 if a peer responded to the leader within the election timeout, otherwise 0",
         peers().map(|(labels, peer)| (labels, peer.is_responsive.into())),
     );
 }
@@ -93,40 +93,44 @@ fn add_store_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
     let is = |state| disk.map(|disk| disk.state() == state);
     gauges.add(
         "disk_full",
-        "1 where less is free than --disk-free-mib-min",
+        "1 if free disk space is below --disk-free-mib-min, otherwise 0",
         is(DiskState::Full),
     );
     gauges.add(
         "disk_stuck",
-        "1 where the disk has not carried out a write for seconds",
+        "1 if a disk write has stalled for several seconds, otherwise 0",
         is(DiskState::Stuck),
     );
     gauges.add(
         "disk_free_bytes",
-        "What may still be written",
+        "Free space on the file system of the data directory",
         disk.and_then(|disk| disk.free()).map(float),
     );
     gauges.add(
         "disk_floor_bytes",
-        "Below this much free nothing is granted",
+        "Free-space threshold below which this node stops proposing writes",
         disk.map(|disk| float(disk.threshold())),
     );
     let log = consensus.map(Consensus::log_status);
     gauges.add(
         "log_entries",
-        "Records that the log keeps",
+        "Number of entries retained in the log",
         log.map(|log| float(log.entries)),
     );
-    gauges.add("log_bytes", "Their bytes", log.map(|log| float(log.bytes)));
+    gauges.add(
+        "log_bytes",
+        "Size of the entries retained in the log",
+        log.map(|log| float(log.bytes)),
+    );
     let snapshot = consensus.map(Consensus::snapshot);
     gauges.add(
         "snapshot_bytes",
-        "The size of the snapshot",
+        "Size of the current snapshot",
         snapshot.map(|(bytes, _)| float(bytes)),
     );
     gauges.add(
         "snapshot_timestamp_seconds",
-        "When the snapshot was made, in seconds since 1970",
+        "Creation time of the current snapshot, in Unix seconds",
         snapshot.and_then(|(_, created)| created).map(float),
     );
 }
@@ -139,22 +143,22 @@ fn add_table_gauges(gauges: &mut GaugeSet, service: Option<&Service>) {
     };
     gauges.add(
         "sequences",
-        "Sequences, retired ones too",
+        "Number of sequences, including retired ones",
         count(|table| table.len()),
     );
     gauges.add(
         "sessions",
-        "Sessions of the nodes' batches",
+        "Number of open sessions used to deduplicate batches",
         count(|table| table.sessions().len()),
     );
     gauges.add(
         "request_keys",
-        "Request keys that are remembered",
+        "Number of stored idempotency keys",
         count(|table| table.keys().len()),
     );
     gauges.add(
         "queue_requests",
-        "Requests that wait at this node for a batch",
+        "Requests queued on this node for the next batch",
         service.map(|service| float(service.batcher.waiting())),
     );
 }
@@ -170,38 +174,38 @@ fn add_sequence_gauges(gauges: &mut GaugeSet, overview: &Overview) {
     };
     gauges.add_labeled(
         "sequence_high",
-        "The highest value that is granted or reserved",
+        "High-water mark: the highest id granted or reserved",
         each(|headroom| headroom.high.map(float)),
     );
     gauges.add_labeled(
         "sequence_remaining",
-        "Values that are left",
+        "Ids remaining in the sequence",
         each(|headroom| Some(headroom::float(headroom.remaining))),
     );
     gauges.add_labeled(
         "sequence_used_ratio",
-        "The part of all values that is used up, 0 to 1",
+        "Fraction of the sequence's ids that has been used, from 0 to 1",
         each(|headroom| Some(headroom.used_ratio)),
     );
     gauges.add_labeled(
         "sequence_ids_per_second",
-        "Values given a second, over the last minutes",
+        "Ids consumed per second over the last few minutes",
         each(|headroom| headroom.ids_per_second),
     );
     gauges.add_labeled(
         "sequence_exhausted_in_seconds",
-        "When it ends if it goes on so; none where it stands still",
+        "Estimated time until the sequence is exhausted at the current rate, absent if it is idle",
         each(|headroom| headroom.exhausted_in_seconds.map(float)),
     );
     let others = u64::try_from(overview.others).ok();
     gauges.add(
         "other_sequences",
-        "Sequences that have no metric of their own",
+        "Number of sequences without per-sequence metrics",
         others.map(float),
     );
     gauges.add(
         "other_sequences_ids_per_second",
-        "Values that these gave a second",
+        "Ids consumed per second by sequences without per-sequence metrics",
         Some(overview.others_ids_per_second),
     );
 }

@@ -215,7 +215,8 @@ impl HeadroomMonitor {
                 sequence = %one.sequence,
                 ids_per_second = whole(one.now),
                 mean_of_a_day = one.mean,
-                "a sequence is used up more than ten times as fast as it was over the last day: look for a client that leases without need"
+                "sequence usage is more than 10 times its daily average; check for a client that \
+                 leases more ids than it needs"
             );
             events.publish(Event::BurnRate {
                 sequence: one.sequence.clone(),
@@ -241,7 +242,7 @@ fn warn_of_exhaustion(
                 used_percent = at,
                 remaining = %headroom.remaining,
                 exhausted_in_seconds = headroom.exhausted_in_seconds,
-                "a sequence comes near its end: raise its max_value, or create another one"
+                "sequence is nearly exhausted; raise its max_value or create a new sequence"
             );
             events.publish(Event::NearExhaustion {
                 sequence: name.clone(),
@@ -264,7 +265,7 @@ fn used_ratio(remaining: u128, all: u128) -> f64 {
 
 #[expect(
     clippy::cast_precision_loss,
-    reason = "a ratio or a rate for people: 53 bits are plenty"
+    reason = "53 bits of precision are enough for a displayed ratio or rate"
 )]
 pub(crate) fn float(number: u128) -> f64 {
     number as f64
@@ -273,7 +274,7 @@ pub(crate) fn float(number: u128) -> f64 {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "it is no less than 0, and what is too large becomes the largest"
+    reason = "the value is not negative, and the cast saturates on overflow"
 )]
 fn whole(number: f64) -> u64 {
     number as u64

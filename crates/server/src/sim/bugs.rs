@@ -82,16 +82,17 @@ fn injected_bugs_are_detected() {
         let found = at_once
             .cloned()
             .or_else(|| find_failing_seed(bug, seed + 1));
-        let found = found.unwrap_or_else(|| panic!("{bug:?} is not found by {SEEDS_MAX} seeds"));
+        let found =
+            found.unwrap_or_else(|| panic!("{bug:?} was not detected in {SEEDS_MAX} seeds"));
         println!("| `{bug:?}` | {} | {} |", found.seed, found.reason());
     }
 
     for (bug, test) in FOUND_BY_TEST {
         let found = processes::run_test(test, Some(bug));
-        assert!(!found.success, "{bug:?} is not found by {test}");
+        assert!(!found.success, "{bug:?} was not detected by {test}");
         assert!(
             processes::run_test(test, None).success,
-            "{test} fails anyway"
+            "{test} also fails without the injected bug"
         );
     }
 }
@@ -109,6 +110,9 @@ fn docs_list_every_injected_bug_with_its_seed() {
             }
             None => assert!(FOUND_BY_TEST.iter().any(|(known, _)| *known == bug)),
         }
-        assert!(1 < page.matches(&name).count(), "{name} is of no promise");
+        assert!(
+            1 < page.matches(&name).count(),
+            "docs/guarantees.md does not list {name} under a guarantee"
+        );
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::store::{IoHook, MemoryDisk};
 
 /// The error message of a write that is interrupted by a power cut.
-pub(super) const POWER_CUT_MESSAGE: &str = "the power was cut";
+pub(super) const POWER_CUT_MESSAGE: &str = "simulated power cut";
 
 /// The countdown value that means no power cut is scheduled.
 const NEVER: u64 = u64::MAX;

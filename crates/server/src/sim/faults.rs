@@ -54,15 +54,15 @@ impl Fault {
     /// The names under which faults are counted.
     pub(super) const KINDS: [&str; 13] = [
         "power cut",
-        "power cut of all",
-        "power cut within a write",
+        "power cut of all nodes",
+        "power cut during a write",
         "isolated",
         "mute",
         "split",
         "held messages",
         "lost messages",
         "slow disk",
-        "hand over",
+        "leadership transfer",
         "lost store",
         "delayed flow",
         "delayed replies",

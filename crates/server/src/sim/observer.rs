@@ -94,7 +94,7 @@ impl Observer {
     }
 
     pub(super) fn record_exit(&self, node: u64, why: String) -> Option<Consensus> {
-        self.note(now(), &format!("node {node} ended: {why}"));
+        self.note(now(), &format!("node {node} exited: {why}"));
         let mut seen = self.0.borrow_mut();
         seen.exits.push(NodeExit { node, why });
         seen.running.remove(&node)

@@ -44,7 +44,7 @@ impl Operator {
         for sequence in sequences() {
             while !self.worker.read_final(&all, &sequence).await {
                 if deadline <= Instant::now() {
-                    return Err(format!("nobody answers a read of {sequence}").into());
+                    return Err(format!("timed out reading {sequence}").into());
                 }
             }
         }
@@ -61,7 +61,7 @@ impl Operator {
                 .await
             {
                 if deadline <= Instant::now() {
-                    return Err(format!("node {node} does not serve").into());
+                    return Err(format!("node {node} is not serving requests").into());
                 }
                 wait_ms(POLL_INTERVAL_MS).await;
             }

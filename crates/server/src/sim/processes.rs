@@ -37,7 +37,7 @@ impl SeedResult {
         // The panic message follows this line.
         lines.find(|line| line.contains("panicked at"));
         let reason = lines.find(|line| !line.starts_with("seed "));
-        reason.unwrap_or("nothing was said")
+        reason.unwrap_or("no panic message")
     }
 }
 
@@ -208,5 +208,8 @@ pub(super) fn tally(ended: &[SeedResult]) {
         counts.join(", ")
     );
     let are_few = ended.len() < SEEDS_OF_ALL_KINDS;
-    assert!(are_few || missing.is_empty(), "no seed had {missing:?}");
+    assert!(
+        are_few || missing.is_empty(),
+        "no seed injected {missing:?}"
+    );
 }

@@ -203,7 +203,7 @@ impl Simulation {
             match self.sim.step() {
                 Ok(true) => return Ok(()),
                 Ok(false) if LENGTH + RECOVERY_TIME_MAX * 3 / 2 < now => {
-                    return Err("the workers do not come to an end".to_owned());
+                    return Err("the workers did not finish in time".to_owned());
                 }
                 Ok(false) => {}
                 Err(error) => return Err(error.to_string()),
@@ -218,7 +218,7 @@ impl Simulation {
         let ends: Vec<NodeExit> = self.board.seen().exits[self.exits_handled..].to_vec();
         self.exits_handled += ends.len();
         for end in ends.iter().filter(|end| end.was_power_cut()) {
-            self.count("power cut within a write");
+            self.count("power cut during a write");
             self.cut_power(end.node);
             self.restarts
                 .push((self.sim.elapsed() + OFF_TIME, end.node));
@@ -376,7 +376,7 @@ impl Simulation {
             self.restore_power(node);
             self.disk(node).slow_down(None);
         }
-        self.board.note(self.sim.elapsed(), "the faults are over");
+        self.board.note(self.sim.elapsed(), "fault injection ended");
     }
 
     /// Cuts a node's power. Returns false if it was already off.

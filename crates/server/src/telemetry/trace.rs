@@ -51,7 +51,7 @@ impl Span {
             request,
             status = status(&response),
             took_us = started.elapsed().as_micros(),
-            "request answered"
+            "request completed"
         );
         response
     }

@@ -162,13 +162,15 @@ mod tests {
 
         let ClusterIdCheck::Mismatch(cluster_mismatch) = evaluate_reports(own, [Some(other); 2])
         else {
-            panic!("two of three are strangers")
+            panic!("expected a mismatch: 2 of 3 nodes belong to another cluster")
         };
 
         assert_eq!(
             cluster_mismatch.to_string(),
             format!(
-                "this directory belongs to cluster {own}, but the nodes in the cluster file to cluster {other}: give node 1 its own data directory, or its own cluster's file"
+                "this data directory belongs to cluster {own}, but the nodes in the cluster file \
+                 belong to cluster {other}: start node 1 with the matching data directory or \
+                 cluster file"
             )
         );
     }

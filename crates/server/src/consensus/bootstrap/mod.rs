@@ -40,21 +40,23 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
 // Reasons that are logged while bootstrap waits for a member.
-const UNREACHABLE: &str = "does not answer";
-const OTHER_FILE: &str = "has another cluster file: give all nodes the same";
+const UNREACHABLE: &str = "unreachable";
+const OTHER_FILE: &str = "cluster file differs: use the same file on all nodes";
 /// A member that loses its directory after the record was created cannot return, and the cluster
 /// never starts without it.
-const UNREACHABLE_BEFORE_INIT: &str = "does not answer: start it; if it lost its directory and the cluster never served, \
-    empty the directories of all members and start them again";
-const NOT_ADOPTED: &str = "has not adopted the formation record";
-const OTHER_CLUSTER: &str = "belongs to another cluster: give it its own data directory";
+const UNREACHABLE_BEFORE_INIT: &str = "unreachable: start the node; if it lost its data directory and the cluster has never served \
+     requests, empty the data directories of all members and restart them";
+const NOT_ADOPTED: &str = "has not stored the formation record yet";
+const OTHER_CLUSTER: &str = "belongs to another cluster: start it with the correct data directory";
 
 /// An error that prevents this node from being part of the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum FormationError {
     /// The directory belongs to a different node id than the configured one.
     #[error(
-        "this directory belongs to node {found}, not to node {requested}: start it as before, with --node {found} or --join, or give node {requested} its own directory"
+        "this data directory belongs to node {found}, not node {requested}: restart it with \
+         --node {found} or --join as before, or use a separate data directory for node \
+         {requested}"
     )]
     OtherNode {
         /// The configured node id.
@@ -64,7 +66,9 @@ pub enum FormationError {
     },
     /// The cluster has a different incarnation on record for this node id.
     #[error(
-        "node {node} has lost its data: cluster {cluster}, as node {reported_by} shows it, knows it as incarnation {known}, this directory is incarnation {own}; bring back its directory, or replace the node by a new one"
+        "node {node} has lost its data: node {reported_by} of cluster {cluster} has it on record \
+         as incarnation {known}, but this data directory is incarnation {own}; put the original \
+         data directory back, or replace the node with a new one"
     )]
     Wiped {
         /// This node.
@@ -87,7 +91,10 @@ pub enum FormationError {
         cluster: ClusterId,
     },
     /// Two members report different records.
-    #[error("cluster files name members of two clusters, {one} and {other}: separate them")]
+    #[error(
+        "the cluster files list members of two different clusters, {one} and {other}: use a \
+         separate file for each cluster"
+    )]
     TwoClusters {
         /// The cluster reported first.
         one: ClusterId,
@@ -96,7 +103,8 @@ pub enum FormationError {
     },
     /// Too many of the nodes in the cluster file belong to a different cluster than the directory.
     #[error(
-        "this directory belongs to cluster {own}, but the nodes in the cluster file to cluster {other}: give node {node} its own data directory, or its own cluster's file"
+        "this data directory belongs to cluster {own}, but the nodes in the cluster file belong \
+         to cluster {other}: start node {node} with the matching data directory or cluster file"
     )]
     OtherCluster {
         /// This node.
@@ -110,7 +118,7 @@ pub enum FormationError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// Raft rejected the initial membership.
-    #[error("raft refuses the first membership: {reason}")]
+    #[error("raft rejected the initial membership: {reason}")]
     Initialize {
         /// openraft's error message.
         reason: String,
@@ -217,13 +225,14 @@ pub(super) fn warn_about_non_members(handle: &RaftHandle, initial: &InitialMembe
     let outsiders: Vec<String> = outsiders.map(ToString::to_string).collect();
     if !outsiders.is_empty() {
         let what = format!(
-            "no member of this cluster, which serves without: {}; have each join, by serve --join on an empty directory and \
-                 member add, or take it out of the file",
+            "the cluster runs without these nodes because they are not members: {}; add each \
+             with serve --join on an empty data directory and then member add, or remove it from \
+             the cluster file",
             outsiders.join(", ")
         );
         tracing::warn!(
             error = what,
-            "the cluster file names others than the members"
+            "cluster file lists nodes that are not members"
         );
     }
 }
@@ -382,12 +391,10 @@ fn warn_if_even(nodes: usize) {
         return;
     }
     let fewer = nodes.saturating_sub(1);
-    let tolerated = match fewer / 2 {
-        0 => "none".to_owned(),
-        losses => losses.to_string(),
-    };
+    let tolerated = fewer / 2;
     let what = format!(
-        "{nodes} nodes tolerate the loss of {tolerated}, no more than {fewer} would: use an odd number"
+        "{nodes} nodes tolerate no more failures than {fewer} (failures tolerated: {tolerated}): \
+         use an odd number of nodes"
     );
     tracing::warn!(count = nodes, error = what, "even number of nodes");
 }
@@ -509,7 +516,9 @@ mod tests {
             assert_eq!(
                 error.to_string(),
                 format!(
-                    "node {node} has lost its data: cluster {cluster}, as node 2 shows it, knows it as incarnation {known}, this directory is incarnation {own}; bring back its directory, or replace the node by a new one"
+                    "node {node} has lost its data: node 2 of cluster {cluster} has it on record \
+                     as incarnation {known}, but this data directory is incarnation {own}; put \
+                     the original data directory back, or replace the node with a new one"
                 )
             );
         }
@@ -529,7 +538,8 @@ mod tests {
         assert_eq!(
             error.to_string(),
             format!(
-                "cluster files name members of two clusters, {} and {}: separate them",
+                "the cluster files list members of two different clusters, {} and {}: use a \
+                 separate file for each cluster",
                 one.cluster, other.cluster
             )
         );
@@ -556,7 +566,8 @@ mod tests {
 
         assert_eq!(
             error.to_string(),
-            "this directory belongs to node 1, not to node 2: start it as before, with --node 1 or --join, or give node 2 its own directory"
+            "this data directory belongs to node 1, not node 2: restart it with --node 1 or \
+             --join as before, or use a separate data directory for node 2"
         );
     }
 }

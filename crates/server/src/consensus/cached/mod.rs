@@ -148,7 +148,7 @@ impl WindowCache {
         }
         tracing::debug!(
             ?leases,
-            "leadership was not proved, and the values taken are lost"
+            "leadership not confirmed; discarding ids taken from the window"
         );
         #[cfg(test)]
         if Bug::UnprovedGivenAgain.is_injected() {

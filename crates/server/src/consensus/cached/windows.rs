@@ -297,7 +297,7 @@ impl Windows {
         let Some(sequence_windows) = sequence_windows.filter(|_| still_needed) else {
             // Discard the reservation whatever its outcome: higher values may have been granted
             // since.
-            tracing::debug!(sequence = %request.sequence, ?reply, "a reservation came too late");
+            tracing::debug!(sequence = %request.sequence, ?reply, "ignoring stale window reservation");
             self.metrics.lost(Loss::Late, reserved);
             return;
         };
@@ -555,7 +555,10 @@ mod tests {
         assert_eq!(fixture.granted(3), (1, 3, 5));
         assert_eq!(fixture.granted(1), (4, 4, 5));
         assert_eq!(fixture.granted(40), (5, 44, 5));
-        assert!(fixture.requests().is_empty(), "half of it is left");
+        assert!(
+            fixture.requests().is_empty(),
+            "no refill while half of the window remains"
+        );
     }
 
     #[test]
@@ -591,7 +594,11 @@ mod tests {
         fixture.reserve(reserved(6, 11, 20));
 
         assert_eq!(fixture.granted(3), (11, 13, 6));
-        assert_eq!(fixture.granted(2), (14, 15, 6), "I2: 9 and 10 are below");
+        assert_eq!(
+            fixture.granted(2),
+            (14, 15, 6),
+            "I2: 9 and 10 are below the last grant"
+        );
         fixture.assert_lost(Loss::Remainder, 2);
     }
 
@@ -602,7 +609,11 @@ mod tests {
         let mut first = fixture.expect_wait(20);
         let mut second = fixture.expect_wait(7);
         assert_eq!(fixture.request().count, count(20));
-        assert_eq!(fixture.granted(2), (3, 4, 5), "what fits goes on");
+        assert_eq!(
+            fixture.granted(2),
+            (3, 4, 5),
+            "a request that fits is still granted"
+        );
         assert!(first.has_changed().is_ok_and(|result| !result));
 
         let request_id = fixture.0.requests.request_id;
@@ -639,7 +650,7 @@ mod tests {
             *result.borrow(),
             ReservationResult::Refused(count(51), refusal)
         );
-        assert_eq!(fixture.granted(1), (1, 1, 5), "the window stays");
+        assert_eq!(fixture.granted(1), (1, 1, 5), "the window must be kept");
     }
 
     #[test]
@@ -659,7 +670,11 @@ mod tests {
         assert_eq!(fixture.granted(3), (7, 9, 5));
         assert!(fixture.requests().is_empty());
         let result = fixture.expect_wait(2);
-        assert_eq!(fixture.request().count, count(2), "the log tells");
+        assert_eq!(
+            fixture.request().count,
+            count(2),
+            "the request must go through the log"
+        );
         drop(result);
     }
 
@@ -807,7 +822,7 @@ mod tests {
         let result = fixture.expect_wait(1);
         let request = fixture.request();
         fixture.0.close(&[advance(1_000)]);
-        assert!(result.has_changed().is_err(), "who waits asks again");
+        assert!(result.has_changed().is_err(), "waiting requests must retry");
         let _again = fixture.expect_wait(1);
 
         fixture
@@ -911,8 +926,15 @@ mod tests {
             .finish_reservation(leadership(1, 1), &request, reserved(6, 11, 20));
 
         assert_eq!(granted(fixture.take(9, ValueUse::Command)), (11, 19, 6));
-        assert!(fixture.requests().is_empty(), "another would end this one");
-        assert_eq!(fixture.granted(1), (20, 20, 6), "I2: 7 is below");
+        assert!(
+            fixture.requests().is_empty(),
+            "another reservation would invalidate this window"
+        );
+        assert_eq!(
+            fixture.granted(1),
+            (20, 20, 6),
+            "I2: 7 is below the last grant"
+        );
     }
 
     #[test]
@@ -946,7 +968,7 @@ mod tests {
         assert_eq!(
             fixture.granted(1),
             (1, 1, 5),
-            "it was used in the older half"
+            "a recently used window must not be evicted"
         );
 
         let mut take = |number: usize| {

@@ -66,7 +66,7 @@ impl LeaderTransfer {
             self.disk_failover.attempted.store(true, Ordering::Release);
             let pause = match result {
                 Ok(peer) => {
-                    tracing::warn!(%peer, "leadership handed over because of this node's disk");
+                    tracing::warn!(%peer, "transferred leadership because the local disk is unhealthy");
                     REELECTION_PAUSE
                 }
                 Err(error) => {
@@ -82,7 +82,7 @@ impl LeaderTransfer {
 /// Logs a failed transfer unless the same error was logged last.
 fn log_failure(error: &TransferError, last_logged: &mut Option<TransferError>) {
     if last_logged.as_ref() != Some(error) {
-        tracing::warn!(%error, "leadership not handed over in spite of this node's disk");
+        tracing::warn!(%error, "local disk is unhealthy, but leadership transfer failed");
         *last_logged = Some(error.clone());
     }
 }

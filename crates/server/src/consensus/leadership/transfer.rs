@@ -29,41 +29,44 @@ use crate::types::{Leadership, LogId, Member, NodeId};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TransferError {
     /// This node is not the leader.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader,
     /// The requested successor is not a voter.
-    #[error("node {to} is no voter of this cluster")]
+    #[error("node {to} is not a voter in this cluster")]
     NotVoter {
         /// The requested successor.
         to: NodeId,
     },
     /// No other voter is reachable and has a healthy disk.
-    #[error("no other voter is fit to lead: {why}")]
+    #[error("no other voter can take over leadership: {why}")]
     NoEligibleVoter {
         /// The problem with each candidate.
         why: String,
     },
     /// The entry in flight did not commit in time.
-    #[error("an entry is in flight: it was not committed within {within:?}")]
+    #[error("an in-flight log entry was not committed within {within:?}")]
     InFlight {
         /// The timeout.
         within: Duration,
     },
     /// No eligible voter caught up with the log in time.
-    #[error("no voter that is fit to lead has the last entry within {within:?}")]
+    #[error("no eligible voter caught up with the log within {within:?}")]
     Behind {
         /// The timeout.
         within: Duration,
     },
     /// The successor rejected the request or did not reply.
-    #[error("node {to} does not take over: {reason}")]
+    #[error("cannot transfer leadership to node {to}: {reason}")]
     Refused {
         /// The chosen successor.
         to: NodeId,
         reason: String,
     },
     /// The successor accepted, but no other node became the leader in time. One may still do so.
-    #[error("node {to} was asked to lead, and nobody else led within {within:?}")]
+    #[error(
+        "the leadership transfer to node {to} did not complete within {within:?}, but may still \
+         take effect"
+    )]
     NoNewLeader {
         /// The chosen successor.
         to: NodeId,
@@ -151,11 +154,11 @@ impl LeaderTransfer {
         }
         match self.transfer_leader(None).await {
             Ok(peer) => {
-                tracing::info!(%peer, "leadership handed over before this node ends");
+                tracing::info!(%peer, "transferred leadership before shutdown");
             }
             Err(TransferError::NotLeader) => {}
             Err(error) => {
-                tracing::warn!(%error, "leadership not handed over before this node ends");
+                tracing::warn!(%error, "leadership transfer before shutdown failed");
             }
         }
     }
@@ -257,7 +260,7 @@ impl LeaderTransfer {
     ) -> Result<(), TransferError> {
         let refused = |reason: String| Err(TransferError::Refused { to, reason });
         let Some(member) = eligible.get(&to) else {
-            return refused("it is not a member".to_owned());
+            return refused("the node is not a member".to_owned());
         };
         let vote = self.handle.raft().server_metrics().borrow_watched().vote;
         let request = TransferLeaderRequest::new(vote, to, last);
@@ -271,7 +274,7 @@ impl LeaderTransfer {
                 TransferLeaderReply::Accepted | TransferLeaderReply::VoteChanged { .. },
             )) => Ok(()),
             Ok(Reply::TransferLeader(TransferLeaderReply::LogNotFlushed { .. })) => {
-                refused("it lacks the last entry".to_owned())
+                refused("the node does not have the last log entry".to_owned())
             }
             Ok(Reply::Failed { reason }) => refused(reason),
             Ok(_) => refused("it answered another question".to_owned()),
@@ -304,16 +307,16 @@ impl LeaderTransfer {
 
 fn describe_ineligible(id: NodeId, disk: Option<DiskState>) -> String {
     match disk {
-        None => format!("node {id} does not answer"),
-        Some(DiskState::Fit) => format!("node {id} is"),
+        None => format!("node {id} is unreachable"),
+        Some(DiskState::Fit) => format!("node {id} is healthy"),
         Some(DiskState::Full) => format!("node {id} has a full disk"),
-        Some(DiskState::Stuck) => format!("node {id} has a disk that does not answer"),
+        Some(DiskState::Stuck) => format!("node {id} has an unresponsive disk"),
     }
 }
 
 fn join_reasons(why: Vec<String>) -> String {
     if why.is_empty() {
-        return "there is none".to_owned();
+        return "the cluster has only one voter".to_owned();
     }
     why.join(", ")
 }

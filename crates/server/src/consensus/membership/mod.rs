@@ -178,7 +178,7 @@ impl MembershipManager {
                 Err(
                     match self.transfer_leader_first(LeaderReply::Started).await {
                         LeaderReply::Refused(refusal) => LeaderReply::Unknown {
-                            reason: format!("the new node votes, but {refusal}"),
+                            reason: format!("the new node is now a voter, but {refusal}"),
                         },
                         reply => reply,
                     },
@@ -234,7 +234,7 @@ impl MembershipManager {
                 reason: error.to_string(),
             }),
             Err(_elapsed) => Err(LeaderReply::Unknown {
-                reason: "the new membership was not committed in time".to_owned(),
+                reason: "timed out waiting for the new membership to commit".to_owned(),
             }),
         }
     }

@@ -67,7 +67,7 @@ impl MembershipManager {
                 }
             }
             // This leader or the next one will retry.
-            Err(reply) => tracing::debug!(?reply, "members not tended"),
+            Err(reply) => tracing::debug!(?reply, "membership reconciliation failed"),
         }
     }
 
@@ -102,7 +102,7 @@ impl MembershipManager {
             } else if known.is_some() {
                 for (id, member) in membership.nodes() {
                     if self.announce_to(*id, member, &own).await {
-                        tracing::info!(%node, "the cluster knows this node's addresses");
+                        tracing::info!(%node, "announced this node's addresses to the cluster");
                         break;
                     }
                 }

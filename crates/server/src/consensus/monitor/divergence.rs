@@ -25,8 +25,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A mismatch between this node's state and the state of a majority.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "node {node} differs from the others (I8): after entry {index} the hash of its state is {own}, and {peer_hash} on a majority of \
-     the nodes. Its memory is faulty, or its program: start it again, and replace the machine if it ends so again"
+    "node {node} has diverged from the other replicas (I8): after entry {index} its state hash \
+     is {own}, but a majority of nodes have {peer_hash}. The cause is faulty memory or a faulty \
+     binary: restart the node, and replace the machine if this happens again"
 )]
 pub struct DivergenceError {
     /// This node.
@@ -171,7 +172,11 @@ mod tests {
             view.members.insert(id(node), member);
         }
         let diverged = find_divergence(id(1), &view)?;
-        assert_eq!(differing(id(1), &view), 2, "the majority");
+        assert_eq!(
+            differing(id(1), &view),
+            2,
+            "2 peers must differ from this node"
+        );
         assert_eq!(diverged.node, id(1));
         Some(diverged.index)
     }

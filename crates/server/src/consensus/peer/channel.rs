@@ -46,7 +46,7 @@ pub(crate) enum SendError {
     #[error("the connection was lost")]
     Closed,
     /// The in-flight limit is reached.
-    #[error("{IN_FLIGHT_MAX} messages wait for this peer's answers already")]
+    #[error("too many requests in flight to this peer (limit: {IN_FLIGHT_MAX})")]
     Busy,
     /// The frame exceeds the size that the peer accepts.
     #[error(transparent)]
@@ -57,10 +57,10 @@ pub(crate) enum SendError {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplyError {
     /// The connection closed before the reply arrived.
-    #[error("the connection was lost before the answer")]
+    #[error("the connection was lost before the response arrived")]
     Closed,
     /// The reply does not decode.
-    #[error("the answer is damaged")]
+    #[error("cannot decode the response")]
     Layout(#[from] DecodeError),
 }
 
@@ -71,7 +71,7 @@ pub(super) enum CloseReason {
     #[error("the peer closed the connection")]
     Closed,
     /// The peer sent nothing, or accepted no data, within the silence timeout.
-    #[error("the peer is silent")]
+    #[error("the connection to the peer timed out")]
     Silent,
     /// The socket failed, or a frame was malformed.
     #[error(transparent)]

@@ -106,7 +106,7 @@ impl Connection {
             Some(frame) => frame.map(Into::into),
             None => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                "the other end closed the connection",
+                "the peer closed the connection",
             )),
         }
     }
@@ -127,7 +127,7 @@ fn frame_codec(bytes_max: usize) -> LengthDelimitedCodec {
 
 /// An error for a frame that exceeds the receiver's size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a frame of {length} bytes is more than the {FRAME_BYTES_MAX} allowed")]
+#[error("frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes")]
 pub(crate) struct FrameTooLong {
     pub(super) length: usize,
 }
@@ -153,7 +153,7 @@ pub(crate) fn untag(mut frame: Bytes) -> io::Result<(u64, Bytes)> {
     let id = frame.try_get_u64_le().map_err(|short| {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("a frame without an id: {short}"),
+            format!("frame is too short to contain an id: {short}"),
         )
     })?;
     Ok((id, frame))
@@ -182,7 +182,11 @@ mod tests {
     #[test]
     fn truncated_and_oversized_frames_are_errors() {
         let error = untag(Bytes::from_static(&[1, 2, 3])).unwrap_err();
-        assert!(error.to_string().starts_with("a frame without an id"));
+        assert!(
+            error
+                .to_string()
+                .starts_with("frame is too short to contain an id")
+        );
 
         let error = tagged(1, &vec![0_u8; FRAME_BYTES_MAX]).unwrap_err();
         assert_eq!(
@@ -193,7 +197,7 @@ mod tests {
         );
         assert_eq!(
             error.to_string(),
-            "a frame of 2097168 bytes is more than the 2097152 allowed"
+            "frame of 2097168 bytes exceeds the limit of 2097152 bytes"
         );
     }
 

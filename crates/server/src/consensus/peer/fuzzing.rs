@@ -1,8 +1,5 @@
 //! Fuzz targets for the decoders of the peer protocol.
-#![expect(
-    clippy::panic,
-    reason = "that is how a target says that something is wrong"
-)]
+#![expect(clippy::panic, reason = "a fuzz target reports a failure by panicking")]
 
 use std::fmt::Debug;
 

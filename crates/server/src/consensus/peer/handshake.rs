@@ -83,7 +83,8 @@ pub(crate) enum HelloReply {
 pub(crate) enum PeerRefusal {
     /// The nodes use different protocol versions.
     #[error(
-        "it speaks peer protocol {remote}, this node {local}: run the same version of highwater on both"
+        "peer protocol mismatch (remote {remote}, local {local}): run the same version of \
+         highwater on both nodes"
     )]
     OtherVersion {
         /// The rejecting node's version.
@@ -92,13 +93,13 @@ pub(crate) enum PeerRefusal {
         local: u16,
     },
     /// The listener has not adopted a formation record yet.
-    #[error("it is not part of a cluster yet")]
+    #[error("the peer is not part of a cluster yet")]
     NotFormed,
     /// The listener has a formation record, but Raft is not running yet.
-    #[error("it is starting")]
+    #[error("the peer is still starting")]
     Starting,
     /// The nodes belong to different clusters.
-    #[error("it belongs to cluster {remote}, this node to {local}: check the peer addresses")]
+    #[error("cluster id mismatch (remote {remote}, local {local}): check the peer addresses")]
     OtherCluster {
         /// The rejecting node's cluster.
         remote: ClusterId,
@@ -106,7 +107,10 @@ pub(crate) enum PeerRefusal {
         local: ClusterId,
     },
     /// A different node listens at this address.
-    #[error("node {remote} answers where node {requested} was asked for: check the peer addresses")]
+    #[error(
+        "expected node {requested} at this address, but found node {remote}: check the peer \
+         addresses"
+    )]
     OtherNode {
         /// The rejecting node.
         remote: NodeId,
@@ -115,7 +119,8 @@ pub(crate) enum PeerRefusal {
     },
     /// The caller has the same node id as the listener.
     #[error(
-        "it is node {node} too: two nodes run with one id, or a peer address leads to the node itself"
+        "the peer is also node {node}: two nodes have the same id, or a peer address points to \
+         the node itself"
     )]
     SameNode {
         /// The id of both nodes.
@@ -124,8 +129,8 @@ pub(crate) enum PeerRefusal {
     /// A node's data directory is not the one that its cluster has on record, so its votes are
     /// lost.
     #[error(
-        "node {node} is known with the data directory {known}, not {given}: a node that lost its data cannot \
-         come back under its id"
+        "node {node} is on record with data directory incarnation {known}, not {given}: a node \
+         that lost its data cannot rejoin under the same id"
     )]
     OtherIncarnation {
         /// The node whose incarnation differs.
@@ -136,12 +141,16 @@ pub(crate) enum PeerRefusal {
         given: Incarnation,
     },
     /// The listener has reached its connection limit.
-    #[error("it has {CONNECTIONS_MAX} peer connections already: look for what keeps them open")]
+    #[error(
+        "the peer has reached its limit of {CONNECTIONS_MAX} peer connections: check what is \
+         holding them open"
+    )]
     TooManyConnections,
     /// A node's data directory lacks a vote or entries that the node acknowledged. It is an older
     /// copy, or two copies exist.
     #[error(
-        "node {node} was given an older copy of its data directory: it has promised {promised}"
+        "node {node} is using an older copy of its data directory: it previously acknowledged \
+         {promised}"
     )]
     RolledBack {
         /// The node that was rolled back.
@@ -150,14 +159,15 @@ pub(crate) enum PeerRefusal {
         promised: DurablePosition,
     },
     /// The node has been removed from the cluster.
-    #[error("node {node} was removed from the cluster, and its id is never used again")]
+    #[error("node {node} was removed from the cluster, and its id cannot be reused")]
     Removed {
         /// The removed node.
         node: NodeId,
     },
     /// Another process with the same node id is already connected.
     #[error(
-        "node {node} runs already, at {running}: the process at {given} has the same data directory or a copy of it"
+        "node {node} is already running at {running}: the process at {given} uses the same data \
+         directory or a copy of it"
     )]
     DuplicateProcess {
         /// The duplicated node id.
@@ -190,7 +200,7 @@ impl PeerRefusal {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     /// The peer did not reply in time.
-    #[error("no answer in time")]
+    #[error("the handshake timed out")]
     TimedOut,
     /// Peer authentication failed.
     #[error(transparent)]
@@ -199,16 +209,16 @@ pub(crate) enum HandshakeError {
     #[error(transparent)]
     Connection(#[from] io::Error),
     /// The received data is not the peer protocol.
-    #[error("the other end is not a highwater node, or is protected in another way than this one")]
+    #[error("the peer is not a highwater node, or uses a different peer authentication method")]
     Foreign,
     /// The frame has the correct prefix but does not decode.
-    #[error("the handshake is damaged")]
+    #[error("cannot decode the handshake")]
     Layout(#[from] DecodeError),
     /// One of the nodes rejected the other.
     #[error(transparent)]
     Refused(#[from] PeerRefusal),
     /// The reply does not match the request.
-    #[error("the answer is to another question")]
+    #[error("unexpected handshake response")]
     Unexpected,
 }
 

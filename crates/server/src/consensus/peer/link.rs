@@ -96,7 +96,7 @@ impl Link {
             .await;
         // An error means that the reconnect task has stopped, so its last state no longer applies.
         let known = known.as_deref().unwrap_or(&State::Connecting);
-        known.channel("this node is stopping")
+        known.channel("this node is shutting down")
     }
 
     /// Returns the open channel, waiting up to `within` for it. Never fails earlier than that, so a
@@ -115,7 +115,7 @@ impl Link {
         };
         // Whether or not the wait times out, the current state decides the result.
         drop(timeout(within, is_up).await);
-        state.borrow().channel("no answer so far")
+        state.borrow().channel("still connecting")
     }
 }
 

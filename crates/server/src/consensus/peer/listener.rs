@@ -90,7 +90,7 @@ impl<S: PeerService> Listener<S> {
                     self.tasks.spawn(acceptor.admit(socket, handshakes.begin()));
                 }
                 Err(error) => {
-                    error!(%error, "peer connection not accepted");
+                    error!(%error, "cannot accept peer connection");
                     sleep(ACCEPT_RETRY).await;
                 }
             }
@@ -127,19 +127,19 @@ impl<S: PeerService> PeerAcceptor<S> {
         let admitted = match result {
             Some(Ok(Ok(Some(admitted)))) => admitted,
             Some(Ok(Ok(None))) => return,
-            Some(Ok(Err(error))) => return debug!(%error, "connection not let in"),
+            Some(Ok(Err(error))) => return debug!(%error, "peer handshake failed"),
             Some(Err(_elapsed)) => {
                 let error = HandshakeError::TimedOut;
-                return debug!(%error, "connection not let in");
+                return debug!(%error, "peer handshake failed");
             }
             None => {
-                let error = "too many others came after it";
-                return debug!(error, "connection not let in");
+                let error = "too many concurrent handshakes";
+                return debug!(error, "peer handshake failed");
             }
         };
         let peer = admitted.hello.from.node;
         if let Err(error) = self.serve(admitted).await {
-            debug!(%peer, %error, "connection ended");
+            debug!(%peer, %error, "peer connection closed");
         }
     }
 
@@ -197,7 +197,7 @@ impl<S: PeerService> PeerAcceptor<S> {
                         // `NotFormed` and `Starting` are normal while a cluster starts. The
                         // rollback guard has already logged `RolledBack` in more detail.
                         PeerRefusal::NotFormed | PeerRefusal::Starting => {
-                            debug!(%peer, error = %refusal, "peer refused");
+                            debug!(%peer, error = %refusal, "peer rejected");
                         }
                         PeerRefusal::RolledBack { .. } => self.audit_refusal(&peer, &refusal),
                         _ => self.log_refusal(&peer, &refusal.reversed()),
@@ -216,7 +216,7 @@ impl<S: PeerService> PeerAcceptor<S> {
         // No code panics while holding this lock.
         let mut log_throttle = self.log_throttle.lock().ignore_poison();
         if log_throttle.is_due(&key, Instant::now()) {
-            warn!(%peer, error = %reason, "peer refused");
+            warn!(%peer, error = %reason, "peer rejected");
             self.audit_refusal(peer, reason);
         }
     }

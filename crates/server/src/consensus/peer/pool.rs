@@ -40,14 +40,14 @@ pub(crate) struct LocalNode {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
     /// The call definitely did not reach the peer, so it is safe to retry at any node.
-    #[error("node {to} was not called: {reason}")]
+    #[error("cannot send request to node {to}: {reason}")]
     NotSent {
         /// The target node.
         to: NodeId,
         reason: String,
     },
     /// The call was sent, and the peer may or may not have executed it.
-    #[error("node {to} was called and did not reply: {reason}")]
+    #[error("no response from node {to}: {reason}")]
     Lost {
         /// The target node.
         to: NodeId,
@@ -137,10 +137,10 @@ impl Peers {
         });
         let pending = sent
             .await
-            .map_err(|_elapsed| not_sent("the deadline passed".to_owned()))??;
+            .map_err(|_elapsed| not_sent("deadline exceeded".to_owned()))??;
         timeout_at(deadline, pending.receive::<Reply>())
             .await
-            .map_err(|_elapsed| lost("the deadline passed".to_owned()))?
+            .map_err(|_elapsed| lost("deadline exceeded".to_owned()))?
             .map_err(|error| lost(error.to_string()))
     }
 
@@ -309,7 +309,11 @@ mod tests {
             ..at(4)
         };
         address_book.record_announcement(two, &other);
-        assert_eq!(address_book.get(two), Some(&at(3)), "another node");
+        assert_eq!(
+            address_book.get(two),
+            Some(&at(3)),
+            "a different incarnation must not change the address"
+        );
         address_book.set_members(&BTreeMap::new());
         assert_eq!(address_book.get(two), None);
     }

@@ -42,7 +42,7 @@ pub(crate) struct ProbeReply {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProbeError {
     /// No reply arrived in time.
-    #[error("no answer from {peer} within {within:?}")]
+    #[error("no response from {peer} within {within:?}")]
     TimedOut {
         /// The probed address.
         peer: Address,

@@ -245,5 +245,5 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 }
 
 fn unexpected(reply: &Reply) -> RPCError<TypeConfig> {
-    NetworkError::from_string(format!("the reply is to another call: {reply:?}")).into()
+    NetworkError::from_string(format!("unexpected response type: {reply:?}")).into()
 }

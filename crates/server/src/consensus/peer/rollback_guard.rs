@@ -68,7 +68,7 @@ impl fmt::Display for DurablePosition {
         }
         match self.last {
             Some(last) => write!(f, ", entries up to {last}", last = LogId::from(last)),
-            None => f.write_str(", no entry"),
+            None => f.write_str(", no entries"),
         }
     }
 }
@@ -101,8 +101,9 @@ pub(crate) struct RollbackGuard {
 pub enum RejectedByPeer {
     /// The data directory is an older copy.
     #[error(
-        "node {node} was given an older copy of its data directory, or there are two: it has promised node {reported_by} {promised}, \
-         and this copy holds {holds}; {RECOVERY_ADVICE}"
+        "node {node} is using an older copy of its data directory, or two copies are in use: \
+         node {reported_by} saw it acknowledge {promised}, but this copy has {holds}; \
+         {RECOVERY_ADVICE}"
     )]
     RolledBack {
         /// This node.
@@ -116,8 +117,9 @@ pub enum RejectedByPeer {
     },
     /// The node has been removed from the cluster.
     #[error(
-        "node {node} was removed from its cluster, as node {reported_by} says: to have this machine serve again, start it with an empty \
-         data directory and --join, and it becomes another node"
+        "node {node} was removed from its cluster (reported by node {reported_by}): to reuse \
+         this machine, start it with an empty data directory and --join, which gives it a new \
+         node id"
     )]
     Removed {
         /// This node.
@@ -127,8 +129,9 @@ pub enum RejectedByPeer {
     },
     /// Another process is running as this node.
     #[error(
-        "node {node} runs twice: node {reported_by} is connected to it at {running}, and this process, at {given}, has the same data \
-         directory or a copy of it; leave this one stopped, or stop the other one and move its directory here"
+        "node {node} is running twice: node {reported_by} is connected to it at {running}, and \
+         this process at {given} uses the same data directory or a copy of it; leave this \
+         process stopped, or stop the other one and move its data directory here"
     )]
     DuplicateProcess {
         /// This node.
@@ -185,8 +188,9 @@ impl Drop for PeerProcessGuard {
 /// An error for a running peer that lacks entries that it has acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "node {node} has lost entries: it acknowledged all up to {acknowledged}, and lacks {lacks}. It is sent nothing more. Stop it, \
-     and do not start it with this directory again"
+    "node {node} has lost log entries: it acknowledged entries up to {acknowledged}, but is \
+     missing {lacks}. Replication to it has stopped. Stop the node, and do not restart it with \
+     this data directory"
 )]
 struct LostEntries {
     node: NodeId,
@@ -370,7 +374,7 @@ impl PeerState {
                 node,
                 promised: self.position,
             };
-            tracing::error!(peer = %node, error = %refusal, %holds, "peer refused");
+            tracing::error!(peer = %node, error = %refusal, %holds, "peer rejected");
             return Err(refusal);
         }
         let running = self.process.filter(|process| 0 < process.connections);
@@ -492,11 +496,12 @@ mod tests {
         let lost = check(conflict(7)).unwrap_err();
 
         assert!(matches!(lost, RPCError::Unreachable(_)), "{lost:?}");
-        let expected = "node 2 has lost entries: it acknowledged all up to T1-N1.7, and lacks 7. It is sent nothing more";
+        let expected = "node 2 has lost log entries: it acknowledged entries up to T1-N1.7, but is missing \
+             7. Replication to it has stopped";
         assert!(lost.to_string().contains(expected), "{lost}");
         let broken: AppendResult = Err(NetworkError::from_string("cut").into());
         assert!(check(broken).is_err());
-        assert!(check(conflict(7)).is_err(), "it still has not");
+        assert!(check(conflict(7)).is_err(), "the entry is still missing");
     }
 
     #[test]
@@ -534,7 +539,8 @@ mod tests {
         let refused = register_process(booted_at(2, vote(1, 1), log_id(1, 1, 6))).unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "node 2 was given an older copy of its data directory: it has promised vote T1-N1, entries up to T1-N1.7"
+            "node 2 is using an older copy of its data directory: it previously acknowledged \
+             vote T1-N1, entries up to T1-N1.7"
         );
         register_process(booted_at(3, vote(1, 1), log_id(1, 1, 7))).unwrap();
     }
@@ -597,7 +603,8 @@ mod tests {
         let refused = register_process(2, 2000).unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "node 2 runs already, at 127.0.0.1:1001: the process at 127.0.0.1:2000 has the same data directory or a copy of it"
+            "node 2 is already running at 127.0.0.1:1001: the process at 127.0.0.1:2000 uses the \
+             same data directory or a copy of it"
         );
         drop(second);
         let other = register_process(2, 2000).unwrap();
@@ -622,19 +629,28 @@ mod tests {
         refused();
         tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS / 2).await;
         refused();
-        assert_eq!(rejection(), None, "the one before may have ended just now");
+        assert_eq!(
+            rejection(),
+            None,
+            "the previous process may have only just exited"
+        );
         rollback_guard.record_acceptance(hello.to.node);
         tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS / 2).await;
         refused();
-        assert_eq!(rejection(), None, "it was taken meanwhile");
+        assert_eq!(
+            rejection(),
+            None,
+            "an accepted connection must reset the timer"
+        );
         tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS).await;
         refused();
 
         let disowned = rejection().unwrap();
         assert_eq!(
             disowned.to_string(),
-            "node 1 runs twice: node 2 is connected to it at 127.0.0.1:1000, and this process, at 127.0.0.1:2000, has the \
-             same data directory or a copy of it; leave this one stopped, or stop the other one and move its directory here"
+            "node 1 is running twice: node 2 is connected to it at 127.0.0.1:1000, and this \
+             process at 127.0.0.1:2000 uses the same data directory or a copy of it; leave this \
+             process stopped, or stop the other one and move its data directory here"
         );
     }
 

@@ -85,7 +85,7 @@ async fn handle_frame<S: PeerService>(
     // the peer's id to another incarnation.
     let reply = match service.incarnation_of(from.node) {
         Some(known) if known != from.incarnation => failed(format_args!(
-            "node {} is another data directory now",
+            "node {} now has a different data directory",
             from.node
         )),
         // The peer learns the reason from the handshake when it reconnects.

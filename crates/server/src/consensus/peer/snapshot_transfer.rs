@@ -151,7 +151,7 @@ pub(crate) async fn read_reply(mut reader: FrameReader) -> io::Result<SnapshotRe
 }
 
 fn timeout_error(step: Duration) -> StreamingError<TypeConfig> {
-    NetworkError::from_string(format!("a step of the snapshot took longer than {step:?}")).into()
+    NetworkError::from_string(format!("snapshot transfer stalled for more than {step:?}")).into()
 }
 
 fn read_error(error: &io::Error) -> StreamingError<TypeConfig> {
@@ -170,7 +170,7 @@ pub(super) async fn receive<S: PeerService>(
         Ok(vote) => SnapshotReply::Installed { vote: vote.into() },
         Err(ReceiveError::Connection(error)) => return Err(error),
         Err(error) => {
-            warn!(peer = %from.node, %error, "snapshot refused");
+            warn!(peer = %from.node, %error, "snapshot rejected");
             SnapshotReply::Refused {
                 reason: error.to_string(),
             }
@@ -191,20 +191,20 @@ enum ReceiveError {
     #[error(transparent)]
     Connection(io::Error),
     /// The file could not be stored, or does not match the header.
-    #[error("it was not kept: {0}")]
+    #[error("cannot store the snapshot: {0}")]
     Inbox(io::Error),
     /// More bytes arrived than the header announced.
-    #[error("it is longer than the {length} bytes announced")]
+    #[error("the snapshot is longer than its declared length of {length} bytes")]
     TooLong {
         /// The length in the header.
         length: u64,
     },
     /// The snapshot's last entry is from a later leadership than the sender's vote, which no
     /// correct leader sends.
-    #[error("it is of a later leadership than its sender")]
+    #[error("the snapshot is from a later leadership than its sender's vote")]
     NewerThanVote,
     /// The header or its membership is corrupt.
-    #[error("its header is damaged: {reason}")]
+    #[error("the snapshot header is corrupt: {reason}")]
     Header { reason: String },
     /// Raft has stopped.
     #[error("{reason}")]
@@ -242,7 +242,7 @@ async fn receive_and_install<S: PeerService>(
         .map_err(ReceiveError::Inbox)?;
     if *file.meta() != meta {
         return Err(ReceiveError::Header {
-            reason: "it is another snapshot's".to_owned(),
+            reason: "it describes a different snapshot".to_owned(),
         });
     }
     info!(

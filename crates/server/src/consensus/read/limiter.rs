@@ -95,7 +95,7 @@ mod tests {
                 .await
                 .unwrap_err()
                 .to_string(),
-            "the read waited behind others until its deadline"
+            "the read timed out in this node's queue"
         );
 
         held.clear();

@@ -22,10 +22,10 @@ use super::handle::RaftHandle;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadError {
     /// No leader was confirmed, or its read index was not applied, before the deadline.
-    #[error("no leader proved itself in time")]
+    #[error("timed out waiting for a leader to confirm the read")]
     NoLeader,
     /// The read was queued behind others until its deadline.
-    #[error("the read waited behind others until its deadline")]
+    #[error("the read timed out in this node's queue")]
     Overloaded,
     /// Raft has stopped, and the process is about to exit.
     #[error("raft has stopped")]

@@ -107,7 +107,7 @@ async fn peak_in_flight(size: usize, expected: usize) -> usize {
         .unwrap();
     let mut results = Box::pin(results.collect::<Results>());
     tokio::select! {
-        _ = &mut results => panic!("nothing was answered"),
+        _ = &mut results => panic!("the stream ended before any response was sent"),
         () = wait_until(|| shared.append_count.load(Ordering::Relaxed) == expected) => {}
     }
     shared.append_permits.add_permits(100);
@@ -215,7 +215,7 @@ async fn lost_connection_ends_the_stream_with_an_error() {
 
     let mut results = Box::pin(append(&mut client, 0..300, usize::MAX));
     tokio::select! {
-        _ = &mut results => panic!("nothing was answered"),
+        _ = &mut results => panic!("the stream ended before any response was sent"),
         () = wait_until(|| node.service.shared.append_permits.available_permits() == 0) => {}
     }
     node.tasks.stop().await;
@@ -339,5 +339,9 @@ async fn new_stream_is_rejected_after_the_leader_incarnation_changes() {
         matches!(results[..], [Err(RPCError::Network(_))]),
         "{results:?}"
     );
-    assert_eq!(node.service.shared.appended(), [0], "I12: raft heard of it");
+    assert_eq!(
+        node.service.shared.appended(),
+        [0],
+        "I12: the rejected append reached raft"
+    );
 }

@@ -203,7 +203,7 @@ async fn snapshot_chunks_respect_the_size_limit() {
     let option = RPCOption::new(TEST_TIMEOUT);
     let sending = client.full_snapshot(vote(5, 1), sent, never, option);
     let pieces = tokio::select! {
-        ended = sending => panic!("it has no answer: {ended:?}"),
+        ended = sending => panic!("the transfer ended without a response: {ended:?}"),
         pieces = with_timeout(received) => pieces,
     };
 
@@ -227,7 +227,7 @@ async fn snapshot_transfer_times_out_on_a_stalled_receiver() {
 
     let error = sent.unwrap_err().to_string();
     assert!(
-        error.contains("a step of the snapshot took longer than"),
+        error.contains("snapshot transfer stalled for more than"),
         "{error}"
     );
 }

@@ -42,7 +42,7 @@ async fn replies_are_sent_in_completion_order() {
 
     tokio::select! {
         biased;
-        _ = &mut slow => panic!("nobody has proved anything yet"),
+        _ = &mut slow => panic!("the read completed before leadership was confirmed"),
         reply = caller.call(&node, Call::Status) => assert_eq!(reply, Ok(status_reply())),
     }
 
@@ -116,8 +116,8 @@ async fn full_queue_replies_overloaded_and_dropped_reply_is_unknown() {
     assert!((&mut second).now_or_never().is_none());
 
     let third = tokio::select! {
-        _ = &mut first => panic!("nobody has answered"),
-        _ = &mut second => panic!("nobody has answered"),
+        _ = &mut first => panic!("the call completed before a response was sent"),
+        _ = &mut second => panic!("the call completed before a response was sent"),
         reply = async {
             wait_until(|| node.service.shared.forwards.capacity() == 0).await;
             forward().await
@@ -217,7 +217,7 @@ async fn call_to_a_dead_peer_fails_fast_as_not_sent() {
     assert!(
         error
             .to_string()
-            .starts_with("node 2 was not called: no connection: ")
+            .starts_with("cannot send request to node 2: no connection: ")
     );
     // A call to a peer that is known to be down fails without waiting.
     let again = caller
@@ -242,12 +242,12 @@ async fn call_without_a_reply_is_lost_at_its_deadline() {
         error,
         CallError::Lost {
             to: id(NODE),
-            reason: "the deadline passed".to_owned()
+            reason: "deadline exceeded".to_owned()
         }
     );
     assert_eq!(
         error.to_string(),
-        "node 2 was called and did not reply: the deadline passed"
+        "no response from node 2: deadline exceeded"
     );
 }
 
@@ -271,7 +271,7 @@ async fn calls_in_flight_are_lost_with_their_connection() {
     let mut call = Box::pin(caller.call(&node, READ));
     tokio::select! {
         biased;
-        _ = &mut call => panic!("nobody has proved anything"),
+        _ = &mut call => panic!("the read completed before leadership was confirmed"),
         reply = caller.call(&node, Call::Status) => assert_eq!(reply, Ok(status_reply())),
     }
 
@@ -280,7 +280,7 @@ async fn calls_in_flight_are_lost_with_their_connection() {
     let error = call.await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "node 2 was called and did not reply: the connection was lost before the answer"
+        "no response from node 2: the connection was lost before the response arrived"
     );
 }
 
@@ -327,7 +327,7 @@ async fn silent_connection_is_closed_and_reopened() {
     let error = with_timeout(call.receive::<Reply>()).await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the connection was lost before the answer"
+        "the connection was lost before the response arrived"
     );
     // The link sent a ping before it gave up.
     assert_eq!(first.receive().await.unwrap()[0], 1);
@@ -417,7 +417,7 @@ async fn calls_in_flight_are_bounded() {
 
     assert_eq!(
         error.to_string(),
-        "node 2 was not called: 256 messages wait for this peer's answers already"
+        "cannot send request to node 2: too many requests in flight to this peer (limit: 256)"
     );
     waiting.pop();
     assert_eq!(caller.call(&node, Call::Status).await, Ok(status_reply()));
@@ -437,7 +437,11 @@ async fn call_above_the_frame_limit_is_not_sent() {
     let error = caller.call(&node, call).await.unwrap_err();
 
     assert!(matches!(error, CallError::NotSent { .. }));
-    assert!(error.to_string().contains("more than the 2097152 allowed"));
+    assert!(
+        error
+            .to_string()
+            .contains("exceeds the limit of 2097152 bytes")
+    );
 }
 
 #[tokio::test]

@@ -270,7 +270,10 @@ async fn node_behind_the_purged_log_receives_a_snapshot() {
 
     wait_until(|| nodes[2].machine.batches() == [b"one".as_slice()]).await;
     let installed = nodes[2].raft.get_snapshot().await.unwrap();
-    assert!(installed.is_some(), "it came by the log");
+    assert!(
+        installed.is_some(),
+        "the node caught up from the log, not from a snapshot"
+    );
 }
 
 #[tokio::test]
@@ -321,5 +324,8 @@ async fn vote_request_from_a_wiped_node_does_not_raise_the_term() {
     let reply = with_timeout(peers.call(to, &members[&to], call, deadline())).await;
 
     assert!(!matches!(reply, Ok(Reply::Vote(_))), "{reply:?}");
-    assert!(term() < before + 100, "I12: its vote was counted");
+    assert!(
+        term() < before + 100,
+        "I12: the rejected node's vote was counted"
+    );
 }

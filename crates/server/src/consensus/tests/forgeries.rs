@@ -140,7 +140,10 @@ async fn forged_and_replayed_peer_traffic_has_no_effect() {
     for peer_auth in [secret_peer_auth("a"), certificate_peer_auth()] {
         let (node, encrypted) = (start(&peer_auth).await, record_traffic(&peer_auth).await);
         let replayed = send_and_drain(connect(&node).await, &encrypted[0]).await;
-        assert!(!replayed.is_empty(), "it shakes hands with everybody");
+        assert!(
+            !replayed.is_empty(),
+            "the listener must respond to any handshake"
+        );
         targets.push((node, encrypted, peer_auth));
     }
     let intruder = Intruder::against("a");
@@ -156,7 +159,10 @@ async fn forged_and_replayed_peer_traffic_has_no_effect() {
                 let pretence = *ForgedProof::ALL.choose(rng).unwrap();
                 let socket = intruder.connect(socket, pretence).await;
                 let answer = send_and_drain(socket, &forged(&plaintext, rng)).await;
-                assert!(answer.is_empty(), "forgery {count}, {pretence:?}: answered");
+                assert!(
+                    answer.is_empty(),
+                    "forgery {count}, {pretence:?}: the listener responded"
+                );
             }
         }
         assert_eq!(operation_counts(node), [0; 4], "forgery {count}");
@@ -179,5 +185,5 @@ async fn forged_and_replayed_peer_traffic_has_no_effect() {
         }
         wait_until(|| !operation_counts(node).contains(&0)).await;
     }
-    println!("{count} forgeries: no panic, and nothing was read");
+    println!("{count} forgeries: no panics, and none reached the service");
 }

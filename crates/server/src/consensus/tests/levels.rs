@@ -61,7 +61,7 @@ async fn level_check_passes_once_every_node_supports_the_level() {
         assert_eq!(silent, refused([(2, None)]));
         assert_eq!(
             silent.unwrap_err().to_string(),
-            "feature level 2 is needed, and node 2 does not answer"
+            "feature level 2 is required, but node 2 is unreachable"
         );
     }
     cluster.slots[1].level_max = level(2);
@@ -87,7 +87,8 @@ async fn level_check_includes_learners_and_admitted_nodes() {
     assert_eq!(result, refused([(2, Some(level(1))), (3, None)]));
     assert_eq!(
         result.unwrap_err().to_string(),
-        "feature level 2 is needed, and node 2 knows levels up to 1, node 3 does not answer"
+        "feature level 2 is required, but node 2 supports only up to level 1, node 3 is \
+         unreachable"
     );
     drop(silent);
 }

@@ -49,7 +49,8 @@ async fn partial_leader_replacement_is_reported_as_unknown() {
         matches!(outcome, MemberError::Unknown { .. }),
         "{outcome:?}"
     );
-    let why = "the new node votes, but node 1 leads, and does not hand over: no other voter is fit to lead: node 2 has a full disk";
+    let why = "the new node is now a voter, but node 1 is the leader and could not transfer \
+         leadership: no other voter can take over leadership: node 2 has a full disk";
     assert_eq!(outcome.to_string(), why);
 }
 
@@ -80,14 +81,11 @@ async fn started_change_is_unknown_unless_the_next_leader_finishes_it() {
     let no_leader = outcome(LeaderReply::NotLeader).await;
 
     let unknown = |why: &str| {
-        let reason = format!("it was begun and is not finished: {why}");
+        let reason = format!("the operation started but did not complete: {why}");
         Err(MemberError::Unknown { reason })
     };
     assert_eq!(done, Ok(MemberChangeOutcome::Changed));
-    assert_eq!(
-        refused,
-        unknown("another change of the members is under way")
-    );
+    assert_eq!(refused, unknown("another membership change is in progress"));
     assert_eq!(
         no_leader,
         unknown("no leader was found before the deadline")

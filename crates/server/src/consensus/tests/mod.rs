@@ -77,7 +77,7 @@ fn slow_timing() -> Timing {
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, future)
         .await
-        .expect("it should have happened by now")
+        .expect("test timed out")
 }
 
 /// Polls until the condition holds.
@@ -166,7 +166,7 @@ async fn silent_peer(socket: &TcpListener, purpose: Purpose) -> Connection {
         let (stream, _) = with_timeout(socket.accept()).await.unwrap();
         let mut connection = Connection::new(stream.try_into().unwrap(), HELLO_BYTES_MAX);
         let Ok(Hello::Peer(hello)) = handshake::receive(&mut connection).await else {
-            panic!("who is this?");
+            panic!("expected a peer hello");
         };
         if hello.purpose == purpose {
             let welcome = HelloReply::Accepted(BootInfo::default());

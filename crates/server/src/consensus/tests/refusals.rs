@@ -38,7 +38,7 @@ async fn refusal(node: &Node, hello: PeerHello) -> PeerRefusal {
     match dialed {
         Err(HandshakeError::Refused(refusal)) => refusal,
         Err(other) => panic!("{other:?}"),
-        Ok(_) => panic!("it was let in"),
+        Ok(_) => panic!("the handshake was accepted"),
     }
 }
 
@@ -65,8 +65,8 @@ async fn peer_of_another_cluster_is_rejected() {
     );
     assert_eq!(
         refusal.to_string(),
-        "it belongs to cluster 000000000000000000000000000000c1, this node to \
-         000000000000000000000000000000c2: check the peer addresses"
+        "cluster id mismatch (remote 000000000000000000000000000000c1, local \
+         000000000000000000000000000000c2): check the peer addresses"
     );
 }
 
@@ -82,7 +82,7 @@ async fn handshake_for_another_node_is_rejected() {
     assert_eq!(refusal, PeerRefusal::OtherNode { remote, requested });
     assert_eq!(
         refusal.to_string(),
-        "node 2 answers where node 3 was asked for: check the peer addresses"
+        "expected node 3 at this address, but found node 2: check the peer addresses"
     );
 }
 
@@ -97,7 +97,8 @@ async fn peer_with_the_same_node_id_is_rejected() {
     assert_eq!(refusal, PeerRefusal::SameNode { node: id(2) });
     assert_eq!(
         refusal.to_string(),
-        "it is node 2 too: two nodes run with one id, or a peer address leads to the node itself"
+        "the peer is also node 2: two nodes have the same id, or a peer address points to the \
+         node itself"
     );
 }
 
@@ -119,8 +120,9 @@ async fn peer_with_a_wrong_incarnation_is_rejected() {
     );
     assert_eq!(
         refusal.to_string(),
-        "node 1 is known with the data directory 000000000000000000000000000000a1, not \
-         00000000000000000000000000000bad: a node that lost its data cannot come back under its id"
+        "node 1 is on record with data directory incarnation 000000000000000000000000000000a1, \
+         not 00000000000000000000000000000bad: a node that lost its data cannot rejoin under the \
+         same id"
     );
 }
 
@@ -162,7 +164,8 @@ async fn version_mismatch_reply_contains_both_versions() {
     assert_eq!(reply, HelloReply::Refused(refusal));
     assert_eq!(
         refusal.to_string(),
-        "it speaks peer protocol 11, this node 12: run the same version of highwater on both"
+        "peer protocol mismatch (remote 11, local 12): run the same version of highwater on both \
+         nodes"
     );
 }
 
@@ -185,7 +188,7 @@ async fn dial_fails_on_a_reply_of_another_version() {
     );
 
     let Err(HandshakeError::Refused(refusal)) = dialed else {
-        panic!("it was understood");
+        panic!("expected the handshake to be rejected");
     };
     assert_eq!(
         refusal,
@@ -213,7 +216,7 @@ async fn dial_reports_a_foreign_protocol() {
 
     assert_eq!(
         dialed.unwrap_err().to_string(),
-        "the other end is not a highwater node, or is protected in another way than this one"
+        "the peer is not a highwater node, or uses a different peer authentication method"
     );
 }
 
@@ -228,9 +231,12 @@ async fn listener_reports_starting_and_not_formed() {
     let not_formed = refusal(&node, hello()).await;
 
     assert_eq!(starting, PeerRefusal::Starting);
-    assert_eq!(starting.to_string(), "it is starting");
+    assert_eq!(starting.to_string(), "the peer is still starting");
     assert_eq!(not_formed, PeerRefusal::NotFormed);
-    assert_eq!(not_formed.to_string(), "it is not part of a cluster yet");
+    assert_eq!(
+        not_formed.to_string(),
+        "the peer is not part of a cluster yet"
+    );
 }
 
 #[tokio::test]
@@ -266,8 +272,14 @@ async fn call_error_contains_the_rejection_reason() {
     let call = peers.call(id(NODE), &member, vote_call(), deadline());
     let error = with_timeout(call).await.unwrap_err().to_string();
 
-    assert!(error.starts_with("node 2 was not called: no connection: node 1 is known with"));
-    assert_eq!(node.service.shared.votes(), 0, "I12: raft heard of it");
+    assert!(
+        error.starts_with("cannot send request to node 2: no connection: node 1 is on record with")
+    );
+    assert_eq!(
+        node.service.shared.votes(),
+        0,
+        "I12: the rejected vote request reached raft"
+    );
 }
 
 #[tokio::test]
@@ -287,9 +299,13 @@ async fn vote_does_not_reach_raft_after_the_sender_incarnation_changes() {
     roster().insert(id(1), fixed(0xbad));
     let reply = with_timeout(call()).await.unwrap();
 
-    let reason = "node 1 is another data directory now".to_owned();
+    let reason = "node 1 now has a different data directory".to_owned();
     assert_eq!(reply, Reply::Failed { reason });
-    assert_eq!(node.service.shared.votes(), 1, "I12: raft heard of it");
+    assert_eq!(
+        node.service.shared.votes(),
+        1,
+        "I12: the rejected vote request reached raft"
+    );
 }
 
 /// Starts a node whose timeouts are minutes long.
@@ -319,7 +335,10 @@ async fn idle_connections_do_not_block_peers() {
         .await
         .unwrap();
     let newest = idle.last_mut().unwrap();
-    assert!(newest.try_read(&mut [0]).is_err(), "it was closed as well");
+    assert!(
+        newest.try_read(&mut [0]).is_err(),
+        "the newest connection must stay open"
+    );
 }
 
 #[tokio::test]
@@ -345,7 +364,7 @@ async fn connection_beyond_the_limit_is_rejected() {
     ));
     assert_eq!(
         error.to_string(),
-        "it has 128 peer connections already: look for what keeps them open"
+        "the peer has reached its limit of 128 peer connections: check what is holding them open"
     );
     connections.pop();
     wait_until_async(async || {
@@ -501,10 +520,12 @@ async fn probe_to_the_wrong_node_is_rejected() {
 
     assert_eq!(
         other.to_string(),
-        format!("{peer}: node 2 answers where node 3 was asked for: check the peer addresses")
+        format!(
+            "{peer}: expected node 3 at this address, but found node 2: check the peer addresses"
+        )
     );
     assert!(matches!(same, ProbeError::Refused { .. }));
-    assert!(same.to_string().contains("it is node 2 too"));
+    assert!(same.to_string().contains("the peer is also node 2"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -526,6 +547,6 @@ async fn probe_times_out() {
     assert_eq!(start.elapsed(), within);
     assert_eq!(
         error.to_string(),
-        format!("no answer from {address} within 30ms")
+        format!("no response from {address} within 30ms")
     );
 }

@@ -139,7 +139,10 @@ async fn corrupt_snapshot_is_rejected_and_retry_succeeds() {
     let error = send(&mut client, &snapshot).await.unwrap_err();
 
     assert!(matches!(error, StreamingError::Unreachable(_)), "{error:?}");
-    assert!(error.to_string().contains("it was not kept"), "{error}");
+    assert!(
+        error.to_string().contains("cannot store the snapshot"),
+        "{error}"
+    );
     assert!(installed(&node).is_empty());
 
     send(&mut client, &snapshot).await.unwrap();
@@ -223,7 +226,7 @@ async fn snapshot_longer_than_announced_is_rejected() {
     assert_eq!(
         reply,
         snapshot_transfer::SnapshotReply::Refused {
-            reason: format!("it is longer than the {length} bytes announced")
+            reason: format!("the snapshot is longer than its declared length of {length} bytes")
         }
     );
     assert!(installed(&node).is_empty());

@@ -369,7 +369,7 @@ async fn only_the_diverged_node_reports_divergence() {
         assert_eq!(
             node.consensus.monitor.check_divergence().await,
             None,
-            "it is the majority"
+            "a node in the majority must not report divergence"
         );
     }
 }
@@ -444,7 +444,10 @@ async fn write_completes_only_after_its_table_is_published() {
     let answered = tokio::time::timeout(Duration::from_millis(300), &mut write).await;
     reader.end();
 
-    assert!(answered.is_err(), "answered before it was published");
+    assert!(
+        answered.is_err(),
+        "the write was acknowledged before the table was published"
+    );
     let answered = with_timeout(write).await.unwrap().log_id;
     assert!(Some(answered) <= consensus.tables().applied());
 }
@@ -469,7 +472,7 @@ async fn follower_read_waits_until_the_read_index_is_applied() {
 
     assert!(
         early.is_err(),
-        "I6: read before the table had what was granted"
+        "I6: the read completed before the table contained the grant"
     );
     with_timeout(follower.consensus.linearize(deadline()))
         .await
@@ -560,7 +563,7 @@ async fn assert_stalled_follower_gets_a_snapshot(
     wait_until(|| slow.applied() == leader.applied()).await;
     assert!(
         behind < slow.purged().map(|purged| purged.index()),
-        "it came by the log"
+        "the follower caught up from the log, not from a snapshot"
     );
     assert_eq!(
         slow.consensus.tables().table(),

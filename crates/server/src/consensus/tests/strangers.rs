@@ -32,8 +32,8 @@ async fn client_without_the_secret_is_rejected_despite_a_valid_identity() {
     let node = start(&ours).await;
 
     for (client_auth, reason) in [
-        (secret_peer_auth("b"), "it ends the connection unheard: "),
-        (PeerAuth::default(), "the other end is not a highwater node"),
+        (secret_peer_auth("b"), "cluster secret"),
+        (PeerAuth::default(), "the peer is not a highwater node"),
     ] {
         let error = dial(&client_auth, node.address).await.unwrap_err();
         assert!(error.to_string().starts_with(reason), "{error}");

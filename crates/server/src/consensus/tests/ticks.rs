@@ -39,7 +39,7 @@ async fn core_recovers_from_a_disk_stall_that_would_fill_its_queue_with_ticks() 
     let stalled = tokio::time::timeout(Duration::from_secs(3), &mut election).await;
     slot.disk.resume();
 
-    assert!(stalled.is_err(), "a vote needs the disk");
+    assert!(stalled.is_err(), "a vote must wait for the disk");
     with_timeout(election).await;
     raft.shutdown().await.unwrap();
 }

@@ -41,7 +41,10 @@ impl Roles {
             grant,
         };
         roles.wait_until_all_have_the_log().await;
-        assert!(roles.leader().is_leader(), "the leader never changed");
+        assert!(
+            roles.leader().is_leader(),
+            "the leader changed during setup"
+        );
         roles
     }
 
@@ -80,7 +83,7 @@ async fn transfer_skips_a_voter_with_a_full_disk() {
 
     assert_eq!(
         refused.unwrap_err().to_string(),
-        format!("no other voter is fit to lead: node {full} has a full disk")
+        format!("no other voter can take over leadership: node {full} has a full disk")
     );
     assert_eq!(result, Ok(follower));
     let next = &roles.nodes[roles.follower];
@@ -94,7 +97,10 @@ async fn proposal_lock_blocks_both_proposals_and_transfers() {
     let leader = &roles.leader().consensus;
 
     let permit = leader.transfer.proposal_lock().try_acquire().unwrap();
-    assert!(!roles.grants().await, "proposed beside a transfer");
+    assert!(
+        !roles.grants().await,
+        "a proposal was applied during a transfer"
+    );
     let result = with_timeout(leader.transfer.transfer_leader(None)).await;
 
     let within = leader.timing().election_max();
@@ -118,7 +124,10 @@ async fn leader_resumes_proposing_after_a_failed_transfer() {
 
     let within = leader.timing().election_max();
     assert_eq!(result, Err(TransferError::Behind { within }));
-    assert!(granted, "it has the turn for ever");
+    assert!(
+        granted,
+        "the failed transfer did not release the proposal lock"
+    );
 }
 
 // A follower that obeyed these requests would depose a healthy leader.
@@ -152,7 +161,10 @@ async fn transfer_request_without_the_current_vote_is_rejected() {
                 TransferLeaderReply::VoteChanged { .. } | TransferLeaderReply::LogNotFlushed { .. }
             )
         );
-        assert!(refused, "{asks} was obeyed: {reply:?}");
+        assert!(
+            refused,
+            "a request with vote {asks} was accepted: {reply:?}"
+        );
     }
     assert!(roles.grants().await);
     assert_eq!(leader.consensus.leader(), before);

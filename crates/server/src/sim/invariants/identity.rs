@@ -14,5 +14,7 @@ pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String>
     if refused {
         return Vec::new();
     }
-    vec![format!("I12: node {lost} has lost its store, and runs")]
+    vec![format!(
+        "I12: node {lost} lost its store but is still running"
+    )]
 }

@@ -11,7 +11,7 @@ pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String>
         .into_iter()
         .collect();
     if !run.seen.lines.iter().any(Line::is_grant) {
-        violations.push("nothing was granted: this run shows nothing".to_owned());
+        violations.push("the run is inconclusive: no ids were granted".to_owned());
     }
     violations
 }

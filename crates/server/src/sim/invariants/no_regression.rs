@@ -14,7 +14,7 @@ pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String>
             && start.vote < before
         {
             violations.push(format!(
-                "I7: the vote of node {} fell: {start:?}",
+                "I7: the vote of node {} regressed: {start:?}",
                 start.node
             ));
         }
@@ -22,6 +22,6 @@ pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String>
     let ends = run.seen.exits.iter();
     let ends = ends.filter(|end| !end.was_power_cut() && Some(end.node) != run.seen.lost);
     violations
-        .extend(ends.map(|end| format!("I7: node {} ended by itself: {}", end.node, end.why)));
+        .extend(ends.map(|end| format!("I7: node {} exited unexpectedly: {}", end.node, end.why)));
     violations
 }

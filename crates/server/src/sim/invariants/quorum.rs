@@ -19,7 +19,7 @@ pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String>
         });
         cut_off.map(|_| {
             format!(
-                "I11: node {node} was cut off and granted {}",
+                "I11: node {node} granted {} while partitioned",
                 line.to_json()
             )
         })

@@ -150,7 +150,7 @@ impl<T: LogRecord> Writer<T> {
                     .fetch_add(lines + count, Ordering::Relaxed);
                 self.missing.refusals.fetch_add(refusals, Ordering::Relaxed);
                 if !self.has_logged_error {
-                    tracing::error!(%error, log = T::NAME, "log not written");
+                    tracing::error!(%error, log = T::NAME, "cannot write log record");
                     self.has_logged_error = true;
                 }
             }

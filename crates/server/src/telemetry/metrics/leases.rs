@@ -56,23 +56,27 @@ impl LeaseMetrics {
         }
         registry.register(
             "grants",
-            "Ranges that this node answered to workers",
+            "Ranges granted to clients by this node",
             self.grants.clone(),
         );
-        registry.register("ids", "Values in these ranges", self.ids.clone());
+        registry.register(
+            "ids",
+            "Ids in the ranges granted by this node",
+            self.ids.clone(),
+        );
         registry.register(
             "replays",
-            "Requests that were answered again what their key had got before",
+            "Retries that received the response stored for their idempotency key",
             self.replays.clone(),
         );
         registry.register(
             "refusals",
-            "Requests that this node did not serve, by problem code",
+            "Requests rejected by this node, by error code",
             self.refusals.clone(),
         );
         registry.register(
             "lease_duration_seconds",
-            "From a lease's request to its grant, at this node",
+            "Time from receiving a lease request to granting it on this node",
             self.requests.clone(),
         );
     }

@@ -53,14 +53,14 @@ impl Metrics {
     /// Encodes the registered metrics and `gauges` in the OpenMetrics text format.
     #[expect(
         clippy::expect_used,
-        reason = "only a writer can fail, and a string takes whatever is written"
+        reason = "encoding fails only if the writer fails, and writing to a String cannot fail"
     )]
     pub(crate) fn text(&self, gauges: &GaugeSet) -> String {
         let mut text = String::new();
         let written = encode_registry(&mut text, &self.registry)
             .and_then(|()| encode_registry(&mut text, gauges.registry()))
             .and_then(|()| encode_eof(&mut text));
-        written.expect("a string takes whatever is written");
+        written.expect("writing to a String cannot fail");
         text
     }
 }
@@ -69,7 +69,7 @@ impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix(PREFIX);
         let version = [("version", env!("CARGO_PKG_VERSION"))];
-        registry.register("build", "The program", Info::new(version));
+        registry.register("build", "Build information", Info::new(version));
         let leases = LeaseMetrics::default();
         leases.register(&mut registry);
         let raft = RaftMetrics::default();
@@ -77,7 +77,7 @@ impl Default for Metrics {
         let disk_syncs = Timings::default();
         registry.register(
             "disk_sync_duration_seconds",
-            "From a write to the disk's word that it is durable",
+            "Time to make a write durable on disk",
             disk_syncs.clone(),
         );
         let windows = WindowMetrics::default();
@@ -85,7 +85,7 @@ impl Default for Metrics {
         let certificates = Family::default();
         registry.register(
             "certificate_expiry_timestamp_seconds",
-            "When the certificate that this node shows at a port ends, in seconds since 1970",
+            "Expiry of the certificate that this node presents on a port, in Unix seconds",
             certificates.clone(),
         );
         Self {

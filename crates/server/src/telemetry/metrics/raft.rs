@@ -52,32 +52,34 @@ impl RaftMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "commit_duration_seconds",
-            "From an entry's proposal by this node to its outcome",
+            "Time from proposing a log entry on this node to receiving its outcome",
             self.commits.clone(),
         );
         registry.register(
             "entry_requests",
-            "Requests that shared an entry of this node",
+            "Requests per log entry proposed by this node",
             self.entry_requests.clone(),
         );
         registry.register(
             "batches_forwarded",
-            "Batches of requests that this node sent to the leader",
+            "Request batches forwarded by this node to the leader",
             self.forwards.clone(),
         );
         registry.register(
             "leaderships",
-            "Changes of the leader that this node saw",
+            "Leader changes observed by this node",
             self.leaderships.clone(),
         );
         registry.register(
             "last_failover_duration_seconds",
-            "How long this node knew of no leader before the last change of it; 0 before the first",
+            "Time this node had no known leader before the last leader change, or 0 before the \
+             first",
             self.failover.clone(),
         );
         registry.register(
             "state_differences",
-            "How often another member was seen with another state than this node had after the same entry",
+            "Checks in which another member's state differed from this node's at the same log \
+             index",
             self.differences.clone(),
         );
     }

@@ -44,12 +44,12 @@ impl WindowMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "window_values_reserved",
-            "Values of cached sequences that this node reserved as leader",
+            "Ids of cached sequences reserved by this node as leader",
             self.reserved.clone(),
         );
         registry.register(
             "window_values_lost",
-            "Values that this node reserved and that nobody is granted",
+            "Ids reserved by this node that will never be granted, by reason",
             self.lost.clone(),
         );
     }

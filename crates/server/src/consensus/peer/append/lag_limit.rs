@@ -88,7 +88,7 @@ impl StreamProgress {
                 let matched = *self.lock();
                 if matched.is_some_and(|matched| limit.is_exceeded(matched)) {
                     return Some(Err(NetworkError::from_string(
-                        "it is too far behind the log: it gets a snapshot",
+                        "the follower is too far behind the log and needs a snapshot",
                     )
                     .into()));
                 }

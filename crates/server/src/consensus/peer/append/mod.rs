@@ -129,7 +129,7 @@ fn commit_within(vote: Vote, commit: Option<LogId>) -> Option<LogId> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AppendFormatError {
     /// The entry indexes are not consecutive.
-    #[error("entry {found} stands where entry {expected} belongs")]
+    #[error("log entries are not consecutive: expected index {expected}, found {found}")]
     Gap {
         /// The expected index.
         expected: u64,
@@ -286,7 +286,9 @@ impl<S: PeerService> Receiver<S> {
             return Ok(());
         };
         let Some(oldest) = raft_stream.in_flight.pop_front() else {
-            return Err(io::Error::other("raft answered what was not asked"));
+            return Err(io::Error::other(
+                "raft returned a result with no append in flight",
+            ));
         };
         raft_stream.in_flight_bytes -= oldest.bytes;
         let mut stopped = VecDeque::new();
@@ -307,7 +309,7 @@ impl<S: PeerService> Receiver<S> {
     fn check_incarnation(&self) -> io::Result<()> {
         match self.service.incarnation_of(self.from.node) {
             Some(known) if known != self.from.incarnation => Err(io::Error::other(
-                "the peer's id belongs to another data directory now",
+                "the peer's node id now belongs to a different data directory",
             )),
             _ => Ok(()),
         }

@@ -113,7 +113,7 @@ pub(crate) async fn receive(sent: Result<PendingReply, SendError>) -> AppendResu
         Ok(AppendReply::Conflict(prev)) => Ok(Err(StreamAppendError::Conflict(prev.into()))),
         Ok(AppendReply::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
         Ok(AppendReply::Stopped) => {
-            Err(NetworkError::from_string("an earlier append of the stream was refused").into())
+            Err(NetworkError::from_string("an earlier append on this stream was rejected").into())
         }
         Err(error) => Err(NetworkError::new(&error).into()),
     }

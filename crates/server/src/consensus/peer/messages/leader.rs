@@ -37,7 +37,7 @@ pub(crate) type LevelReply = LeaderReply<(), LevelRefusal>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum LeaderTransferRefusal {
     /// The requested successor is not a voter.
-    #[error("node {to} is no voter of this cluster")]
+    #[error("node {to} is not a voter in this cluster")]
     NotVoter {
         /// The requested successor.
         to: NodeId,
@@ -49,7 +49,7 @@ pub(crate) enum LeaderTransferRefusal {
 
 /// The reason why the feature level cannot be raised.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("feature level {level} is needed, and {}", describe_lacking(lacking))]
+#[error("feature level {level} is required, but {}", describe_lacking(lacking))]
 pub(crate) struct LevelRefusal {
     /// The required level.
     pub(crate) level: FeatureLevel,
@@ -60,8 +60,8 @@ pub(crate) struct LevelRefusal {
 
 fn describe_lacking(lacking: &BTreeMap<NodeId, Option<FeatureLevel>>) -> String {
     let lacking = lacking.iter().map(|(node, known)| match known {
-        Some(known) => format!("node {node} knows levels up to {known}"),
-        None => format!("node {node} does not answer"),
+        Some(known) => format!("node {node} supports only up to level {known}"),
+        None => format!("node {node} is unreachable"),
     });
     lacking.collect::<Vec<_>>().join(", ")
 }

@@ -41,23 +41,23 @@ pub(crate) enum MemberChangeOutcome {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum MemberRefusal {
     /// No member has this id.
-    #[error("node {node} is no member of this cluster")]
+    #[error("node {node} is not a member of this cluster")]
     NotMember { node: NodeId },
     /// The node has been removed, and its id is never reused.
-    #[error("node {node} has left this cluster, and its id is never used again")]
+    #[error("node {node} has left this cluster, and its id cannot be reused")]
     HasLeft { node: NodeId },
     /// The node's incarnation differs from the one in the membership.
-    #[error("node {node} has another data directory than the one the cluster knows")]
+    #[error("node {node} has a different data directory from the one on record in the cluster")]
     OtherIncarnation { node: NodeId },
     /// The learner is too far behind to become a voter.
-    #[error("node {node} is to vote, and {} yet", describe_lag(*lag))]
+    #[error("node {node} cannot become a voter yet: {}", describe_lag(*lag))]
     NotCaughtUp {
         node: NodeId,
         /// The number of entries that it lacks, or `None` if it is unreachable.
         lag: Option<u64>,
     },
     /// The change would leave too few reachable voters for a quorum.
-    #[error("that would leave {}", describe_voters(voters, (*answering, *needed), silent))]
+    #[error("the change would leave {}", describe_voters(voters, (*answering, *needed), silent))]
     LosesQuorum {
         /// The voters after the change.
         voters: Vec<NodeId>,
@@ -69,7 +69,7 @@ pub(crate) enum MemberRefusal {
         silent: Vec<NodeId>,
     },
     /// The change removes or demotes the leader, and the leadership transfer failed.
-    #[error("node {node} leads, and does not hand over: {reason}")]
+    #[error("node {node} is the leader and could not transfer leadership: {reason}")]
     LeaderTransferFailed {
         /// The leader.
         node: NodeId,
@@ -77,14 +77,14 @@ pub(crate) enum MemberRefusal {
         reason: String,
     },
     /// Another membership change is in progress.
-    #[error("another change of the members is under way")]
+    #[error("another membership change is in progress")]
     Busy,
 }
 
 fn describe_lag(lag: Option<u64>) -> String {
     match lag {
-        Some(lag) => format!("lacks {lag} entries"),
-        None => "does not answer".to_owned(),
+        Some(lag) => format!("it is {lag} log entries behind"),
+        None => "it is unreachable".to_owned(),
     }
 }
 
@@ -99,10 +99,11 @@ fn describe_voters(
     silent: &[NodeId],
 ) -> String {
     if voters.is_empty() {
-        return "no voter, and a cluster has at least one".to_owned();
+        return "no voters, and a cluster needs at least one".to_owned();
     }
     let (voters, silent) = (join_ids(voters), join_ids(silent));
     format!(
-        "voters {voters}, of which {answering} answer now, and {needed} must: start {silent}, or replace it"
+        "voters {voters} with {answering} reachable, and a quorum needs {needed}: start or \
+         replace the unreachable voters ({silent})"
     )
 }

@@ -236,11 +236,17 @@ mod tests {
 
         assert_eq!(first.await, Some(confirmed));
         for late in [&mut *second, &mut *third] {
-            assert!(poll!(late).is_pending(), "the round began before it");
+            assert!(
+                poll!(late).is_pending(),
+                "a read must not use a round that started before it"
+            );
         }
         started.try_recv().unwrap().send(None).unwrap();
         poll_until_blocked(serving.as_mut()).await;
         assert_eq!((second.await, third.await), (None, None));
-        assert!(started.try_recv().is_err(), "both shared one round");
+        assert!(
+            started.try_recv().is_err(),
+            "both reads must share one round"
+        );
     }
 }
