@@ -115,7 +115,7 @@ impl Output {
             }
             (Format::Text, ErrorStyle::MultiLine) => {
                 print_stderr(format_args!("{} {what}", highlight("highwater:")));
-                for (name, part) in [("why:", why), ("do:", hint)] {
+                for (name, part) in [("cause:", why), ("hint:", hint)] {
                     if let Some(part) = part {
                         print_stderr(format_args!("  {} {part}", highlight(name)));
                     }

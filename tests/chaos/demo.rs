@@ -91,7 +91,7 @@ fn guarantees_hold_when_two_of_five_nodes_are_killed() {
         ended.summary
     );
     assert!(
-        ended.stderr.contains(", the leader, and node "),
+        ended.stderr.contains(" (leader) and node "),
         "{}",
         ended.stderr
     );

@@ -150,7 +150,7 @@ fn dumb_terminal_plain_and_json_use_line_output() {
         assert!(
             sight
                 .lines
-                .contains("8 workers lease from all nodes for 2s")
+                .contains("8 workers are leasing ids from all nodes for 2s")
         );
         assert!(sight.lines.contains("holds"), "{}", sight.lines);
     }

@@ -122,7 +122,10 @@ async fn target_mode_checks_external_cluster_and_cleans_up() {
     let listed = listed.unwrap().sequences;
     let retired = listed.iter().filter(|sequence| sequence.retired);
     assert_eq!((listed.len(), retired.count()), (2, 1), "{listed:#?}");
-    assert!(!listed.last().unwrap().retired, "p was named");
+    assert!(
+        !listed.last().unwrap().retired,
+        "a sequence named by --sequence must not be retired"
+    );
 }
 
 #[test]
@@ -135,13 +138,13 @@ fn run_fails_if_a_selected_fault_never_happens() {
 
     assert_eq!(ended.exit, Some(1));
     assert_eq!(ended.summary["verdict"], "harness_failure");
-    let reported = "kill-leader, isolate never happened: the run proves nothing about it";
+    let reported = "these faults never took effect: kill-leader, isolate";
     assert!(ended.stderr.contains(reported));
 
     let ended = chaos(&["--faults", "kill,ring"]);
 
     assert_eq!(ended.exit, Some(1));
-    let reported = "ring cannot be had on this machine: it needs --nodes 5";
+    let reported = "cannot inject the fault ring: it requires --nodes 5";
     assert!(ended.stderr.contains(reported));
 }
 

@@ -109,7 +109,7 @@ impl Connection {
 
     async fn read_more(&mut self) -> io::Result<()> {
         if RESPONSE_BYTES_MAX < self.received.len() {
-            return Err(io::Error::other("an answer without end"));
+            return Err(io::Error::other("the response is too long"));
         }
         if self.stream.read_buf(&mut self.received).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -134,7 +134,10 @@ fn status(head: &str) -> Option<u16> {
 }
 
 fn invalid_http() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the answer is not HTTP/1.1")
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the response is not valid HTTP/1.1",
+    )
 }
 
 #[cfg(test)]
@@ -188,7 +191,7 @@ mod tests {
 
             let error = connection.receive().await.unwrap_err();
 
-            assert_eq!(error.to_string(), "the answer is not HTTP/1.1");
+            assert_eq!(error.to_string(), "the response is not valid HTTP/1.1");
         }
     }
 }

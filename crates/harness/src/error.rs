@@ -12,17 +12,17 @@ use highwater_history::CheckError;
 #[derive(Debug, thiserror::Error)]
 pub enum HarnessError {
     /// A file operation failed.
-    #[error("{path} cannot be {action}", path = path.display())]
+    #[error("cannot {action} {path}", path = path.display())]
     File {
         /// The file or directory.
         path: PathBuf,
-        /// The operation that failed, such as "written".
+        /// The operation that failed, such as "write".
         action: &'static str,
         /// The underlying I/O error.
         source: io::Error,
     },
     /// Too few ports are free.
-    #[error("no {wanted} free ports of 127.0.0.1 were found from {from} to {to}")]
+    #[error("cannot find {wanted} free ports on 127.0.0.1 between {from} and {to}")]
     Ports {
         /// The number of ports requested.
         wanted: usize,
@@ -34,32 +34,32 @@ pub enum HarnessError {
         source: io::Error,
     },
     /// A proxy could not bind its port.
-    #[error("a proxy cannot listen on a port of 127.0.0.1")]
+    #[error("cannot start a fault-injection proxy on 127.0.0.1")]
     Proxy {
         /// The underlying I/O error.
         source: io::Error,
     },
     /// A link fault was requested on a cluster without a fault-injecting network.
-    #[error("this cluster was created without a network that can be made to fail")]
+    #[error("this cluster has no fault-injection proxies")]
     NoNetwork,
     /// The node does not exist.
-    #[error("there is no node {node}")]
+    #[error("node {node} does not exist")]
     NoNode {
         /// The node's id.
         node: u64,
     },
     /// A process could not be started or signalled.
-    #[error("the process of node {node} cannot be {action}")]
+    #[error("cannot {action} the process of node {node}")]
     Process {
         /// The node's id.
         node: u64,
-        /// The operation that failed, such as "started".
+        /// The operation that failed, such as "start".
         action: &'static str,
         /// The underlying I/O error.
         source: io::Error,
     },
     /// A node exited unexpectedly.
-    #[error("node {node} ended by itself ({status}): {last_line}; its log is {log}", log = log.display())]
+    #[error("node {node} exited unexpectedly ({status}): {last_line} (log: {log})", log = log.display())]
     Died {
         /// The node's id.
         node: u64,
@@ -71,7 +71,7 @@ pub enum HarnessError {
         log: PathBuf,
     },
     /// A running node did not become ready in time.
-    #[error("node {node} was not ready after {within:?}: {last_line}; its log is {log}", log = log.display())]
+    #[error("node {node} was not ready after {within:?}: {last_line} (log: {log})", log = log.display())]
     NotReady {
         /// The node's id.
         node: u64,
@@ -83,7 +83,7 @@ pub enum HarnessError {
         log: PathBuf,
     },
     /// A node did not exit in time.
-    #[error("node {node} had not ended {within:?} after it was asked to; its log is {log}", log = log.display())]
+    #[error("node {node} did not exit within {within:?} (log: {log})", log = log.display())]
     NotEnded {
         /// The node's id.
         node: u64,
@@ -93,7 +93,7 @@ pub enum HarnessError {
         log: PathBuf,
     },
     /// All nodes are running, but no leader was elected in time.
-    #[error("the cluster had no leader for {within:?}: the nodes' logs are in {logs}", logs = logs.display())]
+    #[error("no leader was elected within {within:?} (logs: {logs})", logs = logs.display())]
     NoLeader {
         /// The timeout.
         within: Duration,
@@ -115,7 +115,7 @@ pub enum HarnessError {
     #[error(transparent)]
     Check(#[from] CheckError),
     /// A requested kind of fault is not available on this machine.
-    #[error("{kind} cannot be had on this machine: {why}")]
+    #[error("cannot inject the fault {kind}: {why}")]
     NotHere {
         /// The name of the fault kind.
         kind: &'static str,
@@ -123,7 +123,7 @@ pub enum HarnessError {
         why: &'static str,
     },
     /// Some selected kinds of fault never took effect during the run.
-    #[error("{} never happened: the run proves nothing about it", kinds.join(", "))]
+    #[error("the run is inconclusive because these faults never took effect: {}", kinds.join(", "))]
     NeverHappened {
         /// The names of those kinds.
         kinds: Vec<&'static str>,

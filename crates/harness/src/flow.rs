@@ -1,5 +1,6 @@
 //! One direction of a proxied TCP link, and the network faults that can be injected into it.
 
+use std::fmt;
 use std::io;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -40,6 +41,22 @@ pub enum FlowFault {
     LoseEvery(NonZeroU64),
     /// Closes existing connections, and closes new ones immediately.
     Cut,
+}
+
+impl fmt::Display for FlowFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::None => f.write_str("healthy"),
+            Self::Hold => f.write_str("blocked"),
+            Self::Delay(delay) => write!(f, "delayed by {delay:?}"),
+            Self::Throttle { bytes_per_second } => {
+                write!(f, "limited to {bytes_per_second} bytes/s")
+            }
+            Self::HalfClose => f.write_str("half-closed"),
+            Self::LoseEvery(nth) => write!(f, "dropping 1 in {nth} messages"),
+            Self::Cut => f.write_str("closed"),
+        }
+    }
 }
 
 /// One direction of one or more links. Clones share the same fault and counters.

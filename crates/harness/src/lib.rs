@@ -6,7 +6,7 @@
 mod clock;
 mod cluster;
 mod connection;
-#[expect(missing_docs, reason = "only the `highwater` command uses it")]
+#[expect(missing_docs, reason = "used only by the `highwater` command")]
 mod demo;
 mod error;
 mod flow;
@@ -17,10 +17,10 @@ mod preload;
 mod process;
 mod proxy;
 mod recorder;
-#[expect(missing_docs, reason = "only the `highwater` command uses it")]
+#[expect(missing_docs, reason = "used only by the `highwater` command")]
 mod run;
 mod signals;
-#[expect(missing_docs, reason = "only the `highwater` command uses it")]
+#[expect(missing_docs, reason = "used only by the `highwater` command")]
 mod summary;
 mod worker;
 

@@ -69,7 +69,7 @@ impl Program {
     pub(crate) fn current() -> Result<Self, HarnessError> {
         let path = std::env::current_exe().map_err(|source| HarnessError::File {
             path: PathBuf::from("highwater"),
-            action: "found",
+            action: "find",
             source,
         })?;
         Ok(Self {
@@ -171,7 +171,7 @@ impl NodeProcess {
             .open(&self.log)
             .map_err(|source| HarnessError::File {
                 path: self.log.clone(),
-                action: "opened",
+                action: "open",
                 source,
             })?;
         let mut command = Command::new(&program.path);
@@ -204,7 +204,7 @@ impl NodeProcess {
             }
         }
         command.envs(environment.iter().map(|(name, value)| (name, value)));
-        let mut child = command.spawn().map_err(self.process_error("started"))?;
+        let mut child = command.spawn().map_err(self.process_error("start"))?;
         self.stdin_pipe = child.stdin.take();
         self.child = Some(child);
         Ok(())
@@ -238,20 +238,20 @@ impl NodeProcess {
         };
         kill_process(pid, signal)
             .map_err(io::Error::from)
-            .map_err(self.process_error("signalled"))
+            .map_err(self.process_error("signal"))
     }
 
     /// Returns whether all threads of the process are stopped, or the node is not running.
     pub(crate) fn is_frozen(&self) -> Result<bool, HarnessError> {
         let frozen = self.pid().map_or(Ok(true), process::is_frozen);
-        frozen.map_err(self.process_error("looked at"))
+        frozen.map_err(self.process_error("inspect"))
     }
 
     /// Waits for the process to exit.
     pub(crate) async fn wait_for_exit(&mut self) -> Result<(), HarnessError> {
         if let Some(child) = &mut self.child {
             let waited = child.wait().await;
-            waited.map_err(self.process_error("waited for"))?;
+            waited.map_err(self.process_error("wait for"))?;
             self.child = None;
         }
         Ok(())
@@ -267,7 +267,7 @@ impl NodeProcess {
         };
         match timeout_at(wait.until, child.wait()).await {
             Ok(status) => {
-                let status = status.map_err(self.process_error("waited for"))?;
+                let status = status.map_err(self.process_error("wait for"))?;
                 self.child = None;
                 Ok(Some(status))
             }
@@ -285,7 +285,7 @@ impl NodeProcess {
             return Ok(None);
         };
         let ended = child.try_wait();
-        let ended = ended.map_err(self.process_error("waited for"))?;
+        let ended = ended.map_err(self.process_error("wait for"))?;
         if ended.is_some() {
             self.child = None;
         }
@@ -339,7 +339,7 @@ impl NodeProcess {
     pub(crate) fn last_line(&self) -> String {
         let tail = read_tail(&self.log).unwrap_or_default();
         let line = tail.lines().rev().find(|line| !line.trim().is_empty());
-        line.unwrap_or("it logged nothing").to_owned()
+        line.unwrap_or("the log is empty").to_owned()
     }
 }
 

@@ -55,8 +55,11 @@ impl ClaimedPort {
     /// Claims two ports: a node's API port and peer port.
     pub(crate) fn claim_two() -> Result<(Self, Self), HarnessError> {
         let mut claimed = Self::claim(2)?.into_iter();
-        #[expect(clippy::expect_used, reason = "fewer than asked for are an error")]
-        let mut next = || claimed.next().expect("two ports");
+        #[expect(
+            clippy::expect_used,
+            reason = "the search returns every requested port or fails"
+        )]
+        let mut next = || claimed.next().expect("two ports were requested");
         Ok((next(), next()))
     }
 

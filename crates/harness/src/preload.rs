@@ -4,6 +4,7 @@
 //! run time. Wall clock faults use libfaketime.
 
 use std::ffi::OsString;
+use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,18 +20,18 @@ const SOURCE: &str = include_str!("faults.c");
 /// Returns [`HarnessError`] if there is no C compiler or compilation fails.
 pub fn compile_faults(directory: &Path) -> Result<PathBuf, HarnessError> {
     let (source, library) = (directory.join("faults.c"), directory.join("faults.so"));
-    fs::write(&source, SOURCE).map_err(HarnessError::file(&source, "written"))?;
+    fs::write(&source, SOURCE).map_err(HarnessError::file(&source, "write"))?;
     let output = Command::new("cc")
         .args([
             "-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror", "-o",
         ])
         .args([&library, &source])
         .output()
-        .map_err(HarnessError::file(&source, "compiled by cc"))?;
+        .map_err(HarnessError::file(&source, "run cc on"))?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         let error = io::Error::other(text);
-        return Err(HarnessError::file(&source, "compiled by cc")(error));
+        return Err(HarnessError::file(&source, "run cc on")(error));
     }
     Ok(library)
 }
@@ -55,6 +56,18 @@ pub enum DiskAction {
     /// This call and all later matching calls are delayed by this many milliseconds (at least 1)
     /// until the fault is lifted.
     Slow(u32),
+}
+
+impl fmt::Display for DiskAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Fail(errno) => write!(f, "fails once with errno {errno}"),
+            Self::FailLate(errno, ms) => write!(f, "fails with errno {errno} after {ms} ms"),
+            Self::FailAll(errno) => write!(f, "starts failing with errno {errno}"),
+            Self::Hang => f.write_str("hangs"),
+            Self::Slow(ms) => write!(f, "is delayed by {ms} ms"),
+        }
+    }
 }
 
 /// A disk fault that triggers on the `nth` matching call after it is injected.

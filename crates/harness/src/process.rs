@@ -38,7 +38,7 @@ fn field(text: &str, name: &str) -> io::Result<u64> {
         let value = line.strip_prefix(name)?;
         value.split_whitespace().next()?.parse().ok()
     });
-    value.ok_or_else(|| io::Error::other(format!("the system does not tell {name}")))
+    value.ok_or_else(|| io::Error::other(format!("/proc does not report {name}")))
 }
 
 /// Returns the disk space, in bytes, allocated to the files under `directory`.
@@ -178,6 +178,6 @@ mod tests {
     fn missing_process_or_field_is_an_error() {
         assert!(ProcessUse::of(u32::MAX).is_err());
         let error = field("VmRSS: much\n", "VmRSS:").unwrap_err();
-        assert_eq!(error.to_string(), "the system does not tell VmRSS:");
+        assert_eq!(error.to_string(), "/proc does not report VmRSS:");
     }
 }

@@ -52,7 +52,7 @@ impl Recorder {
     pub fn create(path: &Path) -> Result<(Self, mpsc::Sender<Line>), HarnessError> {
         let file = File::create(path).map_err(|source| HarnessError::File {
             path: path.to_owned(),
-            action: "written",
+            action: "write",
             source,
         })?;
         let (sender, lines) = mpsc::channel(QUEUE_LINES_MAX);
@@ -108,7 +108,7 @@ impl Recorder {
     fn file_error(&self, source: io::Error) -> HarnessError {
         HarnessError::File {
             path: self.path.clone(),
-            action: "written",
+            action: "write",
             source,
         }
     }

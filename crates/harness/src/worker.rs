@@ -88,13 +88,13 @@ impl Worker {
             };
             match asked {
                 Err(source @ ClientError::Refused { .. }) => {
-                    let step = "a worker's request was refused";
+                    let step = "a node rejected a worker's request";
                     return Err(HarnessError::Call { step, source });
                 }
                 // A Highwater node never sends a malformed response, and the gap it leaves would be
                 // unexplained.
                 Err(source) if is_malformed_response(&source) => {
-                    let step = "a node's answer to a request is none";
+                    let step = "a node sent a malformed response";
                     return Err(HarnessError::Call { step, source });
                 }
                 // The checker decides whether a grant that the client fenced is a violation.

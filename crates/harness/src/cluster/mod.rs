@@ -277,7 +277,7 @@ impl LocalCluster {
         while !node.is_frozen()? {
             if wait.is_expired() {
                 let source = std::io::ErrorKind::TimedOut.into();
-                return Err(node.process_error("stopped")(source));
+                return Err(node.process_error("pause")(source));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -402,7 +402,7 @@ fn write_cluster_file(file: &Path, nodes: &[NodeProcess]) -> Result<(), HarnessE
     // Replace the file atomically, so that a starting node reads a complete old or new version.
     let new = file.with_extension("new");
     let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, file));
-    written.map_err(HarnessError::file(file, "written"))
+    written.map_err(HarnessError::file(file, "write"))
 }
 
 #[cfg(test)]
@@ -423,7 +423,7 @@ mod tests {
         let path = PathBuf::from(format!("/proc/{pid}/exe"));
         let deadline = Instant::now() + Duration::from_secs(20);
         while path.exists() {
-            assert!(Instant::now() < deadline, "process {pid} is still there");
+            assert!(Instant::now() < deadline, "process {pid} is still running");
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -523,7 +523,7 @@ mod tests {
         assert_eq!(
             error.to_string(),
             format!(
-                "node 2 ended by itself (exit status: 1): the disk is full; its log is {}",
+                "node 2 exited unexpectedly (exit status: 1): the disk is full (log: {})",
                 log.display()
             )
         );
@@ -544,7 +544,7 @@ mod tests {
         assert!(
             error
                 .to_string()
-                .contains("was not ready after 100ms: it logged nothing")
+                .contains("was not ready after 100ms: the log is empty")
         );
     }
 }

@@ -79,7 +79,7 @@ pub async fn run_demo(
         .tempdir()
         .map_err(|source| HarnessError::File {
             path: std::env::temp_dir(),
-            action: "written",
+            action: "write",
             source,
         });
     let (outcome, kept) = match directory {

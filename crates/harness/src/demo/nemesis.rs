@@ -74,9 +74,9 @@ impl Nemesis {
     pub(super) fn toggle_pause(&mut self) -> &'static str {
         self.paused = !self.paused;
         if self.paused {
-            "you paused the kills"
+            "automatic kills paused"
         } else {
-            "you let the kills go on"
+            "automatic kills resumed"
         }
     }
 

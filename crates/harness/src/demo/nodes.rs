@@ -132,11 +132,11 @@ impl<'a> Nodes<'a> {
         if !victims.is_empty() {
             self.reporter.update_view(|view| view.leader_kills += 1);
             let others = match victims.get(1..) {
-                Some([other, ..]) => format!(", and node {other}"),
+                Some([other, ..]) => format!(" and node {other}"),
                 _ => String::new(),
             };
             self.reporter
-                .log(format_args!("killed node {leader}, the leader{others}"));
+                .log(format_args!("killed node {leader} (leader){others}"));
         }
         Ok(victims)
     }
@@ -158,18 +158,19 @@ impl<'a> Nodes<'a> {
         }
         let leader = self.leader().await;
         let Some(id) = node.or(leader) else {
-            self.reporter.log("there is no leader just now");
+            self.reporter
+                .log("there is no leader; try again after the election");
             return Ok(());
         };
         let is_leader = leader == Some(id);
-        let name = if is_leader { ", the leader" } else { "" };
+        let name = if is_leader { " (leader)" } else { "" };
         match (self.state(id), action) {
             (NodeState::Down | NodeState::KilledByUser | NodeState::StoppedByUser, _) => {
                 self.keep_down(id);
             }
             (NodeState::Stopping, NodeAction::Stop) => {
                 self.reporter
-                    .log(format_args!("node {id} is stopping already"));
+                    .log(format_args!("node {id} is already stopping"));
             }
             (_, NodeAction::Stop) => {
                 self.cluster.signal(id, Signal::TERM)?;
@@ -209,7 +210,7 @@ impl<'a> Nodes<'a> {
             self.set_state(id, NodeState::KilledByUser);
         }
         self.reporter.log(format_args!(
-            "node {id} is down already, and stays down until you restart it"
+            "node {id} is already down and stays down until you press r"
         ));
     }
 
@@ -239,12 +240,12 @@ impl<'a> Nodes<'a> {
                 NodeState::Stopping => {
                     if self.cluster.poll_exit(id)?.is_some() {
                         self.set_state(id, NodeState::StoppedByUser);
-                        self.reporter.log(format_args!("node {id} has ended"));
+                        self.reporter.log(format_args!("node {id} exited"));
                     } else if STOP_TIMEOUT < since.elapsed() {
                         self.cluster.kill(&[id]).await?;
                         self.set_state(id, NodeState::KilledByUser);
                         self.reporter.log(format_args!(
-                            "node {id} had not ended after {STOP_TIMEOUT:?}, and is killed"
+                            "killed node {id}: it did not exit within {STOP_TIMEOUT:?}"
                         ));
                     }
                 }
@@ -377,7 +378,7 @@ mod tests {
     async fn wait_until_stopped(nodes: &mut Nodes<'_>, id: u64) {
         let deadline = Instant::now() + Duration::from_secs(20);
         while nodes.state(id) == NodeState::Stopping {
-            assert!(Instant::now() < deadline, "node {id} has not ended");
+            assert!(Instant::now() < deadline, "node {id} did not exit");
             nodes.poll().await.unwrap();
             sleep(POLL_INTERVAL).await;
         }
@@ -393,7 +394,7 @@ mod tests {
         nodes.perform(NodeAction::Stop, Some(2)).await.unwrap();
         assert_eq!(last_event(&reporter), "you stopped node 2");
         wait_until_stopped(&mut nodes, 2).await;
-        assert_eq!(last_event(&reporter), "node 2 has ended");
+        assert_eq!(last_event(&reporter), "node 2 exited");
         nodes.start_killed().unwrap();
         nodes.poll().await.unwrap();
 
@@ -428,7 +429,7 @@ mod tests {
         let mut nodes = ready(directory.path(), &reporter);
 
         assert_eq!(nodes.kill_leader(2).await.unwrap(), [2]);
-        assert_eq!(last_event(&reporter), "killed node 2, the leader");
+        assert_eq!(last_event(&reporter), "killed node 2 (leader)");
         assert_eq!(reporter.view().leader_kills, 1);
         nodes.start_killed().unwrap();
         assert_eq!(nodes.state(2), NodeState::Starting);
@@ -449,7 +450,7 @@ mod tests {
         let deadline = Instant::now() + Duration::from_secs(20);
 
         let error = loop {
-            assert!(Instant::now() < deadline, "nobody noticed");
+            assert!(Instant::now() < deadline, "the exit was not detected");
             if let Err(error) = nodes.poll().await {
                 break error;
             }

@@ -59,8 +59,8 @@ impl<'a> Run<'a> {
         reporter: &'a Reporter<'a>,
         (progress, lines): (Arc<Progress>, mpsc::Sender<Line>),
     ) -> Self {
-        #[expect(clippy::expect_used, reason = "constants that every run parses")]
-        let name = |(name, _): (&str, u64)| name.parse().expect("a sequence name");
+        #[expect(clippy::expect_used, reason = "the names are valid constants")]
+        let name = |(name, _): (&str, u64)| name.parse().expect("the sequence name is valid");
         let sequences: Vec<SequenceName> = SEQUENCES.into_iter().map(name).collect();
         let stats = Stats::new(workers(&sequences));
         Self {
@@ -100,7 +100,7 @@ impl<'a> Run<'a> {
         let stop = CancellationToken::new();
         let mut workers = self.start_workers(&nodes.cluster, &stop)?;
         self.reporter.log(format_args!(
-            "{WORKERS} workers lease from all nodes for {:?}",
+            "{WORKERS} workers are leasing ids from all nodes for {:?}",
             self.plan.duration
         ));
         tokio::select! {
@@ -111,7 +111,7 @@ impl<'a> Run<'a> {
         self.reporter
             .update_view(|view| view.phase = Phase::Finishing);
         self.reporter
-            .log("workers stopped; one more lease of each kind from each node");
+            .log("workers stopped; checking that every node still grants ids");
         stop.cancel();
         // Restart the nodes first, so that the workers' last requests can complete.
         nodes.start_all().await?;
@@ -123,7 +123,7 @@ impl<'a> Run<'a> {
     }
 
     async fn create_sequences(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
-        let step = "the demo's sequences cannot be created";
+        let step = "cannot create the demo sequences";
         let client = Client::builder()
             .nodes(cluster.urls())
             .deadline(READY_TIMEOUT)
@@ -146,7 +146,7 @@ impl<'a> Run<'a> {
         let urls = cluster.urls();
         for sequence in &self.sequences {
             let first = Worker::new("first".to_owned(), (1, &urls), sequence, &self.lines)?;
-            let step = "the first mark";
+            let step = "cannot read the initial high-water mark";
             let read = first.read().await;
             read.map_err(|source| HarnessError::Call { step, source })?;
         }
@@ -209,20 +209,20 @@ impl<'a> Run<'a> {
             for (id, url) in cluster.ids().into_iter().zip(urls.chunks(1)) {
                 let worker = Worker::new(format!("last-{id}"), (id, url), sequence, &self.lines)?;
                 let leased = worker.lease(RangeCount::ONE).await;
-                let step = "the last lease at a node";
+                let step = "the final lease from a node failed";
                 let grant = leased.map_err(|source| HarnessError::Call { step, source })?;
                 last = Some((grant, sequence));
             }
         }
         if let (DemoInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, last) {
             self.reporter
-                .log("planting a duplicate: the last grant is recorded a second time");
+                .log("injecting a duplicate: recording the last grant twice");
             // The recorder runs as long as this sender exists.
             drop(self.lines.send(duplicate_of(&grant, sequence)).await);
         }
         for sequence in &self.sequences {
             let last = Worker::new("last".to_owned(), (1, &urls), sequence, &self.lines)?;
-            let step = "the final mark";
+            let step = "cannot read the final high-water mark";
             let read = last.read_finally().await;
             read.map_err(|source| HarnessError::Call { step, source })?;
         }
@@ -241,7 +241,7 @@ impl<'a> Run<'a> {
             ticks.tick().await;
             let kills = self.reporter.view().leader_kills;
             self.reporter.log(format_args!(
-                "{:>4} s  {} grants, {} unknown, {kills} leader kills",
+                "{:>4} s  grants: {}, unknown outcome: {}, leader kills: {kills}",
                 started.elapsed().as_secs(),
                 self.progress.grants(),
                 self.progress.unknown(),

@@ -52,8 +52,9 @@ struct WorkerStats {
 impl Stats {
     /// Creates empty statistics for the given workers, each paired with its sequence.
     pub(super) fn new(workers: impl IntoIterator<Item = (String, SequenceName)>) -> Self {
-        #[expect(clippy::expect_used, reason = "constants that every run passes")]
-        let empty = Histogram::new_with_bounds(1, micros(LATENCY_MAX), 2).expect("bounds");
+        #[expect(clippy::expect_used, reason = "the bounds are valid constants")]
+        let empty = Histogram::new_with_bounds(1, micros(LATENCY_MAX), 2)
+            .expect("the histogram bounds are valid");
         let worker_stats = |(name, sequence)| WorkerStats {
             name,
             sequence,

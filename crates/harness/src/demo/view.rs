@@ -201,7 +201,10 @@ pub enum NodeAction {
 }
 
 /// The run's end of the channels to the user interface.
-#[expect(missing_debug_implementations, reason = "it holds a future")]
+#[expect(
+    missing_debug_implementations,
+    reason = "futures do not implement Debug"
+)]
 pub struct Console {
     pub(super) views: watch::Sender<DemoView>,
     pub(super) commands: mpsc::Receiver<Command>,

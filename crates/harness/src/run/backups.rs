@@ -39,10 +39,12 @@ impl RunContext<'_> {
     /// (I6, linearizable reads).
     pub(super) async fn backup(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
-            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
+            return Ok(StepOutcome::NoEffect(
+                "no eligible node was available".to_owned(),
+            ));
         };
         let node = held.node;
-        self.log(format_args!("back up from node {node}"));
+        self.log(format_args!("taking a backup from node {node}"));
         let (program, file) = {
             let cluster = self.cluster.lock().await;
             (cluster.program(), cluster.directory().join("backup"))
@@ -56,8 +58,10 @@ impl RunContext<'_> {
                 for (sequence, high) in before {
                     let held = contents.high(&sequence);
                     if held < high {
+                        let [held, high] = [held, high]
+                            .map(|mark| mark.map_or("none".to_owned(), |mark| mark.to_string()));
                         let text = format!(
-                            "a backup that was asked for after {high:?} was granted of {sequence} holds {held:?}"
+                            "stale backup of {sequence}: its high-water mark is {held}, but {high} was read before the backup started"
                         );
                         self.report_violation("I6", text);
                     }
@@ -66,7 +70,7 @@ impl RunContext<'_> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let text = format!("there was no backup from node {node} in {STEP_TIMEOUT:?}");
+        let text = format!("no backup from node {node} succeeded within {STEP_TIMEOUT:?}");
         self.report_violation("I10", text.clone());
         Ok(StepOutcome::NoEffect(text))
     }
@@ -107,7 +111,7 @@ async fn contents(program: &Program, file: &Path) -> Result<BackupContents, Harn
     let contents = output.map(|output| serde_json::from_slice(&output.stdout));
     let unreadable = std::io::ErrorKind::InvalidData;
     let contents = contents.and_then(Result::ok).ok_or(unreadable.into());
-    contents.map_err(HarnessError::file(file, "shown by restore"))
+    contents.map_err(HarnessError::file(file, "read the backup"))
 }
 
 /// Runs a subcommand to completion. Returns `None` on timeout.

@@ -67,6 +67,11 @@ pub(super) enum StepOutcome {
     NoEffect(String),
 }
 
+/// Describes an exit code for a message. A process that a signal killed has none.
+pub(super) fn describe_exit(code: Option<i32>) -> String {
+    code.map_or_else(|| "a signal".to_owned(), |code| format!("code {code}"))
+}
+
 /// The kind of claim that a step holds on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
@@ -140,7 +145,7 @@ impl<'a> RunContext<'a> {
 
     pub(super) fn report_violation(&self, invariant: &'static str, text: String) {
         let finding = Finding::new(invariant, text);
-        self.log(format_args!("FOUND {finding}"));
+        self.log(format_args!("VIOLATION {finding}"));
         self.findings.borrow_mut().push(finding);
     }
 
@@ -255,7 +260,7 @@ impl<'a> RunContext<'a> {
                 if let Some((status, line)) = cluster.poll_exit(node)? {
                     self.report_violation(
                         "I10",
-                        format!("node {node} ended by itself ({status}): {line}"),
+                        format!("node {node} exited unexpectedly ({status}): {line}"),
                     );
                     cluster.start(&[node])?;
                 }

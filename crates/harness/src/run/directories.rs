@@ -16,8 +16,12 @@ use crate::HarnessError;
 
 /// Recovery advice that a startup error must contain. The first is for a corrupt, incomplete or
 /// stale directory. The second is for an empty one, if the reachable peers know the node only from
-/// the log.
-const RECOVERY_HINTS: [&str; 2] = ["replace the node by a new one", "join it as a new node"];
+/// the log. The third is release 0.1.0's wording of the first.
+const RECOVERY_HINTS: [&str; 3] = [
+    "replace the node with a new one",
+    "join it as a new node",
+    "replace the node by a new one",
+];
 
 /// The result of starting a node on its directory.
 enum StartOutcome {
@@ -39,40 +43,42 @@ impl RunContext<'_> {
     ) -> Result<StepOutcome, HarnessError> {
         let _membership_guard = self.membership_lock.lock().await;
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
-            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
+            return Ok(StepOutcome::NoEffect(
+                "no eligible node was available".to_owned(),
+            ));
         };
         let node = held.node;
         let directory = self.kill_and_get_directory(node).await?;
-        let failed = HarnessError::file(&directory, "harmed");
+        let failed = HarnessError::file(&directory, "corrupt");
         let description = match fault {
-            Damage::Wiped => fs::remove_dir_all(&directory).map(|()| "nothing is left".to_owned()),
+            Damage::Wiped => {
+                fs::remove_dir_all(&directory).map(|()| "deleted its data directory".to_owned())
+            }
             Damage::FlippedBits(seed) => {
                 corruption::flip_bits(&directory, seed).map(|(file, flips)| {
                     self.update_tally(|tally| tally.flips += flips);
-                    format!("{flips} bits flipped in {}", file.display())
+                    format!("flipped {flips} bits in {}", file.display())
                 })
             }
             Damage::TornTail(seed) => corruption::tear_tail(&directory, seed)
-                .map(|bytes| format!("the last {bytes} bytes of the database are gone")),
+                .map(|bytes| format!("destroyed the last {bytes} bytes of its database")),
         };
         let description = description.map_err(failed)?;
-        self.log(format_args!(
-            "node {node} is killed, of its directory {description}"
-        ));
+        self.log(format_args!("killed node {node} and {description}"));
         match self.start_and_wait(node).await? {
             StartOutcome::Refused(line) => {
-                self.log(format_args!("node {node} is refused: {line}"));
+                self.log(format_args!("node {node} refused to start: {line}"));
                 self.replace(node).await?;
             }
             StartOutcome::Ready if fault == Damage::Wiped => {
                 self.report_violation(
                     "I7",
-                    format!("node {node} serves though it lost its directory"),
+                    format!("node {node} became ready although its data directory was deleted"),
                 );
             }
             StartOutcome::Ready => {
                 self.update_tally(|tally| tally.healed += 1);
-                self.log(format_args!("node {node} has lost nothing"));
+                self.log(format_args!("node {node} restarted with its state intact"));
             }
             StartOutcome::TimedOut => {}
         }
@@ -93,7 +99,9 @@ impl RunContext<'_> {
         let _exclusive_guard = self.step_lock.write().await;
         let _membership_guard = self.membership_lock.lock().await;
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
-            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
+            return Ok(StepOutcome::NoEffect(
+                "no eligible node was available".to_owned(),
+            ));
         };
         let node = held.node;
         let directory = self.kill_and_get_directory(node).await?;
@@ -101,18 +109,20 @@ impl RunContext<'_> {
             directory.with_extension("old"),
             directory.with_extension("new"),
         );
-        let failed = || HarnessError::file(&directory, "copied");
+        let failed = || HarnessError::file(&directory, "copy");
         corruption::copy(&directory, &older).map_err(failed())?;
         if !self.advance_log(node).await? {
             fs::remove_dir_all(&older).map_err(failed())?;
             self.cluster.lock().await.start(&[node])?;
             return Ok(StepOutcome::NoEffect(
-                "not all nodes held all entries in time".to_owned(),
+                "the voters did not catch up in time".to_owned(),
             ));
         }
         fs::rename(&directory, &newer).map_err(failed())?;
         fs::rename(&older, &directory).map_err(failed())?;
-        self.log(format_args!("node {node} is started with an older copy"));
+        self.log(format_args!(
+            "restarting node {node} on a stale copy of its data directory"
+        ));
         let start = self.start_and_wait(node).await?;
         let StartOutcome::Refused(line) = start else {
             if matches!(start, StartOutcome::Ready) {
@@ -121,7 +131,7 @@ impl RunContext<'_> {
             fs::remove_dir_all(&newer).map_err(failed())?;
             return Ok(StepOutcome::Happened);
         };
-        self.log(format_args!("node {node} is refused: {line}"));
+        self.log(format_args!("node {node} refused to start: {line}"));
         if recovery == StaleRecovery::PutBack {
             fs::remove_dir_all(&directory).map_err(failed())?;
             fs::rename(&newer, &directory).map_err(failed())?;
@@ -167,7 +177,9 @@ impl RunContext<'_> {
                 if status.code() != Some(1)
                     || !RECOVERY_HINTS.iter().any(|hint| line.contains(hint))
                 {
-                    let text = format!("node {node} was refused without a way out: {line}");
+                    let text = format!(
+                        "node {node} refused to start without exit code 1 and recovery advice: {line}"
+                    );
                     self.report_violation("I7", text);
                 }
                 return Ok(StartOutcome::Refused(line));
@@ -177,7 +189,7 @@ impl RunContext<'_> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let text = format!("node {node} neither serves nor ends, {STEP_TIMEOUT:?} after its start");
+        let text = format!("node {node} neither became ready nor exited within {STEP_TIMEOUT:?}");
         self.report_violation("I10", text);
         Ok(StartOutcome::TimedOut)
     }

@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
-use super::context::{Claim, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome};
+use super::context::{Claim, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome, describe_exit};
 use super::kind::{Kind, Need};
 use super::schedule::Victim;
 use crate::cluster::LocalCluster;
@@ -89,7 +89,7 @@ impl FaultLibraries {
     }
 
     fn control_error(&self) -> impl FnOnce(io::Error) -> HarnessError {
-        HarnessError::file(&self.directory, "used for faults")
+        HarnessError::file(&self.directory, "write fault control files in")
     }
 }
 
@@ -127,10 +127,12 @@ impl RunContext<'_> {
             _ => Claim::Shared,
         };
         let Some(held) = self.claim_victim(victim, claim).await else {
-            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
+            return Ok(StepOutcome::NoEffect(
+                "no eligible node was available".to_owned(),
+            ));
         };
         self.log(format_args!(
-            "syncs of node {}: {action:?} for {lasts:?}",
+            "node {}: every fsync {action} (for {lasts:?})",
             held.node
         ));
         let disk = self
@@ -142,7 +144,7 @@ impl RunContext<'_> {
         Ok(if hit {
             StepOutcome::Happened
         } else {
-            StepOutcome::NoEffect(format!("node {} synced nothing", held.node))
+            StepOutcome::NoEffect(format!("node {} did not call fsync", held.node))
         })
     }
 
@@ -175,10 +177,13 @@ impl RunContext<'_> {
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
-            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
+            return Ok(StepOutcome::NoEffect(
+                "no eligible node was available".to_owned(),
+            ));
         };
         let node = held.node;
-        self.log(format_args!("disk of node {node}: {fault:?}"));
+        let (call, nth, action) = fault;
+        self.log(format_args!("node {node}: {call} {action} (at call {nth})"));
         let disk = self.inject_disk_fault(node, fault).await?;
         let exit = self.wait_for_exit(node, STEP_TIMEOUT).await?;
         if exit.is_some() && disk.is_hit() {
@@ -187,15 +192,19 @@ impl RunContext<'_> {
         let outcome = match exit {
             Some((Some(1), _)) if disk.is_hit() => StepOutcome::Happened,
             Some((code, line)) => {
-                let text = format!("node {node}, whose disk failed, ended with {code:?}: {line}");
+                let code = describe_exit(code);
+                let text = format!("node {node} exited with {code} after a disk fault: {line}");
                 self.report_violation("I10", text);
                 StepOutcome::Happened
             }
             None if disk.is_hit() => {
-                self.report_violation("I10", format!("node {node} goes on though its disk failed"));
+                self.report_violation(
+                    "I10",
+                    format!("node {node} kept running after a disk error"),
+                );
                 StepOutcome::Happened
             }
-            None => StepOutcome::NoEffect(format!("node {node} did not use its disk")),
+            None => StepOutcome::NoEffect(format!("node {node} did no matching disk I/O")),
         };
         sleep(lasts).await;
         disk.lift().map_err(self.disks.control_error())?;
@@ -211,7 +220,9 @@ impl RunContext<'_> {
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
-            return Ok(StepOutcome::NoEffect("no node was free for it".to_owned()));
+            return Ok(StepOutcome::NoEffect(
+                "no eligible node was available".to_owned(),
+            ));
         };
         let node = held.node;
         let (name, peer) = {
@@ -221,13 +232,12 @@ impl RunContext<'_> {
         };
         let clock = self.disks.clock_of(&name);
         self.log(format_args!(
-            "clock of node {node}: {seconds:+} s for {lasts:?}"
+            "shifting the clock of node {node} by {seconds:+} s for {lasts:?}"
         ));
         clock.set(seconds).map_err(self.disks.control_error())?;
         sleep(lasts).await;
         let deadline = Instant::now() + CLOCK_PROBE_TIMEOUT;
-        let mut outcome =
-            StepOutcome::NoEffect(format!("node {node} logged nothing by a wrong clock"));
+        let mut outcome = StepOutcome::NoEffect(format!("node {node} logged no shifted timestamp"));
         while outcome != StepOutcome::Happened && Instant::now() < deadline {
             // Sending garbage to the peer port makes the node log a timestamped line.
             if let Some(peer) = peer
@@ -282,7 +292,7 @@ mod tests {
         assert!(is_skewed("2026-11-30T09:00:00.1Z  INFO", at(36_010)));
         assert!(!is_skewed("2026-11-30T23:59:59.1Z  INFO", at(5)));
         assert!(is_skewed("2026-11-30T23:00:00.1Z  INFO", at(5)));
-        assert!(!is_skewed("highwater: it has ended", at(5)));
+        assert!(!is_skewed("highwater: no timestamp", at(5)));
     }
 
     #[test]

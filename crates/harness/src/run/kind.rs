@@ -77,36 +77,36 @@ macro_rules! kinds {
 }
 
 kinds! {
-    Kill "kill" Processes Nothing "a node that does not lead ends as by kill -9"
-    KillLeader "kill-leader" Processes Nothing "the leader ends as by kill -9"
-    KillAll "kill-all" Processes Nothing "all nodes end at once as by kill -9"
-    Terminate "terminate" Processes Nothing "a node is told to end (SIGTERM)"
-    FailingSync "failing-sync" Processes Compiler "a write or sync fails: the node ends, and is started again"
-    FullDisk "full-disk" Processes Compiler "no write finds room: the node ends, and is started again when there is some"
-    OldDirectory "old-directory" Processes Nothing "a node is started with an older copy of its directory, which is refused"
-    WipedDirectory "wiped-directory" Processes Nothing "a node loses its directory, is refused and replaced"
-    FlippedBits "flipped-bits" Processes Nothing "bits flip on a stopped node's disk: it is refused and replaced, or has lost nothing"
-    TornTail "torn-tail" Processes Nothing "the end of a stopped node's database is torn off: the same"
-    Isolate "isolate" Links Nothing "a node reaches no other"
-    Split "split" Links Nothing "a minority and the others do not reach each other"
-    OneWay "one-way" Links Nothing "a node hears nothing, or is not heard"
-    Bridge "bridge" Links Nothing "two sides reach each other only through one node that both reach"
-    Ring "ring" Links FiveNodes "each node reaches its two neighbours only"
-    Apart "apart" Links Nothing "no node reaches another"
-    Delay "delay" Links Nothing "what nodes send each other arrives late"
-    Throttle "throttle" Links Nothing "what nodes send each other arrives slowly"
-    HalfClose "half-close" Links Nothing "connections between nodes end in one direction"
-    Cut "cut" Links Nothing "connections between nodes end, and new ones at once"
-    LostReplies "lost-replies" Links Nothing "answers to workers are lost with their connections"
-    Stop "stop" Surroundings Nothing "a node stands still (SIGSTOP), and goes on"
-    SlowSync "slow-sync" Surroundings Compiler "each sync of a node takes long"
-    HungSync "hung-sync" Surroundings Compiler "the syncs of a node hang, and go on"
-    Clock "clock" Surroundings Faketime "the wall clock of a node is an hour wrong"
-    MemberAdd "member-add" Members Nothing "a new node joins and votes"
-    MemberRemove "member-remove" Members Nothing "a node is removed, and ends"
-    MemberReplace "member-replace" Members Nothing "a new node takes the place of one, which ends"
-    Backup "backup" Members Nothing "a backup is taken and checked"
-    MoveLeader "move-leader" Members Nothing "leadership is handed over"
+    Kill "kill" Processes Nothing "kill a follower with SIGKILL"
+    KillLeader "kill-leader" Processes Nothing "kill the leader with SIGKILL"
+    KillAll "kill-all" Processes Nothing "kill all nodes at the same time"
+    Terminate "terminate" Processes Nothing "shut down a node with SIGTERM"
+    FailingSync "failing-sync" Processes Compiler "fail one write or fsync with EIO"
+    FullDisk "full-disk" Processes Compiler "fail all writes of a node with ENOSPC"
+    OldDirectory "old-directory" Processes Nothing "restart a node on a stale data directory"
+    WipedDirectory "wiped-directory" Processes Nothing "delete a node's data directory"
+    FlippedBits "flipped-bits" Processes Nothing "flip bits in a stopped node's files"
+    TornTail "torn-tail" Processes Nothing "destroy the tail of a node's database"
+    Isolate "isolate" Links Nothing "partition one node from all others"
+    Split "split" Links Nothing "partition a minority from the majority"
+    OneWay "one-way" Links Nothing "block traffic to or from one node"
+    Bridge "bridge" Links Nothing "partition two groups that share one node"
+    Ring "ring" Links FiveNodes "connect each node to two neighbors only"
+    Apart "apart" Links Nothing "partition every node from every other"
+    Delay "delay" Links Nothing "add latency between nodes"
+    Throttle "throttle" Links Nothing "limit the bandwidth between nodes"
+    HalfClose "half-close" Links Nothing "close peer connections in one direction"
+    Cut "cut" Links Nothing "close existing and new peer connections"
+    LostReplies "lost-replies" Links Nothing "drop responses to workers"
+    Stop "stop" Surroundings Nothing "pause a node with SIGSTOP, then resume it"
+    SlowSync "slow-sync" Surroundings Compiler "delay every fsync of a node"
+    HungSync "hung-sync" Surroundings Compiler "block a node's fsyncs, then release them"
+    Clock "clock" Surroundings Faketime "shift a node's wall clock by an hour"
+    MemberAdd "member-add" Members Nothing "join a new node and promote it to voter"
+    MemberRemove "member-remove" Members Nothing "remove a member"
+    MemberReplace "member-replace" Members Nothing "replace a member with a new node"
+    Backup "backup" Members Nothing "take a backup and check its contents"
+    MoveLeader "move-leader" Members Nothing "transfer leadership"
 }
 
 impl Kind {
@@ -135,13 +135,13 @@ impl Need {
         match self {
             Self::Nothing => None,
             Self::Compiler => {
-                (!crate::preload::has_compiler()).then_some("there is no C compiler (cc)")
+                (!crate::preload::has_compiler()).then_some("no C compiler (cc) is installed")
             }
             Self::Faketime => {
                 let found = crate::preload::find_faketime();
-                found.is_none().then_some("there is no libfaketime")
+                found.is_none().then_some("libfaketime is not installed")
             }
-            Self::FiveNodes => (size.nodes() < 5).then_some("it needs --nodes 5"),
+            Self::FiveNodes => (size.nodes() < 5).then_some("it requires --nodes 5"),
         }
     }
 }

@@ -39,14 +39,14 @@ impl RunContext<'_> {
             self.coverage.borrow_mut().record_attempt(step.kind);
             let outcome = match self.plan.injection {
                 ChaosInjection::Idle => {
-                    StepOutcome::NoEffect("it was planted that nothing happens".to_owned())
+                    StepOutcome::NoEffect("--plant idle skips every fault".to_owned())
                 }
                 _ => self.inject(step).await?,
             };
             match outcome {
                 StepOutcome::Happened => self.coverage.borrow_mut().record_effect(step.kind),
                 StepOutcome::NoEffect(reason) => {
-                    self.log(format_args!("{} did not happen: {reason}", step.kind));
+                    self.log(format_args!("{} had no effect: {reason}", step.kind));
                 }
             }
         }

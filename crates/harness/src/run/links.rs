@@ -34,7 +34,7 @@ impl RunContext<'_> {
             hits(network)
         };
         self.update_tally(|tally| tally.links += 1);
-        let mut outcome = StepOutcome::NoEffect("nothing went over these links".to_owned());
+        let mut outcome = StepOutcome::NoEffect("the affected links carried no traffic".to_owned());
         for _ in 0..PERIODS_MAX {
             sleep(lasts).await;
             let cluster = self.cluster.lock().await;
@@ -55,11 +55,13 @@ impl RunContext<'_> {
         every: NonZeroU64,
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
-        self.log(format_args!("lose each {every}th reply for {lasts:?}"));
+        self.log(format_args!(
+            "dropping 1 in {every} responses for {lasts:?}"
+        ));
         let before = self.workload.lost_responses();
         self.workload
             .set_response_fault(FlowFault::LoseEvery(every));
-        let mut outcome = StepOutcome::NoEffect("no reply was lost".to_owned());
+        let mut outcome = StepOutcome::NoEffect("no response was dropped".to_owned());
         for _ in 0..PERIODS_MAX {
             sleep(lasts).await;
             if before < self.workload.lost_responses() {
@@ -108,36 +110,36 @@ fn apply_fault(
     match scope {
         LinkScope::All => {
             network.set_all(fault);
-            format!("all links {fault:?}")
+            format!("all links: {fault}")
         }
         LinkScope::Of(victim) => {
             let node = nodes.choose(victim);
             network.set_from(node, fault);
             network.set_to(node, fault);
-            format!("links of node {node} {fault:?}")
+            format!("links to and from node {node}: {fault}")
         }
         LinkScope::From(victim) => {
             let node = nodes.choose(victim);
             network.set_from(node, fault);
-            format!("links from node {node} {fault:?}")
+            format!("links from node {node}: {fault}")
         }
         LinkScope::To(victim) => {
             let node = nodes.choose(victim);
             network.set_to(node, fault);
-            format!("links to node {node} {fault:?}")
+            format!("links to node {node}: {fault}")
         }
         LinkScope::Minority(victim) => {
             let all = nodes.starting_with(nodes.choose(victim));
             let (minority, others) = all.split_at(all.len().saturating_sub(1) / 2);
             network.split(&[minority, others]);
-            format!("split {minority:?} from {others:?}")
+            format!("partitioning nodes {minority:?} from {others:?}")
         }
         LinkScope::Bridge(victim) => {
             let all = nodes.starting_with(nodes.choose(victim));
             let (bridge, others) = all.split_at(1);
             let (left, right) = others.split_at(others.len() / 2);
             network.split(&[&[bridge, left].concat(), &[bridge, right].concat()]);
-            format!("{bridge:?} is the bridge between {left:?} and {right:?}")
+            format!("partitioning nodes {left:?} from {right:?}, bridged by {bridge:?},")
         }
         LinkScope::Across => {
             let next = nodes.ids.iter().cycle().skip(1);
@@ -145,7 +147,7 @@ fn apply_fault(
             let pairs: Vec<[u64; 2]> = neighbours.map(|(one, other)| [*one, *other]).collect();
             let pairs: Vec<&[u64]> = pairs.iter().map(<[u64; 2]>::as_slice).collect();
             network.split(&pairs);
-            format!("{:?} in a ring", nodes.ids)
+            format!("connecting nodes {:?} in a ring", nodes.ids)
         }
     }
 }

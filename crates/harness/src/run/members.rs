@@ -7,7 +7,9 @@ use highwater_client::{Client, ClientError};
 use highwater_common::wire::{MemberBody, MemberRole};
 use tokio::time::{Instant, sleep};
 
-use super::context::{Claim, ClaimGuard, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome};
+use super::context::{
+    Claim, ClaimGuard, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome, describe_exit,
+};
 use super::schedule::Victim;
 use crate::HarnessError;
 
@@ -30,7 +32,8 @@ impl RunContext<'_> {
                 return Ok(StepOutcome::Happened);
             };
             if deadline < Instant::now() {
-                let text = format!("{description} was not done in {STEP_TIMEOUT:?}: {error}");
+                let text =
+                    format!("{description} did not succeed within {STEP_TIMEOUT:?}: {error}");
                 self.report_violation("I10", text.clone());
                 return Ok(StepOutcome::NoEffect(text));
             }
@@ -61,7 +64,7 @@ impl RunContext<'_> {
         }
         self.report_violation(
             "I10",
-            format!("a new node was not admitted in {STEP_TIMEOUT:?}"),
+            format!("a new node could not join within {STEP_TIMEOUT:?}"),
         );
         Ok(None)
     }
@@ -83,8 +86,8 @@ impl RunContext<'_> {
     pub(super) async fn replace(&self, old: u64) -> Result<(), HarnessError> {
         if let Some(held) = self.join().await? {
             let new = held.node;
-            self.log(format_args!("node {new} replaces node {old}"));
-            let description = format!("replacing node {old} by node {new}");
+            self.log(format_args!("replacing failed node {old} with node {new}"));
+            let description = format!("replacing node {old} with node {new}");
             self.retry(&description, async |client| {
                 client.members().replace(old, new).await
             })
@@ -98,11 +101,14 @@ impl RunContext<'_> {
         match self.wait_for_exit(node, STEP_TIMEOUT).await? {
             Some((Some(1), line)) if line.contains(REMOVED) => {}
             Some((code, line)) => {
-                let text = format!("node {node}, which was removed, ended with {code:?}: {line}");
+                let code = describe_exit(code);
+                let text = format!(
+                    "removed node {node} exited with {code}, but must exit with code 1 and report its removal: {line}"
+                );
                 self.report_violation("I12", text);
             }
             None => {
-                self.report_violation("I12", format!("node {node} runs on though it was removed"));
+                self.report_violation("I12", format!("node {node} kept running after its removal"));
             }
         }
         self.forget(node).await
@@ -140,10 +146,12 @@ impl RunContext<'_> {
 
     async fn add(&self) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.join().await? else {
-            return Ok(StepOutcome::NoEffect("no node could join".to_owned()));
+            return Ok(StepOutcome::NoEffect(
+                "the new node could not join".to_owned(),
+            ));
         };
         let node = held.node;
-        self.log(format_args!("node {node} joined, and is to vote"));
+        self.log(format_args!("node {node} joined; promoting it to voter"));
         let description = format!("promoting node {node}");
         let promoted = async |client: &Client| client.members().promote(node).await;
         self.retry(&description, promoted).await
@@ -152,11 +160,11 @@ impl RunContext<'_> {
     async fn remove(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
             return Ok(StepOutcome::NoEffect(
-                "no node was free to be removed".to_owned(),
+                "no eligible node was available".to_owned(),
             ));
         };
         let node = held.node;
-        self.log(format_args!("remove node {node}"));
+        self.log(format_args!("removing node {node}"));
         let description = format!("removing node {node}");
         let removed = async |client: &Client| client.members().remove(node).await;
         let outcome = self.retry(&description, removed).await?;
@@ -170,15 +178,17 @@ impl RunContext<'_> {
         let _membership_guard = self.membership_lock.lock().await;
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
             return Ok(StepOutcome::NoEffect(
-                "no node was free to be replaced".to_owned(),
+                "no eligible node was available".to_owned(),
             ));
         };
         let Some(joined) = self.join().await? else {
-            return Ok(StepOutcome::NoEffect("no node could join".to_owned()));
+            return Ok(StepOutcome::NoEffect(
+                "the new node could not join".to_owned(),
+            ));
         };
         let (old, new) = (held.node, joined.node);
-        self.log(format_args!("node {new} replaces node {old}, which runs"));
-        let description = format!("replacing node {old} by node {new}");
+        self.log(format_args!("replacing running node {old} with node {new}"));
+        let description = format!("replacing node {old} with node {new}");
         let replaced = async |client: &Client| client.members().replace(old, new).await;
         let outcome = self.retry(&description, replaced).await?;
         if outcome == StepOutcome::Happened {
@@ -188,8 +198,8 @@ impl RunContext<'_> {
     }
 
     pub(super) async fn move_leader(&self) -> Result<StepOutcome, HarnessError> {
-        self.log("move leadership");
+        self.log("transferring leadership");
         let moved = async |client: &Client| client.transfer_leader(None).await;
-        self.retry("moving leadership", moved).await
+        self.retry("transferring leadership", moved).await
     }
 }

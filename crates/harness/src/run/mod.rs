@@ -171,9 +171,9 @@ async fn create_sequences(cluster: &LocalCluster) -> Result<Vec<SequenceName>, H
             cache: (name == CACHED).then(|| CACHE.into()),
             ..CreateBody::default()
         };
-        #[expect(clippy::expect_used, reason = "a constant that every run parses")]
-        let name: SequenceName = name.parse().expect("a sequence name");
-        let step = "the run's sequences cannot be created";
+        #[expect(clippy::expect_used, reason = "the name is a valid constant")]
+        let name: SequenceName = name.parse().expect("the sequence name is valid");
+        let step = "cannot create the test sequences";
         let created = client.create_sequence(&name, &settings).await;
         created.map_err(|source| HarnessError::Call { step, source })?;
         names.push(name);
@@ -190,7 +190,7 @@ async fn record_initial_reads(
 ) -> Result<(), HarnessError> {
     for sequence in sequences {
         let first = Worker::new("first".to_owned(), (1, urls), sequence, lines)?;
-        let step = "the first mark";
+        let step = "cannot read the initial high-water mark";
         let read = first.read().await;
         read.map_err(|source| HarnessError::Call { step, source })?;
     }
@@ -241,7 +241,9 @@ impl RunContext<'_> {
         loop {
             ticks.tick().await;
             let (grants, unknown) = (progress.grants(), progress.unknown());
-            self.log(format_args!("{grants} grants, {unknown} unknown"));
+            self.log(format_args!(
+                "{grants} grants, {unknown} with unknown outcome"
+            ));
         }
     }
 }

@@ -36,7 +36,7 @@ pub(super) async fn run_in_directory(
     if let Some(path) = &paths.directory {
         return match std::fs::create_dir(path) {
             Ok(()) => (run(path).await, Some(path.clone())),
-            Err(error) => failed(HarnessError::file(path, "made")(error)),
+            Err(error) => failed(HarnessError::file(path, "create")(error)),
         };
     }
     let created = tempfile::Builder::new()
@@ -44,7 +44,7 @@ pub(super) async fn run_in_directory(
         .tempdir();
     let directory = match created {
         Ok(directory) => directory,
-        Err(error) => return failed(HarnessError::file(&std::env::temp_dir(), "written")(error)),
+        Err(error) => return failed(HarnessError::file(&std::env::temp_dir(), "write")(error)),
     };
     let recorded = run(directory.path()).await;
     let passed = verdict(&recorded) == RunVerdict::Holds;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::context::{Claim, RunContext, STEP_TIMEOUT, StepOutcome};
+use super::context::{Claim, RunContext, STEP_TIMEOUT, StepOutcome, describe_exit};
 use super::schedule::Victim;
 use crate::HarnessError;
 
@@ -17,10 +17,14 @@ impl RunContext<'_> {
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_for_kill(victim).await else {
             return Ok(StepOutcome::NoEffect(
-                "no node was free to be killed".to_owned(),
+                "no eligible node was available".to_owned(),
             ));
         };
-        self.log(format_args!("kill node {}: {victim:?}", held.node));
+        let role = match victim {
+            Victim::Leader => "leader",
+            Victim::Other(_) => "follower",
+        };
+        self.log(format_args!("killing node {} ({role})", held.node));
         self.cluster.lock().await.kill(&[held.node]).await?;
         self.update_tally(|tally| tally.kills += 1);
         sleep(lasts).await;
@@ -33,7 +37,7 @@ impl RunContext<'_> {
     pub(super) async fn kill_all(&self, lasts: Duration) -> Result<StepOutcome, HarnessError> {
         let mut cluster = self.cluster.lock().await;
         let running = cluster.running();
-        self.log(format_args!("kill nodes {running:?}, which are all"));
+        self.log(format_args!("killing all nodes: {running:?}"));
         cluster.kill(&running).await?;
         self.update_tally(|tally| tally.kills += running.len() as u64);
         // Hold the cluster lock, so that no other step starts a node.
@@ -50,22 +54,22 @@ impl RunContext<'_> {
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
             return Ok(StepOutcome::NoEffect(
-                "no node was free to be ended".to_owned(),
+                "no eligible node was available".to_owned(),
             ));
         };
         let node = held.node;
-        self.log(format_args!("terminate node {node}"));
+        self.log(format_args!("sending SIGTERM to node {node}"));
         self.cluster.lock().await.signal(node, Signal::TERM)?;
         let outcome = match self.wait_for_exit(node, STEP_TIMEOUT).await? {
             Some((Some(0), _)) => StepOutcome::Happened,
             Some((code, line)) => {
-                let text = format!("node {node} was told to end, and did with {code:?}: {line}");
+                let code = describe_exit(code);
+                let text = format!("node {node} exited with {code} on SIGTERM: {line}");
                 self.report_violation("I10", text);
                 StepOutcome::Happened
             }
             None => {
-                let text =
-                    format!("node {node} was told to end, and had not after {STEP_TIMEOUT:?}");
+                let text = format!("node {node} did not exit within {STEP_TIMEOUT:?} of SIGTERM");
                 self.report_violation("I10", text);
                 self.cluster.lock().await.kill(&[node]).await?;
                 StepOutcome::Happened
@@ -83,11 +87,11 @@ impl RunContext<'_> {
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
             return Ok(StepOutcome::NoEffect(
-                "no node was free to be stopped".to_owned(),
+                "no eligible node was available".to_owned(),
             ));
         };
         let node = held.node;
-        self.log(format_args!("stop node {node} for {lasts:?}"));
+        self.log(format_args!("pausing node {node} for {lasts:?}"));
         let frozen = self.cluster.lock().await.freeze(node, STEP_TIMEOUT).await;
         sleep(lasts).await;
         // The node may have been killed in the meantime, in which case this has no effect.

@@ -52,7 +52,7 @@ impl RunContext<'_> {
         let nodes = NodeEndpoints::new(urls.collect(), Client::builder());
         drop(cluster);
         self.log(format_args!(
-            "all faults end; nodes {ids:?} are to serve, and to agree"
+            "all faults lifted; waiting for nodes {ids:?} to recover"
         ));
         self.wait_until_ready(deadline).await;
         self.workload.shutdown().await;
@@ -62,14 +62,14 @@ impl RunContext<'_> {
             .final_leases(sequences, (lines, deadline), &mut findings)
             .await?;
         if let (ChaosInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, grant) {
-            self.log("planting a duplicate: the last grant is recorded a second time");
+            self.log("injecting a duplicate: recording the last grant twice");
             // The recorder runs as long as this sender exists.
             drop(lines.send(duplicate_of(&grant, &sequence)).await);
         }
         let members = wait_for_convergence(&self.client().await?, deadline, &mut findings).await;
         let members: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
         if !members.is_empty() && members != ids.iter().copied().collect() {
-            let text = format!("nodes {ids:?} run, and the members are {members:?}");
+            let text = format!("nodes {ids:?} are running, but the members are {members:?}");
             findings.push(Finding::new("I12", text));
         }
         nodes.final_reads(sequences, lines, &mut findings).await?;
@@ -90,7 +90,8 @@ impl RunContext<'_> {
             if deadline < Instant::now() {
                 let line = self.cluster.lock().await.last_line(unready);
                 let line = line.unwrap_or_default();
-                let text = format!("node {unready} is not ready in {RECOVERY_TIMEOUT:?}: {line}");
+                let text =
+                    format!("node {unready} was not ready after {RECOVERY_TIMEOUT:?}: {line}");
                 self.report_violation("I10", text);
                 return;
             }
@@ -144,7 +145,7 @@ impl NodeEndpoints {
                     Err(error) => error,
                 };
                 if deadline < Instant::now() {
-                    let text = format!("node {node} does not serve {sequence}: {error}");
+                    let text = format!("cannot lease from {sequence} through node {node}: {error}");
                     findings.push(Finding::new("I10", text));
                     break;
                 }
@@ -164,7 +165,7 @@ impl NodeEndpoints {
             let (node, _) = at;
             let worker = self.worker(format!("last-{node}"), at, sequence, lines)?;
             if let Err(error) = worker.read_finally().await {
-                let text = format!("node {node} does not show {sequence}: {error}");
+                let text = format!("cannot read {sequence} through node {node}: {error}");
                 findings.push(Finding::new("I10", text));
             }
         }
@@ -194,13 +195,14 @@ pub(super) async fn wait_for_convergence(
         if indexes.len() == 1 && !indexes.contains(&None) {
             let hashes = members.iter().map(|member| &member.state_hash);
             if 1 < hashes.collect::<BTreeSet<_>>().len() {
-                let text = format!("one log, and different states: {members:?}");
+                let text = format!("replicas diverged after applying the same log: {members:?}");
                 findings.push(Finding::new("I8", text));
             }
             return members;
         }
         if deadline < Instant::now() {
-            let text = format!("the members do not agree in {RECOVERY_TIMEOUT:?}: {members:?}");
+            let text =
+                format!("the members did not converge within {RECOVERY_TIMEOUT:?}: {members:?}");
             findings.push(Finding::new("I10", text));
             return members;
         }

@@ -250,11 +250,10 @@ impl Steps {
     }
 
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
-        #[expect(
-            clippy::expect_used,
-            reason = "each caller has a list that is not empty"
-        )]
-        let chosen = choices.choose(&mut self.rng).expect("a choice");
+        #[expect(clippy::expect_used, reason = "every caller passes a non-empty list")]
+        let chosen = choices
+            .choose(&mut self.rng)
+            .expect("the list is not empty");
         *chosen
     }
 }

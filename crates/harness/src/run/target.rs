@@ -86,7 +86,7 @@ async fn execute(
         None => create_private_sequence(&client).await?,
     };
     let first = Worker::with_client("first".to_owned(), (0, all), &sequence, lines)?;
-    let step = "the first mark";
+    let step = "cannot read the initial high-water mark";
     let read = first.read().await;
     read.map_err(|source| HarnessError::Call { step, source })?;
     let (stop, mut workers) = (CancellationToken::new(), JoinSet::new());
@@ -97,14 +97,14 @@ async fn execute(
         }
     }
     log(format!(
-        "workers lease from {sequence} at {} nodes for {:?}: break what you like, and have it whole at the end",
+        "leasing from {sequence} through {} nodes for {:?}; inject your faults now, and restore every node before the time is up",
         nodes.urls.len(),
         plan.duration
     ));
     tokio::select! {
         () = sleep(plan.duration) => {}
         // An interrupt ends the workload early, but the run still produces a verdict.
-        () = interrupted() => log("ends sooner".to_owned()),
+        () = interrupted() => log("interrupted; finishing early".to_owned()),
         () = report_progress(progress, log) => {}
         Some(Ok(Err(error))) = workers.join_next() => return Err(error),
     }
@@ -116,14 +116,14 @@ async fn execute(
     let started = Instant::now();
     let (deadline, findings) = (started + RECOVERY_TIMEOUT, &mut observations.findings);
     let sequences = [sequence];
-    log("workers stopped; every node is to serve, and all to agree".to_owned());
+    log("workers stopped; waiting for every node to recover".to_owned());
     nodes
         .final_leases(&sequences, (lines, deadline), findings)
         .await?;
     wait_for_convergence(&client, deadline, findings).await;
     nodes.final_reads(&sequences, lines, findings).await?;
     if let (None, [own]) = (&plan.sequence, &sequences) {
-        let step = "the run's own sequence cannot be retired";
+        let step = "cannot retire the test sequence";
         let retired = client.retire_sequence(own).await;
         retired.map_err(|source| HarnessError::Call { step, source })?;
     }
@@ -137,7 +137,7 @@ async fn discover_nodes(plan: &TargetPlan) -> Result<NodeEndpoints, HarnessError
     let mut nodes = Vec::new();
     for url in &plan.urls {
         let client = plan.client.clone().nodes([url]).build()?;
-        let step = "a node of the target does not say who it is";
+        let step = "cannot get the status of a --target node";
         let status = client.cluster().await;
         let status = status.map_err(|source| HarnessError::Call { step, source })?;
         nodes.push((status.node, url.clone()));
@@ -148,9 +148,12 @@ async fn discover_nodes(plan: &TargetPlan) -> Result<NodeEndpoints, HarnessError
 /// Creates a sequence with a random name for this run.
 async fn create_private_sequence(client: &Client) -> Result<SequenceName, HarnessError> {
     let name = format!("{NAME_PREFIX}{:016x}", rand::random::<u64>());
-    #[expect(clippy::expect_used, reason = "letters, digits and a hyphen")]
-    let name: SequenceName = name.parse().expect("a sequence name");
-    let step = "the run's own sequence cannot be created";
+    #[expect(
+        clippy::expect_used,
+        reason = "the name has only letters, digits and a hyphen"
+    )]
+    let name: SequenceName = name.parse().expect("the sequence name is valid");
+    let step = "cannot create the test sequence";
     let created = client.create_sequence(&name, &CreateBody::default()).await;
     created.map_err(|source| HarnessError::Call { step, source })?;
     Ok(name)
@@ -160,6 +163,6 @@ async fn report_progress(progress: &Progress, log: &dyn Fn(String)) {
     loop {
         sleep(PROGRESS_INTERVAL).await;
         let (grants, unknown) = (progress.grants(), progress.unknown());
-        log(format!("{grants} grants, {unknown} unknown"));
+        log(format!("{grants} grants, {unknown} with unknown outcome"));
     }
 }
