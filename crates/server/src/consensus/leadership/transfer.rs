@@ -21,6 +21,7 @@ use crate::consensus::handle::Leader;
 use crate::consensus::peer::messages::{
     Call, LeaderTransferRefusal, LeaderTransferReply, Reply, TransferLeaderReply,
 };
+use crate::consensus::peer::pool::CallError;
 use crate::store::DiskState;
 use crate::types::{Leadership, LogId, Member, NodeId};
 
@@ -55,14 +56,15 @@ pub(crate) enum TransferError {
         /// The timeout.
         within: Duration,
     },
-    /// The successor rejected the request or did not reply.
+    /// The successor rejected the request, or the request was never sent.
     #[error("cannot transfer leadership to node {to}: {reason}")]
     Refused {
         /// The chosen successor.
         to: NodeId,
         reason: String,
     },
-    /// The successor accepted, but no other node became the leader in time. One may still do so.
+    /// The successor accepted the request or may have received it, but no other node became the
+    /// leader in time. One may still do so.
     #[error(
         "the leadership transfer to node {to} did not complete within {within:?}, but may still \
          take effect"
@@ -103,9 +105,8 @@ impl LeaderTransfer {
         let Some((successor, last)) = self.wait_for_caught_up_voter(&eligible, until).await else {
             return Err(TransferError::Behind { within });
         };
-        self.send_transfer_request(successor, &eligible, last)
-            .await?;
-        self.wait_for_successor(leadership, successor).await
+        self.transfer_to(leadership, successor, &eligible, last)
+            .await
     }
 
     /// Asks the leader to transfer its leadership to `to`, or to any eligible voter, and returns
@@ -252,12 +253,14 @@ impl LeaderTransfer {
         }
     }
 
-    async fn send_transfer_request(
+    /// Asks `to` to start an election, and returns the new leader.
+    pub(in crate::consensus) async fn transfer_to(
         &self,
+        leadership: Leadership,
         to: NodeId,
         eligible: &BTreeMap<NodeId, Member>,
         last: Option<LogId>,
-    ) -> Result<(), TransferError> {
+    ) -> Result<NodeId, TransferError> {
         let refused = |reason: String| Err(TransferError::Refused { to, reason });
         let Some(member) = eligible.get(&to) else {
             return refused("the node is not a member".to_owned());
@@ -268,17 +271,14 @@ impl LeaderTransfer {
         let deadline = Instant::now() + self.handle.timing().election_max();
         let call = Call::TransferLeader(request.into());
         match self.handle.call(to, member, call, deadline).await {
-            // `VoteChanged` counts as success: there already is another leader, or there soon will
-            // be.
-            Ok(Reply::TransferLeader(
-                TransferLeaderReply::Accepted | TransferLeaderReply::VoteChanged { .. },
-            )) => Ok(()),
             Ok(Reply::TransferLeader(TransferLeaderReply::LogNotFlushed { .. })) => {
                 refused("the node does not have the last log entry".to_owned())
             }
             Ok(Reply::Failed { reason }) => refused(reason),
-            Ok(_) => refused("it answered another question".to_owned()),
-            Err(error) => refused(error.to_string()),
+            Err(error @ CallError::NotSent { .. }) => refused(error.to_string()),
+            // Only the cases above rule out an election. After `VoteChanged` there is or soon will
+            // be another leader, and the successor may have acted on a call whose reply was lost.
+            Ok(_) | Err(CallError::Lost { .. }) => self.wait_for_successor(leadership, to).await,
         }
     }
 

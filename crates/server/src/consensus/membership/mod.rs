@@ -192,6 +192,10 @@ impl MembershipManager {
     async fn transfer_leader_first(&self, on_transfer: MemberReply) -> MemberReply {
         match self.transfer.transfer_leader(None).await {
             Ok(_) | Err(TransferError::NotLeader) => on_transfer,
+            // A rejection guarantees that nothing changed (I5), but the leader may still change.
+            Err(error @ TransferError::NoNewLeader { .. }) => LeaderReply::Unknown {
+                reason: error.to_string(),
+            },
             Err(error) => LeaderReply::Refused(MemberRefusal::LeaderTransferFailed {
                 node: self.handle.node(),
                 reason: error.to_string(),

@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::appends::append_after;
+use super::authentication::start;
 use super::fuzz::send_and_drain;
-use super::strangers::start;
 use super::*;
 use crate::host::Socket;
 use crate::security::testing::{ForgedProof, Intruder, certificate_peer_auth, secret_peer_auth};

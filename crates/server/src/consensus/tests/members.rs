@@ -1,10 +1,10 @@
 //! Tests of the results reported for membership changes that start but do not finish.
 
-use super::stored::cluster;
+use super::stored::{cluster, sequence, stored_leader};
 use super::*;
 use crate::consensus::forward::call_leader;
 use crate::consensus::peer::messages::LeaderReply;
-use crate::consensus::{MemberChange, MemberChangeOutcome, MemberError, MemberRefusal};
+use crate::consensus::{MemberChange, MemberChangeOutcome, MemberError, MemberRefusal, Retention};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uncommitted_change_is_not_reported_as_done() {
@@ -52,6 +52,30 @@ async fn partial_leader_replacement_is_reported_as_unknown() {
     let why = "the new node is now a voter, but node 1 is the leader and could not transfer \
          leadership: no other voter can take over leadership: node 2 has a full disk";
     assert_eq!(outcome.to_string(), why);
+}
+
+// The successor accepts the transfer but cannot persist its vote, so it may take over later.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_removal_with_an_unfinished_transfer_is_reported_as_unknown() {
+    let cluster = cluster(2).await;
+    let nodes = cluster.start(Retention::default()).await;
+    sequence(&nodes, "s").await;
+    let leader = stored_leader(&nodes).await;
+    wait_until(|| nodes.iter().all(|node| node.applied() == leader.applied())).await;
+    let node = leader.consensus.node();
+    let successor = cluster.slots.iter().find(|slot| slot.node != node).unwrap();
+
+    successor.disk.hang();
+    let remove = MemberChange::Remove { node };
+    let outcome = leader.consensus.change_member(remove, deadline()).await;
+    successor.disk.resume();
+
+    let error = outcome.unwrap_err();
+    assert!(matches!(error, MemberError::Unknown { .. }), "{error:?}");
+    assert!(
+        error.to_string().contains("may still take effect"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

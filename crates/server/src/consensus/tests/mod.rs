@@ -1,6 +1,7 @@
 //! Fixtures for testing the peer port with several nodes in one process.
 
 mod appends;
+mod authentication;
 mod bounds;
 mod calls;
 mod cluster;
@@ -13,7 +14,6 @@ mod memory;
 mod refusals;
 mod snapshots;
 mod stored;
-mod strangers;
 mod ticks;
 mod transfer;
 mod wire;

@@ -5,9 +5,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::stored::{Cluster, StoredNode, cluster, sequence, stored_leader};
 use super::*;
-use crate::consensus::Retention;
 use crate::consensus::leadership::transfer::TransferError;
 use crate::consensus::peer::messages::{Call, Reply, TransferLeaderReply};
+use crate::consensus::{Leader, Retention};
 use crate::table::Command;
 
 /// A three-node cluster with a leader, a healthy follower and a follower whose disk is full.
@@ -128,6 +128,26 @@ async fn leader_resumes_proposing_after_a_failed_transfer() {
         granted,
         "the failed transfer did not release the proposal lock"
     );
+}
+
+// The successor may have received the request, so the transfer must not be reported as rejected.
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_whose_reply_is_lost_has_an_unknown_outcome() {
+    let nodes = cluster(1).await.start(Retention::default()).await;
+    let leader = &stored_leader(&nodes).await.consensus;
+    let Leader::Local(leadership) = leader.leader() else {
+        panic!("expected node 1 to be the leader");
+    };
+    let (socket, address) = free_socket().await;
+    let to = id(2);
+    let eligible = BTreeMap::from([(to, member(2, address))]);
+
+    let transfer = leader.transfer.transfer_to(leadership, to, &eligible, None);
+    let (result, _connection) =
+        tokio::join!(with_timeout(transfer), silent_peer(&socket, Purpose::Calls));
+
+    let within = leader.timing().election_max() * 2;
+    assert_eq!(result, Err(TransferError::NoNewLeader { to, within }));
 }
 
 // A follower that obeyed these requests would depose a healthy leader.
