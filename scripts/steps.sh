@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # Functions that the other scripts share.
 #
-# Each step prints a header and its duration. The first failing step stops the script, which prints its name last.
+# Each step prints a header and its duration. The first failing step stops the script, which prints
+# its name last.
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 exec </dev/null # No step may wait for input.
@@ -73,7 +74,8 @@ install_test_packages() {
     install_debian "${wanted[@]}"
 }
 
-# install_bench_packages SYSTEM,…: installs the build tools of the benchmark and the systems that it measures.
+# install_bench_packages SYSTEM,…: installs the build tools of the benchmark and the systems that it
+# measures.
 install_bench_packages() {
     local wanted=()
     command -v protoc >/dev/null || wanted+=(protobuf-compiler)
@@ -97,7 +99,8 @@ install_bench_packages() {
     fi
 }
 
-# install_debian PACKAGE…: installs the packages as root. For another user, it prints the command and fails.
+# install_debian PACKAGE…: installs the packages as root. For another user, it prints the command
+# and fails.
 install_debian() {
     if (($# == 0)); then
         return
@@ -128,7 +131,8 @@ install_deny() {
     fi
 }
 
-# The virtual environment with the Python linters and the servers that tests run the Python client in.
+# The virtual environment with the Python linters and the servers that tests run the Python client
+# in.
 PYTHON_TOOLS=$TOOLS/python
 PYTHON_REQUIREMENTS=tests/it/python/requirements.txt
 
@@ -177,7 +181,8 @@ check_client_tree() {
     fi
 }
 
-# scripts/deny also checks for known vulnerabilities. That list changes daily, so it must not fail an unrelated change.
+# scripts/deny also checks for known vulnerabilities. That list changes daily, so it must not fail
+# an unrelated change.
 check_licences() {
     if ! cargo deny --version >/dev/null 2>&1; then
         echo "skipped: cargo-deny is not installed; scripts/test-system installs it"
@@ -200,7 +205,8 @@ check_shell() {
     shellcheck --external-sources scripts/* .ci/run
 }
 
-# python_tool NAME ARGUMENT…: runs a tool from the virtual environment, or skips it if that is not installed.
+# python_tool NAME ARGUMENT…: runs a tool from the virtual environment, or skips it if that is not
+# installed.
 python_tool() {
     if [[ ! -f $PYTHON_TOOLS/requirements.txt ]]; then
         echo "skipped: $1 is not installed; scripts/test-system installs it"
@@ -238,6 +244,6 @@ further_checks() {
     step "features, testing" check_features testing
     step "features, server" check_features server
     step "dependencies, client only" check_client_tree
-    step "licences and sources" check_licences
+    step "licenses and sources" check_licences
     step "docs" check_docs
 }

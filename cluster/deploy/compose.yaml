@@ -1,4 +1,5 @@
-# Three nodes on one machine, protected as they would be between machines: TLS and tokens for workers, a secret between nodes.
+# A 3-node cluster on one machine, secured as in production: TLS and tokens for clients, and a
+# shared secret between nodes.
 #
 # Once, before the first start:
 #
@@ -38,7 +39,7 @@ x-node: &node
     HIGHWATER_TLS_KEY: /keys/nodes.key
     HIGHWATER_CLUSTER_SECRET_FILE: /keys/cluster.secret
     HIGHWATER_ADMIN_TOKEN_FILE: /keys/admin.token
-    # For commands that are run in the container.
+    # Used by CLI commands run inside the container.
     HIGHWATER_URL: https://localhost:7101
     HIGHWATER_CA_CERT: /keys/ca.crt
     HIGHWATER_TOKEN_FILE: /keys/admin.token
@@ -49,7 +50,8 @@ x-node: &node
     start_interval: 1s
 
 services:
-  # Makes what protects the nodes, once. Between machines each would have a certificate and a token of its own.
+  # Generates the certificates, admin token and cluster secret on first start. On separate machines,
+  # give each node its own certificate.
   keys:
     <<: *container
     entrypoint: ["/bin/sh", "-euc"]

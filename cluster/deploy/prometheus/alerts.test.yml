@@ -3,7 +3,7 @@
 rule_files: [alerts.yml]
 evaluation_interval: 30s
 tests:
-  - name: a cluster that is well has no alert
+  - name: a healthy cluster fires no alerts
     interval: 30s
     input_series:
       - {series: 'up{job="ids", instance="a"}', values: '1x300'}
@@ -44,7 +44,7 @@ tests:
       - {eval_time: 2h, alertname: HighwaterVersionSkew}
       - {eval_time: 2h, alertname: HighwaterCertificateEnds}
 
-  - name: nobody leads, and a node is gone
+  - name: no leader and one node down
     interval: 30s
     input_series:
       - {series: 'up{job="ids", instance="a"}', values: '1x20 0x20'}
@@ -77,7 +77,7 @@ tests:
           {labels: '{alertname="HighwaterDiskStuck", job="ids"}', value: 1},
           {labels: '{alertname="HighwaterSequenceEnds", job="ids"}', value: 1}]}
 
-  - name: only the cluster whose targets vanish has no leader, not the one whose leader cannot be scraped
+  - name: NoLeader fires if all targets vanish, but not if only the leader cannot be scraped
     interval: 1m
     input_series:
       - {series: 'highwater_build_info{job="gone", instance="a", version="1"}', values: '1x3 stale'}
@@ -98,7 +98,7 @@ tests:
       - {expr: 'count(ALERTS{alertname="HighwaterDiskNearlyFull"})', eval_time: 5m, exp_samples: []}
       - {expr: 'count(ALERTS{alertname="HighwaterDiskNearlyFull"})', eval_time: 9m, exp_samples: [{labels: '{}', value: 1}]}
 
-  - name: one of three is lost, the others follow far behind
+  - name: one of three nodes down, a lagging follower and frequent leader changes
     interval: 30s
     input_series:
       - {series: 'highwater_voters{job="ids", instance="a"}', values: '3x20'}
@@ -112,7 +112,7 @@ tests:
           {labels: '{alertname="HighwaterFollowerLagging"}', value: 1},
           {labels: '{alertname="HighwaterLeaderFlapping"}', value: 1}]}
 
-  - name: disks
+  - name: stalled, nearly full and slow disks
     interval: 30s
     input_series:
       - {series: 'highwater_disk_stuck{job="ids", instance="a"}', values: '1x30'}
@@ -127,7 +127,7 @@ tests:
           {labels: '{alertname="HighwaterDiskNearlyFull"}', value: 1},
           {labels: '{alertname="HighwaterDiskSlow"}', value: 1}]}
 
-  - name: sequences, told by every node and alerted once
+  - name: a sequence alert fires once although every node reports the sequence
     interval: 5m
     input_series:
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="full"}', values: '0.96x110'}
@@ -141,7 +141,7 @@ tests:
           {labels: '{alertname="HighwaterSequenceEnds", sequence="full"}', value: 1},
           {labels: '{alertname="HighwaterSequenceBurning", sequence="fast"}', value: 1}]}
 
-  - name: requests, states, versions, certificates
+  - name: failed requests, divergence, version skew and certificate expiry
     interval: 1m
     input_series:
       - {series: 'highwater_refusals_total{job="ids", instance="a", code="no_leader"}', values: '0+600x90'}

@@ -1,19 +1,21 @@
-# What to be woken for, and what to look at in the morning. What each means and what to do is in docs/alerts.md.
+# Prometheus alerting rules for Highwater. Critical alerts should page; warnings can wait for
+# working hours. docs/alerts.md has a runbook for each alert.
 #
-# The nodes of a cluster are one job, scraped each by itself at /metrics.
+# Use one job per cluster, and scrape /metrics on every node directly.
 #
-# A dead node exports nothing, which would resolve its alerts. So a critical alert also matches its own ALERTS series,
-# and keeps firing until a node reports that the problem is gone.
+# A dead node exports nothing, which would resolve its alerts. A critical alert therefore also
+# matches its own ALERTS series, and keeps firing until a node reports that the problem is gone.
 groups:
   - name: highwater
     rules:
-      # The jobs that are Highwater clusters. A job stays listed while it has targets, even if all of them are down.
+      # The jobs that are Highwater clusters. A job stays listed while it has targets, even if all
+      # of them are down.
       - record: job:highwater:known
         expr: |
           group by (job) (highwater_build_info)
           or (group by (job) (up) and on (job) last_over_time(job:highwater:known[1d]))
-      # The clusters that can grant. A follower is ready even if its leader has no quorum, so one is not enough.
-      # A majority is, which covers a leader that cannot be scraped.
+      # The clusters that can grant. A follower is ready even if its leader has no quorum, so one is
+      # not enough. A majority is, which covers a leader that cannot be scraped.
       - record: job:highwater:serving
         expr: |
           group by (job) (highwater_leads == 1 and highwater_ready == 1)
@@ -23,21 +25,21 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} grants nothing: no node has a leader with a quorum"
+          summary: "{{ $labels.job }} cannot grant ids: no leader has a quorum"
           runbook_url: docs/alerts.md#highwaternoleader
       - alert: HighwaterNodeDown
         expr: up == 0 and on (job) job:highwater:known
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "Highwater node {{ $labels.instance }} is unreachable"
           runbook_url: docs/alerts.md#highwaternodedown
       - alert: HighwaterMetricsAbsent
         expr: absent_over_time(job:highwater:known[5m])
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Prometheus scrapes no Highwater node"
+          summary: "Prometheus has no metrics from any Highwater node"
           runbook_url: docs/alerts.md#highwatermetricsabsent
       - alert: HighwaterQuorumAtRisk
         expr: |
@@ -50,20 +52,20 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} stops granting if one more node is lost"
+          summary: "{{ $labels.job }} will lose its quorum if one more voter fails"
           runbook_url: docs/alerts.md#highwaterquorumatrisk
       - alert: HighwaterLeaderFlapping
         expr: max by (job) (increase(highwater_leaderships_total[15m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has had another leader {{ $value | humanize }} times in 15 minutes"
+          summary: "{{ $labels.job }} changed leader {{ $value | humanize }} times in 15 minutes"
           runbook_url: docs/alerts.md#highwaterleaderflapping
       - alert: HighwaterFollowerLagging
         expr: highwater_peer_lag_entries > 5000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "node {{ $labels.peer }} of {{ $labels.job }} lacks {{ $value | humanize }} entries"
+          summary: "Node {{ $labels.peer }} of {{ $labels.job }} is {{ $value | humanize }} log entries behind the leader"
           runbook_url: docs/alerts.md#highwaterfollowerlagging
       - alert: HighwaterDiskSlow
         expr: |
@@ -71,7 +73,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to make something durable"
+          summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           runbook_url: docs/alerts.md#highwaterdiskslow
       - alert: HighwaterDiskStuck
         expr: |
@@ -84,7 +86,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "the disk of {{ $labels.instance }} does not answer"
+          summary: "Disk writes on {{ $labels.instance }} have stalled"
           runbook_url: docs/alerts.md#highwaterdiskstuck
       - alert: HighwaterDiskNearlyFull
         # A node without a free-space threshold is compared with the default, 64 MiB.
@@ -92,7 +94,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left on its disk, and grants nothing below its floor"
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space left"
           runbook_url: docs/alerts.md#highwaterdisknearlyfull
       - alert: HighwaterSequenceNearEnd
         expr: |
@@ -101,7 +103,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "the sequence {{ $labels.sequence }} comes near its end"
+          summary: "Sequence {{ $labels.sequence }} is at least 80% used or will be exhausted within 30 days"
           runbook_url: docs/alerts.md#highwatersequencenearend
       - alert: HighwaterSequenceEnds
         expr: |
@@ -115,7 +117,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "the sequence {{ $labels.sequence }} is nearly used up"
+          summary: "Sequence {{ $labels.sequence }} is at least 95% used or will be exhausted within 1 day"
           runbook_url: docs/alerts.md#highwatersequenceends
       - alert: HighwaterSequenceBurning
         expr: |
@@ -124,7 +126,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the sequence {{ $labels.sequence }} is used up more than ten times as fast as over the last day"
+          summary: "Sequence {{ $labels.sequence }} is consuming ids at more than 10 times its daily average"
           runbook_url: docs/alerts.md#highwatersequenceburning
       - alert: HighwaterRequestsFail
         expr: |
@@ -133,25 +135,25 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} did not serve {{ $value | humanize }} requests a second"
+          summary: "{{ $labels.job }} is failing {{ $value | humanize }} requests per second"
           runbook_url: docs/alerts.md#highwaterrequestsfail
       - alert: HighwaterStateDiffers
         expr: max by (job) (increase(highwater_state_differences_total[1h])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "a node of {{ $labels.job }} came to another state than the others from the same log"
+          summary: "Replica divergence in {{ $labels.job }}: one node's state differs from the others' after applying the same log"
           runbook_url: docs/alerts.md#highwaterstatediffers
       - alert: HighwaterVersionSkew
         expr: count by (job) (count by (job, version) (highwater_build_info)) > 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "the nodes of {{ $labels.job }} run {{ $value }} versions for an hour"
+          summary: "{{ $labels.job }} has been running {{ $value }} different versions for over an hour"
           runbook_url: docs/alerts.md#highwaterversionskew
       - alert: HighwaterCertificateEnds
         expr: highwater_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "a certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "A certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           runbook_url: docs/alerts.md#highwatercertificateends
