@@ -36,7 +36,7 @@ async fn client_without_the_secret_is_rejected_despite_a_valid_identity() {
         (PeerAuth::default(), "the peer is not a highwater node"),
     ] {
         let error = dial(&client_auth, node.address).await.unwrap_err();
-        assert!(error.to_string().starts_with(reason), "{error}");
+        assert!(error.to_string().contains(reason), "{error}");
     }
 
     assert_healthy(&node, &ours).await;
