@@ -24,11 +24,11 @@ async fn main() -> ExampleResult {
     for server in [&odd, &odd, &odd, &even, &odd, &even] {
         ids.push(server.ticket().await?);
     }
-    print_step(format!("tickets, one after another: {ids:?}"));
+    print_step(format!("tickets in request order: {ids:?}"));
     assert_eq!(ids, [1, 3, 5, 2, 7, 4]);
     assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len());
     assert!(!ids.is_sorted());
-    print_step("none came twice, and they are not in order");
+    print_step("the tickets are unique but not ordered");
 
     // Retire both sequences first, so that neither can issue an id above the maximum computed next.
     for server in [&odd, &even] {
@@ -39,15 +39,19 @@ async fn main() -> ExampleResult {
     let photos = new_sequence(&client, "tickets", CreateBody::default()).await?;
     client.advance(&photos, highest).await?;
     print_step(format!(
-        "both are retired, and one sequence begins above {highest}"
+        "both servers are retired, and a single sequence starts above {highest}"
     ));
 
     let mut later = Vec::new();
     for _ in 0..4 {
         later.push(client.lease(&photos, RangeCount::ONE).await?.first());
     }
-    print_step(format!("from there on: {later:?}"));
-    assert_eq!(later, [8, 9, 10, 11], "in order, and above all tickets");
+    print_step(format!("ids from the new sequence: {later:?}"));
+    assert_eq!(
+        later,
+        [8, 9, 10, 11],
+        "ids must ascend from the highest ticket"
+    );
     Ok(())
 }
 
@@ -78,7 +82,8 @@ impl TicketServer {
 
 async fn pair() -> Result<[TicketServer; 2], Box<dyn Error>> {
     let two = <[String; 2]>::try_from(nodes());
-    let [odd, even] = two.map_err(|_other| "name two nodes, each of a cluster of its own")?;
+    let [odd, even] =
+        two.map_err(|_other| "expected two node URLs, each from a different cluster")?;
     Ok([
         TicketServer::new(odd, 1).await?,
         TicketServer::new(even, 2).await?,

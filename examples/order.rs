@@ -20,7 +20,7 @@ async fn main() -> ExampleResult {
 
     let grant_a = client.lease(&photos, RangeCount::constant(3)).await?;
     print_step(format!(
-        "A leases {} to {}, and pauses",
+        "A leases {} to {} and pauses",
         grant_a.first(),
         grant_a.last()
     ));
@@ -30,14 +30,17 @@ async fn main() -> ExampleResult {
         grant_b.first(),
         grant_b.last()
     ));
-    assert!(grant_a.last() < grant_b.first(), "B asked after A's answer");
+    assert!(
+        grant_a.last() < grant_b.first(),
+        "B leased after A, so its ids must be higher"
+    );
 
     stored.push(grant_b.first());
     print_step(format!("B stores {}", grant_b.first()));
     stored.push(grant_a.first());
-    print_step(format!("A goes on, and stores {}", grant_a.first()));
+    print_step(format!("A resumes and stores {}", grant_a.first()));
 
-    print_step("the newest id is not the newest row: for that, store a time");
+    print_step("the highest id is not the newest row: store a timestamp to order rows by time");
     assert_eq!(stored, [4, 1]);
     Ok(())
 }

@@ -42,18 +42,21 @@ async fn main() -> ExampleResult {
 
     let moved = move_photos(&europe, &america, "id % 2 = 0")?;
     print_step(format!(
-        "{moved} photos move from Europe to America, each with its id"
+        "{moved} photos move from Europe to America and keep their ids"
     ));
     let moved = move_photos(&america, &europe, "title = 'a photo of America'")?;
     print_step(format!(
-        "{moved} photos move from America to Europe, each with its id"
+        "{moved} photos move from America to Europe and keep their ids"
     ));
 
     let (in_europe, in_america) = (ids(&europe)?, ids(&america)?);
-    assert!(in_europe.is_disjoint(&in_america), "no id is in both");
+    assert!(
+        in_europe.is_disjoint(&in_america),
+        "an id is in both databases"
+    );
     move_photos(&europe, &america, "TRUE")?;
-    assert_eq!(ids(&america)?, (1..=15).collect(), "all fit into one");
-    print_step("all of them fit into one database");
+    assert_eq!(ids(&america)?, (1..=15).collect(), "the merge lost photos");
+    print_step("all photos merge into one database without a collision");
     Ok(())
 }
 
@@ -66,10 +69,10 @@ fn show_collision() -> ExampleResult {
 
     let moved = move_photos(&europe, &america, "TRUE");
 
-    let refused = moved.err().ok_or("both have a photo 1")?;
-    let code = refused.sqlite_error_code();
+    let collision = moved.err().ok_or("expected a collision on id 1")?;
+    let code = collision.sqlite_error_code();
     assert_eq!(code, Some(ErrorCode::ConstraintViolation));
-    print_step(format!("with ids of the databases' own: {refused}"));
+    print_step(format!("auto-increment ids collide: {collision}"));
     Ok(())
 }
 

@@ -25,7 +25,7 @@ async fn main() -> ExampleResult {
     let grant_a = client.lease(&photos, THREE).await?;
     used.insert(grant_a.first());
     print_step(format!(
-        "A gets {}, uses {} and dies",
+        "A gets {}, uses {} and crashes",
         format_range(&grant_a),
         grant_a.first()
     ));
@@ -52,17 +52,21 @@ async fn main() -> ExampleResult {
     let key = IdempotencyKey::random();
     let lost = client.lease_keyed(&photos, THREE, &key).await?;
     let retried = client.lease_keyed(&photos, THREE, &key).await?;
-    assert_eq!(retried.range(), lost.range(), "one key gets one range");
+    assert_eq!(
+        retried.range(),
+        lost.range(),
+        "a retry must return the same range"
+    );
     used.extend(retried.first()..=retried.last());
     print_step(format!(
-        "a reply is lost; asked again under its key: {}",
+        "a response is lost, and a retry with the same key returns {}",
         format_range(&retried)
     ));
 
     let gaps: Vec<u64> = (1..=retried.last())
         .filter(|id| !used.contains(id))
         .collect();
-    assert_eq!(gaps, [2, 3], "what A had not used, and nothing else");
+    assert_eq!(gaps, [2, 3], "only A's unused ids may be gaps");
     print_step(format!("gaps: {gaps:?}"));
     Ok(())
 }

@@ -32,7 +32,7 @@ pub(crate) async fn new_sequence(
     Ok(name)
 }
 
-#[expect(clippy::print_stdout, reason = "a story is told")]
+#[expect(clippy::print_stdout, reason = "examples print their progress")]
 pub(crate) fn print_step(line: impl AsRef<str>) {
     println!("{}", line.as_ref());
 }

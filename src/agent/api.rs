@@ -196,12 +196,12 @@ fn count(query: CountQuery, body: &Bytes) -> Result<RangeCount, RequestError> {
     };
     let count = match (query.count, in_body) {
         (Some(_), Some(_)) => {
-            let twice = "the count is given twice, in the query and in the body";
+            let twice = "the count is set in both the query and the body";
             return Err(invalid(twice.to_owned()));
         }
         (Some(text), None) => text
             .parse()
-            .map_err(|_not_digits| invalid(format!("{text:?} is not a count")))?,
+            .map_err(|_not_digits| invalid(format!("{text:?} is not a valid count")))?,
         (None, Some(number)) => number.get().unwrap_or(u64::MAX),
         (None, None) => 1,
     };

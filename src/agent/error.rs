@@ -17,10 +17,10 @@ use super::handles::HANDLES_MAX;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
     #[error(
-        "there is nothing at this path: an agent serves /v1/sequences/NAME/next, …/leases and …/discard, /livez and /readyz"
+        "unknown path: the agent serves /v1/sequences/NAME/{{next,leases,discard}}, /livez and /readyz"
     )]
     UnknownPath,
-    #[error("the path has no such method")]
+    #[error("the method is not allowed for this path")]
     MethodNotAllowed,
     #[error(transparent)]
     CrossSite(#[from] CrossSite),
@@ -28,15 +28,15 @@ pub(super) enum RequestError {
     InvalidName(#[from] NameError),
     #[error("{reason}")]
     InvalidCount { reason: String },
-    #[error("the body is not understood: {reason}")]
+    #[error("invalid request body: {reason}")]
     InvalidBody { reason: String },
-    #[error("the request key is not understood: {reason}")]
+    #[error("invalid idempotency key: {reason}")]
     InvalidKey { reason: String },
     #[error("the agent has requests in flight for {HANDLES_MAX} other sequences")]
     TooManySequences,
-    #[error("the sequence cannot be opened: {reason}")]
+    #[error("cannot open the sequence: {reason}")]
     NoHandle { reason: String },
-    #[error("the agent ends")]
+    #[error("the agent is shutting down")]
     Draining,
     #[error(transparent)]
     Client(ClientError),
@@ -58,44 +58,45 @@ impl RequestError {
     /// Returns the problem code and a hint for the caller.
     fn code_and_hint(&self) -> (ProblemCode, &'static str) {
         match self {
-            Self::UnknownPath => (ProblemCode::UnknownPath, "correct the path"),
+            Self::UnknownPath => (
+                ProblemCode::UnknownPath,
+                "check the path, and send other API requests to a node",
+            ),
             Self::MethodNotAllowed => (
                 ProblemCode::MethodNotAllowed,
-                "use POST for values and GET for /livez and /readyz",
+                "use POST for /v1/sequences and GET for /livez and /readyz",
             ),
             Self::CrossSite(_) => (ProblemCode::CrossSite, CROSS_SITE_HINT),
-            Self::InvalidName(_) => (ProblemCode::InvalidName, "correct the name"),
+            Self::InvalidName(_) => (ProblemCode::InvalidName, "check the sequence name"),
             Self::InvalidCount { .. } => (
                 ProblemCode::InvalidCount,
-                "give the count once, as ?count=N or {\"count\":N}, in several requests if it is large",
+                "send either ?count=N or {\"count\":N}, and split a large count across requests",
             ),
             Self::InvalidBody { .. } => (
                 ProblemCode::InvalidBody,
                 "send {\"count\":N}, or ?count=N and no body",
             ),
-            Self::InvalidKey { .. } => {
-                (ProblemCode::InvalidKey, "correct the key, or leave it out")
-            }
+            Self::InvalidKey { .. } => (
+                ProblemCode::InvalidKey,
+                "correct or omit the Idempotency-Key header",
+            ),
             Self::TooManySequences => {
                 (ProblemCode::Overloaded, "retry later, or use another agent")
             }
-            Self::NoHandle { .. } => (ProblemCode::Internal, "look at the agent's machine"),
-            Self::Draining => (
-                ProblemCode::Draining,
-                "send it again, to the agent that follows",
+            Self::NoHandle { .. } => (
+                ProblemCode::Internal,
+                "check the thread and memory limits of the agent's process",
             ),
+            Self::Draining => (ProblemCode::Draining, "retry after the agent has restarted"),
             Self::Client(ClientError::Fenced { .. }) => (
                 ProblemCode::Fenced,
-                "look at the cluster before anything is numbered",
+                "stop issuing ids, and check that the agent uses the right cluster and that any restore advanced the sequence far enough",
             ),
             Self::Client(error) if error.outcome() == ProblemOutcome::Unknown => (
                 ProblemCode::TimedOut,
-                "send it again: other values are given, and at worst there is a gap",
+                "retry the request; at worst this leaves a gap",
             ),
-            Self::Client(_) => (
-                ProblemCode::Unavailable,
-                "send it again later: nothing happened",
-            ),
+            Self::Client(_) => (ProblemCode::Unavailable, "retry later; nothing was changed"),
         }
     }
 
@@ -129,6 +130,6 @@ impl IntoResponse for RequestError {
 /// Returns the error for a count above `IDS_MAX`.
 pub(super) fn count_too_large(count: u64) -> RequestError {
     RequestError::InvalidCount {
-        reason: format!("count {count} is not 1 to {IDS_MAX}"),
+        reason: format!("count {count} is out of range: use 1 to {IDS_MAX}"),
     }
 }

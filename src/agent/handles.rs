@@ -212,8 +212,8 @@ mod tests {
         wait_until_granted(&cluster, 2).await;
 
         let result = tokio::select! {
-            result = timeout(WAIT_LIMIT, second.next_id()) => result.expect("it is closed beside the first"),
-            _ = handles.close() => panic!("a lease is under way"),
+            result = timeout(WAIT_LIMIT, second.next_id()) => result.expect("the second handle should close without waiting for the first"),
+            _ = handles.close() => panic!("close returned while a lease was in flight"),
         };
 
         assert!(matches!(result, Err(NextError::Closed)), "{result:?}");

@@ -26,11 +26,11 @@ pub(crate) enum Listen {
 pub(crate) enum AgentError {
     /// The address is not loopback, so any host that reaches this machine could obtain ids.
     #[error(
-        "{address} is reached from other machines, and an agent asks nobody who they are: listen on 127.0.0.1, [::1] or --socket"
+        "{address} is not a loopback address, and the agent does not authenticate callers: listen on 127.0.0.1 or [::1], or use --socket"
     )]
     NotLoopback { address: SocketAddr },
     /// The path exists and is not a socket.
-    #[error("{} is there already and is no socket: name another path", path.display())]
+    #[error("{} already exists and is not a socket: choose another path", path.display())]
     NotASocket { path: PathBuf },
     /// The operating system failed to bind or serve the address.
     #[error("the agent cannot listen on {address}")]

@@ -24,8 +24,8 @@ impl Rate {
     }
 }
 
-/// How the times between requests are: all the same, or as by many who know nothing of each other, so that the next may come at
-/// any time.
+/// The distribution of the intervals between requests: constant, or exponential as from many
+/// independent clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ArrivalKind {

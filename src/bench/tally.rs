@@ -63,8 +63,9 @@ pub(crate) struct Progress {
 
 impl Tally {
     pub(super) fn new(counted_from: Instant) -> Self {
-        #[expect(clippy::expect_used, reason = "constants that every run uses")]
-        let latencies = Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("bounds in order");
+        #[expect(clippy::expect_used, reason = "the bounds are valid constants")]
+        let latencies =
+            Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("valid histogram bounds");
         Self {
             verifier: Verifier::default(),
             counted_from,

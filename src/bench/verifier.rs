@@ -37,14 +37,16 @@ impl Verifier {
         if let Err(floor) = sent.check(first) {
             self.violations.order_violations += 1;
             self.violations.describe_first(|| {
-                format!("I2: {first} to {last} is not above {floor}, which was answered before it was asked for")
+                format!("I2: {first} to {last} is not above {floor}, which was received before this request was sent")
             });
         }
         if let Err(other) = self.granted.insert(first..=last, range.increment().get()) {
             let (other_first, other_last) = other.into_inner();
             self.violations.duplicates += 1;
             self.violations.describe_first(|| {
-                format!("I1: {first} to {last} has values of {other_first} to {other_last}, which was granted before")
+                format!(
+                    "I1: {first} to {last} overlaps the earlier grant {other_first} to {other_last}"
+                )
             });
         }
     }
@@ -103,7 +105,7 @@ mod tests {
             assert_eq!(counts(&verifier), (1, 0), "{first} to {last}");
             assert_eq!(
                 verifier.violations().first.clone().unwrap(),
-                format!("I1: {first} to {last} has values of 3 to 9, which was granted before")
+                format!("I1: {first} to {last} overlaps the earlier grant 3 to 9")
             );
         }
     }
@@ -132,13 +134,17 @@ mod tests {
         let late = verifier.order_floor();
 
         verifier.record(range(4, 6, 1), early);
-        assert_eq!(counts(&verifier), (0, 0), "they were on their way together");
+        assert_eq!(
+            counts(&verifier),
+            (0, 0),
+            "concurrent requests may complete in any order"
+        );
         verifier.record(range(7, 9, 1), late);
 
         assert_eq!(counts(&verifier), (0, 1));
         assert_eq!(
             verifier.violations().first.clone().unwrap(),
-            "I2: 7 to 9 is not above 12, which was answered before it was asked for"
+            "I2: 7 to 9 is not above 12, which was received before this request was sent"
         );
     }
 

@@ -15,19 +15,19 @@ use crate::agent::{Agent, Listen};
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater agent                    on 127.0.0.1:7300
+  highwater agent                    listen on 127.0.0.1:7300
   highwater agent --socket /run/highwater/agent.sock
-  curl -X POST http://127.0.0.1:7300/v1/sequences/photos/next?count=10
+  curl -X POST 'http://127.0.0.1:7300/v1/sequences/photos/next?count=10'
 
-It leases ranges ahead, each for ten seconds of use, and gives their values one
-by one: a call costs no request to the cluster, and an outage is noticed only
-when the ranges are used up. POST /v1/sequences/NAME/leases is passed on. When
-it ends it tells how many values are unused: nobody gets them.";
+The agent leases ranges in advance, each sized for 10 seconds of use, and serves
+ids from memory. Callers notice a cluster outage only when that buffer is empty.
+POST /v1/sequences/NAME/leases is forwarded to the cluster. On exit the agent
+prints the number of unused ids. They are never issued again.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Where programs of this machine reach it
+    /// Loopback address to listen on
     #[arg(
         long,
         value_name = "ADDR",
@@ -35,7 +35,7 @@ pub(super) struct Args {
         default_value = "127.0.0.1:7300"
     )]
     listen: SocketAddr,
-    /// A socket in the file system instead, for programs of this user
+    /// Listen on a Unix socket instead, accessible only to the current user
     #[arg(
         long,
         value_name = "PATH",
@@ -46,7 +46,8 @@ pub(super) struct Args {
     /// Use only nodes of the cluster with this id, as printed by `highwater cluster status`
     #[arg(long, value_name = "ID", env = "HIGHWATER_CLUSTER_ID")]
     cluster_id: Option<ClusterId>,
-    /// Accept browser requests from pages of these origins and under their host names, for example http://localhost:3000
+    /// Accept browser requests from these origins and for their host names, such as
+    /// http://localhost:3000
     #[arg(
         long,
         value_name = "ORIGIN,…",
@@ -70,7 +71,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         let address = agent.address();
         output.data(&address, &json!({"listen": address}))?;
         for (sequence, unused) in agent.run(args.allowed_origin, interrupted()).await? {
-            output.note(format_args!("{unused} values of {sequence} are unused"));
+            output.note(format_args!("{unused} ids of {sequence} are unused"));
         }
         Ok(Exit::Ok)
     })?

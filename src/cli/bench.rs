@@ -23,24 +23,26 @@ const EXAMPLES: &str = "\
 Examples:
   highwater bench load --create          closed loop, 8 clients, 10 seconds
   highwater bench load --clients 64 --count 100
-  highwater bench load --rate 2000       open loop, 2000 leases a second
+  highwater bench load --rate 2000       open loop, 2000 leases per second
   highwater bench load --rate 2000 --arrivals poisson
   highwater bench load --buffered --rate 50000
   highwater bench load --json > before.json
   highwater bench load --compare before.json --fail-below 0.9
 
-The sequence is leased from, so take one that nobody needs. In closed loop each
-client leases again as soon as it is answered. In open loop a lease is due at
-its own time, whether earlier ones are answered or not, and its latency counts
-from then: what a cluster that stands still makes wait is seen. Every grant is
-checked: no value twice, and above all that was answered before it was asked
-for; with --buffered, above all that the same client was given.
+The benchmark consumes ids, so use a dedicated sequence (`load` above).
 
-Of two runs each figure has a ratio, above 1 where the later one is better: more
-a second, or sooner answered.
+In a closed loop, each client sends a request as soon as its previous one
+returns. In an open loop, requests follow a schedule and latency is measured
+from the scheduled time, so it includes queueing while the cluster stalls.
 
-Exit codes: 0 measured, 10 a grant was wrong, or a ratio is below --fail-below;
-where nothing was granted, that of the last error";
+Every grant is checked. It must not overlap another grant, and it must be above
+all ids received before it was requested (with --buffered, by the same client).
+
+--compare prints a ratio for each metric. A ratio above 1 means that this run
+has higher throughput or lower latency.
+
+Exit codes: 0 success, 10 a check failed or a ratio is below --fail-below. If no
+lease succeeded, the exit code is that of the last error.";
 
 /// Maximum number of clients. Each has its own connections.
 const CLIENTS_MAX: u16 = 1_024;
@@ -51,19 +53,19 @@ const CLIENTS_OPEN_DEFAULT: u16 = 64;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// The sequence to lease from
+    /// Sequence to lease from
     #[arg(value_name = "NAME")]
     sequence: SequenceName,
-    /// Create the sequence, with the default settings, where it is not there
+    /// Create the sequence with default settings if it does not exist
     #[arg(long)]
     create: bool,
-    /// How many lease at once, each with connections of its own; 8 by default, with --rate 64
+    /// Number of concurrent clients, each with its own connections [default: 8, or 64 with --rate]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(CLIENTS_MAX)))]
     clients: Option<u16>,
-    /// Leases a second, in open loop; in closed loop as many as there can be
+    /// Target leases per second (open loop) [default: as fast as possible (closed loop)]
     #[arg(long, value_name = "R", value_parser = parse_rate)]
     rate: Option<Rate>,
-    /// How the leases of an open loop are apart: evenly, or by chance as those of many workers
+    /// Spacing of open-loop requests: even, or random as from many independent workers
     #[arg(
         long,
         value_name = "KIND",
@@ -71,22 +73,22 @@ pub(super) struct Args {
         requires = "rate"
     )]
     arrivals: ArrivalKind,
-    /// Values a lease
+    /// Number of ids per lease
     #[arg(long, value_name = "N", default_value = "1", value_parser = parse_count)]
     count: RangeCount,
-    /// Have each client take ids out of its memory, as workers do, instead of leasing each time
+    /// Take ids from each client's buffer, as workers do, instead of leasing for every request
     #[arg(long, conflicts_with = "count")]
     buffered: bool,
-    /// How long to measure
+    /// Duration of the measurement
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     duration: Duration,
-    /// How long to lease before, which counts for nothing
+    /// Duration of the warm-up, which is not measured
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration)]
     warmup: Duration,
-    /// Show the figures beside those of an earlier run, which --json wrote
+    /// Compare the results with the --json output of an earlier run
     #[arg(long, value_name = "FILE")]
     compare: Option<PathBuf>,
-    /// End with exit code 10 where a ratio is below this
+    /// Exit with code 10 if any comparison ratio is below this value
     #[arg(long, value_name = "RATIO", requires = "compare")]
     fail_below: Option<f64>,
     #[command(flatten)]
@@ -234,7 +236,7 @@ fn text(figures: &LoadReport) -> String {
         rows.push(("never sent", figures.unsent.to_string()));
     }
     if let Some(unused) = figures.unused {
-        rows.push(("left in memory", unused.to_string()));
+        rows.push(("unused ids", unused.to_string()));
     }
     for (code, count) in &figures.errors {
         rows.push((code, count.to_string()));
@@ -272,9 +274,9 @@ fn comparison(compared: &Comparison) -> String {
     });
     let unlike = match &differs[..] {
         [] => String::new(),
-        differs => format!(", which had another load: {}", differs.join(", ")),
+        differs => format!("; load settings differ: {}", differs.join(", ")),
     };
-    format!("\nas many times as good as {file}{unlike}\n{table}")
+    format!("\ncompared with {file} (above 1 is better){unlike}\n{table}")
 }
 
 fn millis(micros: u64) -> String {
@@ -283,5 +285,5 @@ fn millis(micros: u64) -> String {
 
 fn parse_rate(text: &str) -> Result<Rate, String> {
     let rate = text.parse().ok().and_then(Rate::new);
-    rate.ok_or_else(|| format!("{text:?} is not a rate: use 1 to 1000000 leases a second"))
+    rate.ok_or_else(|| format!("{text:?} is not a valid rate: use 1 to 1000000 leases per second"))
 }

@@ -47,7 +47,10 @@ impl CanStop {
 
 fn evaluate(node: u64, cluster: &ClusterBody) -> (bool, String) {
     if cluster.leader.is_none() {
-        return (false, "there is no leader, so nobody knows".to_owned());
+        return (
+            false,
+            "the cluster has no leader, so voter health is unknown".to_owned(),
+        );
     }
     let voters = || (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner);
     let (count, needed) = (voters().count(), voters().count() / 2 + 1);
@@ -55,12 +58,13 @@ fn evaluate(node: u64, cluster: &ClusterBody) -> (bool, String) {
     let (healthy, unhealthy): (Vec<&MemberBody>, Vec<&MemberBody>) =
         others.partition(|member| is_healthy(member));
     let remaining = healthy.len();
-    let mut reason = format!("of {count} voters {remaining} would serve on, and {needed} must");
+    let mut reason =
+        format!("{remaining} of {count} voters would remain, and a quorum needs {needed}");
     for member in unhealthy {
         let why = if member.reachable == Some(true) {
-            "lags behind"
+            "is lagging"
         } else {
-            "does not answer"
+            "is unreachable"
         };
         reason.push_str(&format!("; node {} {why}", member.id));
     }
@@ -121,10 +125,10 @@ mod tests {
         let all_healthy = || three([Some(0), Some(0), Some(16)]);
 
         let (can, text) = decide(1, all_healthy());
-        assert!(can, "the leader hands over");
+        assert!(can, "the leader can stop because it transfers leadership");
         assert_eq!(
             text,
-            "node 1 can be stopped: of 3 voters 2 would serve on, and 2 must"
+            "node 1 can be stopped: 2 of 3 voters would remain, and a quorum needs 2"
         );
         assert!(decide(2, all_healthy()).0);
     }
@@ -137,7 +141,7 @@ mod tests {
         assert!(!can);
         assert_eq!(
             text,
-            "node 2 cannot be stopped: of 3 voters 1 would serve on, and 2 must; node 3 does not answer"
+            "node 2 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 is unreachable"
         );
         assert!(decide(3, one_dead()).0);
     }
@@ -147,7 +151,7 @@ mod tests {
         let (can, text) = decide(2, three([Some(0), Some(0), Some(17)]));
 
         assert!(!can);
-        assert!(text.ends_with("; node 3 lags behind"), "{text}");
+        assert!(text.ends_with("; node 3 is lagging"), "{text}");
     }
 
     #[test]
@@ -166,7 +170,7 @@ mod tests {
         assert!(!can);
         assert_eq!(
             text,
-            "node 1 cannot be stopped: of 1 voters 0 would serve on, and 1 must"
+            "node 1 cannot be stopped: 0 of 1 voters would remain, and a quorum needs 1"
         );
     }
 

@@ -18,8 +18,8 @@ Examples:
   highwater cluster status --json
   highwater cluster status --can-stop 2 && systemctl stop highwater
 
-With --can-stop: exit code 0 where the others would serve on without that node,
-8 where they would not, 3 where there is no such node.";
+Exit codes with --can-stop: 0 a healthy quorum would remain, 8 it would not,
+3 the node is not a member";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -28,11 +28,11 @@ Examples:
 
 const TRANSFER_EXAMPLES: &str = "\
 Examples:
-  highwater cluster transfer-leader            to whichever voter is fit
+  highwater cluster transfer-leader            transfer to any healthy voter
   highwater cluster transfer-leader --to 2
 
-Requests wait for the new leader, and none fails. Before a node is stopped this
-is not needed: on SIGTERM it hands over by itself.";
+Requests wait for the new leader instead of failing. You do not need to run this
+before stopping a node: a leader transfers leadership on SIGTERM.";
 
 const FINISH_RESTORE_EXAMPLES: &str = "\
 Examples:
@@ -51,19 +51,19 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Show leader, term and members
+    /// Show the leader, term and members
     #[command(after_help = STATUS_EXAMPLES)]
     Status {
-        /// Instead, whether this node may be stopped now
+        /// Check only whether node N can be stopped without losing quorum
         #[arg(long, value_name = "N")]
         can_stop: Option<u64>,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Have another node lead
+    /// Transfer leadership to another voter
     #[command(after_help = TRANSFER_EXAMPLES)]
     TransferLeader {
-        /// The voter that is to lead; whichever is fit, where none is named
+        /// Node id of the new leader [default: any healthy voter]
         #[arg(long, value_name = "N")]
         to: Option<u64>,
         #[command(flatten)]
@@ -93,7 +93,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         }
         ClusterCommand::TransferLeader { to, connect } => {
             let transferred = block_on(connect.client()?.transfer_leader(*to))??;
-            let text = format!("node {} leads", transferred.leader);
+            let text = format!("node {} is the leader", transferred.leader);
             output.data(text, &transferred)?;
         }
         ClusterCommand::FinishRestore { connect } => {
@@ -155,9 +155,9 @@ fn text(cluster: &ClusterBody) -> String {
     } = cluster;
     let leader = leader.map_or_else(|| "no leader".to_owned(), |id| format!("leader {id}"));
     let mut text =
-        format!("cluster {id}, epoch {epoch}, {leader}, term {term}, seen by node {node}\n");
+        format!("cluster {id}, epoch {epoch}, {leader}, term {term}, reported by node {node}\n");
     if let Some(losses) = tolerates_loss_of {
-        text.push_str(&format!("tolerates the loss of {losses} more\n"));
+        text.push_str(&format!("voter failures tolerated: {losses}\n"));
     }
     if let Some(levels) = levels(*feature_level, members) {
         text.push_str(&levels);
@@ -168,7 +168,7 @@ fn text(cluster: &ClusterBody) -> String {
     {
         let id = member.id;
         text.push_str(&format!(
-            "node {id} runs with --insecure: whoever reaches it may do anything\n"
+            "node {id} runs with --insecure: any client that can reach it has full access\n"
         ));
     }
     text.push_str(&members_table(members).to_string());
@@ -183,11 +183,11 @@ fn levels(in_use: u32, members: &[MemberBody]) -> Option<String> {
     let alike = others.iter().all(|other| other.feature_level_max == first);
     let supported = match first {
         Some(supported) if alike && supported == in_use => return None,
-        Some(supported) if alike => format!("every member knows {supported}"),
+        Some(supported) if alike => format!("all members support {supported}"),
         _ => {
             let supported = members.iter().map(|member| match member.feature_level_max {
-                Some(supported) => format!("node {} knows {supported}", member.id),
-                None => format!("node {} does not say", member.id),
+                Some(supported) => format!("node {} supports {supported}", member.id),
+                None => format!("node {} has not reported a level", member.id),
             });
             supported.collect::<Vec<_>>().join(", ")
         }
@@ -257,8 +257,8 @@ mod tests {
 
         assert_eq!(
             text(&cluster),
-            "cluster c, epoch 1, no leader, term 3, seen by node 2\n\
-             feature level 1 in use; node 1 does not say\n\
+            "cluster c, epoch 1, no leader, term 3, reported by node 2\n\
+             feature level 1 in use; node 1 has not reported a level\n\
              ID  ROLE      API             PEER            REACHABLE  MATCH  LAG  VERSION\n\
              1   follower  127.0.0.1:7101  127.0.0.1:7201  -          17     -    -\n"
         );
@@ -277,10 +277,10 @@ mod tests {
         let line = |text: &str| Some(format!("feature level 1 in use; {text}\n"));
 
         assert_eq!(describe(&[Some(1), Some(1)]), None);
-        assert_eq!(describe(&[Some(2), Some(2)]), line("every member knows 2"));
+        assert_eq!(describe(&[Some(2), Some(2)]), line("all members support 2"));
         assert_eq!(
             describe(&[Some(2), Some(1), None]),
-            line("node 1 knows 2, node 2 knows 1, node 3 does not say")
+            line("node 1 supports 2, node 2 supports 1, node 3 has not reported a level")
         );
     }
 }

@@ -10,15 +10,16 @@ use super::output::Output;
 
 const EXAMPLES: &str = "\
 Examples:
-  source <(highwater completions bash)     in ~/.bashrc
+  source <(highwater completions bash)     add this line to ~/.bashrc
   highwater completions zsh > ~/.zfunc/_highwater
-                                     a directory of $fpath, before compinit
-  highwater completions fish > ~/.config/fish/completions/highwater.fish";
+  highwater completions fish > ~/.config/fish/completions/highwater.fish
+
+For zsh, add ~/.zfunc to $fpath before compinit runs.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// For which shell
+    /// Shell to generate the script for
     #[arg(value_name = "SHELL")]
     shell: Shell,
 }

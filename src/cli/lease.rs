@@ -10,15 +10,15 @@ use super::output::Output;
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater lease photos             one value, the first and the last: `1 1`
-  highwater lease photos 1000        a thousand values: `2 1001`
+  highwater lease photos             lease one id; prints first and last: `1 1`
+  highwater lease photos 1000        lease 1000 ids: `2 1001`
   read FIRST LAST < <(highwater lease photos 1000)
   highwater lease photos 10 --url http://127.0.0.1:7101,http://127.0.0.1:7102
-  highwater lease photos 10 --key order-17   the same ten values, however often
+  highwater lease photos 10 --key order-17   a retry returns the same 10 ids
 
-A key makes a repetition the same lease, for ten minutes. Without one, exit
-code 7 means that the range may have been granted: leasing again gives another
-range and leaves a gap.";
+An idempotency key is valid for 10 minutes. Exit code 7 means that the range may
+have been granted. Without a key, a retry then returns a new range and may leave
+a gap.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -27,16 +27,16 @@ pub(super) struct Args {
     lease: LeaseArgs,
 }
 
-/// What is leased, by this verb and by `next`.
+/// The arguments that `lease` and `next` share.
 #[derive(Debug, clap::Args)]
 pub(super) struct LeaseArgs {
-    /// Of which sequence
+    /// Sequence to lease from
     #[arg(value_name = "NAME")]
     sequence: SequenceName,
-    /// How many values
+    /// Number of ids
     #[arg(default_value = "1", value_parser = parse_count)]
     count: RangeCount,
-    /// Makes a repetition with the same key the same lease: 1 to 255 visible characters
+    /// Idempotency key of 1 to 255 printable ASCII characters; a retry returns the same ids
     #[arg(long, value_name = "KEY")]
     key: Option<IdempotencyKey>,
     #[command(flatten)]

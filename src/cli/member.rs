@@ -25,49 +25,52 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const EXAMPLES: &str = "\
 Examples:
   highwater member list
-  highwater member add                 the node that serve --join started votes
-  highwater member replace 3           it votes instead of node 3
+  highwater member add                 promote the node that just joined
+  highwater member replace 3           replace node 3 with that node
   highwater member remove 5
 
-A new node is started with an empty data directory and the address of any node:
+Start a new node with an empty data directory and the URL of any member:
   highwater serve --join http://127.0.0.1:7101 --data-dir ./data/4 \\
     --listen 127.0.0.1:7104 --peer-listen 127.0.0.1:7204
 
-Each names a state to reach: to repeat it is harmless. What it needs is waited
-for, 30s unless told otherwise. Exit code 4 where too few voters would answer
-afterwards, 8 where what it waited for did not come; nothing was changed then.";
+Membership changes are idempotent, so they are safe to retry. Each waits up to
+--timeout (30s by default) for its preconditions.
+
+Exit codes: 4 too few voters would be reachable after the change, 8 a
+precondition was not met in time. In both cases nothing was changed.";
 const LIST_EXAMPLES: &str = "\
 Examples:
   highwater member list
   highwater member list --json";
 const ADD_EXAMPLES: &str = "\
 Examples:
-  highwater member add                 the only learner there is
+  highwater member add                 promote the only learner
   highwater member add 4
 
-It waits until the node has what the others have.";
+The command waits until the node has caught up with the leader.";
 const PROMOTE_EXAMPLES: &str = "\
 Examples:
   highwater member promote 4
   highwater member promote 4 --timeout 5m
 
-It waits until the node has what the others have.";
+The command waits until the node has caught up with the leader.";
 const DEMOTE_EXAMPLES: &str = "\
 Examples:
   highwater member demote 2
 
-It keeps its copy, and does not count: for a node that is to be away for long.";
+A learner keeps its data but does not count toward the quorum. Demote a node
+before a long downtime.";
 const REMOVE_EXAMPLES: &str = "\
 Examples:
   highwater member remove 5
 
-Its process ends with a line that says so. A leader hands over first.";
+The node reports its removal and exits. A leader transfers leadership first.";
 const REPLACE_EXAMPLES: &str = "\
 Examples:
-  highwater member replace 3           the only learner votes instead of node 3
+  highwater member replace 3           replace node 3 with the only learner
   highwater member replace 3 --with 4
 
-It is one change: at no moment are there more voters, or fewer.";
+The replacement is one membership change, so the number of voters is constant.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -78,55 +81,55 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum MemberCommand {
-    /// Show the members
-    #[command(after_help = LIST_EXAMPLES)]
+    /// List the members
+    #[command(visible_alias = "ls", after_help = LIST_EXAMPLES)]
     List {
         #[command(flatten)]
         reach: ConnectArgs,
     },
-    /// Have a new node vote: the one named, or the only learner there is
+    /// Promote a new node to voter: the given ID, or the only learner
     #[command(after_help = ADD_EXAMPLES)]
     Add {
-        /// Which; the only learner, where none is named
+        /// Node id [default: the only learner]
         #[arg(value_name = "ID")]
         node: Option<u64>,
         #[command(flatten)]
         reach: ConnectArgs,
     },
-    /// Have a learner vote
+    /// Promote a learner to voter
     #[command(after_help = PROMOTE_EXAMPLES)]
     Promote {
-        /// Which
+        /// Node id
         #[arg(value_name = "ID")]
         node: u64,
         #[command(flatten)]
         reach: ConnectArgs,
     },
-    /// Make a voter a learner
+    /// Demote a voter to learner
     #[command(after_help = DEMOTE_EXAMPLES)]
     Demote {
-        /// Which
+        /// Node id
         #[arg(value_name = "ID")]
         node: u64,
         #[command(flatten)]
         reach: ConnectArgs,
     },
-    /// Remove a node for good: its id is never used again, and its process ends
-    #[command(after_help = REMOVE_EXAMPLES)]
+    /// Remove a node permanently; its id is never reused
+    #[command(visible_alias = "rm", after_help = REMOVE_EXAMPLES)]
     Remove {
-        /// Which
+        /// Node id
         #[arg(value_name = "ID")]
         node: u64,
         #[command(flatten)]
         reach: ConnectArgs,
     },
-    /// Have a learner vote instead of a node, which is removed for good and may be dead
+    /// Replace a node, which may be down, with a learner and remove it permanently
     #[command(after_help = REPLACE_EXAMPLES)]
     Replace {
-        /// Who goes
+        /// Id of the node to remove
         #[arg(value_name = "OLD")]
         old: u64,
-        /// Who comes; the only learner, where none is named
+        /// Id of the learner to promote [default: the only learner]
         #[arg(long, value_name = "ID")]
         with: Option<u64>,
         #[command(flatten)]
@@ -134,12 +137,12 @@ enum MemberCommand {
     },
 }
 
-/// Which nodes to ask, and for how long.
+/// The nodes to contact and the timeout.
 #[derive(Debug, clap::Args)]
 struct ConnectArgs {
     #[command(flatten)]
     nodes: NodeUrls,
-    /// How long to wait for what is needed
+    /// Maximum time to wait, including retries
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     timeout: Duration,
 }
@@ -195,7 +198,7 @@ impl MemberClient<'_> {
                 let changed = self.retry(async || members().demote(*node).await);
                 let changed = changed.await?;
                 self.print_result(
-                    "does not vote",
+                    "is a learner",
                     &ChangeResult {
                         node: *node,
                         with: None,
@@ -207,7 +210,7 @@ impl MemberClient<'_> {
                 let changed = self.retry(async || members().remove(*node).await);
                 let changed = changed.await?;
                 self.print_result(
-                    "is no member",
+                    "is not a member",
                     &ChangeResult {
                         node: *node,
                         with: None,
@@ -218,7 +221,7 @@ impl MemberClient<'_> {
             MemberCommand::Replace { old, with, .. } => {
                 let new = self.resolve_learner(*with, Some(*old)).await?;
                 let changed = self.retry(async || members().replace(*old, new).await);
-                let what = format!("is no member, and node {new} votes");
+                let what = format!("is not a member, and node {new} is a voter");
                 let done = ChangeResult {
                     node: *old,
                     with: Some(new),
@@ -233,7 +236,7 @@ impl MemberClient<'_> {
         let changed = self.retry(async || self.client.members().promote(node).await);
         let changed = changed.await?;
         self.print_result(
-            "votes",
+            "is a voter",
             &ChangeResult {
                 node,
                 with: None,
@@ -243,8 +246,8 @@ impl MemberClient<'_> {
     }
 
     fn print_result(&self, what: &str, done: &ChangeResult) -> Result<(), CliError> {
-        let before = if done.changed { "" } else { ", as before" };
-        let text = format_args!("node {} {what}{before}", done.node);
+        let suffix = if done.changed { "" } else { " (unchanged)" };
+        let text = format_args!("node {} {what}{suffix}", done.node);
         self.output.data(text, done)
     }
 

@@ -12,16 +12,16 @@ use super::output::Output;
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater next photos              one id
+  highwater next photos              print one id
   ID=$(highwater next photos)
-  highwater next photos 3            three ids, one a line, rising
-  highwater next photos 3 --json     {\"sequence\":\"photos\",\"id\":5} a line
-  highwater next photos --key order-17     the same id, however often
+  highwater next photos 3            print 3 ascending ids, one per line
+  highwater next photos 3 --json     print {\"sequence\":\"photos\",\"id\":5} lines
+  highwater next photos --key order-17     a retry returns the same id
 
-All ids of a call are of one lease: all of them, or none and an exit code. Exit
-code 7 means that they may have been granted: the next call gives others, and
-those are a gap. A worker that needs ids all the time uses a client library,
-which keeps some ready.";
+The ids come from one lease, so the command prints all of them or fails. Exit
+code 7 means that they may have been granted. Without a key, a retry then
+returns new ids and may leave a gap. If you need ids continuously, use a client
+library or `highwater agent`, which buffer them.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -8,7 +8,7 @@ use super::output::Output;
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater openapi > openapi.json   for whatever makes clients or tests of it";
+  highwater openapi > openapi.json   save it for a client or test generator";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -26,14 +26,14 @@ Examples:
   highwater token rotate worker-7 --out worker-7.token
   highwater token revoke worker-7
 
-Each needs an admin's token itself. The first is in the file that the nodes were
-started with: HIGHWATER_TOKEN_FILE=admin.token highwater token list";
+Managing tokens requires an admin token. Start with the one in the nodes'
+--admin-token-file: HIGHWATER_TOKEN_FILE=admin.token highwater token list";
 const GENERATE_EXAMPLES: &str = "\
 Examples:
   highwater token generate --out admin.token
   highwater serve --admin-token-file admin.token
 
-Give the same file to all nodes.";
+Use the same file on all nodes.";
 const CREATE_EXAMPLES: &str = "\
 Examples:
   highwater token create worker-7 --scope 'lease:photos*' --out worker-7.token
@@ -41,8 +41,9 @@ Examples:
   highwater token create alice --scope admin
   highwater token create web --scope lease:visits --ids-per-second 1000
 
-Scopes: read (everything but backups and tokens), lease:NAME, lease:PREFIX* and
-admin. The secret is shown once, on standard output, and kept nowhere else.";
+Scopes: read (everything except backups and tokens), lease:NAME, lease:PREFIX*
+and admin. The secret goes to standard output or --out. The cluster stores only
+its hash, so the secret cannot be shown again.";
 const LIST_EXAMPLES: &str = "\
 Examples:
   highwater token list
@@ -55,8 +56,8 @@ Examples:
   highwater token rotate worker-7 --out worker-7.token
   highwater token rotate worker-7 --overlap 7d
 
-Both secrets are good until the overlap ends. Who reads a token's file reads it
-again when the old one is refused.";
+Both secrets are valid during the overlap. A client that uses a token file
+reloads it when the old secret is rejected.";
 const SEQUENCE_LIMIT_EXAMPLES: &str = "\
 Examples:
   highwater token sequence-limit worker-7
@@ -68,7 +69,7 @@ const REVOKE_EXAMPLES: &str = "\
 Examples:
   highwater token revoke worker-7
 
-Once this ends, nothing is leased or changed with it any more.";
+After the command returns, the token cannot lease ids or change anything.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -79,36 +80,36 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum TokenCommand {
-    /// Make the token that nodes are started with, which may do everything; no node is asked
+    /// Generate an admin token for --admin-token-file, without contacting a node
     #[command(after_help = GENERATE_EXAMPLES)]
     Generate {
-        /// Where to write it, for you alone; nothing may be there yet
+        /// File to create, readable only by its owner; it must not exist
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Make a token, and show its secret once
+    /// Create a token and print its secret once
     #[command(after_help = CREATE_EXAMPLES)]
     Create(CreateArgs),
-    /// Show all tokens, less their secrets
-    #[command(after_help = LIST_EXAMPLES)]
+    /// List all tokens, without their secrets
+    #[command(visible_alias = "ls", after_help = LIST_EXAMPLES)]
     List {
         #[command(flatten)]
         connect: Connect,
     },
-    /// Show one token, less its secret
-    #[command(after_help = SHOW_EXAMPLES)]
+    /// Show one token, without its secret
+    #[command(visible_alias = "get", after_help = SHOW_EXAMPLES)]
     Show {
-        /// Which
+        /// Token name
         name: TokenName,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Give a token another secret; the old one is good for a while
+    /// Replace a token's secret, keeping the old one valid for an overlap period
     #[command(after_help = ROTATE_EXAMPLES)]
     Rotate {
-        /// Which
+        /// Token name
         name: TokenName,
-        /// For how long the old secret is good as well
+        /// Time for which the old secret stays valid
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
         overlap: Duration,
         #[command(flatten)]
@@ -119,17 +120,17 @@ enum TokenCommand {
     /// Show or set how many sequences a token may create
     #[command(after_help = SEQUENCE_LIMIT_EXAMPLES)]
     SequenceLimit {
-        /// The token
+        /// Token name
         name: TokenName,
-        /// The new limit
+        /// New limit; omit it to show the current one
         limit: Option<u64>,
         #[command(flatten)]
         connect: Connect,
     },
-    /// End a token, everywhere and at once
+    /// Revoke a token immediately on all nodes
     #[command(after_help = REVOKE_EXAMPLES)]
     Revoke {
-        /// Which
+        /// Token name
         name: TokenName,
         #[command(flatten)]
         connect: Connect,
@@ -138,10 +139,10 @@ enum TokenCommand {
 
 #[derive(Debug, clap::Args)]
 struct CreateArgs {
-    /// How it is called, for whoever looks after tokens
+    /// Token name
     #[arg(required_unless_present = "named")]
     name: Option<TokenName>,
-    /// The same
+    /// Token name, as an alternative to the positional argument
     #[arg(
         long = "name",
         value_name = "NAME",
@@ -149,19 +150,19 @@ struct CreateArgs {
         conflicts_with = "name"
     )]
     named: Option<TokenName>,
-    /// What it is good for; may be given several times
+    /// Scope to grant; repeat the flag for several scopes
     #[arg(long = "scope", value_name = "SCOPE", required = true)]
     scopes: Vec<Scope>,
-    /// Requests that each node serves in a second
+    /// Maximum requests per second on each node
     #[arg(long, value_name = "N")]
     requests_per_second: Option<NonZeroU32>,
-    /// Values that each node leases in a second, a minute's worth at once
+    /// Maximum ids per second on each node, with bursts of up to one minute's worth
     #[arg(long, value_name = "N")]
     ids_per_second: Option<NonZeroU64>,
-    /// Values of one lease
+    /// Maximum ids per lease
     #[arg(long, value_name = "N")]
     lease_max: Option<NonZeroU32>,
-    /// Connections to each node at once
+    /// Maximum concurrent connections to each node
     #[arg(long, value_name = "N")]
     connections: Option<NonZeroU32>,
     #[command(flatten)]
@@ -170,13 +171,14 @@ struct CreateArgs {
     connect: Connect,
 }
 
-/// What becomes of a new secret.
+/// The lifetime and destination of a new secret.
 #[derive(Debug, clap::Args)]
 struct SecretArgs {
-    /// When the secret ends, from now; unless given, a new token's never does, and another one's after as long as the one before
+    /// Lifetime of the secret [default: unlimited for a new token, the previous lifetime for a
+    /// rotation]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     expires_in: Option<Duration>,
-    /// Write the secret into this file, for you alone, and not to standard output
+    /// Write the secret to this file, readable only by its owner, instead of standard output
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -196,7 +198,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
             let draft = StagedSecret::write(&out, TokenSecret::generate().reveal());
             let placed = draft.and_then(StagedSecret::install);
             placed.map_err(BuildError::Token)?;
-            let text = format_args!("an admin's token is in {}", display_path(&out));
+            let text = format_args!("admin token written to {}", display_path(&out));
             output.data(text, &json!({"file": out}))?;
         }
         TokenCommand::Create(args) => create(args, output)?,
@@ -249,7 +251,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
 
 fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
     let Some(name) = args.name.or(args.named) else {
-        return Err(CliError::usage("the token has no name: give one"));
+        return Err(CliError::usage("a token name is required"));
     };
     let scopes = Scopes::try_from(args.scopes);
     let scopes = scopes.map_err(|error| CliError::usage(&error.to_string()))?;
@@ -303,14 +305,14 @@ fn issue_secret(
     match (draft, &args.out) {
         (Some(draft), Some(path)) => {
             draft.replace().map_err(BuildError::Token)?;
-            let text = format_args!("{name} ({scopes}) is in {}", display_path(path));
+            let text = format_args!("{name} ({scopes}) written to {}", display_path(path));
             output.data(text, &IssuedToken { token: None, body })?;
         }
         _ => {
             let token = Some(secret.reveal());
             output.data(secret.reveal(), &IssuedToken { token, body })?;
             output.note(format_args!(
-                "{name} ({scopes}): this secret is not shown again, so keep it where nobody else can read it"
+                "{name} ({scopes}): store this secret securely; it will not be shown again"
             ));
         }
     }
@@ -326,7 +328,7 @@ fn display_path(path: &Path) -> String {
 fn warn_unconfirmed(unconfirmed: &[u64], output: &Output) {
     for node in unconfirmed {
         output.note(format_args!(
-            "node {node} does not answer: until it is back in touch it may show its own state to who could read it before"
+            "node {node} has not confirmed the change: until it reconnects, it may accept the old secret for reads of its local state"
         ));
     }
 }

@@ -13,14 +13,14 @@ use super::output::{Output, or_dash};
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater wait --ready               a leader, and a majority of the voters
-  highwater wait --ready --members 3   a leader, and three voters
+  highwater wait --ready               wait for a leader and a quorum
+  highwater wait --ready --members 3   wait for a leader and 3 voters
   highwater wait --ready --timeout 2m && ./start-workers
 
-Asks until it is so, and says what is missing where it is not so in time. A
-voter counts that answers its leader.
+The command polls the cluster until the condition holds. On a timeout it prints
+the unmet condition. A voter is reachable if it responds to the leader.
 
-Exit codes: 0 it is so, 7 it was not so in time, 8 no node answered at all";
+Exit codes: 0 the condition holds, 7 timed out, 8 no node responded";
 
 /// Deadline for one status request.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,19 +34,19 @@ pub(super) struct Args {
     condition: Condition,
     #[command(flatten)]
     nodes: NodeUrls,
-    /// How long to wait
+    /// Maximum time to wait
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     timeout: Duration,
 }
 
-/// What is waited for.
+/// The condition to wait for.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct Condition {
-    /// Until there is a leader that a majority of the voters answers
+    /// Wait until the cluster has a leader and a majority of voters is reachable
     #[arg(long)]
     ready: bool,
-    /// Until so many voters answer the leader
+    /// Wait until at least N voters are reachable
     #[arg(long, value_name = "N")]
     members: Option<usize>,
 }
@@ -120,7 +120,7 @@ impl Condition {
         let majority = if self.ready { voters / 2 + 1 } else { 0 };
         let needed = self.members.unwrap_or(0).max(majority);
         if leader.is_none() {
-            return Some("there is no leader, so nobody knows which voters answer".to_owned());
+            return Some("the cluster has no leader".to_owned());
         }
         if needed <= *reachable {
             return None;
@@ -128,11 +128,11 @@ impl Condition {
         let silent: Vec<String> = silent.iter().map(u64::to_string).collect();
         let suffix = match &silent[..] {
             [] => String::new(),
-            [one] => format!("; node {one} does not"),
-            several => format!("; nodes {} do not", several.join(", ")),
+            [one] => format!("; node {one} is unreachable"),
+            several => format!("; nodes {} are unreachable", several.join(", ")),
         };
         Some(format!(
-            "of {voters} voters {reachable} answer, and {needed} must{suffix}"
+            "{reachable} of {voters} voters reachable, {needed} required{suffix}"
         ))
     }
 }
@@ -159,7 +159,7 @@ impl Readiness {
             ..
         } = self;
         let leader = or_dash(*leader);
-        format!("node {leader} leads, and {reachable} of {voters} voters answer")
+        format!("node {leader} is the leader; {reachable} of {voters} voters reachable")
     }
 }
 
@@ -188,11 +188,11 @@ mod tests {
         assert_eq!(READY.missing(&readiness(Some(1), 3, &[2])), None);
         assert_eq!(
             READY.missing(&readiness(Some(1), 3, &[2, 3])).unwrap(),
-            "of 3 voters 1 answer, and 2 must; nodes 2, 3 do not"
+            "1 of 3 voters reachable, 2 required; nodes 2, 3 are unreachable"
         );
         assert_eq!(
             READY.missing(&readiness(None, 3, &[])).unwrap(),
-            "there is no leader, so nobody knows which voters answer"
+            "the cluster has no leader"
         );
     }
 
@@ -206,11 +206,11 @@ mod tests {
         assert_eq!(condition.missing(&readiness(Some(1), 3, &[])), None);
         assert_eq!(
             condition.missing(&readiness(Some(1), 3, &[2])).unwrap(),
-            "of 3 voters 2 answer, and 3 must; node 2 does not"
+            "2 of 3 voters reachable, 3 required; node 2 is unreachable"
         );
         assert_eq!(
             condition.missing(&readiness(Some(1), 1, &[])).unwrap(),
-            "of 1 voters 1 answer, and 3 must"
+            "1 of 1 voters reachable, 3 required"
         );
     }
 }

@@ -14,7 +14,7 @@ fn example_path(example: &str) -> PathBuf {
     let example_path = profile.join("examples").join(example);
     assert!(
         example_path.exists(),
-        "cargo builds them where no target is named"
+        "the example is not built: run `cargo build --examples`, or run the tests without a target filter"
     );
     example_path
 }
@@ -35,10 +35,10 @@ async fn run_example(example: &str, urls: &[&str]) -> String {
     command
         .env("HIGHWATER_URL", urls.join(","))
         .kill_on_drop(true);
-    let said = run_to_exit(command).await;
-    let errors = String::from_utf8_lossy(&said.stderr);
-    assert!(said.status.success(), "{example}: {errors}");
-    String::from_utf8(said.stdout).unwrap()
+    let output = run_to_exit(command).await;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{example}: {errors}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[tokio::test]
@@ -52,29 +52,29 @@ async fn examples_succeed_with_expected_output() {
     );
     assert_eq!(
         run_example("photos", &[&url]).await,
-        "with ids of the databases' own: UNIQUE constraint failed: photos.id\n\
+        "auto-increment ids collide: UNIQUE constraint failed: photos.id\n\
          Europe stores 1 to 5\n\
          America stores 6 to 10\n\
          Europe stores 11 to 15\n\
-         4 photos move from Europe to America, each with its id\n\
-         5 photos move from America to Europe, each with its id\n\
-         all of them fit into one database\n"
+         4 photos move from Europe to America and keep their ids\n\
+         5 photos move from America to Europe and keep their ids\n\
+         all photos merge into one database without a collision\n"
     );
     assert_eq!(
         run_example("replay", &[&url]).await,
-        "A gets 1 to 3, uses 1 and dies\n\
+        "A gets 1 to 3, uses 1 and crashes\n\
          B gets 4 to 6 and uses 4\n\
          A's replacement gets 7 to 9 and uses them\n\
-         a reply is lost; asked again under its key: 10 to 12\n\
+         a response is lost, and a retry with the same key returns 10 to 12\n\
          gaps: [2, 3]\n"
     );
     assert_eq!(
         run_example("order", &[&url]).await,
-        "A leases 1 to 3, and pauses\n\
+        "A leases 1 to 3 and pauses\n\
          B leases 4 to 6\n\
          B stores 4\n\
-         A goes on, and stores 1\n\
-         the newest id is not the newest row: for that, store a time\n"
+         A resumes and stores 1\n\
+         the highest id is not the newest row: store a timestamp to order rows by time\n"
     );
 }
 
@@ -88,9 +88,9 @@ async fn odd_even_example_succeeds_with_expected_output() {
 
     assert_eq!(
         output,
-        "tickets, one after another: [1, 3, 5, 2, 7, 4]\n\
-         none came twice, and they are not in order\n\
-         both are retired, and one sequence begins above 7\n\
-         from there on: [8, 9, 10, 11]\n"
+        "tickets in request order: [1, 3, 5, 2, 7, 4]\n\
+         the tickets are unique but not ordered\n\
+         both servers are retired, and a single sequence starts above 7\n\
+         ids from the new sequence: [8, 9, 10, 11]\n"
     );
 }
