@@ -73,7 +73,8 @@ GRANT_FIELDS = ("sequence", "first", "last", "count", "increment", "epoch", "clu
 CLUSTER_ID = re.compile(r"[0-9a-fA-F]{32}")
 # A `quota` error reports its limit only in its text.
 QUOTA_SIZE, QUOTA_RATE = re.compile(r"at most (\d+)"), re.compile(r"(\d+) (?:values|ids) (?:a|per) second")
-UNAVAILABLE_HINT = "does a majority of the nodes run, at these addresses?"
+UNAVAILABLE_HINT = "check that a majority of the nodes is running"
+TIMEOUT_HINT = "check the node's load and the network path to it, or raise the deadline"
 
 _T = TypeVar("_T")
 # Has no state, so forked workers do not retry in lockstep.
@@ -170,9 +171,9 @@ class Client:
         nodes = nodes.split(",") if isinstance(nodes, str) else nodes
         self._given = [_address(node.strip()) for node in nodes if node.strip()]
         if not 1 <= len(self._given) <= NODES_MAX:
-            raise ValueError(f"{len(self._given)} nodes are named: name 1 to {NODES_MAX}, as http://127.0.0.1:7101")
+            raise ValueError(f"got {len(self._given)} node URLs: pass 1 to {NODES_MAX}, such as http://127.0.0.1:7101")
         if not DEADLINE_MIN <= deadline <= DEADLINE_MAX:
-            raise ValueError(f"a deadline of {deadline} s is out of bounds: use {DEADLINE_MIN} to {DEADLINE_MAX} s")
+            raise ValueError(f"deadline {deadline} s is out of range: use {DEADLINE_MIN} to {DEADLINE_MAX} s")
         if cluster_id is not None and not CLUSTER_ID.fullmatch(cluster_id):
             raise ValueError(f"{cluster_id!r} is not a cluster id: use the 32 hex digits from `highwater cluster status`")
         self.deadline = deadline
@@ -211,7 +212,7 @@ class Client:
         """Leases the next `count` values, from the cluster and not from memory. With a key of the caller's the same call
         gives the same range for ten minutes, also in another process. `deadline`: in seconds, instead of the client's."""
         if key is not None and not KEY.fullmatch(key):
-            raise ValueError(f"{key!r} is no key: use 1 to 255 visible characters, spaces between them")
+            raise ValueError(f"{key!r} is not a valid idempotency key: use 1 to 255 printable ASCII characters, no outer spaces")
         return self._lease(sequence, count, key, deadline)
 
     def _lease(self, sequence: str, count: int, key: Optional[str], deadline: Optional[float], shrinks: bool = False) -> Grant:
@@ -221,7 +222,7 @@ class Client:
         own = None if cached else str(uuid.uuid4())
         request = _Request("POST", _path(sequence) + "/leases", {"count": count}, key or own, shrinks=shrinks)
         if key is None:
-            request = request._replace(way_out="lease again, which gives other values and leaves at the worst a gap")
+            request = request._replace(way_out="retry the lease, which returns new ids and at worst leaves a gap")
         body, headers, _ = self._call(request, deadline)
         if pid != os.getpid():
             # A green thread survives a fork, and both copies receive the same grant.
@@ -229,7 +230,7 @@ class Client:
         grant = _grant(body, headers)
         if grant is None or (grant.sequence, grant.count) != (sequence, count):
             # A success that is not understood may have changed anything.
-            raise UnknownOutcome(f"the answer is not to this lease: {body}; {request.way_out}")
+            raise UnknownOutcome(f"the response does not match the lease request: {body}; {request.way_out}")
         # Under a key of the caller's the same range is given again, however long ago it was granted first.
         again = key is not None and "Idempotency-Replayed" in headers
         return self._fence.passed(grant, None if again else highest)
@@ -333,7 +334,7 @@ class Client:
             if result.problem.get("code") == "unauthenticated" and self._has_other_token(token):
                 continue
             if result.final and (unknown is None or not request.path.endswith("/leases")):
-                raise Refused(str(result.problem.get("detail")), result.problem)
+                raise self._rejection(result.problem)
             # A refusal too: what was sent before may still be on its way, and find another state.
             unknown = result if result.unknown or result.final else unknown
             if result.final:
@@ -346,9 +347,17 @@ class Client:
             with self._lock:
                 self._nodes = [other for other in self._nodes if other != node] + [node]
         if unknown is not None and request.method != "GET":
-            raise UnknownOutcome(f"it may have happened: {unknown.text}; {request.way_out}", unknown.problem)
-        why, problem = (last.text, last.problem) if last else ("no time was left", None)
-        raise Unavailable(f"nothing was changed: {why}; {UNAVAILABLE_HINT}", problem)
+            raise UnknownOutcome(f"the request may have been applied: {unknown.text}; {request.way_out}", unknown.problem)
+        raise _unavailable(last or _Setback("the deadline expired before a request was sent", hint="raise the deadline"))
+
+    def _rejection(self, problem: Mapping[str, Any]) -> Refused:
+        """Builds the error for a rejected request, with the node's hint or this client's own."""
+        hint = problem.get("hint")
+        if problem.get("code") == "unauthenticated" and self._token:
+            hint = "check that the token belongs to this cluster and has not expired or been revoked"
+        elif problem.get("code") == "unauthenticated":
+            hint = "this client has no token: pass token= or token_file=, or set HIGHWATER_TOKEN_FILE"
+        return Refused(f"{problem.get('detail')}; {hint}" if hint else str(problem.get("detail")), problem)
 
     def _check_nodes(self, until: float) -> None:
         """Raises `Fenced` unless all listed nodes that respond belong to one acceptable cluster."""
@@ -360,7 +369,7 @@ class Client:
         for tries in itertools.count():
             left = until - time.monotonic()
             if left <= 2 * NODE_TIMEOUT_MIN:
-                raise Unavailable("nothing was changed: no time was left to check the nodes")
+                raise Unavailable("nothing was changed: the deadline expired before the nodes were checked; raise the deadline")
             share = left if len(listed) == 1 else min(FIRST_SHARE * 2 ** min(tries, 10), left / 2)
             failed: dict[str, _Setback] = {}
             for node, result in self._probe_all(pending, share).items():
@@ -390,7 +399,7 @@ class Client:
             slow = any(setback.unknown for setback in failed.values()) and time.monotonic() < wait_until
             for setback in retried.values():
                 if setback.final and not busy and not slow:
-                    raise Refused(str(setback.problem.get("detail")), setback.problem)
+                    raise self._rejection(setback.problem)
             backoff = min(BACKOFF_FIRST * 2 ** min(tries, 10), BACKOFF_MAX)
             pause = min(setback.retry_after or backoff for setback in retried.values()) * _jitter.uniform(1.0, 1.25)
             resume = max(time.monotonic() + pause, self._next_retry())
@@ -398,7 +407,7 @@ class Client:
                 break
             if until - 2 * NODE_TIMEOUT_MIN <= resume:
                 last = list((busy or failed).values())[-1]
-                raise Unavailable(f"nothing was changed: {last.text}; {UNAVAILABLE_HINT}", last.problem)
+                raise _unavailable(last)
             _sleep(max(resume - time.monotonic(), 0.0))
             pending = list(retried)
         if clusters:
@@ -423,7 +432,7 @@ class Client:
         for node, probe in probes.items():
             probe.join()
             probe.join_before_fork()
-            results[node] = probe.result() if probe.done() else _Setback(f"{node} did not respond in time")
+            results[node] = probe.result() if probe.done() else _Setback(f"{node} did not respond in time", hint=TIMEOUT_HINT)
         return results
 
     def _begin_probe(self, node: str, share: float) -> _Task[Union[_Answer, _Setback]]:
@@ -468,16 +477,19 @@ class Client:
         try:
             connection = self._connection(node, min(share, CONNECT_TIMEOUT_MAX, self.deadline / 4))
         except OSError as error:
-            return _Setback(f"{node} could not be reached ({error})", unknown=False)
+            return _Setback(f"cannot connect to {node} ({error})", unknown=False, hint=_connect_hint(error))
         if connection.owner[0] != os.getpid():  # a green thread survives a fork
             connection.close()
-            return _Setback(f"the process forked while it connected to {node}", unknown=False)
+            return _Setback(f"the process forked while it connected to {node}", unknown=False, hint="retry the call")
         self._in_use.add(connection)
         try:
             response, text = connection.ask(request, int(node_timeout * 1000), until, token)
         except (OSError, http.client.HTTPException) as error:
             connection.close()
-            return _Setback(f"{node} gave no whole answer ({str(error) or type(error).__name__})")
+            if isinstance(error, (socket.timeout, TimeoutError)):
+                return _Setback(f"{node} did not respond in time", hint=TIMEOUT_HINT)
+            hint = "check that the node is running and that the URL has its API port and the right scheme"
+            return _Setback(f"{node} sent no complete response ({str(error) or type(error).__name__})", hint=hint)
         finally:
             self._in_use.discard(connection)
         connection.idle_since = time.monotonic()
@@ -587,7 +599,7 @@ class Sequence:
     def next_ids(self, count: int) -> list[int]:
         """The next `count` ids, rising. They wait as `next_id` does, and are taken all or none."""
         if not 1 <= count <= RANGE_MAX:
-            raise ValueError(f"{count} ids cannot be taken at once: take 1 to {RANGE_MAX}, or lease() them")
+            raise ValueError(f"count {count} is out of range: use 1 to {RANGE_MAX}, or call lease()")
         until: Optional[float] = None
         while True:
             self._client._detect_fork()
@@ -608,7 +620,7 @@ class Sequence:
             try:
                 error = refill.exception(until - time.monotonic())
             except TimedOut:
-                joined, error = None, self._failure or Unavailable(f"no values of {self.name} came in time")
+                joined, error = None, self._failure or Unavailable(f"timed out waiting for ids of {self.name}; {TIMEOUT_HINT}")
             refill.join()
             # Whoever began it may have had less time than is left here.
             if error and not (joined and isinstance(error, MAY_PASS)):
@@ -660,7 +672,7 @@ class Sequence:
     def _take(self, count: int) -> list[int]:
         """So many ids, or none. With the lock."""
         if self._closed:
-            raise Closed(f"the sequence {self.name} was closed: ask the client for it again")
+            raise Closed(f"sequence {self.name} is closed: call Client.sequence() for a new handle")
         if self._left < count:
             return []
         taken: list[int] = []
@@ -740,7 +752,7 @@ class Sequence:
         try:
             refill.start(f"highwater-{self.name}")
         except RuntimeError as error:  # the process ends, or the machine has no more threads
-            self._fail(refill, Unavailable(f"no thread can be started ({error}); lease() needs none"))
+            self._fail(refill, Unavailable(f"cannot start the refill thread ({error}); use lease(), which needs no thread"))
         refill.join_before_fork()
         return pid == os.getpid()
 
@@ -865,9 +877,9 @@ class _Fence:
         if self.pinned not in (None, cluster):
             return f"this client is pinned to the cluster {self.pinned}, not {cluster}; check its nodes and its cluster_id"
         if epoch < seen_epoch:
-            return f"epoch {seen_epoch} was seen before, so an old cluster runs on beside the restored one; stop it"
+            return f"this client has seen epoch {seen_epoch}, so the old cluster is still running after a restore; stop it"
         if epoch == seen_epoch and cluster != seen_cluster:
-            return f"this client belongs to the cluster {seen_cluster}; give it the addresses of one cluster only"
+            return f"this client already uses cluster {seen_cluster}; list the nodes of only one cluster"
         return None
 
     def expect(self, node: str, epoch: int, cluster: str) -> None:
@@ -891,7 +903,7 @@ class _Fence:
         with self.lock:
             reason = self.objection(grant.epoch, grant.cluster)
             if not reason and before is not None and grant.first <= before:
-                reason = f"{before} was granted before, so a restore advanced it too little; advance it above all ever granted"
+                reason = f"{before} was already granted, so a restore advanced the sequence too little; advance it past all issued ids"
             if not reason:
                 self.history = (grant.epoch, grant.cluster)
                 highest = max(grant.last, self.sequences.get(grant.sequence, (0, False))[0])
@@ -907,7 +919,7 @@ class _Request(NamedTuple):
     path: str
     body: Optional[Mapping[str, Any]] = None
     key: Optional[str] = None
-    way_out: str = "send it again, which is safe"
+    way_out: str = "it is safe to retry"
     shrinks: bool = False  # whether the caller retries with a smaller count if a quota rejects this lease
     node_timeout_max: float = float("inf")
 
@@ -927,6 +939,7 @@ class _Setback(NamedTuple):
     retry_after: Optional[float] = None
     problem: Mapping[str, Any] = {}
     status: int = 0  # of a response that did not come from a node
+    hint: str = ""  # the fix, if there is no problem document to supply one
 
 
 class _BlockingTls:
@@ -1093,7 +1106,7 @@ def _sleep(seconds: float) -> None:
 
 def _connect_unpatched(address: tuple[str, int], timeout: float) -> _socket.socket:
     """Like `socket.create_connection`, but uses only the C module, which gevent and eventlet do not patch."""
-    failure = OSError(f"{address[0]} has no address")
+    failure = OSError(f"{address[0]} does not resolve to an address")
     for family, kind, protocol, _, target in _socket.getaddrinfo(*address, 0, _socket.SOCK_STREAM):
         sock = None
         try:
@@ -1142,6 +1155,31 @@ def _names_cluster(body: Mapping[str, Any]) -> bool:
     return isinstance(body.get("epoch"), int) and isinstance(body.get("cluster"), str)
 
 
+def _unavailable(last: _Setback) -> Unavailable:
+    hint = last.hint or last.problem.get("hint") or UNAVAILABLE_HINT
+    return Unavailable(f"nothing was changed: {last.text}; {hint}", last.problem)
+
+
+def _connect_hint(error: OSError) -> str:
+    """Returns the fix for a failure to connect or to complete the TLS handshake."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        code = getattr(error, "verify_code", None)  # OpenSSL's X509_V_ERR_* value
+        if code in (9, 10):  # not yet valid, expired
+            return "renew the certificate, or correct this machine's clock"
+        if code in (62, 64):  # host name mismatch, IP address mismatch
+            return "use a host that the node's certificate lists, or reissue the certificate for this host"
+        return "pass the cluster's CA certificate as ca_file=, or set HIGHWATER_CA_CERT"
+    if isinstance(error, (socket.timeout, TimeoutError)):
+        return TIMEOUT_HINT
+    if isinstance(error, ssl.SSLError):
+        return "the TLS handshake failed: use http:// if the node runs without TLS"
+    if isinstance(error, socket.gaierror):
+        return "the host name does not resolve: check its spelling and DNS"
+    if isinstance(error, ConnectionRefusedError):
+        return "nothing is listening there: start the node, or correct the host and port"
+    return "check the URL and the network path to the node"
+
+
 def _quota_limit(problem: Mapping[str, Any], count: int) -> int:
     """Returns a smaller count that fits the quota that rejected `count`, or 0 if a smaller lease would not help."""
     if problem.get("code") != "quota":
@@ -1162,10 +1200,12 @@ def _judged(node: str, status: int, headers: http.client.HTTPMessage, body: dict
     if not body.keys() >= {"code", "outcome", "retryable"}:
         # Whatever stands between may have passed the request on, unless it says that it is the caller's fault.
         unknown = not 300 <= status < 500
-        return _Setback(f"{node} answered {status} as no Highwater node does", unknown, False, retry_after, status=status)
+        text = f"{node} returned HTTP {status} without a Highwater response body"
+        hint = "check that the URL points to a node's API port, and check any proxy in between"
+        return _Setback(text, unknown, False, retry_after, status=status, hint=hint)
     unknown = body["outcome"] != "not_applied"
     final = not unknown and not body["retryable"] and status < 500
-    return _Setback(f"{node} answered {body['code']}: {body.get('detail')}", unknown, final, retry_after, body)
+    return _Setback(f"{node} returned {body['code']}: {body.get('detail')}", unknown, final, retry_after, body)
 
 
 def _body(text: bytes) -> dict[str, Any]:
@@ -1188,7 +1228,7 @@ def _grant(body: Mapping[str, Any], headers: http.client.HTTPMessage) -> Optiona
 
 def _path(sequence: str) -> str:
     if not NAME.fullmatch(sequence):
-        raise ValueError(f"{sequence!r} is no sequence's name: 1 to 128 letters, digits, . _ : - after a first letter or digit")
+        raise ValueError(f"{sequence!r} is not a valid sequence name: use 1 to 128 letters, digits or ._:- and start with a letter or digit")
     return f"/v1/sequences/{sequence}"
 
 
@@ -1197,7 +1237,7 @@ def _secret(path: str) -> str:
     with open(path, encoding="ascii") as file:
         status = os.fstat(file.fileno())
         if os.name == "posix" and status.st_mode & (0o077 if status.st_uid else 0o037):
-            raise ValueError(f"{path} is a secret that others can read: chmod 600 it, and replace the secret")
+            raise ValueError(f"{path} is accessible to other users: run chmod 600 on it and rotate the token")
         return file.read().strip()
 
 
@@ -1206,7 +1246,7 @@ def _address(text: str) -> str:
     parts = urllib.parse.urlsplit(text if "://" in text else f"http://{text}")
     bare = parts.path in ("", "/") and not parts.query and not parts.fragment and "@" not in parts.netloc
     if parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0 or not bare:
-        raise ValueError(f"{text!r} is no node's address: write http://host:port, for example http://127.0.0.1:7101")
+        raise ValueError(f"{text!r} is not a valid node URL: use http://host:port or https://host:port, such as http://127.0.0.1:7101")
     return f"{parts.scheme}://{parts.netloc}"
 
 

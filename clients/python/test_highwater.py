@@ -10,6 +10,7 @@ import json
 import os
 import shutil
 import socket
+import ssl
 import sys
 import tempfile
 import threading
@@ -329,8 +330,60 @@ class Tokens(Case):
         path = self.file("old")
         os.chmod(path, 0o644)
 
-        with self.assertRaisesRegex(ValueError, "a secret that others can read: chmod 600"):
+        with self.assertRaisesRegex(ValueError, "is accessible to other users: run chmod 600"):
             highwater.Client(["h:1"], token_file=path)
+
+
+class Hints(Case):
+    """Each cause of a failure has its own fix in the error message."""
+
+    def assert_hint(self, url: str, pattern: str, deadline: float = 0.5) -> None:
+        with self.assertRaisesRegex(highwater.Unavailable, pattern) as raised:
+            self.client(url, deadline=deadline).lease("photos")
+        self.assertNotIn("majority", str(raised.exception))
+
+    def test_connection_failures(self) -> None:
+        def bad_certificate(code: int) -> OSError:
+            error = ssl.SSLCertVerificationError(1, "certificate verify failed")
+            error.verify_code = code
+            return error
+
+        url = f"http://{self.unused_address()}"
+        client = self.client(url)
+        for error, hint in (
+            (ConnectionRefusedError(), "start the node"),
+            (socket.gaierror(socket.EAI_NONAME, "Name or service not known"), "does not resolve"),
+            (socket.timeout(), "raise the deadline"),
+            (ssl.SSLError(1, "wrong version number"), "use http://"),
+            (bad_certificate(20), "ca_file="),
+            (bad_certificate(10), "renew the certificate"),
+            (bad_certificate(62), "a host that the node's certificate lists"),
+        ):
+            with self.subTest(hint=hint), mock.patch("socket.create_connection", side_effect=error):
+                setback: Any = client._attempt(url, highwater._Request("GET", "/v1/cluster"), PATIENCE, None)
+                self.assertRegex(str(highwater._unavailable(setback)), f"cannot connect to {url} .*; .*{hint}")
+
+    def test_silent_node(self) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            self.assert_hint(f"127.0.0.1:{silent.getsockname()[1]}", "raise the deadline")
+
+    def test_unavailable_node_supplies_the_hint(self) -> None:
+        node, reply = self.node(), problem(503, "disk_full", headers={"Retry-After": "60"})
+        node.faults.append(say(reply._replace(body={**reply.body, "hint": "free disk space"})))
+        self.assert_hint(node.address, "returned disk_full: .*; free disk space$", deadline=30)
+
+    def test_rejection_includes_the_hint(self) -> None:
+        node, reply = self.node(), problem(400, "tls_required")
+        node.faults.append(say(reply._replace(body={**reply.body, "hint": "use https://"})))
+        self.assertRaisesRegex(highwater.Refused, "tls_required; use https://$", self.client(node.address).lease, "photos")
+
+    def test_missing_token_differs_from_invalid_token(self) -> None:
+        for token, hint in ((None, "has no token: pass token="), ("secret", "expired or been revoked")):
+            node = self.node()
+            node.other_faults["/v1/cluster"].append(say(problem(401, "unauthenticated")))
+            client = self.client(node.address)
+            client._token = token
+            self.assertRaisesRegex(highwater.Refused, hint, client.lease, "photos")
 
 
 class Leases(Case):
@@ -421,18 +474,18 @@ class Leases(Case):
     def test_an_error_says_what_was_unknown(self) -> None:
         later = {"Retry-After": "60"}
         for fault, deadline, text in (
-            (say(problem(504, "timed_out", "unknown", later)), 30, "answered timed_out: the detail of timed_out"),
-            (say(Reply(502, {}, later)), 30, "answered 502 as no Highwater node does"),
-            (tear(1), 30, "gave no whole answer"),
-            (lose, 30, "gave no whole answer"),
+            (say(problem(504, "timed_out", "unknown", later)), 30, "returned timed_out: the detail of timed_out"),
+            (say(Reply(502, {}, later)), 30, "returned HTTP 502 without a Highwater response body"),
+            (tear(1), 30, "sent no complete response"),
+            (lose, 30, "sent no complete response"),
         ):
             with self.subTest(text=text):
                 node = self.node()
                 node.faults.extend([fault, PAST_THE_DEADLINE])
                 with self.assertRaises(highwater.UnknownOutcome) as raised:
                     self.client(node.address, deadline=deadline).lease("photos")
-                self.assertIn(f"it may have happened: http://{node.address} {text}", str(raised.exception))
-                self.assertIn("lease again, which gives other values", str(raised.exception))
+                self.assertIn(f"the request may have been applied: http://{node.address} {text}", str(raised.exception))
+                self.assertIn("retry the lease, which returns new ids", str(raised.exception))
 
     def test_what_is_refused_is_not_sent_again(self) -> None:
         node = self.node()
@@ -593,7 +646,7 @@ class Fence(Case):
         client.lease("photos", 20)
         self.marks.high = 15
 
-        self.assertIn("16 to 25 of photos must not be used: 20 was granted before", self.fenced(client))
+        self.assertIn("16 to 25 of photos must not be used: 20 was already granted", self.fenced(client))
 
         self.marks.high = 20
         self.assertEqual(client.lease("photos", 10).first, 21)
@@ -604,7 +657,7 @@ class Fence(Case):
         client.lease("photos")
         self.marks.epoch, self.marks.high = 6, 1000
 
-        self.assertIn("epoch 7 was seen before", self.fenced(client))
+        self.assertIn("this client has seen epoch 7", self.fenced(client))
 
         self.marks.epoch, self.marks.cluster = 8, "restored"
         client.lease("photos")
@@ -614,7 +667,7 @@ class Fence(Case):
         client.lease("photos")
         self.marks.cluster = "d"
 
-        self.assertIn("this client belongs to the cluster c", self.fenced(client))
+        self.assertIn("this client already uses cluster c", self.fenced(client))
 
     def test_answers_of_leases_that_were_under_way_together_come_in_any_order(self) -> None:
         node, gate = self.node(), threading.Event()
@@ -1011,7 +1064,7 @@ class Descriptions(unittest.TestCase):
         self.assertEqual((other._nodes, local._nodes), (["http://h:1"], ["http://127.0.0.1:7101"]))
 
     def test_what_makes_no_client_is_refused_with_the_way_out(self) -> None:
-        with self.assertRaisesRegex(ValueError, "name 1 to 64"):
+        with self.assertRaisesRegex(ValueError, "pass 1 to 64"):
             highwater.Client([])
         for node in ("ftp://127.0.0.1:1", "http://", "http://me@h:1", "http://h:1/v1", "h:x"):
             with self.subTest(node=node), self.assertRaises(ValueError):
