@@ -17,7 +17,7 @@ const PAGE: &str = include_str!("../../../docs/clients.md");
 fn section(heading: &str) -> &'static str {
     let mut sections = PAGE.split("\n## ");
     let found = sections.find(|section| section.lines().next() == Some(heading));
-    found.expect("the page has this section")
+    found.expect("the page should have this section")
 }
 
 /// Returns the file name and source of each program in a section. A program is a code block that
@@ -84,7 +84,7 @@ async fn python_examples_print_documented_output() {
         &url_replacements(&urls),
     );
 
-    assert_eq!(run, 4, "the section has its commands");
+    assert_eq!(run, 4, "number of commands in the Python section");
 }
 
 /// Starts an agent and returns it with its listen address.
@@ -94,7 +94,7 @@ async fn start_agent(directory: &Path, urls: &str, listens: [&str; 2]) -> (Child
     let mut address = String::new();
     let mut out = BufReader::new(child.stdout.take().unwrap());
     let read = timeout(WAIT_TIMEOUT, out.read_line(&mut address)).await;
-    read.expect("it tells where it listens").unwrap();
+    read.expect("the agent should print its address").unwrap();
     (child, address.trim().to_owned())
 }
 
@@ -113,11 +113,11 @@ async fn curl_shell_and_node_examples_print_documented_output() {
     for (heading, commands) in [
         ("curl", 4),
         ("Shell", 1),
-        ("Node", 4),
+        ("Node", 3),
         ("Without an agent", 1),
     ] {
         let run = run_section(section(heading), path, &urls, &replacements);
 
-        assert_eq!(run, commands, "{heading} has its commands");
+        assert_eq!(run, commands, "number of commands in the {heading} section");
     }
 }
