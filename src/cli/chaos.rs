@@ -18,20 +18,18 @@ use super::output::{Output, Table};
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater chaos                  a minute, all faults that can be made here
-  highwater chaos --seed 7         the same schedule each time
+  highwater chaos                  Inject all supported faults for a minute
+  highwater chaos --seed 7         Use a repeatable fault schedule
   highwater chaos --duration 20s --faults kill-all,isolate,stop,backup
   highwater chaos --nodes 5 --duration 10m --faults all
   highwater chaos --target http://127.0.0.1:7101,http://127.0.0.1:7102
   highwater chaos --json --history run.ndjson
-                                   ends with one object on standard output
 
-Each kind of fault that was chosen has to happen, or the run has failed. All of
-them take about a minute on two cores: a shorter run takes as long as one round
-of each needs.
+A run continues past --duration until every selected fault has taken effect.
+With all faults, that takes up to about a minute on two cores.
 
-Exit codes: 0 all promises held, 10 one did not, 1 the run was not finished, or
-a fault that was chosen did not happen, 2 usage";
+Exit codes: 0 all guarantees held, 10 a guarantee was violated, 1 the run did
+not finish or a selected fault never took effect, 2 usage error";
 
 /// A shorter run would consist only of startup and shutdown.
 const DURATION_MIN: Duration = Duration::from_secs(1);
@@ -39,25 +37,26 @@ const DURATION_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// What chooses the schedule: the same one gives the same; by chance where it is not given
+    /// Seed for the fault schedule [default: random]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// How long faults happen, 1s or more; longer where one round of each kind takes longer
+    /// Minimum time to inject faults, at least 1s
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_run_duration)]
     duration: Duration,
-    /// How many nodes: 3 or 5
+    /// Number of nodes, 3 or 5
     #[arg(long, value_name = "N", default_value = "3", value_parser = parse_size)]
     nodes: ClusterSize,
-    /// Kinds of faults, or all: those that this machine cannot make fail the run. Without it, all that it can make
+    /// Faults to inject. The run fails if this machine does not support one of them [default: all
+    /// supported faults]
     #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = faults())]
     faults: Vec<FaultSelector>,
-    /// Keep the history of all leases there, for `highwater verify`
+    /// Write the request history to this file, for `highwater verify`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Make this directory, and leave data, logs and history in it
+    /// Create this directory and keep the data, logs and history in it
     #[arg(long, value_name = "DIR")]
     directory: Option<PathBuf>,
-    /// Instead of a cluster of its own, have workers lease at these nodes, which you break by your own means
+    /// Test these existing nodes instead of starting a cluster. You inject the faults yourself
     #[arg(
         long,
         value_name = "URL,…",
@@ -65,12 +64,12 @@ pub(super) struct Args {
         conflicts_with_all = ["seed", "nodes", "faults", "plant"]
     )]
     target: Vec<String>,
-    /// The sequence to lease from at the target; one of its own, retired at the end, where none is named
+    /// Sequence to lease from with --target [default: a new one, retired at the end]
     #[arg(long, value_name = "NAME", requires = "target")]
     sequence: Option<SequenceName>,
     #[command(flatten)]
     trust: ClientSecurityArgs,
-    /// Break the harness, to see that it can fail: idle carries out no fault, duplicate records a grant twice
+    /// Inject a bug into the harness: idle skips every fault, duplicate records a grant twice
     #[arg(long, hide = true, value_parser = parse_injection)]
     plant: Option<ChaosInjection>,
 }
@@ -193,46 +192,57 @@ fn repeat(schedule: &Schedule, size: ClusterSize, chosen: &[FaultSelector]) -> S
 fn text(result: &RunResult<ChaosSummary>) -> String {
     let summary = &result.summary;
     let verdict = summary.verdict;
-    let mut faults = Table::new().row(["FAULT", "HAPPENED", "TRIED", "WHAT"]);
+    let mut faults = Table::new().row(["FAULT", "EFFECTIVE", "ATTEMPTS", "ACTION"]);
     for covered in &summary.faults {
         let (happened, tried) = (covered.happened.to_string(), covered.tried.to_string());
         faults = faults.row([covered.kind.name(), &happened, &tried, covered.kind.what()]);
     }
+    let unexplained = result
+        .report
+        .as_ref()
+        .map_or(0, |report| report.gaps_unexplained);
     let (tally, mut table) = (&summary.tally, Table::new());
     for (what, count) in [
         ("grants", summary.grants),
-        ("unknown", summary.unknown),
-        ("gaps", summary.gaps),
-        ("granted twice (I1)", summary.overlaps),
+        ("unknown outcome", summary.unknown),
+        ("gaps (expected in a cached sequence)", summary.gaps),
+        ("unexplained gaps", unexplained),
+        ("duplicates (I1)", summary.overlaps),
         ("out of order (I2)", summary.order_violations),
         ("processes killed", tally.kills),
-        ("processes ended by their disk", tally.disk_ends),
-        ("times that links failed", tally.links),
+        ("exits after a disk fault", tally.disk_ends),
+        ("network faults", tally.links),
         ("bits flipped", tally.flips),
-        ("directories refused", tally.refused),
-        ("harmed directories that had lost nothing", tally.healed),
-        ("nodes that joined", tally.joined),
-        ("nodes that left", tally.left),
+        ("data directories rejected", tally.refused),
+        ("damaged directories recovered", tally.healed),
+        ("nodes joined", tally.joined),
+        ("nodes removed", tally.left),
     ] {
         table = table.row([what, &count.to_string()]);
     }
-    let mut text = format!("{faults}\n{table}\n");
+    let mut text = if summary.faults.is_empty() {
+        format!("{table}\n")
+    } else {
+        format!("{faults}\n{table}\n")
+    };
     for SkippedKind { kind, why } in &summary.left_out {
-        text.push_str(&format!("left out: {kind}, because {why}\n"));
+        text.push_str(&format!("skipped {kind}: {why}\n"));
     }
     for finding in &summary.findings {
-        text.push_str(&format!("found: {finding}\n"));
+        text.push_str(&format!("violation: {finding}\n"));
     }
     if let Some(seconds) = summary.healing_seconds {
-        text.push_str(&format!("all was well {seconds} s after the last fault\n"));
+        text.push_str(&format!(
+            "recovery check finished {seconds} s after the last fault\n"
+        ));
     }
     let (seconds, repeat) = (summary.seconds, &summary.repeat);
-    format!("{text}again: {repeat}\n{verdict} after {seconds} s\n")
+    format!("{text}to repeat: {repeat}\n{verdict} after {seconds} s\n")
 }
 
 /// Returns the parser for `--faults`, with a description of each kind for the help.
 fn faults() -> impl TypedValueParser<Value = FaultSelector> {
-    let all = PossibleValue::new("all").help("all that there can be among so many nodes");
+    let all = PossibleValue::new("all").help("every fault that the cluster size allows");
     let kinds = Kind::ALL.iter();
     let kinds = kinds.map(|kind| PossibleValue::new(kind.name()).help(kind.what()));
     let values = PossibleValuesParser::new(std::iter::once(all).chain(kinds));
@@ -243,14 +253,14 @@ fn parse_injection(text: &str) -> Result<ChaosInjection, String> {
     match text {
         "idle" => Ok(ChaosInjection::Idle),
         "duplicate" => Ok(ChaosInjection::Duplicate),
-        _ => Err("use idle or duplicate".to_owned()),
+        _ => Err("expected idle or duplicate".to_owned()),
     }
 }
 
 fn parse_run_duration(text: &str) -> Result<Duration, String> {
     let duration = parse_duration(text).map_err(|error| error.to_string())?;
     if duration < DURATION_MIN {
-        return Err(format!("{text} is too short: use 1s or more"));
+        return Err(format!("{text} is too short: the minimum is 1s"));
     }
     Ok(duration)
 }

@@ -112,7 +112,7 @@ fn injected_duplicate_is_detected_and_history_is_kept() {
     let kept = ended
         .stderr
         .lines()
-        .find_map(|line| line.strip_prefix("data, logs and history are left in "))
+        .find_map(|line| line.strip_prefix("data, logs and history were kept in "))
         .unwrap();
     assert!(std::path::Path::new(kept).join("history.ndjson").exists());
     std::fs::remove_dir_all(kept).unwrap();

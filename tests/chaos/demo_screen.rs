@@ -15,9 +15,9 @@ fn demo(arguments: &str, environment: &[(&str, &str)]) -> Terminal {
 
 /// Returns the leader named at the top of the screen, if any.
 fn leader(sight: &Screen) -> Option<u64> {
-    let row = sight.row(" Node ")?;
-    let (node, rest) = row.strip_prefix(" Node ")?.split_once(' ')?;
-    rest.starts_with("leads").then(|| node.parse().unwrap())
+    let row = sight.row(" Leader: ")?;
+    let (node, _) = row.strip_prefix(" Leader: node ")?.split_once(',')?;
+    node.parse().ok()
 }
 
 /// Returns `Some` if the node's row contains `text`, whether or not the row is selected.
@@ -51,7 +51,7 @@ fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
 
     terminal.press("k");
     let first = terminal.wait_for("the kill", |sight| {
-        (1..=3).find(|node| row_contains(sight, *node, "killed by you: r").is_some())
+        (1..=3).find(|node| row_contains(sight, *node, "killed (press r)").is_some())
     });
     let second = terminal.wait_for("another leader", |sight| {
         leader(sight).filter(|node| *node != first)
@@ -60,23 +60,23 @@ fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
     let follower = 6 - first - second;
     terminal.press(&format!("{follower}s"));
     terminal.wait_for("the stop", |sight| {
-        row_contains(sight, follower, "stopped by you: r")
+        row_contains(sight, follower, "stopped (press r)")
     });
-    let nothing = " Nothing is granted: 1 of 3 nodes up, and a grant needs 2. Press r.";
-    terminal.wait_for("that nothing is granted", |sight| sight.row(nothing));
+    let lost = " Quorum lost: 1 of 3 nodes up, 2 needed. Press r to restart.";
+    terminal.wait_for("the lost quorum", |sight| sight.row(lost));
 
     terminal.press("r");
-    terminal.wait_for("the follower again", |sight| {
+    terminal.wait_for("the restarted follower", |sight| {
         row_contains(sight, follower, " up ")
     });
-    terminal.wait_for("a leader of two", leader);
+    terminal.wait_for("a leader with 2 nodes up", leader);
     // Selecting the node again deselects it, so `r` restarts every node that is down.
     terminal.press(&format!("{follower}r"));
-    terminal.wait_for("the first again", |sight| {
+    terminal.wait_for("the restarted former leader", |sight| {
         row_contains(sight, first, " up ")
     });
     terminal.wait_for("grants", |sight| {
-        sight.screen().find("all unique, in order")
+        sight.screen().find("all ids unique and in order")
     });
 
     terminal.press("q");
@@ -86,7 +86,16 @@ fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
     assert_terminal_restored(&sight);
     let summary = &sight.lines[sight.lines.find("holds\r\n").unwrap()..];
     assert!(summary.contains("leader kills        "), "{summary}");
-    assert!(summary.contains("granted twice (I1)  0\r\n"), "{summary}");
+    for text in [
+        "duplicates (I1)          0\r\n",
+        "gaps in demo-cached  ",
+        "gaps in demo (uncached)  ",
+        "unexplained gaps         0\r\n",
+        "Passed: no id was granted twice",
+        "Gaps are ids that were skipped",
+    ] {
+        assert!(summary.contains(text), "{summary}");
+    }
 }
 
 #[test]

@@ -46,6 +46,9 @@ pub struct Summary {
     pub order_violations: u64,
     /// Number of gaps between grants, explained or not.
     pub gaps: u64,
+    /// Number of those gaps that are in the uncached sequence.
+    #[serde(skip)]
+    pub uncached_gaps: u64,
     /// Total time, from starting the first process to the verdict.
     pub seconds: f64,
 }

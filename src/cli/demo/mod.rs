@@ -3,6 +3,7 @@
 
 mod draw;
 mod keys;
+mod summary;
 
 use std::io;
 use std::path::PathBuf;
@@ -10,15 +11,13 @@ use std::thread;
 use std::time::Duration;
 
 use highwater_harness::demo_view::{Remote, remote};
-use highwater_harness::{
-    ClusterSize, DemoInjection, DemoPlan, RunResult, RunVerdict, Summary, run_demo,
-};
+use highwater_harness::{ClusterSize, DemoInjection, DemoPlan, RunResult, RunVerdict, run_demo};
 use highwater_history::Report;
 use serde::Serialize;
 
 use super::args::parse_duration;
 use super::error::{CliError, Exit};
-use super::output::{Format, Output, Table};
+use super::output::{Format, Output};
 use super::screen::Screen;
 use super::verify;
 use draw::draw;
@@ -28,15 +27,17 @@ const EXAMPLES: &str = "\
 Examples:
   highwater demo
   highwater demo --nodes 5 --duration 1m
-  highwater demo --plain             in lines, as without a terminal
-  highwater demo --json              ends with one object on standard output
+  highwater demo --plain             Print progress line by line
+  highwater demo --json              Print the summary as one JSON object
   highwater demo --history run.ndjson && highwater verify run.ndjson
-  highwater demo --plant-duplicate   the checker must find it: exit code 10
+  highwater demo --plant-duplicate   Watch the checker detect a duplicate
 
-On a terminal: k kills the leader, s stops it, 1-5 choose a node for k, s and r
-(restart), p pauses the demo's own kills, q ends with the verdict, ? helps.
+Keys: k kills the leader, s stops it gracefully, r restarts nodes, 1-5 select
+a node, p pauses the automatic kills, q quits with a verdict, ? shows help.
+A key press keeps the demo running for at least 20 more seconds.
 
-Exit codes: 0 all guarantees held, 10 one did not, 1 the run was not finished";
+Exit codes: 0 all guarantees held, 10 a guarantee was violated, 1 the run did
+not finish";
 
 /// Progress is printed every second to a terminal, and less often to a log.
 const PROGRESS_INTERVAL_TERMINAL: Duration = Duration::from_secs(1);
@@ -47,19 +48,19 @@ const DURATION_MIN: Duration = Duration::from_secs(2);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// How long workers lease while leaders are killed, 2s or more; on a screen, each key gives 20s more
+    /// Time to run the workload, at least 2s
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_run_duration)]
     duration: Duration,
-    /// How many nodes: 3, of which the leader is killed, or 5, of which the leader and one more
+    /// Number of nodes, 3 or 5. With 5, a follower is killed along with the leader
     #[arg(long, value_name = "N", default_value = "3", value_parser = parse_size)]
     nodes: ClusterSize,
-    /// Keep the history of all leases there, for `highwater verify`
+    /// Write the request history to this file, for `highwater verify`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Record one grant twice, to see the checker find it
+    /// Record one grant twice to show that the checker detects it
     #[arg(long)]
     plant_duplicate: bool,
-    /// Tell how it goes in lines, also on a terminal
+    /// Print progress line by line, the default without a terminal
     #[arg(long)]
     plain: bool,
 }
@@ -101,7 +102,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         }),
         None => runtime.block_on(run_demo(&plan, console, Some((&log, interval)))),
     };
-    let (verdict, text) = (result.summary.verdict, text(&result));
+    let (verdict, text) = (result.summary.verdict, summary::text(&result));
     report_result(result, (verdict, text), output)
 }
 
@@ -136,7 +137,7 @@ pub(super) fn report_result<S: Serialize>(
 ) -> Result<Exit, CliError> {
     if let Some(kept) = &result.kept_directory {
         let kept = kept.display();
-        output.note(format_args!("data, logs and history are left in {kept}"));
+        output.note(format_args!("data, logs and history were kept in {kept}"));
     }
     print_violations(result.report.as_ref(), output);
     output.data(text, &result.summary)?;
@@ -156,25 +157,11 @@ fn print_violations(report: Option<&Report>, output: &Output) {
     }
 }
 
-fn text(result: &RunResult<Summary>) -> String {
-    let summary = &result.summary;
-    let verdict = summary.verdict;
-    let table = Table::new()
-        .row(["grants", &summary.grants.to_string()])
-        .row(["unknown", &summary.unknown.to_string()])
-        .row(["leader kills", &summary.leader_kills.to_string()])
-        .row(["granted twice (I1)", &summary.overlaps.to_string()])
-        .row(["out of order (I2)", &summary.order_violations.to_string()])
-        .row(["gaps", &summary.gaps.to_string()])
-        .row(["seconds", &summary.seconds.to_string()]);
-    format!("{verdict}\n{table}")
-}
-
 pub(super) fn parse_size(text: &str) -> Result<ClusterSize, String> {
     match text {
         "3" => Ok(ClusterSize::Three),
         "5" => Ok(ClusterSize::Five),
-        _ => Err("use 3 or 5".to_owned()),
+        _ => Err("the number of nodes must be 3 or 5".to_owned()),
     }
 }
 
@@ -182,7 +169,7 @@ fn parse_run_duration(text: &str) -> Result<Duration, String> {
     let duration = parse_duration(text).map_err(|error| error.to_string())?;
     if duration < DURATION_MIN {
         return Err(format!(
-            "{text} is too short to kill a leader: use 2s or more"
+            "{text} is too short to kill a leader: the minimum is 2s"
         ));
     }
     Ok(duration)

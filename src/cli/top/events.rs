@@ -12,8 +12,10 @@ use tokio::time::sleep;
 use tokio_util::codec::{Decoder, LinesCodec};
 
 use super::Dashboard;
+use super::summary::NAME_CHARS_MAX;
+use crate::cli::screen::fit;
 
-/// Number of events that fit on a 24-line screen.
+/// Maximum number of events shown.
 const EVENTS_MAX: usize = 4;
 /// Maximum length of a line. Many times the longest event.
 const LINE_BYTES_MAX: usize = 4096;
@@ -61,7 +63,15 @@ pub(super) fn format_event(line: &str) -> Option<String> {
     let second = at.split(['.', 'Z']).next()?.replace('T', " ");
     let facts = facts.iter().filter(|(_, value)| !value.is_null());
     let facts: String = facts
-        .map(|(name, value)| format!("  {name}={value}"))
+        .map(|(name, value)| match value {
+            Value::String(text) => format!("  {name}={}", fit::name(text, NAME_CHARS_MAX)),
+            _ => format!("  {name}={value}"),
+        })
         .collect();
-    Some(format!("{second}  {}{facts}", event.replace('_', " ")))
+    let event = match event.as_str() {
+        "leader" => "leader elected".to_owned(),
+        "member" => "membership changed".to_owned(),
+        other => other.replace('_', " "),
+    };
+    Some(format!("{second}  {event}{facts}"))
 }

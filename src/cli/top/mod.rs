@@ -3,6 +3,7 @@
 
 mod draw;
 mod events;
+mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -11,7 +12,8 @@ use std::io;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use highwater_client::{Client, ClientError, Consistency, ListQuery};
+use futures::future::join_all;
+use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuery};
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{ClusterBody, SequenceBody};
 use highwater_harness::interrupted;
@@ -30,10 +32,12 @@ const EXAMPLES: &str = "\
 Examples:
   highwater top
   highwater top --url http://127.0.0.1:7102
-  highwater top --interval 10s --json >> cluster.ndjson    an object a look
+  highwater top --prefix orders
+  highwater top --interval 10s --json >> cluster.ndjson
   highwater top --json | head -n 1
 
-q or Ctrl-C ends it. Nodes show the same in a browser, at their address.";
+Press q or Ctrl-C to quit. With --json, prints one JSON object per refresh.
+Each node also serves a status page at its API address.";
 
 /// The largest page size that nodes accept.
 const PAGE: NonZeroU32 = NonZeroU32::new(1_000).unwrap();
@@ -46,14 +50,16 @@ const SHOWN_MAX: usize = 100;
 const LOADS_MAX: usize = 300;
 /// Minimum refresh interval. Each refresh queries all members.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Time after which a member that does not respond to a probe is shown as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// From one look to the next, 100ms or more
+    /// Time between refreshes, at least 100ms
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_interval)]
     interval: Duration,
-    /// Only the sequences whose names begin so
+    /// Show only sequences whose names start with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<SequenceName>,
     #[command(flatten)]
@@ -63,7 +69,7 @@ pub(super) struct Args {
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let interval = parse_duration(text).map_err(|error| error.to_string())?;
     if interval < INTERVAL_MIN {
-        return Err(format!("{text} is too often: use 100ms or more"));
+        return Err(format!("{text} is too short: the minimum is 100ms"));
     }
     Ok(interval)
 }
@@ -119,6 +125,43 @@ impl Poller {
             sequences: sort_by_exhaustion(known),
         })
     }
+}
+
+/// Probes each member directly. Only a leader reports which members are reachable, so without this
+/// an election and a lost quorum would look the same.
+async fn probe_members(cluster: &mut ClusterBody, client: &Client, builder: &ClientBuilder) {
+    let is_https = client
+        .nodes()
+        .first()
+        .is_some_and(|url| url.to_string().starts_with("https:"));
+    let scheme = if is_https { "https" } else { "http" };
+    let responder = cluster.node;
+    let mut probes = Vec::new();
+    for member in &mut cluster.members {
+        let builder = builder
+            .clone()
+            .nodes([format!("{scheme}://{}", member.api)]);
+        probes.push(async move {
+            member.reachable = Some(member.id == responder || responds(builder).await);
+        });
+    }
+    join_all(probes).await;
+}
+
+/// Returns whether the builder's node responds to a request that needs no leader.
+async fn responds(builder: ClientBuilder) -> bool {
+    let Ok(client) = builder.deadline(PROBE_TIMEOUT).build() else {
+        return false;
+    };
+    let query = ListQuery {
+        limit: Some(NonZeroU32::MIN),
+        ..ListQuery::default()
+    };
+    let response = client
+        .reads(Consistency::Local)
+        .list_sequences(&query)
+        .await;
+    matches!(response, Ok(_) | Err(ClientError::Refused { .. }))
 }
 
 /// Sorts the active sequences by time to exhaustion, then by usage, and keeps the first
@@ -178,14 +221,17 @@ impl Args {
         let interrupted = interrupted();
         drop(entered);
         let screen = Screen::enter().ok_or_else(|| {
-            CliError::usage("there is no terminal to show it on: --json prints an object a look")
+            CliError::usage(
+                "top requires a terminal; use --json to print one JSON object per refresh",
+            )
         })?;
         let (updates, dashboard) = channel(Dashboard::default());
         let (client, interval) = (poller.client.clone(), self.interval);
+        let builder = self.connect.builder();
         runtime.spawn(async move {
             tokio::select! {
                 () = interrupted => {}
-                () = poll_loop(poller, interval, &updates) => {}
+                () = poll_loop(poller, &builder, interval, &updates) => {}
                 () = events::follow(&client, interval, &updates) => {}
             }
         });
@@ -229,14 +275,30 @@ impl Dashboard {
     }
 }
 
-async fn poll_loop(mut poller: Poller, interval: Duration, updates: &Sender<Dashboard>) {
+async fn poll_loop(
+    mut poller: Poller,
+    builder: &ClientBuilder,
+    interval: Duration,
+    updates: &Sender<Dashboard>,
+) {
+    let mut has_members = false;
     loop {
         let next = Instant::now() + interval;
-        let sample = poller.sample().await;
+        let mut sample = poller.sample().await;
+        if let Ok(Sample { cluster, .. }) = &mut sample
+            && cluster.leader.is_none()
+        {
+            probe_members(cluster, &poller.client, builder).await;
+        }
+        let succeeded = sample.is_ok();
         updates.send_modify(|dashboard| match sample {
             Ok(sample) => dashboard.add(sample),
             Err(error) => dashboard.last_error = Some(error.to_string()),
         });
+        if succeeded && !has_members {
+            // Learn the other members' addresses, so that the display outlives the node in `--url`.
+            has_members = poller.client.learn_members().await.is_ok();
+        }
         sleep_until(next).await;
     }
 }

@@ -3,7 +3,7 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
 use super::*;
-use crate::cli::screen::Colours;
+use crate::cli::screen::{Colours, fit};
 
 fn member(id: u64, role: MemberRole) -> MemberBody {
     MemberBody {
@@ -64,11 +64,15 @@ fn sample() -> Sample {
 
 /// Renders the dashboard at 80x24 and returns its text.
 fn shown(dashboard: &Dashboard) -> String {
-    let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
+    render(dashboard, 80)
+}
+
+fn render(dashboard: &Dashboard, width: u16) -> String {
+    let mut terminal = Terminal::new(TestBackend::new(width, 24)).unwrap();
     let draw = |frame: &mut ratatui::Frame<'_>| draw::draw(frame, dashboard, Colours::Disabled);
     terminal.draw(draw).unwrap();
     let buffer = terminal.backend().buffer();
-    let rows = buffer.content().chunks(80);
+    let rows = buffer.content().chunks(width.into());
     let rows = rows.map(|row| row.iter().map(|cell| cell.symbol()).collect::<String>());
     rows.map(|row| format!("{}\n", row.trim_end())).collect()
 }
@@ -85,15 +89,15 @@ fn renders_summary_members_and_sequences() {
     assert_eq!(
         lines[..5],
         [
-            "highwater top cluster 8c1f7e2a, seen by node 1",
-            "Node 2 leads, term 7.",
-            "One node may be lost now: 3 of 3 voters answer.",
-            "orders ends first, in 5 days: 90.00 % used.",
-            "The disks are well. The slowest sync takes 1.5 ms, at node 3.",
+            "highwater top cluster 8c1f7e2a, via node 1",
+            "Leader: node 2, term 7.",
+            "Voters reachable: 3 of 3. The cluster can tolerate 1 failure.",
+            "Next exhaustion: orders in 5 days (90.00% used).",
+            "Disks are healthy. Slowest fsync: 1.5 ms (node 3).",
         ]
     );
     assert_eq!(lines[8], "2 leader 0 ok 1.0 ms 1100 - 127.0.0.1:7102");
-    assert_eq!(lines[12], "orders 5 days 90.00 % - 100", "{shown}");
+    assert_eq!(lines[12], "orders 900 100 90.00% - 5 days", "{shown}");
 }
 
 /// Collapses the padding between columns.
@@ -110,19 +114,82 @@ fn problems_are_described_in_text() {
     cluster.members[0].disk = Some(MemberDisk::Stuck);
     let dashboard = Dashboard {
         sample: Some(sample),
-        last_error: Some("no node serves this".to_owned()),
         ..Dashboard::default()
     };
 
     let shown = shown(&dashboard);
 
     for text in [
-        "what follows is old: no node serves this",
-        "No node may be lost now: 2 of 3 voters answer.",
-        "Look at the disk of node 1.",
-        "3    no answer",
+        "Voters reachable: 2 of 3. One more failure loses the quorum.",
+        "Disk stalled on node 1.",
+        "3     unreachable",
     ] {
         assert!(shown.contains(text), "{shown}");
+    }
+}
+
+#[test]
+fn lost_quorum_is_reported_with_or_without_a_leader() {
+    for leader in [Some(2), None] {
+        let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+        sample.cluster.leader = leader;
+        for at in [0, 2] {
+            sample.cluster.members[at].reachable = Some(false);
+        }
+        dashboard.add(sample);
+
+        let shown = shown(&dashboard);
+
+        assert!(shown.contains(" Quorum lost: "), "{shown}");
+        assert!(shown.contains("1 of 3. A quorum needs 2."), "{shown}");
+    }
+}
+
+#[test]
+fn failed_refresh_does_not_show_old_health() {
+    let dashboard = Dashboard {
+        sample: Some(sample()),
+        last_error: Some("connection refused".to_owned()),
+        ..Dashboard::default()
+    };
+
+    let shown = shown(&dashboard);
+
+    assert!(shown.contains("stale.\n connection refused\n"), "{shown}");
+    for old in ["healthy", "follower", "Leader", "reachable"] {
+        assert!(!shown.contains(old), "{shown}");
+    }
+}
+
+#[test]
+fn numbers_are_never_cut_at_any_width() {
+    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    sample.cluster.term = 123_456_789;
+    sample.cluster.members[0].id = 4_000_000_001;
+    sample.cluster.members[0].lag = Some(987_654_321);
+    sample.cluster.members[0].p99_ms = Some(54_321.5);
+    sample.cluster.members[1].grants_per_second = Some(1_234_567_890);
+    sample.sequences[0] = SequenceBody {
+        high: Some(Number::from(9_223_372_036_854_775_811)),
+        remaining: Number::from(9_223_372_036_854_775_804),
+        ids_per_second: Some(76_543_210_987.5),
+        exhausted_in_seconds: Some(u64::MAX),
+        ..sequence(&"n".repeat(128), 0.5)
+    };
+    dashboard.add(sample);
+    dashboard
+        .events
+        .push_front("burn rate  ids_per_second=76543210987".to_owned());
+
+    fit::assert_numbers_are_whole(|width| render(&dashboard, width));
+
+    for width in [80, 130] {
+        let shown = render(&dashboard, width);
+        let row = shown.lines().find(|line| line.starts_with(" nnn")).unwrap();
+        assert!(
+            row.contains("n…  ") && row.contains(" 9223372036854775804 "),
+            "{shown}"
+        );
     }
 }
 
@@ -134,7 +201,7 @@ fn slow_disk_is_flagged() {
 
     let lines: Vec<String> = shown(&dashboard).lines().map(collapse_spaces).collect();
 
-    assert_eq!(lines[4], "The disk of node 2 is slow: a sync takes 100 ms.");
+    assert_eq!(lines[4], "Disk slow on node 2: fsync takes 100 ms.");
     assert!(lines[8].starts_with("2 leader 0 slow "), "{}", lines[8]);
 }
 

@@ -22,22 +22,22 @@ async fn shows_live_changes_and_restores_terminal_on_quit() {
         &[],
     );
 
-    let leader = terminal.wait_for("who leads", |sight| {
-        let row = sight.row(" Node ")?;
-        let (node, _) = row.strip_prefix(" Node ")?.split_once(" leads, ")?;
+    let leader = terminal.wait_for("the leader", |sight| {
+        let row = sight.row(" Leader: ")?;
+        let (node, _) = row.strip_prefix(" Leader: node ")?.split_once(", ")?;
         node.parse().ok()
     });
-    terminal.wait_for("what may be lost", |sight| {
-        sight.row(" One node may be lost now: 3 of 3 voters answer.")
+    terminal.wait_for("the fault tolerance", |sight| {
+        sight.row(" Voters reachable: 3 of 3. The cluster can tolerate 1 failure.")
     });
     cluster.kill(&[leader]).await.unwrap();
-    terminal.wait_for("that there is one less", |sight| {
-        sight.row(" No node may be lost now: 2 of 3 voters answer.")
+    terminal.wait_for("the failed node", |sight| {
+        sight.row(" Voters reachable: 2 of 3. One more failure loses the quorum.")
     });
-    terminal.wait_for("the event, from a node that is left", |sight| {
+    terminal.wait_for("the election event", |sight| {
         let screen = sight.screen();
         let mut others = (1..=3).filter(|node| *node != leader);
-        others.find(|node| screen.contains(&format!("  leader  leader={node}  term=")))
+        others.find(|node| screen.contains(&format!("  leader elected  leader={node}  term=")))
     });
     terminal.press("q");
     let (status, sight) = terminal.ended();
@@ -48,6 +48,42 @@ async fn shows_live_changes_and_restores_terminal_on_quit() {
     assert_eq!(settings.len(), 2, "{}", sight.lines);
     assert_eq!(settings[0], settings[1]);
     assert!(!sight.is_full_screen && !sight.is_cursor_hidden);
+}
+
+#[tokio::test]
+async fn shows_whole_numbers_and_lost_quorum() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let create = format!(
+        "{PROGRAM} sequence create wide --start 4 --column bigint --url {}",
+        cluster.urls().join(",")
+    );
+    let top = format!("{PROGRAM} top --interval 200ms --url {}", cluster.urls()[0]);
+    let mut terminal = Terminal::run(&format!("{create} && {top}"), &[]);
+
+    terminal.wait_for("the whole number of remaining ids", |sight| {
+        sight.row(" wide ")?.find(" 9223372036854775804 ")
+    });
+    let leader: u64 = terminal.wait_for("the leader", |sight| {
+        let row = sight.row(" Leader: ")?;
+        row.strip_prefix(" Leader: node ")?
+            .split_once(", ")?
+            .0
+            .parse()
+            .ok()
+    });
+    // Leave one follower, which cannot report on the other members.
+    let victims = [leader, if leader == 2 { 3 } else { 2 }];
+    cluster.kill(&victims).await.unwrap();
+
+    terminal.wait_for("the lost quorum", |sight| {
+        sight.row(" Quorum lost: ")?;
+        sight.row(" Voters reachable: 1 of 3. A quorum needs 2.")?;
+        let is_unreachable = |node| sight.row(&format!(" {node}     unreachable")).is_some();
+        victims.into_iter().all(is_unreachable).then_some(())
+    });
+    terminal.press("q");
+    assert_eq!(terminal.ended().0.code(), Some(0));
 }
 
 #[tokio::test]
@@ -65,14 +101,14 @@ async fn json_prints_one_object_per_refresh_until_pipe_closes() {
     let listed = format!("{PROGRAM} sequence list --url {} >&2", cluster.urls()[0]);
     let script = format!("{listed}; {top} | head -n 2; exit ${{PIPESTATUS[0]}}");
 
-    let said = Command::new("bash").args(["-c", &script]).output().unwrap();
+    let output = Command::new("bash").args(["-c", &script]).output().unwrap();
 
-    assert_eq!(said.status.code(), Some(0), "{said:?}");
-    let text = String::from_utf8(said.stdout).unwrap();
-    let looks = text.lines().map(serde_json::from_str);
-    let looks: Vec<Value> = looks.map(Result::unwrap).collect();
-    assert_eq!(looks.len(), 2);
-    assert_eq!(looks[1]["cluster"]["tolerates_loss_of"], 1);
-    assert_eq!(looks[1]["sequences"].as_array().unwrap().len(), 1);
-    assert_eq!(looks[1]["sequences"][0]["sequence"], "photos");
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let samples = text.lines().map(serde_json::from_str);
+    let samples: Vec<Value> = samples.map(Result::unwrap).collect();
+    assert_eq!(samples.len(), 2);
+    assert_eq!(samples[1]["cluster"]["tolerates_loss_of"], 1);
+    assert_eq!(samples[1]["sequences"].as_array().unwrap().len(), 1);
+    assert_eq!(samples[1]["sequences"][0]["sequence"], "photos");
 }

@@ -101,14 +101,16 @@ pub async fn run_demo(
         (Some(Verdict::Holds), Some(_)) | (None, _) => RunVerdict::HarnessFailure,
     };
     let count = |of: fn(&Report) -> u64| report.as_ref().map_or(0, of);
+    let view = reporter.view().clone();
     let summary = Summary {
         verdict,
         grants: count(|report| report.grants),
         unknown: count(|report| report.unknown),
-        leader_kills: reporter.view().leader_kills,
+        leader_kills: view.leader_kills,
         overlaps: count(|report| report.overlaps),
         order_violations: count(|report| report.order_violations),
         gaps: count(|report| report.gaps),
+        uncached_gaps: view.uncached_gaps,
         seconds: (started.elapsed().as_secs_f64() * 10.0).round() / 10.0,
     };
     RunResult {
@@ -135,8 +137,9 @@ async fn record(
     };
     let run = Run::new(setup, reporter, (recorder.progress(), lines));
     let stats = Arc::clone(&run.stats);
+    let observer = Arc::clone(&stats);
     let mut recording = JoinSet::new();
-    recording.spawn(recorder.run_with_observer(move |line| lock_stats(&stats).observe(line)));
+    recording.spawn(recorder.run_with_observer(move |line| lock_stats(&observer).observe(line)));
     let result = tokio::select! {
         result = run.execute(controls) => result,
         () = aborted => Err(HarnessError::Interrupted),
@@ -150,6 +153,7 @@ async fn record(
     if let Err(error) = recorded {
         return (None, Some(error));
     }
+    reporter.update_view(|view| view.uncached_gaps = lock_stats(&stats).uncached_gaps());
     let (gap_rule, failure) = match result {
         Ok(()) => (GapRule::MustBeExplained, None),
         // In-flight leases were not recorded, so they would show up as unexplained gaps.

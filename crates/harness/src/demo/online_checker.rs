@@ -48,6 +48,12 @@ impl Default for OnlineChecker {
 }
 
 impl OnlineChecker {
+    /// Returns the number of gaps below the highest grant, for a sequence that begins at `start`.
+    pub(super) fn gaps(&self, start: u64) -> u64 {
+        let above_gap = self.granted.ranges().filter(|range| start < *range.start());
+        above_gap.count() as u64
+    }
+
     /// Checks one history line. Returns `true` if it holds a new grant and not a replay.
     pub(super) fn observe(&mut self, line: &Line) -> bool {
         let Operation::Lease { key, outcome, .. } = &line.operation else {
@@ -137,6 +143,20 @@ mod tests {
         for shared in [(1, 1), (4, 5), (9, 10), (8, 9), (11, 11), (1, 20), (12, 13)] {
             assert_eq!(with(shared), (1, 0), "{shared:?}");
         }
+    }
+
+    #[test]
+    fn counts_gaps_from_start_value() {
+        let mut checker = OnlineChecker::default();
+        let mut gaps_after = |first, last| {
+            checker.observe(&line("w1", None, (1, 9), range(first, last)));
+            checker.gaps(1)
+        };
+
+        assert_eq!(
+            [gaps_after(3, 4), gaps_after(8, 8), gaps_after(1, 2)],
+            [1, 2, 1]
+        );
     }
 
     #[test]

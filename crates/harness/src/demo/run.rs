@@ -28,8 +28,9 @@ use crate::recorder::Progress;
 use crate::worker::Worker;
 
 /// Sequence names and cache sizes. Half of the workers lease from each sequence.
-const SEQUENCES: [(&str, u64); 2] = [("demo", 0), ("demo-cached", 100)];
-const SEQUENCE_START: u64 = 1;
+const SEQUENCES: [(&str, u64); 2] = [(UNCACHED, 0), ("demo-cached", 100)];
+pub(super) const UNCACHED: &str = "demo";
+pub(super) const SEQUENCE_START: u64 = 1;
 const WORKERS: usize = 8;
 /// How often the screen's view is refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);

@@ -9,6 +9,7 @@ use highwater_common::sequence::SequenceName;
 use highwater_history::{LeaseOutcome, Line};
 
 use super::online_checker::OnlineChecker;
+use super::run::{SEQUENCE_START, UNCACHED};
 use super::view::{LastGrant, Latency, StatsView, WorkerView};
 
 /// Width of one time slice. About as long as an election, so that an election is visible in the
@@ -95,6 +96,13 @@ impl Stats {
             slice.grants += u64::from(is_new);
             slice.latencies.saturating_record(micros(latency));
         }
+    }
+
+    /// Returns the number of gaps so far in the uncached sequence.
+    pub(super) fn uncached_gaps(&self) -> u64 {
+        let mut checkers = self.checkers.iter();
+        let uncached = checkers.find(|(name, _)| name.as_str() == UNCACHED);
+        uncached.map_or(0, |(_, checker)| checker.gaps(SEQUENCE_START))
     }
 
     /// Returns a snapshot of the statistics at `now_ns` on the history clock.

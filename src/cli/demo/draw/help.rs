@@ -3,7 +3,10 @@
 use highwater_harness::demo_view::DemoView;
 use ratatui::Frame;
 use ratatui::layout::Rect;
-use ratatui::widgets::{Block, Clear, Paragraph, Wrap};
+use ratatui::text::Line;
+use ratatui::widgets::{Block, Clear};
+
+use crate::cli::screen::fit;
 
 const WIDTH: u16 = 78;
 
@@ -20,9 +23,18 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &DemoView) {
         width,
         height,
     };
-    let block = Block::bordered().title_top(" help: any key goes back ");
-    frame.render_widget(Clear, popup);
-    let help = Paragraph::new(text).wrap(Wrap { trim: false });
+    let block = Block::bordered().title_top(" help: press Esc to close ");
+    // Clear whole rows, so that no part of a number remains visible beside the popup.
+    frame.render_widget(
+        Clear,
+        Rect {
+            x: area.x,
+            width: area.width,
+            ..popup
+        },
+    );
+    let lines = text.lines().map(|line| Line::raw(line.to_owned()));
+    let help = fit::paragraph(lines, width.saturating_sub(2));
     frame.render_widget(help.block(block), popup);
 }
 
@@ -31,23 +43,23 @@ fn text(view: &DemoView) -> String {
     let running = view.nodes.iter().find(|node| node.state.is_running());
     let url = running.map_or("", |node| &node.url);
     format!(
-        "The nodes are real processes, and the workers lease from all of them over
-HTTP. Every few seconds the leader is killed (kill -9) and comes back. No
-value may be granted twice, and who asks later must get higher ones.
+        "Each node is a real process, and workers lease ids from all of them over
+HTTP. Every few seconds the demo kills the leader and restarts it. No id may
+be granted twice, and a later request must always get higher ids.
 
-k    kill the leader, or the chosen node: it stays down until you press r
-s    the same with SIGTERM: a leader hands over before it ends
-r    restart the chosen node; without one, all that are down
-1-{nodes}  choose a node; the same digit or Esc: none, which is the leader
-p    pause the demo's own kills, or let them go on
-q    end, with the checker's verdict, as Ctrl-C; again: at once, without
-Each key gives you 20 s more.
+k    Kill the selected node or the leader (SIGKILL) until you press r
+s    Stop it gracefully (SIGTERM); a leader transfers leadership first
+r    Restart the selected node, or all nodes that are down
+1-{nodes}  Select a node; press the same digit or Esc to deselect it
+p    Pause or resume the automatic kills
+q    Quit and print the verdict (also Ctrl-C); press again to abort
+A key press keeps the demo running for at least 20 more seconds.
 
-unknown  leases whose answers were lost: gaps at worst, never a value twice
-term     one more with every election
-applied  how much of the log a node's state holds; lag: what it lacks
+unknown  Requests that got no response: may leave a gap, never a duplicate
+term     Raft term, which increases with every election
+applied  Last log entry that the node applied; lag: entries it is behind
 
-From another terminal, at any node:
+Lease an id yourself from another terminal:
 curl -X POST {url}/v1/sequences/mine/leases"
     )
 }

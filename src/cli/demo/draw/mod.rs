@@ -15,17 +15,18 @@ use ratatui::Frame;
 use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier};
 use ratatui::text::{Line, Span};
-use ratatui::widgets::{Block, Borders, Paragraph, Sparkline};
+use ratatui::widgets::Sparkline;
 
 use super::keys::InputState;
 use crate::cli::screen::Colours;
+use crate::cli::screen::fit::{self, section};
 use layout::ScreenLayout;
 
-/// Width of the statistics to the left of the grant chart.
+/// Minimum width of the statistics to the left of the grant chart.
 const STATS_WIDTH: u16 = 46;
 /// Narrower terminals get shorter texts.
 const FULL_TEXT_WIDTH_MIN: u16 = 76;
-const ABORT_HINT: &str = "end at once, without a verdict";
+const ABORT_HINT: &str = "abort without a verdict";
 
 /// Draws the whole screen.
 pub(super) fn draw(frame: &mut Frame<'_>, view: &DemoView, input: InputState, colours: Colours) {
@@ -34,24 +35,24 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &DemoView, input: InputState, co
         title(view, colours),
         status(view, input, layout.header.width, colours),
     ];
-    frame.render_widget(Paragraph::new(header), layout.header);
-    let section = section(" nodes ").title_top(Line::from(kills(view)).right_aligned());
-    let rows = nodes::rows(view, input, colours);
-    frame.render_widget(Paragraph::new(rows).block(section), layout.nodes);
+    let width = frame.area().width;
+    frame.render_widget(fit::paragraph(header, width), layout.header);
+    let mut block = section("nodes", width);
+    let kills = Line::from(kills(view)).right_aligned();
+    if kills.width() + " nodes ".len() <= width.into() {
+        block = block.title_top(kills);
+    }
+    let rows = nodes::rows(view, input, width, colours);
+    frame.render_widget(fit::paragraph(rows, width).block(block), layout.nodes);
     draw_stats(frame, view, layout.stats, colours);
-    let block = self::section(" workers: the last range, and the node that gave it ");
-    let rows = workers::rows(&view.stats.workers, layout.workers.width, colours);
-    frame.render_widget(Paragraph::new(rows).block(block), layout.workers);
+    let block = section("workers: latest range and the node that returned it", width);
+    let rows = workers::rows(&view.stats.workers, width, colours);
+    frame.render_widget(fit::paragraph(rows, width).block(block), layout.workers);
     draw_events(frame, view, layout.events);
-    frame.render_widget(keys(view, input, layout.keys.width), layout.keys);
+    frame.render_widget(fit::line(keys(view, input, width), width), layout.keys);
     if input.help {
         help::draw(frame, view);
     }
-}
-
-/// Returns a block with a titled top border.
-fn section(title: &str) -> Block<'_> {
-    Block::new().borders(Borders::TOP).title_top(title)
 }
 
 fn title(view: &DemoView, colours: Colours) -> Line<'static> {
@@ -62,19 +63,19 @@ fn title(view: &DemoView, colours: Colours) -> Line<'static> {
             format!("{now} s of {end} s")
         }
         Phase::Finishing => "finishing".to_owned(),
-        Phase::Checking => "judging".to_owned(),
+        Phase::Checking => "checking".to_owned(),
     };
     let (duplicates, order_violations) = (view.stats.duplicates, view.stats.order_violations);
     let (so_far, style) = if duplicates + order_violations == 0 {
-        let none = "all unique, in order".to_owned();
+        let none = "all ids unique and in order so far".to_owned();
         (none, colours.style(Color::Green))
     } else {
-        let some = format!("VIOLATED: {duplicates} granted twice, {order_violations} out of order");
+        let some = format!("VIOLATED: duplicates {duplicates}, out of order {order_violations}");
         (some, colours.alarm())
     };
     Line::from(vec![
         Span::styled(" highwater demo", Modifier::BOLD),
-        Span::raw(format!("  {time}  so far: ")),
+        Span::raw(format!("  {time}  ")),
         Span::styled(so_far, style),
     ])
 }
@@ -83,34 +84,27 @@ fn title(view: &DemoView, colours: Colours) -> Line<'static> {
 fn status(view: &DemoView, input: InputState, width: u16, colours: Colours) -> Line<'static> {
     let (of, quorum) = (view.nodes.len(), view.quorum);
     let text = match (view.phase, view.leader) {
-        (Phase::Checking, _) => " The checker judges all that the workers saw.".to_owned(),
-        (Phase::Finishing, _) => {
-            " All nodes are to serve once more, before the checker judges.".to_owned()
-        }
-        _ if input.quit_requested => " It ends as you asked, with its verdict.".to_owned(),
-        (Phase::Starting, _) => " Real nodes are starting on this machine.".to_owned(),
+        (Phase::Checking, _) => " Checking the history of all requests.".to_owned(),
+        (Phase::Finishing, _) => " Checking that every node still grants ids.".to_owned(),
+        _ if input.quit_requested => " Stopping the workers. The verdict follows.".to_owned(),
+        (Phase::Starting, _) => " Starting the node processes on this machine.".to_owned(),
         (Phase::Running, _) if !has_quorum(view) => {
             let running = running(view);
-            let needs = if width < FULL_TEXT_WIDTH_MIN {
-                format!("{quorum} needed")
-            } else {
-                format!("and a grant needs {quorum}")
-            };
-            let text =
-                format!(" Nothing is granted: {running} of {of} nodes up, {needs}. Press r.");
+            let text = format!(
+                " Quorum lost: {running} of {of} nodes up, {quorum} needed. Press r to restart."
+            );
             return Line::styled(text, colours.alarm());
         }
         (Phase::Running, Some(Leader { node, term })) => {
             let leader_view = view.nodes.iter().find(|one| one.id == node);
             let url = leader_view.map_or("", |leader_view| &leader_view.url);
-            let from = if width < FULL_TEXT_WIDTH_MIN {
-                ":"
+            if width < FULL_TEXT_WIDTH_MIN {
+                format!(" Leader: node {node}, term {term}, at {url}")
             } else {
-                ". From outside:"
-            };
-            format!(" Node {node} leads, term {term}{from} {url}/v1/cluster")
+                format!(" Leader: node {node}, term {term}. Status page: {url}/")
+            }
         }
-        (Phase::Running, None) => " No node leads just now: one is being elected.".to_owned(),
+        (Phase::Running, None) => " No leader: an election is in progress.".to_owned(),
     };
     Line::raw(text)
 }
@@ -130,10 +124,10 @@ fn has_quorum(view: &DemoView) -> bool {
 fn kills(view: &DemoView) -> String {
     match view.kills {
         _ if view.phase != Phase::Running => String::new(),
-        KillStatus::Recovering => " what was killed comes back ".to_owned(),
+        KillStatus::Recovering => " restarting killed nodes ".to_owned(),
         KillStatus::Next(wait) => format!(" next leader kill in {} s ", wait.as_secs() + 1),
-        KillStatus::Paused => " kills are paused ".to_owned(),
-        KillStatus::Unsafe => " no kills: one loss more would stop the grants ".to_owned(),
+        KillStatus::Paused => " automatic kills paused ".to_owned(),
+        KillStatus::Unsafe => " kills on hold: no node to spare ".to_owned(),
         KillStatus::Finished => " no more kills ".to_owned(),
     }
 }
@@ -161,12 +155,14 @@ fn draw_stats(frame: &mut Frame<'_>, view: &DemoView, area: Rect, colours: Colou
             " {grants} grants  {unknown} unknown  {kills} leader kills"
         )),
     ];
-    let block = section(" grants ");
+    let widest = lines.iter().map(|line| line.width() + 1).max().unwrap_or(0);
+    let text_width = u16::try_from(widest).unwrap_or(u16::MAX).max(STATS_WIDTH);
+    let block = section("grants", area.width);
     let inner = block.inner(area);
-    frame.render_widget(Paragraph::new(lines).block(block), area);
+    frame.render_widget(fit::paragraph(lines, area.width).block(block), area);
     let chart_area = Rect {
-        x: inner.x.saturating_add(STATS_WIDTH),
-        width: inner.width.saturating_sub(STATS_WIDTH + 1),
+        x: inner.x.saturating_add(text_width),
+        width: inner.width.saturating_sub(text_width).saturating_sub(1),
         ..inner
     };
     // A sparkline cuts off the end of its data, so drop the oldest points here instead.
@@ -179,7 +175,7 @@ fn draw_stats(frame: &mut Frame<'_>, view: &DemoView, area: Rect, colours: Colou
 }
 
 fn draw_events(frame: &mut Frame<'_>, view: &DemoView, area: Rect) {
-    let block = section(" events ");
+    let block = section("events", area.width);
     let room = usize::from(block.inner(area).height);
     let hidden = view.events.len().saturating_sub(room);
     let line = |event: &Event| {
@@ -187,7 +183,7 @@ fn draw_events(frame: &mut Frame<'_>, view: &DemoView, area: Rect) {
         Line::raw(format!(" {at:>5.1} s  {}", event.text))
     };
     let lines: Vec<Line<'_>> = view.events.iter().skip(hidden).map(line).collect();
-    frame.render_widget(Paragraph::new(lines).block(block), area);
+    frame.render_widget(fit::paragraph(lines, area.width).block(block), area);
 }
 
 fn keys(view: &DemoView, input: InputState, width: u16) -> Line<'static> {
@@ -197,7 +193,7 @@ fn keys(view: &DemoView, input: InputState, width: u16) -> Line<'static> {
         None => "kill leader".to_owned(),
     };
     let pause = match view.kills {
-        KillStatus::Paused => "go on",
+        KillStatus::Paused => "resume",
         _ => "pause",
     };
     let digits = format!("1-{nodes}");
@@ -208,8 +204,8 @@ fn keys(view: &DemoView, input: InputState, width: u16) -> Line<'static> {
     };
     let choose = match input.node {
         _ if width < FULL_TEXT_WIDTH_MIN => (digits, "node"),
-        Some(_) => ("Esc".to_owned(), "the leader again"),
-        None => (digits, "choose a node"),
+        Some(_) => ("Esc".to_owned(), "deselect"),
+        None => (digits, "select node"),
     };
     let key = |key: String, text: &str| {
         [
@@ -227,7 +223,7 @@ fn keys(view: &DemoView, input: InputState, width: u16) -> Line<'static> {
             key("r".to_owned(), "restart"),
             key(choose.0, choose.1),
             key("p".to_owned(), pause),
-            key("q".to_owned(), "end"),
+            key("q".to_owned(), "quit"),
             key("?".to_owned(), help),
         ],
     };
@@ -253,13 +249,4 @@ fn format_latency(duration: Duration) -> String {
     } else {
         format!("{:.0} s", ms / 1e3)
     }
-}
-
-/// Truncates `text` to at most `max_chars` characters, with an ellipsis.
-fn truncate(text: &str, max_chars: usize) -> String {
-    if text.chars().count() <= max_chars {
-        return text.to_owned();
-    }
-    let kept = text.chars().take(max_chars.saturating_sub(1));
-    kept.chain(['…']).collect()
 }

@@ -5,44 +5,48 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
 
 use super::super::keys::InputState;
-use super::{has_quorum, truncate};
+use super::has_quorum;
 use crate::cli::output::or_dash;
 use crate::cli::screen::Colours;
+use crate::cli::screen::fit::{self, Column, Content};
+
+/// The padding in the headings keeps the columns still when a node's state changes.
+const COLUMNS: [Column; 7] = [
+    Column::new(" NODE", Content::Text, 0),
+    Column::new("STATE             ", Content::Text, 1),
+    Column::new("ROLE     ", Content::Text, 2),
+    Column::new("TERM", Content::Number, 3),
+    Column::new("APPLIED", Content::Number, 4),
+    Column::new("  LAG", Content::Number, 5),
+    Column::new("API", Content::Text, 6),
+];
 
 /// Returns the heading and one row per node.
-pub(super) fn rows(view: &DemoView, input: InputState, colours: Colours) -> Vec<Line<'static>> {
-    let heading = line(
-        " ",
-        ["NODE", "STATE", "ROLE", "TERM", "APPLIED", "LAG", "API"].map(str::to_owned),
-    );
-    let mut lines = vec![Line::styled(heading, Modifier::DIM)];
-    for node in &view.nodes {
-        let is_selected = input.node == Some(node.id);
+pub(super) fn rows(
+    view: &DemoView,
+    input: InputState,
+    width: u16,
+    colours: Colours,
+) -> Vec<Line<'static>> {
+    let row = |node: &NodeView| {
+        let (mark, style) = if input.node == Some(node.id) {
+            ('>', style(node, colours).add_modifier(Modifier::REVERSED))
+        } else {
+            (' ', style(node, colours))
+        };
         let status = node.status;
-        let text = line(
-            if is_selected { ">" } else { " " },
-            [
-                node.id.to_string(),
-                state(node.state).to_owned(),
-                role(node, view).to_owned(),
-                or_dash(status.map(|status| status.term)),
-                or_dash(status.and_then(|status| status.applied)),
-                or_dash(status.and_then(|status| status.lag)),
-                node.url.trim_start_matches("http://").to_owned(),
-            ],
-        );
-        let mut style = style(node, colours);
-        if is_selected {
-            style = style.add_modifier(Modifier::REVERSED);
-        }
-        lines.push(Line::styled(text, style));
-    }
-    lines
-}
-
-fn line(mark: &str, [id, state, role, term, applied, lag, api]: [String; 7]) -> String {
-    let (state, role) = (truncate(&state, 20), truncate(&role, 9));
-    format!("{mark}{id:<5}{state:<21}{role:<10}{term:>6}{applied:>10}{lag:>6}  {api}")
+        let cells = [
+            format!("{mark}{}", node.id),
+            state(node.state).to_owned(),
+            role(node, view).to_owned(),
+            or_dash(status.map(|status| status.term)),
+            or_dash(status.and_then(|status| status.applied)),
+            or_dash(status.and_then(|status| status.lag)),
+            node.url.trim_start_matches("http://").to_owned(),
+        ];
+        (cells, style)
+    };
+    fit::table(COLUMNS, view.nodes.iter().map(row), width)
 }
 
 fn state(state: NodeState) -> &'static str {
@@ -50,9 +54,9 @@ fn state(state: NodeState) -> &'static str {
         NodeState::Starting => "starting",
         NodeState::Ready => "up",
         NodeState::Stopping => "stopping",
-        NodeState::Down => "killed, comes back",
-        NodeState::KilledByUser => "killed by you: r",
-        NodeState::StoppedByUser => "stopped by you: r",
+        NodeState::Down => "killed by the demo",
+        NodeState::KilledByUser => "killed (press r)",
+        NodeState::StoppedByUser => "stopped (press r)",
     }
 }
 

@@ -55,6 +55,7 @@ fn view() -> DemoView {
         kills: KillStatus::Recovering,
         leader_kills: 3,
         unknown: 8,
+        uncached_gaps: 0,
         stats: StatsView {
             grants: 8_452,
             rate: 423,
@@ -69,7 +70,7 @@ fn view() -> DemoView {
         },
         events: (0..9)
             .map(|second| event(second * 1_000, "all nodes are ready again"))
-            .chain([event(12_345, "killed node 3, the leader")])
+            .chain([event(12_345, "killed node 3 (leader)")])
             .collect(),
     }
 }
@@ -103,7 +104,7 @@ fn render_text(size: (u16, u16), view: &DemoView) -> String {
 /// Returns the first line that starts with `prefix`.
 fn line<'a>(text: &'a str, prefix: &str) -> &'a str {
     let line = text.lines().find(|line| line.starts_with(prefix));
-    line.unwrap_or_else(|| panic!("no line begins with {prefix:?}:\n{text}"))
+    line.unwrap_or_else(|| panic!("no line starts with {prefix:?}:\n{text}"))
 }
 
 #[test]
@@ -128,8 +129,8 @@ fn five_nodes_fit_in_80x24() {
 
     assert_eq!(line(&text, " 5 ").split_whitespace().nth(1), Some("up"));
     assert!(line(&text, " w4 ").contains("w8"));
-    assert!(text.contains("killed node 3, the leader"));
-    assert!(line(&text, " k kill leader").contains("1-5 choose a node"));
+    assert!(text.contains("killed node 3 (leader)"));
+    assert!(line(&text, " k kill leader").contains("1-5 select node"));
 }
 
 #[test]
@@ -178,17 +179,17 @@ fn status_distinguishes_election_from_lost_quorum() {
         });
     }
     let text = render_text((80, 24), &view);
-    assert!(text.contains("\n No node leads just now: one is being elected.\n"));
+    assert!(text.contains("\n No leader: an election is in progress.\n"));
     assert_eq!(
         line(&text, " 1 "),
-        " 1    up                   no leader      7         -     -  127.0.0.1:20001"
+        " 1     up                  no leader     7        -      -  127.0.0.1:20001"
     );
 
     view.nodes[0].state = NodeState::KilledByUser;
     let text = render_text((80, 24), &view);
-    let nothing = " Nothing is granted: 1 of 3 nodes up, and a grant needs 2. Press r.";
+    let nothing = " Quorum lost: 1 of 3 nodes up, 2 needed. Press r to restart.";
     assert!(text.contains(nothing), "{text}");
-    assert!(line(&text, " 1 ").contains("killed by you: r"));
+    assert!(line(&text, " 1 ").contains("killed (press r)"));
     // A leader that has lost its quorum still reports itself as leader.
     assert!(line(&text, " 2 ").contains(" no quorum "), "{text}");
 }
@@ -205,9 +206,9 @@ fn renders_with_all_nodes_down() {
 
     let text = render_text((80, 24), &view);
 
-    assert!(text.contains("0 of 3 nodes up, and a grant needs 2"));
-    assert!(text.contains(" no kills: one loss more would stop the grants\n"));
-    assert_eq!(text.matches("stopped by you: r").count(), 3);
+    assert!(text.contains("0 of 3 nodes up, 2 needed"));
+    assert!(text.contains(" kills on hold: no node to spare\n"));
+    assert_eq!(text.matches("stopped (press r)").count(), 3);
 }
 
 #[test]
@@ -227,11 +228,41 @@ fn long_values_are_truncated_to_their_columns() {
     let text = render_text((80, 24), &view);
 
     assert_eq!(
-        line(&text, " wo… "),
-        " wo… a-sequence… 9007199254740… node 12… w5  demo        500..540       node 1"
+        line(&text, " w… "),
+        " w… a-sequence… ~9.007e15        node…   w5 demo        500..540         node 1"
     );
     let all = text.lines().map(|line| line.chars().count());
     assert!(all.max() <= Some(80));
+}
+
+#[test]
+fn numbers_are_never_cut_at_any_width() {
+    let mut view = view();
+    view.leader = Some(Leader {
+        node: 2,
+        term: 123_456_789,
+    });
+    view.kills = KillStatus::Next(Duration::from_secs(4_320));
+    view.nodes[0].status.as_mut().unwrap().applied = Some(9_223_372_036_854_775_804);
+    view.stats.grants = 18_446_744_073_709_551_615;
+    view.stats.duplicates = 987_654_321;
+    view.leader_kills = 76_543;
+    let last = view.stats.workers[0].last.as_mut().unwrap();
+    (last.first, last.last) = (123_456_780, 123_456_799);
+
+    for help in [false, true] {
+        let input = InputState {
+            help,
+            ..InputState::default()
+        };
+        // The screen is tall enough that the popup covers no workers at any width.
+        let render = |width| text(&render((width, 100), &view, input, Colours::Enabled));
+        fit::assert_numbers_are_whole(render);
+    }
+
+    let text = render_text((80, 24), &view);
+    assert!(text.contains(" 123456780..… "), "{text}");
+    assert!(text.contains(" 76543 leader kills "), "{text}");
 }
 
 #[test]
@@ -242,7 +273,7 @@ fn violations_appear_in_title() {
 
     let text = render_text((80, 24), &view);
 
-    let first = " highwater demo  12 s of 20 s  so far: VIOLATED: 1 granted twice, 2 out of order";
+    let first = " highwater demo  12 s of 20 s  VIOLATED: duplicates 1, out of order 2";
     assert_eq!(text.lines().next(), Some(first));
 }
 
@@ -262,13 +293,13 @@ fn key_hints_follow_current_state() {
     view.kills = KillStatus::Paused;
 
     let text = render_text(&view, chosen);
-    assert!(line(&text, ">3 ").contains("killed, comes back"));
-    let keys = " k kill node 3  s stop  r restart  Esc the leader again  p go on  q end  ? help";
+    assert!(line(&text, ">3 ").contains("killed by the demo"));
+    let keys = " k kill node 3  s stop  r restart  Esc deselect  p resume  q quit  ? help";
     assert_eq!(text.lines().last(), Some(keys));
     let text = render_text(&view, ends);
-    let keys = " q end at once, without a verdict";
+    let keys = " q abort without a verdict";
     assert_eq!(text.lines().last(), Some(keys));
-    assert!(text.contains(" It ends as you asked, with its verdict."));
+    assert!(text.contains(" Stopping the workers. The verdict follows."));
     view.phase = Phase::Finishing;
     assert_eq!(render_text(&view, chosen).lines().last(), Some(keys));
     view.phase = Phase::Checking;
@@ -284,7 +315,7 @@ fn help_fits_in_80x24() {
 
     let text = text(&render((80, 24), &view(), help, Colours::Enabled));
 
-    assert!(text.contains("│The nodes are real processes"), "{text}");
+    assert!(text.contains("│Each node is a real process"), "{text}");
     let last = "│curl -X POST http://127.0.0.1:20001/v1/sequences/mine/leases";
     assert!(text.contains(last), "{text}");
 }

@@ -6,10 +6,10 @@ use highwater_harness::demo_view::WorkerView;
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
 
-use super::truncate;
-use crate::cli::screen::Colours;
+use crate::cli::screen::{Colours, fit};
 
 const COLUMN_WIDTH: u16 = 40;
+const RANGE_WIDTH: usize = 16;
 /// A grant at least this old is highlighted with its age. A leader change takes less time, so the
 /// worker is stalled for another reason.
 const STALE_AGE: Duration = Duration::from_secs(2);
@@ -34,15 +34,11 @@ fn columns(width: u16) -> usize {
 }
 
 fn cell(worker: &WorkerView, colours: Colours) -> Span<'static> {
-    let (name, sequence) = (truncate(&worker.name, 3), truncate(&worker.sequence, 11));
+    let (name, sequence) = (fit::name(&worker.name, 2), fit::name(&worker.sequence, 11));
     let (range, from, style) = match worker.last {
         None => ("-".to_owned(), String::new(), Style::new()),
         Some(last) => {
-            let range = if last.first == last.last {
-                last.first.to_string()
-            } else {
-                format!("{}..{}", last.first, last.last)
-            };
+            let range = format_range(last.first, last.last);
             if STALE_AGE <= last.age {
                 (range, format_age(last.age), colours.style(Color::Yellow))
             } else {
@@ -53,15 +49,29 @@ fn cell(worker: &WorkerView, colours: Colours) -> Span<'static> {
             }
         }
     };
-    let (range, from) = (truncate(&range, 14), truncate(&from, 8));
-    let text = format!(" {name:<3} {sequence:<11} {range:<14} {from:<8}");
+    let from = fit::line(Line::raw(from), 7).to_string();
+    let text = format!(" {name:<2} {sequence:<11} {range:<RANGE_WIDTH$} {from:<7}");
     Span::styled(text, style)
 }
 
-/// Formats an age in at most 8 characters, for ages of up to a few hours.
+/// Formats a range in at most `RANGE_WIDTH` characters. Omits the last id if necessary, and then
+/// rounds the first.
+fn format_range(first: u64, last: u64) -> String {
+    let forms = if first == last {
+        vec![first.to_string()]
+    } else {
+        vec![format!("{first}..{last}"), format!("{first}..…")]
+    };
+    let fitting = forms
+        .into_iter()
+        .find(|form| form.chars().count() <= RANGE_WIDTH);
+    fitting.unwrap_or_else(|| format!("~{first:.3e}"))
+}
+
+/// Formats an age in at most 7 characters, for ages of up to a few hours.
 fn format_age(age: Duration) -> String {
     match age.as_secs() {
-        seconds @ ..100 => format!("{seconds} s ago"),
-        seconds => format!("{} min", seconds / 60),
+        seconds @ ..100 => format!("{seconds}s ago"),
+        seconds => format!("{}m ago", seconds / 60),
     }
 }

@@ -1,6 +1,8 @@
 //! Full-screen terminal mode for `demo` and `top`: drawing and key input. The terminal is restored
 //! on drop and on panic.
 
+pub(super) mod fit;
+
 use std::io::{self, IsTerminal as _, Stdout, Write as _};
 use std::panic;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -187,9 +189,6 @@ mod tests {
         assert_eq!(modes[0], modes[1]);
         let after = transcript.split("\x1b[?1049l").nth(1).unwrap();
         assert!(after.contains("\x1b[?25h"), "{transcript:?}");
-        assert!(
-            after.contains("the process ends: the queue is gone"),
-            "{transcript:?}"
-        );
+        assert!(after.contains("the queue is gone"), "{transcript:?}");
     }
 }

@@ -1,0 +1,156 @@
+//! The summary at the top of `highwater top`: leader, quorum, next exhaustion and disk health.
+
+use highwater_common::wire::{ClusterBody, MemberDisk, MemberRole, SequenceBody};
+use ratatui::style::{Color, Modifier};
+use ratatui::text::{Line, Span};
+
+use super::{Dashboard, Sample};
+use crate::cli::screen::{Colours, fit};
+
+/// An fsync that takes at least this long is shown as slow, as on the status page.
+pub(super) const SYNC_SLOW_MS: f64 = 100.0;
+/// Longest name shown inside a sentence. The rest of the sentence then fits in 80 columns.
+pub(super) const NAME_CHARS_MAX: usize = 24;
+const DAY: u64 = 86_400;
+
+/// Returns the five summary lines.
+pub(super) fn lines(
+    sample: &Sample,
+    dashboard: &Dashboard,
+    colours: Colours,
+) -> [Line<'static>; 5] {
+    let cluster = &sample.cluster;
+    let title = Line::from(vec![
+        Span::styled(" highwater top  ", Modifier::BOLD),
+        Span::raw(format!(
+            "cluster {}, via node {}",
+            cluster.cluster, cluster.node
+        )),
+    ]);
+    let exhaustion = exhaustion_line(&sample.sequences, colours);
+    if let Some(error) = &dashboard.last_error {
+        let stale = Line::styled(" Refresh failed: the data below is stale.", colours.alarm());
+        let error = Line::raw(format!(" {error}"));
+        return [title, stale, error, exhaustion, Line::default()];
+    }
+    let [leader, quorum] = quorum_lines(cluster, colours);
+    [
+        title,
+        leader,
+        quorum,
+        exhaustion,
+        disk_health_line(cluster, colours),
+    ]
+}
+
+/// Returns the lines that name the leader and show how many more nodes can fail.
+fn quorum_lines(cluster: &ClusterBody, colours: Colours) -> [Line<'static>; 2] {
+    let voters = || (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner);
+    let reachable = voters().filter(|member| member.reachable == Some(true));
+    let (reachable, voters) = (reachable.count(), voters().count());
+    let quorum = voters / 2 + 1;
+    let counts = format!(" Voters reachable: {reachable} of {voters}.");
+    let alarm = |text: String| Line::styled(text, colours.alarm());
+    // A leader that has lost its quorum still reports itself as leader, so check the quorum first.
+    let Some(spare) = reachable.checked_sub(quorum) else {
+        return [
+            alarm(" Quorum lost: the cluster cannot grant ids.".to_owned()),
+            alarm(format!("{counts} A quorum needs {quorum}.")),
+        ];
+    };
+    let Some(leader) = cluster.leader else {
+        let text = " No leader: the cluster cannot grant ids until one is elected.";
+        return [alarm(text.to_owned()), Line::raw(counts)];
+    };
+    let tolerance = match spare {
+        0 if voters == 1 => {
+            let text = format!("{counts} A single node has no fault tolerance.");
+            Line::styled(text, colours.style(Color::Yellow))
+        }
+        0 => alarm(format!("{counts} One more failure loses the quorum.")),
+        1 => Line::raw(format!("{counts} The cluster can tolerate 1 failure.")),
+        _ => Line::raw(format!(
+            "{counts} The cluster can tolerate {spare} failures."
+        )),
+    };
+    let leader = format!(" Leader: node {leader}, term {}.", cluster.term);
+    [Line::styled(leader, colours.style(Color::Green)), tolerance]
+}
+
+/// Returns the line that shows which sequence will be exhausted first, and when.
+fn exhaustion_line(sequences: &[SequenceBody], colours: Colours) -> Line<'static> {
+    let Some(first) = sequences.first() else {
+        return Line::raw(" No sequences to show. Create one: highwater sequence create NAME");
+    };
+    let name = fit::name(first.sequence.as_str(), NAME_CHARS_MAX);
+    let used = percent(first);
+    match first.exhausted_in_seconds {
+        _ if first.next.is_none() => {
+            let text = format!(" Sequence {name} is exhausted and rejects leases.");
+            Line::styled(text, colours.alarm())
+        }
+        Some(seconds) => {
+            let time = format_duration(seconds);
+            let text = format!(" Next exhaustion: {name} in {time} ({used} used).");
+            match seconds {
+                ..DAY => Line::styled(text, colours.alarm()),
+                _ => Line::raw(text),
+            }
+        }
+        None => Line::raw(format!(" Fullest sequence: {name} ({used} used).")),
+    }
+}
+
+fn disk_health_line(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
+    let members = || cluster.members.iter();
+    let problems = members().filter_map(|member| match member.disk? {
+        MemberDisk::Fit => None,
+        MemberDisk::Full => Some(format!("full on node {}", member.id)),
+        MemberDisk::Stuck => Some(format!("stalled on node {}", member.id)),
+    });
+    let problems: Vec<String> = problems.collect();
+    if !problems.is_empty() {
+        return Line::styled(format!(" Disk {}.", problems.join(", ")), colours.alarm());
+    }
+    let scope = match members().filter(|member| member.disk.is_some()).count() {
+        0 => return Line::raw(" Disk health is unknown without a leader."),
+        known if known < cluster.members.len() => " on the reachable nodes",
+        _ => "",
+    };
+    let syncs = members().filter_map(|member| Some((member.sync_ms?, member.id)));
+    match syncs.max_by(|(one, _), (other, _)| one.total_cmp(other)) {
+        Some((ms @ SYNC_SLOW_MS.., node)) => Line::styled(
+            format!(" Disk slow on node {node}: fsync takes {ms:.0} ms."),
+            colours.style(Color::Yellow),
+        ),
+        Some((ms, node)) => Line::raw(format!(
+            " Disks are healthy{scope}. Slowest fsync: {ms:.1} ms (node {node})."
+        )),
+        None => Line::raw(format!(" Disks are healthy{scope}.")),
+    }
+}
+
+/// Formats a sequence's usage. Only an exhausted sequence shows 100%.
+pub(super) fn percent(sequence: &SequenceBody) -> String {
+    let most = if sequence.next.is_some() {
+        99.99
+    } else {
+        100.0
+    };
+    format!("{:.2}%", (sequence.used_ratio * 100.0).min(most))
+}
+
+/// Formats a duration in words, such as "5 days".
+pub(super) fn format_duration(seconds: u64) -> String {
+    let units = [
+        ("years", 365 * DAY),
+        ("days", DAY),
+        ("hours", 3_600),
+        ("minutes", 60),
+    ];
+    match units.into_iter().find(|(_, size)| 2 * size <= seconds) {
+        Some((unit, size)) => format!("{} {unit}", seconds / size),
+        None if seconds == 1 => "1 second".to_owned(),
+        None => format!("{seconds} seconds"),
+    }
+}
