@@ -1,10 +1,12 @@
 //! Formats errors for users, in three parts: the problem, its cause and the fix.
 
+mod hints;
+
 use std::error::Error;
 use std::fmt::{self, Display};
 
 use clap::error::{ContextKind, ContextValue};
-use highwater_client::ClientError;
+use highwater_client::{BuildError, ClientError, TrustError};
 use highwater_common::sequence::SequenceName;
 use highwater_history::CheckError;
 
@@ -55,52 +57,31 @@ impl Diagnostic {
 
     /// Builds the diagnostic for a failed request to the cluster.
     fn from_client_error(error: &ClientError) -> Self {
-        let diagnostic = Self::new(error.what()).because(error.why());
-        match (code(error), error.way_out()) {
-            ("unknown_member" | "other_incarnation", _) => {
-                diagnostic.hint("see who is: highwater member list")
-            }
-            ("unauthenticated", _) => diagnostic
-                .hint("name the file of one that is: --token-file or HIGHWATER_TOKEN_FILE"),
-            ("unknown_token" | "token_exists", _) => {
-                diagnostic.hint("see all: highwater token list")
-            }
+        let mut why = error.why();
+        if let Some(problem) = error.problem().filter(|problem| 500 <= problem.status) {
+            why = format!("{why} (request id {})", problem.request_id);
+        }
+        Self {
+            what: error.what(),
+            why: Some(why),
             // An error response from an intermediary, such as a proxy, has no hint.
-            (_, "") => diagnostic,
-            (_, fix) => diagnostic.hint(fix),
+            hint: Some(hints::for_error(error)).filter(|hint| !hint.is_empty()),
         }
     }
 
     /// Builds the diagnostic for a failed request about one sequence.
     fn for_sequence(sequence: &SequenceName, error: &ClientError) -> Self {
-        let diagnostic = Self::from_client_error(error);
-        let diagnostic = Self {
-            what: format!("{sequence}: {}", diagnostic.what),
-            ..diagnostic
-        };
-        match code(error) {
-            "unknown_sequence" => diagnostic.hint(format_args!(
-                "check the name, or create it: highwater sequence create {sequence}"
-            )),
-            "retired" => diagnostic.hint(format_args!(
-                "use another sequence, or create this one again: highwater sequence create {sequence}"
-            )),
-            "sequence_exists" | "below_granted" => diagnostic.hint(format_args!(
-                "see how it is: highwater sequence show {sequence}"
-            )),
-            _ => diagnostic,
+        let Self { what, why, hint } = Self::from_client_error(error);
+        Self {
+            what: format!("{sequence}: {what}"),
+            why,
+            hint: hint.map(|hint| hint.replace(" NAME", &format!(" {sequence}"))),
         }
     }
 }
 
-/// Returns the error code of a rejected request, or an empty string. For some codes the CLI
-/// suggests a subcommand in place of the node's hint, which names an HTTP request.
-fn code(error: &ClientError) -> &str {
-    match error {
-        ClientError::Refused { problem } => &problem.code,
-        _ => "",
-    }
-}
+/// The hint of every usage error.
+pub(super) const SEE_HELP: &str = "see --help";
 
 impl CliError {
     /// Converts a clap error to a usage error, without clap's multi-line layout.
@@ -117,19 +98,19 @@ impl CliError {
         error.remove(ContextKind::Suggested);
         let instead = match (suggested, usage) {
             (Some(ContextValue::Strings(similar)), _) => {
-                format!("write {}; ", similar.join(" or "))
+                format!("did you mean {}? Otherwise ", similar.join(" or "))
             }
-            (Some(similar), _) => format!("write {similar}; "),
+            (Some(similar), _) => format!("did you mean {similar}? Otherwise "),
             (None, Some(usage)) => {
                 let usage = collapse_whitespace(&usage.to_string());
-                format!("write {}; ", usage.trim_start_matches("Usage: "))
+                format!("usage: {}; ", usage.trim_start_matches("Usage: "))
             }
             (None, None) => String::new(),
         };
         Self::Usage {
             text,
             diagnostic: Diagnostic::new(clap_message(&error))
-                .hint(format_args!("{instead}--help tells more")),
+                .hint(format_args!("{instead}{SEE_HELP}")),
         }
     }
 
@@ -153,26 +134,24 @@ impl CliError {
             Self::NotReady { within, missing } => {
                 Diagnostic::new(format_args!("the cluster is not ready after {within:?}"))
                     .because(missing)
-                    .hint("start what is missing, or give it longer: --timeout")
+                    .hint("start the missing nodes, or raise --timeout")
             }
             Self::NoAnswer { within, last } => {
-                Diagnostic::new(format_args!("no node answered within {within:?}"))
+                Diagnostic::new(format_args!("no node responded within {within:?}"))
                     .because(last)
-                    .hint("start the nodes, or correct their addresses: --url or HIGHWATER_URL")
+                    .hint(hints::for_attempt(&last.reason))
             }
             Self::NoMember { node } => {
-                Diagnostic::new(format_args!("node {node} is no member of this cluster"))
-                    .hint("highwater cluster status shows who is")
+                Diagnostic::new(format_args!("node {node} is not a member of this cluster"))
+                    .hint("`highwater member list` lists the members")
             }
-            Self::NoCode { code } => {
-                Diagnostic::new(format_args!("no error has the code {code:?}"))
-                    .hint("see all: highwater errors")
-            }
-            Self::NoLearner => Diagnostic::new("no new node has joined")
-                .hint("start one with highwater serve --join, then repeat this"),
+            Self::NoCode { code } => Diagnostic::new(format_args!("unknown error code {code:?}"))
+                .hint("`highwater errors` lists all codes"),
+            Self::NoLearner => Diagnostic::new("the cluster has no learner to promote")
+                .hint("start a new node with `highwater serve --join`, then retry"),
             Self::Exists { path } => {
-                Diagnostic::new(format_args!("{} is there already", path.display()))
-                    .hint("choose another name, or replace it with --force")
+                Diagnostic::new(format_args!("{} already exists", path.display()))
+                    .hint("choose another name, or overwrite it with --force")
             }
             Self::Read { .. }
             | Self::Open { .. }
@@ -181,7 +160,15 @@ impl CliError {
             | Self::Runtime { .. }
             | Self::Check(CheckError::Open { .. } | CheckError::Aside { .. }) => with_source(self),
             Self::Check(CheckError::Read { name, source }) => {
-                Diagnostic::new(format_args!("{name} is no history")).because(one_line(source))
+                Diagnostic::new(format_args!("{name} is not a valid history file"))
+                    .because(one_line(source))
+            }
+            Self::Nodes(BuildError::Authorities(error)) => {
+                let diagnostic = match error {
+                    TrustError::Unreadable { .. } => with_source(self),
+                    TrustError::NoCertificate { .. } => Diagnostic::new(error),
+                };
+                diagnostic.hint("set --ca-cert to the PEM certificate of the cluster's CA (ca.crt)")
             }
             Self::SeveralLearners { .. }
             | Self::Undecided { .. }
@@ -209,12 +196,12 @@ fn import_diagnostic(
     let diagnostic = Diagnostic { what, ..diagnostic };
     let finish = match (done, error) {
         (0, _) => return diagnostic,
-        (_, ClientError::Refused { .. }) => "correct it, and run it again to finish",
-        _ => "run it again to finish",
+        (_, ClientError::Refused { .. }) => "correct this line and rerun the import",
+        _ => "rerun the import",
     };
-    diagnostic.hint(format_args!(
-        "{finish}: the {done} lines before are done and stay"
-    ))
+    let fix = diagnostic.hint.as_ref().map(|hint| format!("{hint}; "));
+    let fix = fix.unwrap_or_default();
+    diagnostic.hint(format_args!("{fix}{finish} ({done} already imported)"))
 }
 
 /// Builds a diagnostic that gives the error's source as the cause.

@@ -15,7 +15,7 @@ use highwater_server::config::ConfigError;
 use highwater_server::node::ServerError;
 use highwater_server::offline::{BackupError, InitError, InspectError, RestoreError};
 
-use super::diagnostic::Diagnostic;
+use super::diagnostic::{Diagnostic, SEE_HELP};
 use super::input::Location;
 use crate::agent::AgentError;
 
@@ -72,7 +72,7 @@ impl From<Exit> for ExitCode {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
     /// Invalid arguments.
-    #[error("{text} (--help tells more)")]
+    #[error("{text} ({SEE_HELP})")]
     Usage {
         /// The problem and its fix, on one line.
         text: String,
@@ -89,10 +89,12 @@ pub(super) enum CliError {
         source: ClientError,
     },
     /// The node is not a member of the cluster.
-    #[error("node {node} is no member of this cluster: highwater cluster status shows who is")]
+    #[error(
+        "node {node} is not a member of this cluster; `highwater member list` lists the members"
+    )]
     NoMember { node: u64 },
     /// The error code does not exist.
-    #[error("no error has the code {code:?}: highwater errors lists all")]
+    #[error("unknown error code {code:?}; `highwater errors` lists all codes")]
     NoCode { code: String },
     /// The cluster responded, but did not reach the requested state in time.
     #[error("the cluster is not ready after {within:?}: {missing}")]
@@ -102,18 +104,21 @@ pub(super) enum CliError {
         missing: String,
     },
     /// No node responded in time.
-    #[error("no node answered within {within:?}: {last}")]
+    #[error("no node responded within {within:?}: {last}")]
     NoAnswer {
         within: Duration,
         /// The last failure.
         last: Box<Setback>,
     },
     /// There is no learner to promote.
-    #[error("no new node has joined: start one with highwater serve --join, then repeat this")]
+    #[error(
+        "the cluster has no learner to promote; start a new node with `highwater serve --join`, \
+         then retry"
+    )]
     NoLearner,
     /// There are several learners, and the user named none.
     #[error(
-        "nodes {} are learners: name the one that is to vote",
+        "nodes {} are all learners: pass the id of the one to promote",
         join_ids(learners)
     )]
     SeveralLearners { learners: Vec<u64> },
@@ -142,22 +147,22 @@ pub(super) enum CliError {
         source: Box<ClientError>,
     },
     /// A file could not be read.
-    #[error("{name} cannot be read")]
+    #[error("cannot read {name}")]
     Read { name: String, source: io::Error },
     /// A file could not be opened.
-    #[error("{name} cannot be opened")]
+    #[error("cannot open {name}")]
     Open { name: String, source: io::Error },
     /// A file already exists and must not be overwritten.
-    #[error("{} is there already: choose another name, or replace it with --force", path.display())]
+    #[error("{} already exists; choose another name, or overwrite it with --force", path.display())]
     Exists { path: PathBuf },
     /// A file could not be written.
-    #[error("{} cannot be written", path.display())]
+    #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: io::Error },
     /// A backup file is invalid.
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// A restore lacks a required decision by the operator.
-    #[error("nothing is restored: say {missing}")]
+    #[error("nothing was restored: specify {missing}")]
     Undecided {
         /// The options that are missing.
         missing: String,
@@ -172,10 +177,10 @@ pub(super) enum CliError {
     #[error(transparent)]
     Agent(#[from] AgentError),
     /// Writing to standard output failed.
-    #[error("standard output cannot be written")]
+    #[error("cannot write to standard output")]
     Output { source: io::Error },
     /// The runtime or a thread could not be started.
-    #[error("the runtime cannot be started")]
+    #[error("cannot start the async runtime")]
     Runtime { source: io::Error },
     /// The node's configuration is invalid.
     #[error(transparent)]
@@ -196,7 +201,7 @@ impl CliError {
     pub(super) fn usage(text: &str) -> Self {
         Self::Usage {
             text: text.to_owned(),
-            diagnostic: Diagnostic::new(text).hint("--help tells more"),
+            diagnostic: Diagnostic::new(text).hint(SEE_HELP),
         }
     }
 
@@ -304,7 +309,7 @@ fn join_ids(ids: &[u64]) -> String {
 fn partial_import_suffix(done: usize) -> String {
     match done {
         0 => String::new(),
-        _ => format!(" (the {done} lines before are done and stay, run it again to finish)"),
+        _ => format!(" ({done} already imported; rerun the import to finish)"),
     }
 }
 

@@ -13,13 +13,13 @@ const PAGE: &str = include_str!("../../docs/errors.md");
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater errors                   all codes, with status and outcome
-  highwater errors no_leader         what happened, and what to do";
+  highwater errors             List all codes with their status and outcome
+  highwater errors no_leader   Show the cause and fix of one code";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// The code that the error has; all of them by default
+    /// Error code to explain [default: list all codes]
     #[arg(value_name = "CODE")]
     code: Option<String>,
 }
@@ -74,7 +74,7 @@ impl ErrorDoc {
             status: status.parse().ok(),
             outcome,
             what: what.replace('\n', " "),
-            hint: hint.strip_prefix("Do: ")?.replace('\n', " "),
+            hint: hint.strip_prefix("Fix: ")?.replace('\n', " "),
             section,
         })
     }
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(
             documented.len(),
             sections,
-            "each section has four paragraphs"
+            "each section must have four paragraphs"
         );
     }
 

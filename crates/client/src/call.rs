@@ -155,6 +155,26 @@ struct AttemptHistory {
     unknown: Option<Box<Setback>>,
 }
 
+impl AttemptHistory {
+    /// Records a failure, unless the previous one explains more. A node that reports "no leader"
+    /// explains more than another that is down, and a connect timeout explains more than a final
+    /// attempt that the deadline cut short.
+    fn record(&mut self, setback: Box<Setback>) {
+        use SetbackReason::{Elapsed, NotConnected, Problem};
+        let keeps_previous =
+            self.last
+                .as_ref()
+                .is_some_and(|previous| match (&previous.reason, &setback.reason) {
+                    (Problem(_), NotConnected { .. }) => previous.node != setback.node,
+                    (Problem(_) | NotConnected { .. }, Elapsed) => previous.node == setback.node,
+                    _ => false,
+                });
+        if !keeps_previous {
+            self.last = Some(setback);
+        }
+    }
+}
+
 impl Client {
     pub(crate) async fn call(&self, request: Request) -> Result<SuccessResponse, ClientError> {
         let deadline = Instant::now() + self.deadline;
@@ -209,15 +229,16 @@ impl Client {
                     reason,
                     retry_after,
                 } => {
-                    history.last = Some(candidate.setback(reason));
+                    history.record(candidate.setback(reason));
                     retry_after
                 }
                 AttemptOutcome::Unknown {
                     reason,
                     retry_after,
                 } => {
-                    history.last = Some(candidate.setback(reason));
-                    history.unknown.clone_from(&history.last);
+                    let setback = candidate.setback(reason);
+                    history.unknown = Some(setback.clone());
+                    history.record(setback);
                     retry_after
                 }
             };

@@ -25,7 +25,7 @@ pub enum ClientError {
         deadline: Duration,
         /// The number of attempts.
         attempts: u32,
-        /// The last failure.
+        /// The last failure, or an earlier one that explains more.
         last: Box<Setback>,
     },
     /// The request may have been applied, or may still be applied. Ids that were granted but never
@@ -75,9 +75,13 @@ impl ClientError {
             Self::Refused { .. } => "the cluster rejected the request".to_owned(),
             Self::Unavailable {
                 deadline, attempts, ..
-            } => format!(
-                "the request failed after {attempts} attempts in {deadline:?} and was not applied"
-            ),
+            } => {
+                let plural = if *attempts == 1 { "" } else { "s" };
+                format!(
+                    "the request failed after {attempts} attempt{plural} in {deadline:?} and was \
+                     not applied"
+                )
+            }
             Self::Unknown { .. } => {
                 "the outcome is unknown: the request may have been applied".to_owned()
             }
@@ -104,9 +108,7 @@ impl ClientError {
     pub fn way_out(&self) -> &str {
         match self {
             Self::Refused { problem } => &problem.hint,
-            Self::Unavailable { .. } => {
-                "check that a majority of the nodes runs and that the addresses are right"
-            }
+            Self::Unavailable { last, .. } => last.reason.advice(),
             Self::Unknown { way_out, .. } => way_out,
             Self::Fenced { reason, .. } => reason.advice(),
         }
@@ -181,7 +183,7 @@ impl fmt::Display for Setback {
         write!(f, "{} ", self.node)?;
         match &self.reason {
             SetbackReason::NotConnected { cause } => write!(f, "is unreachable: {cause}"),
-            SetbackReason::Lost { cause } => write!(f, "closed the connection: {cause}"),
+            SetbackReason::Lost { cause } => write!(f, "dropped the connection: {cause}"),
             SetbackReason::Elapsed => f.write_str("did not respond in time"),
             SetbackReason::Problem(problem) => {
                 write!(f, "returned {}: {}", problem.code, problem.detail)

@@ -5,6 +5,7 @@
 //! background.
 
 mod admin;
+mod advice;
 mod backup;
 mod builder;
 mod call;

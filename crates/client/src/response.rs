@@ -7,6 +7,7 @@
 use std::error::Error;
 use std::time::Duration;
 
+use highwater_common::connection::ConnectionFailure;
 use highwater_common::trust;
 use highwater_common::wire::{Problem, ProblemOutcome, REPLAYED_HEADER};
 use reqwest::header::{HeaderMap, RETRY_AFTER};
@@ -237,9 +238,12 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     Some(Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
 }
 
-/// Returns the TLS error if there is one, or else the innermost cause. The outer errors only repeat
-/// the address.
+/// Describes a known connection or TLS failure, or else returns the innermost cause. The outer
+/// errors only repeat the address.
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
+    if let Some(failure) = ConnectionFailure::of(error) {
+        return failure.message().to_owned();
+    }
     if let Some(tls_error) = trust::describe_tls_failure(error) {
         return tls_error;
     }

@@ -15,10 +15,10 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
-    AlertDescription, CertificateError, DigitallySignedStruct, Error as TlsError, RootCertStore,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, Error as TlsError, RootCertStore, SignatureScheme,
 };
 
+use crate::connection::{ConnectionFailure, causes};
 use crate::sync::IgnorePoison as _;
 
 /// The maximum size of a certificate file. A full system CA bundle has a few hundred KiB.
@@ -244,51 +244,43 @@ impl ServerCertVerifier for CaFileVerifier {
 
 /// Returns a readable description of the TLS error in an error chain, if there is one.
 pub fn describe_tls_failure(error: &(dyn Error + 'static)) -> Option<String> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(error) = error.downcast_ref::<TlsError>() {
-            return Some(describe_tls_error(error));
-        }
-        // `io::Error::source` skips the wrapped error and returns that error's source, so use
-        // `get_ref`.
-        let inner = error
-            .downcast_ref::<io::Error>()
-            .and_then(io::Error::get_ref);
-        next = match inner {
-            Some(inner) => Some(inner),
-            None => error.source(),
-        };
+    let error = causes(error).find_map(<dyn Error>::downcast_ref::<TlsError>)?;
+    if let Some(failure) = ConnectionFailure::of_tls(error) {
+        return Some(failure.message().to_owned());
     }
-    None
+    Some(match error {
+        TlsError::InvalidCertificate(CertificateError::Other(other)) => {
+            format!("its certificate is invalid: {}", words(&other.to_string()))
+        }
+        TlsError::InvalidCertificate(fault) => {
+            format!("its certificate is invalid: {}", words(&fault.to_string()))
+        }
+        TlsError::AlertReceived(alert) => {
+            format!(
+                "it aborted the TLS handshake: {}",
+                words(&format!("{alert:?}"))
+            )
+        }
+        TlsError::PeerIncompatible(reason) => {
+            format!(
+                "its TLS settings are incompatible: {}",
+                words(&format!("{reason:?}"))
+            )
+        }
+        error => error.to_string(),
+    })
 }
 
-fn describe_tls_error(error: &TlsError) -> String {
-    let text = match error {
-        TlsError::InvalidCertificate(fault) => match fault {
-            CertificateError::UnknownIssuer => "its certificate is from an unknown authority",
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "its certificate has expired"
-            }
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "its certificate is not valid yet: compare the clocks"
-            }
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "its certificate is for other names"
-            }
-            fault => return format!("its certificate is not valid: {fault}"),
-        },
-        TlsError::InvalidMessage(_) => "it does not speak TLS",
-        TlsError::NoCertificatesPresented => "it shows no certificate",
-        TlsError::AlertReceived(
-            AlertDescription::BadCertificate
-            | AlertDescription::CertificateExpired
-            | AlertDescription::CertificateRequired
-            | AlertDescription::CertificateUnknown
-            | AlertDescription::UnknownCA
-            | AlertDescription::UnsupportedCertificate,
-        ) => "it does not believe the certificate that it was shown",
-        TlsError::AlertReceived(alert) => return format!("it refuses: {alert:?}"),
-        error => return error.to_string(),
-    };
-    text.to_owned()
+/// Turns the name of a rustls or webpki error, such as `BadEncoding`, into lowercase words.
+fn words(name: &str) -> String {
+    let mut text = String::new();
+    let mut previous = ' ';
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && previous.is_ascii_lowercase() {
+            text.push(' ');
+        }
+        text.push(letter.to_ascii_lowercase());
+        previous = letter;
+    }
+    text
 }

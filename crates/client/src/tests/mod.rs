@@ -938,7 +938,7 @@ async fn truncated_backup_reports_lost_connection() {
 
     assert_eq!(pieces, ["{"]);
     assert!(
-        error.to_string().contains("closed the connection"),
+        error.to_string().contains("dropped the connection"),
         "{error}"
     );
 }

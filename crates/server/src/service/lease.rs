@@ -15,7 +15,7 @@
 
 use std::{iter, slice};
 
-use highwater_common::sequence::Settings;
+use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, Settings};
 use highwater_common::wire::IdempotencyKey;
 use tokio::time::Instant;
 
@@ -73,12 +73,14 @@ impl Service {
             Some(key) => {
                 let parts = GrantParts::from(part.clone());
                 let key = KeyText::new(key, caller).of_lease(&parts);
-                Box::pin(self.grant_all(Some(key), parts, context)).await?
+                Box::pin(self.grant_all(Some(key), parts, context)).await
             }
-            None if cached => self.grant_cached(&part, context).await?,
-            None => self.grant(&part, context).await?,
+            None if cached => self.grant_cached(&part, context).await,
+            None => self.grant(&part, context).await,
         };
-        let leased = grants(committed).map_err(ServiceError::without_position)?;
+        let leased = committed
+            .and_then(|committed| grants(committed).map_err(ServiceError::without_position))
+            .map_err(|error| self.refine_exhausted(error, &part.sequence))?;
         let grant = *leased.granted.first().ok_or_else(unexpected_outcome)?;
         let granted = GrantedLease {
             part,
@@ -104,7 +106,14 @@ impl Service {
         }
         let key = key.map(|key| KeyText::new(key, caller).of_leases(&parts));
         self.charge_quotas(caller, parts.iter())?;
-        let leased = grants(self.grant_all(key, parts.clone(), context).await?)?;
+        let committed = self.grant_all(key, parts.clone(), context).await;
+        let leased = committed.and_then(grants).map_err(|error| {
+            let mut positions = (0..).zip(parts.iter());
+            match positions.find(|(position, _)| error.position() == Some(*position)) {
+                Some((_, part)) => self.refine_exhausted(error, &part.sequence),
+                None => error,
+            }
+        })?;
         let parts = Vec::from(parts);
         if parts.len() != leased.granted.len() {
             return Err(unexpected_outcome());
@@ -119,6 +128,23 @@ impl Service {
             .collect();
         self.record_grants(context, leased.with(granted.as_slice()), started);
         Ok(leased.with(granted))
+    }
+
+    /// Marks an exhaustion error if the sequence's `max_value` cannot be raised.
+    fn refine_exhausted(&self, error: ServiceError, name: &SequenceName) -> ServiceError {
+        let is_at_limit = || {
+            self.consensus.tables().with_table(|table| {
+                let max_value = table.get(name).map(|found| found.settings.max_value());
+                matches!(max_value, Some(NUMBER_SAFE_MAX | u64::MAX))
+            })
+        };
+        let position = error.position();
+        match error.without_position() {
+            ServiceError::Refused(refusal @ Refusal::Exhausted { .. }) if is_at_limit() => {
+                ServiceError::ExhaustedAtLimit(refusal).at(position)
+            }
+            error => error.at(position),
+        }
     }
 
     /// Charges leases to the caller's quota and to this node's quotas. The charge stands even if

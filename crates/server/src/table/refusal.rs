@@ -114,7 +114,7 @@ pub(crate) enum Refusal {
     #[error("a token with this name already exists")]
     TokenExists,
     /// The secret belongs to another token, or is this token's previous secret.
-    #[error("this secret is already in use: generate a new one for each token and each rotation")]
+    #[error("this secret is already in use, or was in use before a rotation")]
     TokenReused,
     /// No token has this name.
     #[error("the token does not exist")]
@@ -147,7 +147,7 @@ pub(crate) enum Refusal {
     },
 }
 
-/// The message for every authentication failure. It does not give the reason, which would help an
+/// The message for every invalid token. It does not say which reason applies, which would help an
 /// attacker who guesses tokens.
 pub(crate) const UNAUTHENTICATED: &str = "the token is unknown, expired or revoked";
 

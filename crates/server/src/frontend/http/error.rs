@@ -28,6 +28,10 @@ pub(crate) enum ApiError {
     MethodNotAllowed,
     #[error("this port requires TLS, but the request used plain HTTP")]
     TlsRequired,
+    #[error("this node requires authentication, and the request has no token")]
+    MissingToken,
+    #[error("the request must have exactly one Authorization header, of the form `Bearer TOKEN`")]
+    MalformedAuthorization,
     #[error(transparent)]
     InvalidName(NameError),
     #[error("the sequence name is not valid UTF-8")]
@@ -100,35 +104,15 @@ pub(crate) enum ApiError {
     Service(#[from] ServiceError),
 }
 
-/// A response extension that carries the problem document. The middleware uses it to count the
-/// error and to insert the client's request id.
+/// A response extension that carries the problem document. The middleware uses it to count and
+/// log the error, and to insert the client's request id.
 #[derive(Debug, Clone)]
 pub(super) struct ProblemExtension {
     pub(super) code: ProblemCode,
-    problem: Problem,
+    pub(super) problem: Problem,
 }
 
-impl ProblemExtension {
-    /// Logs a 5xx error at debug level, under the client's request id if it sent one.
-    pub(super) fn log(&self, client_request_id: Option<&str>) {
-        if self.code.status().is_server_error() {
-            let request_id = client_request_id.unwrap_or(&self.problem.request_id);
-            tracing::debug!(
-                request_id,
-                error = self.problem.detail,
-                "request not served"
-            );
-        }
-    }
-
-    /// Serializes the problem with `request_id` in place of the generated id.
-    pub(super) fn body_for(mut self, request_id: String) -> Body {
-        self.problem.request_id = request_id;
-        problem_body(&self.problem)
-    }
-}
-
-fn problem_body(problem: &Problem) -> Body {
+pub(super) fn problem_body(problem: &Problem) -> Body {
     Body::from(serde_json::to_vec(problem).unwrap_or_default())
 }
 
@@ -163,6 +147,10 @@ impl ApiError {
                 "use one of the methods in the Allow response header",
             ),
             Self::TlsRequired => kind(ProblemCode::TlsRequired, "use https:// in the URL"),
+            Self::MissingToken | Self::MalformedAuthorization => kind(
+                ProblemCode::Unauthenticated,
+                "send the header Authorization: Bearer TOKEN",
+            ),
             Self::Hosts { .. } => kind(ProblemCode::InvalidRequest, "send exactly one Host header"),
             Self::InvalidName(_) | Self::NameEncoding => kind(
                 ProblemCode::InvalidName,
@@ -277,7 +265,9 @@ impl IntoResponse for ApiError {
         response
             .extensions_mut()
             .insert(ProblemExtension { code, problem });
-        if let Self::Service(ServiceError::Denied { token, .. }) = &self {
+        if let Self::Service(error) = &self
+            && let Some(token) = error.denied_token()
+        {
             response.extensions_mut().insert(CallerName::new(token));
         }
         response

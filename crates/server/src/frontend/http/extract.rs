@@ -82,7 +82,7 @@ impl<S: Send + Sync, Q: DeserializeOwned> FromRequestParts<S> for Options<Q> {
         match Query::try_from_uri(&parts.uri) {
             Ok(Query(options)) => Ok(Self(options)),
             Err(rejection) => Err(ApiError::InvalidQuery {
-                reason: root_cause(&rejection),
+                reason: json::explain::query_error(&root_cause(&rejection)),
             }),
         }
     }

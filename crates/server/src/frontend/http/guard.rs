@@ -18,7 +18,7 @@ use smol_str::SmolStr;
 use super::Api;
 use super::error::ApiError;
 use crate::frontend::net::connections::ConnectionPermit;
-use crate::service::Permission;
+use crate::service::{Permission, ServiceError};
 use crate::table::TokenHash;
 
 /// A response extension that carries the name of the caller's token to the audit log.
@@ -45,6 +45,19 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     };
     let (scheme, token) = first.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+/// Distinguishes a missing or malformed `Authorization` header from an invalid token.
+fn authentication_error(error: ServiceError, headers: &HeaderMap) -> ApiError {
+    match error {
+        ServiceError::Unauthenticated if !headers.contains_key(AUTHORIZATION) => {
+            ApiError::MissingToken
+        }
+        ServiceError::Unauthenticated if bearer(headers).is_none() => {
+            ApiError::MalformedAuthorization
+        }
+        error => error.into(),
+    }
 }
 
 /// A handler that runs only after its permission is checked. Every route is wrapped in one.
@@ -79,7 +92,10 @@ where
         let slot = permit.map(|permit| permit.slot());
         let caller = match api.handle().authenticate(token, self.permission, slot) {
             Ok(caller) => caller,
-            Err(error) => return Either::Left(ready(ApiError::from(error).into_response())),
+            Err(error) => {
+                let error = authentication_error(error, request.headers());
+                return Either::Left(ready(error.into_response()));
+            }
         };
         let is_read = request.method().is_safe();
         let name = caller

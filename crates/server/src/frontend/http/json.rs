@@ -1,6 +1,8 @@
 //! Strict parsing of JSON bodies. Each error states what is wrong and, in a list, at which
 //! position.
 
+pub(super) mod explain;
+
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -40,36 +42,39 @@ pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
 /// Parses a JSON body and reports the path of any error.
 fn parse_with_path<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     let mut json = serde_json::Deserializer::from_slice(bytes);
+    let malformed = |error: &serde_json::Error| ApiError::InvalidBody {
+        reason: explain::syntax_error(error, bytes),
+    };
     let parsed = serde_path_to_error::deserialize(&mut json).map_err(|error| {
-        let position = match error.path().iter().next() {
-            Some(Segment::Seq { index }) => u32::try_from(*index).ok(),
-            _ => None,
+        let path = error.path().to_string();
+        let (position, path) = match error.path().iter().next() {
+            Some(Segment::Seq { index }) => {
+                let within_element = path.split_once(']').map_or("", |(_, rest)| rest);
+                (u32::try_from(*index).ok(), within_element)
+            }
+            _ => (None, path.as_str()),
         };
-        let field = error.path().iter().next_back().map(ToString::to_string);
-        let reason = error.inner().to_string();
-        let error = match field.as_deref() {
-            _ if reason.starts_with("unknown field") => ApiError::UnknownField { reason },
-            Some("count") if error.inner().is_data() => ApiError::NoCount {
-                reason: reword_error(&error),
-            },
-            _ => ApiError::InvalidBody {
-                reason: reword_error(&error),
-            },
+        let error = match error.inner() {
+            error if error.is_data() => invalid_value(path.trim_start_matches('.'), error),
+            error => malformed(error),
         };
         error.at(position)
     })?;
-    json.end().map_err(|error| ApiError::InvalidBody {
-        reason: reword_error(&error),
-    })?;
+    json.end().map_err(|error| malformed(&error))?;
     Ok(parsed)
 }
 
-/// Replaces serde's "sequence" and "map" with "list" and "object". In this API, "sequence" has
-/// another meaning.
-fn reword_error(error: &impl fmt::Display) -> String {
-    let text = error.to_string();
-    text.replace("invalid type: sequence,", "invalid type: list,")
-        .replace("invalid type: map,", "invalid type: object,")
+/// Returns the error for well-formed JSON whose value at `path` is invalid.
+fn invalid_value(path: &str, error: &serde_json::Error) -> ApiError {
+    let message = explain::without_position(error);
+    if let Some(reason) = explain::unknown_name("field", &message) {
+        return ApiError::UnknownField { reason };
+    }
+    let reason = explain::value_error(path, &message);
+    match path {
+        "count" => ApiError::NoCount { reason },
+        _ => ApiError::InvalidBody { reason },
+    }
 }
 
 /// A JSON object. Without this wrapper, serde would also accept a list of the field values in
@@ -164,36 +169,32 @@ mod tests {
         for (body, error) in [
             (
                 "{",
-                invalid_body("EOF while parsing an object at line 1 column 1"),
+                invalid_body(
+                    "malformed JSON at line 1, column 1: the text ends too early; check for a \
+                     missing quote or bracket",
+                ),
             ),
             (
                 "{} 1",
-                invalid_body("trailing characters at line 1 column 4"),
+                invalid_body(
+                    "malformed JSON at line 1, column 4: unexpected text after the JSON value",
+                ),
             ),
             (
                 "{\"count\":1,\"count\":1}",
-                invalid_body("duplicate field `count` at line 1 column 18"),
+                invalid_body("duplicate field `count`"),
             ),
             (
                 "{\"count\":true}",
                 ApiError::NoCount {
-                    reason: "count: invalid type: boolean `true`, expected an integer from 0 to 2^64 - 1, \
-                             as a number or a string of digits at line 1 column 13"
+                    reason: "`count` must be an integer from 0 to 2^64 - 1, as a number or a \
+                             string of digits, got true"
                         .to_owned(),
                 },
             ),
-            (
-                "{\"n\":1}",
-                unknown("unknown field `n`, expected `count` at line 1 column 4"),
-            ),
-            (
-                "[5]",
-                invalid_body("invalid type: list, expected an object at line 1 column 0"),
-            ),
-            (
-                "5",
-                invalid_body("invalid type: integer `5`, expected an object at line 1 column 1"),
-            ),
+            ("{\"n\":1}", unknown("unknown field `n`: expected `count`")),
+            ("[5]", invalid_body("expected an object, got a list")),
+            ("5", invalid_body("expected an object, got 5")),
         ] {
             let read = parse::<Object<LeaseBody>>(body.as_bytes());
 
@@ -225,9 +226,6 @@ mod tests {
             );
         }
         let error = parse::<List<Object<LeasePartBody>>>(b"{}").unwrap_err();
-        assert_eq!(
-            error,
-            invalid_body("invalid type: object, expected a list at line 1 column 0")
-        );
+        assert_eq!(error, invalid_body("expected a list, got an object"));
     }
 }

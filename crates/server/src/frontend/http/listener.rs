@@ -14,11 +14,13 @@ use axum::response::IntoResponse;
 use axum_server::Handle;
 use axum_server::accept::Accept;
 use futures::future::BoxFuture;
+use highwater_common::wire::ProblemCode;
 use tokio::net::TcpStream;
 
 use super::error::ApiError;
 use super::middleware::Middleware;
 use super::middleware::audit::MakeMiddleware;
+use super::middleware::error_log::ErrorLog;
 use super::pipelining::{Throttle, TrackedService};
 use crate::frontend::net::connections::Connections;
 use crate::frontend::net::stream::TrackedStream;
@@ -41,10 +43,12 @@ pub(crate) async fn serve(
     connections: Connections,
     tls: Option<ApiTls>,
 ) -> io::Result<()> {
+    let error_log = Arc::clone(&middleware.error_log);
     let acceptor = ConnectionAcceptor {
         connections,
+        error_log: Arc::clone(&error_log),
         throttle: Throttle::default(),
-        tls: tls.map(|tls| TlsAcceptor::new(tls, plaintext_rejection)),
+        tls: tls.map(TlsAcceptor::new),
     };
     // Allow only HTTP/1.1. Otherwise the server would guess the protocol from the first bytes.
     let mut server = axum_server::from_tcp(listener)?
@@ -57,13 +61,20 @@ pub(crate) async fn serve(
         .http1()
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX);
-    server.serve(MakeMiddleware(middleware)).await
+    let result = tokio::select! {
+        biased;
+        result = server.serve(MakeMiddleware(middleware)) => result,
+        never = error_log.run() => match never {},
+    };
+    error_log.end_interval();
+    result
 }
 
 /// An acceptor that gives each connection a permit, which is held for the life of its stream.
 #[derive(Debug, Clone)]
 struct ConnectionAcceptor {
     connections: Connections,
+    error_log: Arc<ErrorLog>,
     throttle: Throttle,
     tls: Option<TlsAcceptor>,
 }
@@ -86,15 +97,19 @@ impl<S: Send + 'static> Accept<TcpStream, S> for ConnectionAcceptor {
         let Some(tls) = self.tls.clone() else {
             return Box::pin(ready(Ok((Stream::Plain(stream), tracked_service))));
         };
-        Box::pin(async move { Ok((tls.accept(stream).await?, tracked_service)) })
+        let error_log = Arc::clone(&self.error_log);
+        let rejection = move || plaintext_rejection(&error_log);
+        Box::pin(async move { Ok((tls.accept(stream, rejection).await?, tracked_service)) })
     }
 }
 
 /// Returns the response to a plaintext request on a TLS listener. It directs the client to
 /// `https://`.
-fn plaintext_rejection() -> Vec<u8> {
+fn plaintext_rejection(error_log: &ErrorLog) -> Vec<u8> {
     let (head, _) = ApiError::TlsRequired.into_response().into_parts();
-    let body = serde_json::to_vec(&ApiError::TlsRequired.problem()).unwrap_or_default();
+    let problem = ApiError::TlsRequired.problem();
+    error_log.record(ProblemCode::TlsRequired, &problem, None);
+    let body = serde_json::to_vec(&problem).unwrap_or_default();
     let mut response = format!("HTTP/1.1 {}\r\nconnection: close\r\n", head.status).into_bytes();
     for (name, value) in &head.headers {
         response.extend_from_slice(name.as_str().as_bytes());
@@ -301,6 +316,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(address).await.unwrap();
         let acceptor = ConnectionAcceptor {
+            error_log: Arc::default(),
             connections: Connections::with_limit(1),
             throttle: Throttle::default(),
             tls: None,

@@ -37,27 +37,34 @@ pub(crate) enum Stream {
 #[derive(Debug, Clone)]
 pub(crate) struct TlsAcceptor {
     tls: ApiTls,
-    /// Builds the error, in the front end's protocol, for a client that does not speak TLS.
-    plaintext_rejection: fn() -> Vec<u8>,
     handshakes: Arc<Mutex<HandshakeLimiter>>,
 }
 
 impl TlsAcceptor {
-    pub(crate) fn new(tls: ApiTls, plaintext_rejection: fn() -> Vec<u8>) -> Self {
+    pub(crate) fn new(tls: ApiTls) -> Self {
         Self {
             tls,
-            plaintext_rejection,
             handshakes: Arc::new(Mutex::new(HandshakeLimiter::new(HANDSHAKES_MAX))),
         }
     }
 
     /// Performs the handshake. Fails on an I/O error, on timeout, if the client does not speak TLS,
     /// or if newer handshakes evict this one.
-    pub(crate) async fn accept(&self, stream: TrackedStream) -> io::Result<Stream> {
+    ///
+    /// `plaintext_rejection` builds the error, in the front end's protocol, for a client without
+    /// TLS.
+    pub(crate) async fn accept(
+        &self,
+        stream: TrackedStream,
+        plaintext_rejection: impl FnOnce() -> Vec<u8>,
+    ) -> io::Result<Stream> {
         // Nothing panics while the lock is held.
         let cancellation = self.handshakes.lock().ignore_poison().begin();
         let _guard = cancellation.clone().drop_guard();
-        let opened = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream));
+        let opened = timeout(
+            HANDSHAKE_TIMEOUT,
+            self.handshake(stream, plaintext_rejection),
+        );
         match cancellation.run_until_cancelled(opened).await {
             Some(Ok(opened)) => opened,
             Some(Err(_elapsed)) => Err(io::ErrorKind::TimedOut.into()),
@@ -65,9 +72,13 @@ impl TlsAcceptor {
         }
     }
 
-    async fn handshake(&self, mut stream: TrackedStream) -> io::Result<Stream> {
+    async fn handshake(
+        &self,
+        mut stream: TrackedStream,
+        plaintext_rejection: impl FnOnce() -> Vec<u8>,
+    ) -> io::Result<Stream> {
         if stream.first_byte().await? != TLS_HANDSHAKE {
-            reject_plaintext(&mut stream, &(self.plaintext_rejection)()).await?;
+            reject_plaintext(&mut stream, &plaintext_rejection()).await?;
             return Err(io::Error::other("the client does not use TLS"));
         }
         let accepted = self.tls.acceptor().accept(stream).await?;

@@ -8,7 +8,7 @@ use crate::service::quota::QuotaError;
 pub(super) fn unauthenticated() -> Kind {
     kind(
         ProblemCode::Unauthenticated,
-        "send a valid token in the header Authorization: Bearer TOKEN",
+        "use a current token of this cluster; an admin can check with GET /v1/tokens",
     )
 }
 
@@ -29,25 +29,29 @@ pub(super) fn no_admin() -> Kind {
 pub(super) fn quota(error: &QuotaError) -> Kind {
     let hint = match error {
         QuotaError::Keys => {
-            "retry after a pause; lease more ids in fewer requests, or omit the Idempotency-Key \
-             header"
+            "retry after a pause; lease more ids in fewer requests, or omit the Idempotency-Key"
+        }
+        _ if error.wait().is_some() => {
+            "retry after a pause, or have an admin raise the limit of the token (GET /v1/tokens) \
+             or the node's --quota"
         }
         _ => {
-            "stay within the limit, or have an admin raise it; it comes from the token (GET \
-             /v1/tokens) or the node's --quota"
+            "lease fewer ids, or have an admin raise the limit of the token (GET /v1/tokens) or \
+             the node's --quota"
         }
     };
     kind(ProblemCode::Quota, hint)
 }
 
-const LIST_TOKENS_HINT: &str = "GET /v1/tokens lists the tokens";
-
 pub(super) fn unknown_token() -> Kind {
-    kind(ProblemCode::UnknownToken, LIST_TOKENS_HINT)
+    kind(ProblemCode::UnknownToken, "GET /v1/tokens lists the tokens")
 }
 
 pub(super) fn token_exists() -> Kind {
-    kind(ProblemCode::TokenExists, LIST_TOKENS_HINT)
+    kind(
+        ProblemCode::TokenExists,
+        "use another name, or rotate it with PUT /v1/tokens/NAME",
+    )
 }
 
 pub(super) fn too_many_tokens() -> Kind {

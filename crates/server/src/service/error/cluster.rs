@@ -2,18 +2,14 @@
 
 use highwater_common::wire::ProblemCode;
 
-use super::{Kind, kind};
+use super::{Kind, kind, no_leader};
 use crate::consensus::{
     LeaderTransferError, LeaderTransferRefusal, LevelError, MemberError, MemberRefusal,
 };
 
 pub(super) fn leader_transfer_kind(error: &LeaderTransferError) -> Kind {
     match error {
-        LeaderTransferError::NoLeader => kind(
-            ProblemCode::NoLeader,
-            "retry; if the error persists, check with GET /v1/cluster that a majority of the \
-             voters is running and reachable",
-        ),
+        LeaderTransferError::NoLeader => no_leader(),
         LeaderTransferError::Refused(LeaderTransferRefusal::NotVoter { .. }) => kind(
             ProblemCode::UnknownVoter,
             "GET /v1/cluster lists the voters",
@@ -32,13 +28,7 @@ pub(super) fn leader_transfer_kind(error: &LeaderTransferError) -> Kind {
 pub(super) fn members_kind(error: &MemberError) -> Kind {
     const LIST_MEMBERS_HINT: &str = "GET /v1/cluster/members lists the members";
     let refusal = match error {
-        MemberError::NoLeader => {
-            return kind(
-                ProblemCode::NoLeader,
-                "retry; if the error persists, check with GET /v1/cluster that a majority of the \
-                 voters is running and reachable",
-            );
-        }
+        MemberError::NoLeader => return no_leader(),
         MemberError::Unknown { .. } => {
             return kind(
                 ProblemCode::TimedOut,
@@ -56,6 +46,11 @@ pub(super) fn members_kind(error: &MemberError) -> Kind {
         MemberRefusal::OtherIncarnation { .. } => {
             kind(ProblemCode::OtherIncarnation, LIST_MEMBERS_HINT)
         }
+        MemberRefusal::LosesQuorum { voters, .. } if voters.is_empty() => kind(
+            ProblemCode::QuorumAtRisk,
+            "add another voter first, starting it with `highwater serve --join`; to shut the \
+             cluster down, stop the node instead",
+        ),
         MemberRefusal::LosesQuorum { .. } => kind(
             ProblemCode::QuorumAtRisk,
             "start or replace the unreachable voters first; GET /v1/cluster shows them",
@@ -79,11 +74,7 @@ pub(super) fn level_kind(error: &LevelError) -> Kind {
     match error {
         // Checking level support changes nothing, so a check without a response counts as not
         // applied.
-        LevelError::NoLeader | LevelError::Unknown { .. } => kind(
-            ProblemCode::NoLeader,
-            "retry; if the error persists, check with GET /v1/cluster that a majority of the \
-             voters is running and reachable",
-        ),
+        LevelError::NoLeader | LevelError::Unknown { .. } => no_leader(),
         LevelError::Refused(_) => kind(
             ProblemCode::UpgradeUnfinished,
             "finish the upgrade, then retry; GET /v1/cluster shows each node's version",

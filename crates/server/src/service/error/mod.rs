@@ -20,6 +20,9 @@ use crate::table::{Refusal, UNAUTHENTICATED, UnsupportedLevel};
 pub(crate) enum ServiceError {
     #[error(transparent)]
     Refused(Refusal),
+    /// The sequence is exhausted, and its `max_value` is already the largest that it can have.
+    #[error("{0}")]
+    ExhaustedAtLimit(Refusal),
     /// An error in one element of a list of leases or sequences. If it is a list of leases, none
     /// was granted.
     #[error("at position {position}: {error}")]
@@ -88,6 +91,15 @@ impl ServiceError {
         }
     }
 
+    /// Returns the name of the token that lacks a scope, if that is the error.
+    pub(crate) fn denied_token(&self) -> Option<&str> {
+        match self {
+            Self::At { error, .. } => error.denied_token(),
+            Self::Denied { token, .. } => Some(token),
+            _ => None,
+        }
+    }
+
     /// Returns the seconds after which a retry may succeed, if known.
     pub(crate) fn retry_after(&self) -> Option<u64> {
         match self {
@@ -100,6 +112,7 @@ impl ServiceError {
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Refused(refusal) => table::refusal_kind(refusal),
+            Self::ExhaustedAtLimit(_) => table::exhausted_at_limit(),
             Self::At { error, .. } => error.kind(),
             Self::Starting => kind(
                 ProblemCode::Starting,
@@ -129,11 +142,8 @@ impl Kind {
 fn read_kind(error: &ReadError) -> Kind {
     match error {
         ReadError::Overloaded => overloaded(),
-        ReadError::NoLeader | ReadError::Stopped => kind(
-            ProblemCode::NoLeader,
-            "retry; if the error persists, check with GET /v1/cluster that a majority of the \
-             voters is running and reachable",
-        ),
+        ReadError::NoLeader => no_leader(),
+        ReadError::Stopped => kind(ProblemCode::NoLeader, "retry on another node"),
     }
 }
 
@@ -148,16 +158,20 @@ pub(crate) fn overloaded() -> Kind {
     )
 }
 
+fn no_leader() -> Kind {
+    kind(
+        ProblemCode::NoLeader,
+        "retry; if the error persists, check with GET /v1/cluster that a majority of the voters is \
+         running and reachable",
+    )
+}
+
 fn submit_kind(error: SubmitError) -> Kind {
     const LEASE_AGAIN: &str = "retry with the same Idempotency-Key, if any; a lease without one may leave a gap, but \
          never a duplicate";
     match error {
         SubmitError::Overloaded | SubmitError::ExpiredInQueue => overloaded(),
-        SubmitError::NoLeader => kind(
-            ProblemCode::NoLeader,
-            "retry; if the error persists, check with GET /v1/cluster that a majority of the \
-             voters is running and reachable",
-        ),
+        SubmitError::NoLeader => no_leader(),
         SubmitError::DiskFull => kind(
             ProblemCode::DiskFull,
             "free disk space on the nodes, and leases resume automatically; GET /v1/cluster shows \

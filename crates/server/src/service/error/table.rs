@@ -5,6 +5,16 @@ use highwater_common::wire::ProblemCode;
 use super::{Kind, auth, kind, overloaded};
 use crate::table::Refusal;
 
+pub(super) fn exhausted_at_limit() -> Kind {
+    kind(
+        ProblemCode::Exhausted,
+        "max_value cannot be raised, because it is the limit of the sequence's id type (2^53 - 1 \
+         for JSON numbers, 2^64 - 1 for strings); create a new sequence with PUT \
+         /v1/sequences/NAME",
+    )
+}
+
+#[expect(clippy::too_many_lines, reason = "one arm per refusal")]
 pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
     let (code, hint) = match refusal {
         Refusal::UnknownSequence => (
@@ -18,6 +28,10 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         Refusal::LeaseTooLarge { .. } => (
             ProblemCode::InvalidCount,
             "lease fewer ids, or raise max_lease with PATCH /v1/sequences/NAME",
+        ),
+        Refusal::Exhausted { left: 0, .. } => (
+            ProblemCode::Exhausted,
+            "raise max_value with PATCH /v1/sequences/NAME",
         ),
         Refusal::Exhausted { .. } => (
             ProblemCode::Exhausted,
@@ -49,7 +63,8 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         ),
         Refusal::NameShareExceeded { .. } => (
             ProblemCode::TooManySequences,
-            "use an existing sequence, or have an admin raise the token's sequence limit",
+            "use an existing sequence, or have an admin raise the limit with PUT \
+             /v1/tokens/NAME/sequence-limit",
         ),
         Refusal::NamesReserved { .. } => (
             ProblemCode::TooManySequences,
@@ -57,8 +72,8 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         ),
         Refusal::RestoreExhausts { .. } => (
             ProblemCode::Exhausted,
-            "use a larger max_value; if the name has no floor, you can instead finish the restore \
-             and import its last id",
+            "use a larger max_value; if the name has no floor, you can instead use POST \
+             /v1/cluster/finish-restore and then import its last id",
         ),
         Refusal::KeyReused => (
             ProblemCode::KeyReused,
@@ -67,7 +82,11 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         Refusal::TooManyKeys { .. } | Refusal::WindowClosed => return overloaded(),
         Refusal::Revoked => return auth::unauthenticated(),
         Refusal::UnknownToken => return auth::unknown_token(),
-        Refusal::TokenExists | Refusal::TokenReused => return auth::token_exists(),
+        Refusal::TokenExists => return auth::token_exists(),
+        Refusal::TokenReused => (
+            ProblemCode::TokenExists,
+            "generate a new random secret for each token and each rotation",
+        ),
         Refusal::TooManyTokens { .. } => return auth::too_many_tokens(),
         Refusal::TooManyNodes { .. } => (
             ProblemCode::TooManyNodes,

@@ -26,6 +26,8 @@ fn request_errors() -> Vec<ApiError> {
         ApiError::UnknownPath,
         ApiError::MethodNotAllowed,
         ApiError::TlsRequired,
+        ApiError::MissingToken,
+        ApiError::MalformedAuthorization,
         ApiError::CrossSite(CrossSite::Origin),
         ApiError::Hosts { count: 2 },
         ApiError::InvalidName("a/b".parse::<SequenceName>().unwrap_err()),
@@ -59,6 +61,7 @@ fn service_errors() -> Vec<ServiceError> {
     let (limit, wait) = (NonZeroU32::MIN, Duration::from_millis(2_500));
     vec![
         ServiceError::Unauthenticated,
+        ServiceError::ExhaustedAtLimit(Refusal::Exhausted { requested: RangeCount::ONE, left: 0 }),
         denied(),
         denied().at(Some(2)),
         ServiceError::NoAdmin,
@@ -128,6 +131,9 @@ fn refusals() -> Vec<Refusal> {
         Refusal::BelowGranted { max_value: 1, high: 2 },
         Refusal::BelowStart { max_value: 1, start: 2 },
         Refusal::TooManySequences { limit: 1 },
+        Refusal::NameShareExceeded { limit: 1 },
+        Refusal::NamesReserved { limit: 1 },
+        Refusal::RestoreExhausts { high: 2, max_value: 1 },
         Refusal::TooManyNodes { limit: 16 },
         Refusal::KeyReused,
         Refusal::TooManyKeys { limit: 1, seconds: 1 },

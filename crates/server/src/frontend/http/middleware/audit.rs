@@ -144,7 +144,7 @@ fn redacted(value: Value) -> Value {
 
 /// Truncates `text` at `TEXT_CHARS_MAX` characters, or at a token secret that a user pasted by
 /// mistake.
-fn redacted_text(text: &str) -> String {
+pub(super) fn redacted_text(text: &str) -> String {
     let (text, is_truncated) = match text.split_once(TOKEN_PREFIX) {
         Some((before, _)) => (before, true),
         None => (text, TEXT_CHARS_MAX < text.chars().count()),

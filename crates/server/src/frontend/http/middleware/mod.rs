@@ -4,14 +4,15 @@
 //! budget, rejects cross-site browser requests and starts a trace span if the client sampled one.
 //! It then passes a single lease directly to its guarded handler, and anything else to the router.
 //!
-//! On the way out, it writes the audit log, reserves budget for a large response, counts errors and
-//! adds the node id and request id headers.
+//! On the way out, it writes the audit log, reserves budget for a large response, counts and logs
+//! errors, and adds the node id and request id headers.
 //!
 //! It wraps the router instead of being a router layer, because a layer adds several microseconds
 //! to every request.
 
 pub(super) mod audit;
 pub(super) mod body_budget;
+pub(super) mod error_log;
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -31,8 +32,9 @@ use futures::future::{BoxFuture, Either};
 use tower_service::Service;
 
 use self::audit::AuditedRequest;
+use self::error_log::{ErrorLog, RequestLine};
 use super::Api;
-use super::error::{ApiError, ProblemExtension};
+use super::error::{ApiError, ProblemExtension, problem_body};
 use super::headers::RequestId;
 use super::routes::is_lease;
 use crate::cross_site::{BrowserPolicy, CrossSite};
@@ -54,6 +56,7 @@ pub(crate) struct Middleware {
     api: Api,
     routes: Router,
     audit: Audit,
+    pub(super) error_log: Arc<ErrorLog>,
     /// Whether requests need a `ClientAddress`. Adding one allocates.
     logs_grants: bool,
     browsers: Arc<BrowserPolicy>,
@@ -68,6 +71,7 @@ impl Middleware {
             api,
             routes,
             audit: Audit::default(),
+            error_log: Arc::default(),
             logs_grants: false,
             browsers: Arc::default(),
             client: None,
@@ -130,10 +134,12 @@ where
         let admitted =
             check_single_host(&request).and_then(|()| budget.reserve_request(request.body()));
         let id = RequestId::from_headers(request.headers());
+        let (error_log, line) = (Arc::clone(&self.error_log), RequestLine::of(&request));
         let body_permit = match admitted {
             Ok(body_permit) => body_permit,
             Err(error) => {
-                return Box::pin(async move { Ok(api.finish_response(error.into_response(), id)) });
+                let response = api.finish_response(error.into_response(), id, &line, &error_log);
+                return Box::pin(ready(Ok(response)));
             }
         };
         let is_read = request.method() == Method::GET;
@@ -175,7 +181,7 @@ where
             } else {
                 response
             };
-            Ok(api.finish_response(response, id))
+            Ok(api.finish_response(response, id, &line, &error_log))
         }))
     }
 }
@@ -183,16 +189,22 @@ where
 impl Api {
     /// Adds the node id, once assigned, and the client's request id to the response. Counts and
     /// logs an error response.
-    fn finish_response(&self, mut response: Response, request_id: Option<RequestId>) -> Response {
-        if let Some(record) = response.extensions_mut().remove::<ProblemExtension>() {
-            self.handle().record_refusal(record.code);
-            let client_request_id = request_id.as_ref().map(RequestId::text);
-            record.log(client_request_id.as_deref());
-            if let Some(id) = client_request_id {
-                *response.body_mut() = record.body_for(id);
+    fn finish_response(
+        &self,
+        mut response: Response,
+        request_id: Option<RequestId>,
+        request: &RequestLine,
+        error_log: &ErrorLog,
+    ) -> Response {
+        if let Some(ProblemExtension { code, mut problem }) = response.extensions_mut().remove() {
+            self.handle().record_refusal(code);
+            if let Some(id) = &request_id {
+                problem.request_id = id.text();
+                *response.body_mut() = problem_body(&problem);
                 // The length was that of the replaced body.
                 response.headers_mut().remove(CONTENT_LENGTH);
             }
+            error_log.record(code, &problem, Some(request));
         }
         if let Some(id) = request_id {
             id.echo(&mut response);

@@ -1,0 +1,43 @@
+//! Suggests a fix for a failed attempt. The CLI has its own versions, which name its flags.
+
+use highwater_common::connection::ConnectionFailure;
+
+use crate::SetbackReason;
+
+impl SetbackReason {
+    pub(crate) fn advice(&self) -> &str {
+        match self {
+            Self::NotConnected { cause } | Self::Lost { cause } => {
+                ConnectionFailure::from_message(cause).map_or(CHECK_NODE, connection_advice)
+            }
+            Self::Elapsed => "check that the node is running and reachable, or raise the deadline",
+            Self::Problem(problem) if !problem.hint.is_empty() => &problem.hint,
+            Self::Problem(_) => CHECK_NODE,
+            Self::Foreign { status: 500.. } => {
+                "check that the proxy at this address reaches a node"
+            }
+            Self::Foreign { .. } => "another HTTP server is at this address: use a node's address",
+        }
+    }
+}
+
+const CHECK_NODE: &str = "check that the node is running, and that this is its API address";
+
+fn connection_advice(failure: ConnectionFailure) -> &'static str {
+    use ConnectionFailure as F;
+    match failure {
+        F::Refused => "no node is listening at this address: start one, or correct the address",
+        F::UnknownHost => "check the host name and this machine's DNS configuration",
+        F::TimedOut | F::NoRoute => {
+            "check that the host is up and that no firewall blocks the port"
+        }
+        F::NoResponse | F::NotHttp | F::HandshakeClosed => CHECK_NODE,
+        F::NoCertificate | F::CertificateRejected => "use the node's API port, not its peer port",
+        F::NotTls => "use http:// in the address, or enable TLS on the node",
+        F::UnknownCa | F::WrongCaKey => "configure the client with the cluster's CA certificate",
+        F::WrongHost => "use a host name or address that the node's certificate lists",
+        F::Expired => "renew the node's certificate, or correct this machine's clock",
+        F::NotYetValid => "check the clocks of this machine and of the one that issued it",
+        F::CaAsNode => "configure the node with a certificate that the CA has signed",
+    }
+}

@@ -1,0 +1,170 @@
+//! Suggests the command or flag that fixes a failed request.
+
+use highwater_client::{ClientError, SetbackReason};
+use highwater_common::connection::ConnectionFailure;
+use highwater_common::wire::{Problem, ProblemOutcome};
+
+/// The requests that a node's hints name, and the equivalent commands. Earlier entries take
+/// precedence. `NAME` stands for the sequence.
+const COMMANDS: [(&str, &str); 16] = [
+    (
+        "max_value with PATCH /v1/sequences/NAME",
+        "max_value with `highwater sequence alter NAME --max-value N`",
+    ),
+    (
+        "max_lease with PATCH /v1/sequences/NAME",
+        "max_lease with `highwater sequence alter NAME --max-lease N`",
+    ),
+    (
+        "a new sequence with PUT /v1/sequences/NAME",
+        "a new sequence with `highwater sequence create`",
+    ),
+    ("PUT /v1/sequences/NAME", "`highwater sequence create NAME`"),
+    ("GET /v1/sequences/NAME", "`highwater sequence show NAME`"),
+    (
+        "PUT /v1/tokens/NAME/sequence-limit",
+        "`highwater token sequence-limit`",
+    ),
+    (
+        "rotate it with PUT /v1/tokens/NAME",
+        "rotate it with `highwater token rotate`",
+    ),
+    ("PUT /v1/tokens/NAME", "`highwater token create --scope`"),
+    ("DELETE /v1/tokens/NAME", "`highwater token revoke`"),
+    ("GET /v1/tokens", "`highwater token list`"),
+    (
+        "POST /v1/cluster/finish-restore",
+        "`highwater cluster finish-restore`",
+    ),
+    (
+        "DELETE /v1/cluster/members/ID",
+        "`highwater member remove ID`",
+    ),
+    ("GET /v1/cluster/members", "`highwater member list`"),
+    ("GET /v1/cluster", "`highwater cluster status`"),
+    (
+        "when GET /readyz returns 200",
+        "after `highwater wait --ready`",
+    ),
+    ("Idempotency-Key", "--key"),
+];
+
+const CHECK_PORT: &str = "check that --url has the node's API port (--listen), not its peer port, \
+                          and that the node is running";
+
+/// Returns the fix for a failed request, or an empty string if none is known.
+pub(super) fn for_error(error: &ClientError) -> String {
+    match error {
+        ClientError::Refused { problem } => for_problem(problem),
+        ClientError::Unavailable { last, .. } => for_attempt(&last.reason),
+        ClientError::Unknown { last, way_out } => match &last.reason {
+            SetbackReason::Problem(problem) if problem.outcome == ProblemOutcome::Unknown => {
+                format!("{way_out}; if this persists, run `highwater cluster status`")
+            }
+            reason => format!("{}; then {way_out}", for_attempt(reason)),
+        },
+        ClientError::Fenced { .. } => error.way_out().to_owned(),
+    }
+}
+
+/// Returns the fix for a failed attempt at one node.
+pub(super) fn for_attempt(reason: &SetbackReason) -> String {
+    let hint = match reason {
+        SetbackReason::Problem(problem) => return for_problem(problem),
+        SetbackReason::NotConnected { cause } | SetbackReason::Lost { cause } => {
+            ConnectionFailure::from_message(cause).map_or(CHECK_PORT, for_connection)
+        }
+        SetbackReason::Elapsed => {
+            "check that the node is running and that no firewall blocks the port, or raise --timeout"
+        }
+        SetbackReason::Foreign { status: 500.. } => {
+            "check that the proxy at this address can reach a node, or set --url to a node"
+        }
+        SetbackReason::Foreign { .. } => {
+            "another HTTP server is at this address: set --url to a node's API address (--listen)"
+        }
+    };
+    hint.to_owned()
+}
+
+fn for_connection(failure: ConnectionFailure) -> &'static str {
+    use ConnectionFailure as F;
+    match failure {
+        F::Refused => {
+            "no node is running at this address: start one with `highwater serve`, or set --url"
+        }
+        F::UnknownHost => "check the host name in --url or HIGHWATER_URL",
+        F::TimedOut | F::NoRoute => {
+            "check the address in --url, that the host is up, and that no firewall blocks the port"
+        }
+        F::NoResponse
+        | F::NotHttp
+        | F::HandshakeClosed
+        | F::NoCertificate
+        | F::CertificateRejected => CHECK_PORT,
+        F::NotTls => "use http:// in --url, or start the node with --tls-cert and --tls-key",
+        F::UnknownCa | F::WrongCaKey => {
+            "set --ca-cert or HIGHWATER_CA_CERT to the certificate of the cluster's CA (ca.crt)"
+        }
+        F::WrongHost => {
+            "set --url to a host that the certificate lists, or reissue it with \
+             `highwater cert node HOST --force`"
+        }
+        F::Expired => {
+            "renew it with `highwater cert node HOST --force`, or correct this machine's clock"
+        }
+        F::NotYetValid => {
+            "check the clocks of this machine and of the one that ran `highwater cert node`"
+        }
+        F::CaAsNode => {
+            "issue a node certificate with `highwater cert node HOST`, and pass it to the node's \
+             --tls-cert"
+        }
+    }
+}
+
+fn for_problem(problem: &Problem) -> String {
+    let hint = match problem.code.as_str() {
+        "unauthenticated" if problem.detail.contains("has no token") => {
+            "pass a token with --token-file or HIGHWATER_TOKEN_FILE"
+        }
+        "unauthenticated" => {
+            "check that --token-file holds a current token of this cluster; an admin can check \
+             with `highwater token list`"
+        }
+        "tls_required" => "use https:// in --url, and pass the cluster's CA with --ca-cert",
+        "unknown_path" => {
+            "if the node has --admin-listen, set --url to that address; otherwise check that the \
+             node runs the same version as this command"
+        }
+        _ if problem.hint.contains("/openapi.json") => "run the command with --help for usage",
+        _ => return to_commands(&problem.hint),
+    };
+    hint.to_owned()
+}
+
+/// Replaces the HTTP requests in a node's hint with commands.
+fn to_commands(hint: &str) -> String {
+    let replace = |hint: String, (request, command): &(&str, &str)| hint.replace(request, command);
+    COMMANDS.iter().fold(hint.to_owned(), replace)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_hint_names_an_http_request() {
+        let responses =
+            include_str!("../../../crates/server/src/frontend/http/error/responses.txt");
+        let bodies = responses.lines().filter(|line| line.starts_with('{'));
+        let problems: Vec<Problem> = bodies
+            .map(|body| serde_json::from_str(body).unwrap())
+            .collect();
+
+        assert!(!problems.is_empty());
+        for hint in problems.iter().map(for_problem) {
+            assert!(!hint.contains(" /"), "{hint}");
+        }
+    }
+}
