@@ -377,96 +377,37 @@ async fn full_disk_error_shows_a_request_id_that_is_in_the_log() {
     assert!(node.log().contains(id), "{}", node.log());
 }
 
+const LEASE: &str = "POST /v1/sequences/p/leases";
+
+/// A request, its query and body, and the end of the expected `detail`.
+#[rustfmt::skip]
+const PARSER_ERRORS: &[(&str, &str, &str, &str)] = &[
+    (LEASE, "", "count=5", "got form data (field=1)"),
+    (LEASE, "", "{'count':5}", "use double quotes, not single quotes"),
+    (LEASE, "", "'{count:5}'", "use double quotes, not single quotes"),
+    (LEASE, "", "{count:5}", "which a shell may have removed"),
+    (LEASE, "", r#"{"count":5,}"#, "remove the comma after the last item"),
+    (LEASE, "", "\u{feff}{}", "byte order mark: send UTF-8 without one"),
+    (LEASE, "", r#"{"cuont":5}"#, "unknown field `cuont`: did you mean `count`?"),
+    (LEASE, "", r#"{"count":1.5}"#, "a string of digits, got 1.5"),
+    (LEASE, "?cout=1", "", "unknown parameter `cout`: did you mean `count`?"),
+    (LEASE, "?n=1", "", "unknown parameter `n`: expected `count` or `timeout`"),
+    (LEASE, "?count=1&count=2", "", "parameter `count` appears more than once"),
+    (LEASE, "?timeout=1", "", r#"such as 500ms or 5s, got "1""#),
+    ("PUT /v1/sequences/p", "", r#"{"maxValue":1}"#, "did you mean `max_value`?"),
+    ("POST /v1/leases", "", r#"[{"count":1}]"#, "body: missing field `sequence`"),
+    ("POST /v1/leases", "", r#"[{"sequence":1}]"#, "`sequence` must be a string, got 1"),
+    ("PUT /v1/tokens/t", "", r#"{"scopes":"read"}"#, r#"`scopes` must be a list, got "read""#),
+    ("PUT /v1/tokens/t", "", r#"{"limits":{"lease_max":0}}"#,
+        "`limits.lease_max` must be an integer from 1 to 2^32 - 1, got 0"),
+];
+
 #[tokio::test]
 async fn parser_errors_name_the_field_and_the_expected_value() {
     let scratch = Scratch::new();
     let (_node, url) = scratch.serve("").await;
-    let lease = "POST /v1/sequences/p/leases";
 
-    for (request, query, body, detail) in [
-        (lease, "", "count=5", "got form data (field=1)"),
-        (
-            lease,
-            "",
-            "{'count':5}",
-            "use double quotes, not single quotes",
-        ),
-        (
-            lease,
-            "",
-            "'{count:5}'",
-            "use double quotes, not single quotes",
-        ),
-        (lease, "", "{count:5}", "which a shell may have removed"),
-        (
-            lease,
-            "",
-            r#"{"count":5,}"#,
-            "remove the comma after the last item",
-        ),
-        (
-            lease,
-            "",
-            "\u{feff}{}",
-            "byte order mark: send UTF-8 without one",
-        ),
-        (
-            lease,
-            "",
-            r#"{"cuont":5}"#,
-            "unknown field `cuont`: did you mean `count`?",
-        ),
-        (lease, "", r#"{"count":1.5}"#, "a string of digits, got 1.5"),
-        (
-            lease,
-            "?cout=1",
-            "",
-            "unknown parameter `cout`: did you mean `count`?",
-        ),
-        (
-            lease,
-            "?n=1",
-            "",
-            "unknown parameter `n`: expected `count` or `timeout`",
-        ),
-        (
-            lease,
-            "?count=1&count=2",
-            "",
-            "parameter `count` appears more than once",
-        ),
-        (lease, "?timeout=1", "", r#"such as 500ms or 5s, got "1""#),
-        (
-            "PUT /v1/sequences/p",
-            "",
-            r#"{"maxValue":1}"#,
-            "did you mean `max_value`?",
-        ),
-        (
-            "POST /v1/leases",
-            "",
-            r#"[{"count":1}]"#,
-            "body: missing field `sequence`",
-        ),
-        (
-            "POST /v1/leases",
-            "",
-            r#"[{"sequence":1}]"#,
-            "`sequence` must be a string, got 1",
-        ),
-        (
-            "PUT /v1/tokens/t",
-            "",
-            r#"{"scopes":"read"}"#,
-            r#"`scopes` must be a list, got "read""#,
-        ),
-        (
-            "PUT /v1/tokens/t",
-            "",
-            r#"{"limits":{"lease_max":0}}"#,
-            "`limits.lease_max` must be an integer from 1 to 2^32 - 1, got 0",
-        ),
-    ] {
+    for (request, query, body, detail) in PARSER_ERRORS {
         let (method, path) = request.split_once(' ').unwrap();
         let response = send(method, &format!("{url}{path}{query}"), body, &[]).await;
 

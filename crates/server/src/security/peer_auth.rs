@@ -268,8 +268,8 @@ mod tests {
         let [secret_one, secret_two] = ["a", "b"].map(|text| secret(directory, text));
         let rotating = secret(directory, "a\nb");
 
-        let unknown = Some("its certificate is from an unknown authority");
-        let distrusted = Some("it does not believe the certificate that it was shown");
+        let unknown = Some("its certificate is signed by an unknown CA");
+        let distrusted = Some("it rejected our certificate");
         let other_secret = Some("it has another cluster secret");
         let unheard = Some(
             "it ends the connection unheard: give both nodes the same cluster secret, or certificates of one authority",
