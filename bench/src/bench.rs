@@ -194,11 +194,11 @@ fn line(load: &Load) -> String {
         ));
     }
     if work.saving {
-        what.push_str(", saving");
+        what.push_str(", during snapshots");
     }
     let faults: u64 = load.faults.values().sum();
     format!(
-        "round {} · {what} · c={} · {:.0}/s · p50 {:.3} ms · p99 {:.3} ms · CPU {:.1} µs · others {:.0} % · faults {faults}",
+        "round {} · {what} · c={} · {:.0}/s · p50 {:.3} ms · p99 {:.3} ms · CPU {:.1} µs · other CPU {:.0}% · errors {faults}",
         load.round,
         work.workers,
         load.grants_per_second,

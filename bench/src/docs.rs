@@ -7,14 +7,14 @@ use crate::report::data::Run;
 use crate::report::{plot, scale, tables};
 
 /// The markers around the generated part of a page.
-const BEGIN: &str = "<!-- made from benchmarks.json: begin -->\n";
-const END: &str = "<!-- made from benchmarks.json: end -->\n";
+const BEGIN: &str = "<!-- generated from benchmarks.json: begin -->\n";
+const END: &str = "<!-- generated from benchmarks.json: end -->\n";
 
 /// Writes the data file, then regenerates the pages and the plot.
 pub(crate) fn write(docs: &Path, run: &Run) -> Result<(), BenchError> {
     let path = docs.join("benchmarks.json");
     let text = data(run).map_err(BenchError::data(&path))?;
-    std::fs::write(&path, text).map_err(BenchError::file(path, "written"))?;
+    std::fs::write(&path, text).map_err(BenchError::file(path, "write"))?;
     regenerate(docs)
 }
 
@@ -45,10 +45,10 @@ pub(crate) fn regenerate(docs: &Path) -> Result<(), BenchError> {
         let path = docs.join(name);
         let page = with_tables(&read(name)?, &tables);
         let page = page.ok_or_else(|| BenchError::MissingMarkers { path: path.clone() })?;
-        std::fs::write(&path, page).map_err(BenchError::file(path, "written"))?;
+        std::fs::write(&path, page).map_err(BenchError::file(path, "write"))?;
     }
     let path = docs.join("benchmarks.svg");
-    std::fs::write(&path, plot(&run)).map_err(BenchError::file(path, "written"))
+    std::fs::write(&path, plot(&run)).map_err(BenchError::file(path, "write"))
 }
 
 /// Returns `page` with its generated part replaced by `tables`, or `None` if the markers are

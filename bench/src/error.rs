@@ -11,58 +11,58 @@ use crate::report::data::Subject;
 /// The reason a run was aborted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
-    #[error("{path} cannot be {action}")]
+    #[error("cannot {action} {path}")]
     File {
         path: PathBuf,
         action: &'static str,
         source: io::Error,
     },
-    #[error("{name} cannot be {action}")]
+    #[error("cannot {action} {name}")]
     Process {
         name: String,
         action: &'static str,
         source: io::Error,
     },
-    #[error("{name} ended while it was needed; the end of its log {log}:\n{last_lines}")]
+    #[error("{name} exited unexpectedly; last lines of {log}:\n{last_lines}")]
     Exited {
         name: String,
         log: PathBuf,
         last_lines: String,
     },
-    #[error("{name} does not answer after {} s; the end of its log {log}:\n{last_lines}", within.as_secs())]
+    #[error("{name} is not ready after {} s; last lines of {log}:\n{last_lines}", within.as_secs())]
     NotReady {
         name: String,
         within: Duration,
         log: PathBuf,
         last_lines: String,
     },
-    #[error("{name} ended with {status}: {said}")]
+    #[error("{name} failed with {status}: {said}")]
     Failed {
         name: String,
         status: std::process::ExitStatus,
         said: String,
     },
-    #[error("no free port on loopback between {min} and {max}")]
+    #[error("no free loopback port between {min} and {max}")]
     NoPort { min: u16, max: u16 },
-    #[error("{subject:?}: a worker cannot begin: {fault}")]
+    #[error("{subject:?}: cannot start a worker: {fault}")]
     Worker { subject: Subject, fault: Fault },
-    #[error("{subject:?} gave numbers that are not unique and rising: {findings:?}")]
+    #[error("{subject:?} returned duplicate or out-of-order ids: {findings:?}")]
     InvalidGrants {
         subject: Subject,
         findings: Findings,
     },
     #[error("{subject:?} granted nothing within {} s", within.as_secs())]
     NoGrant { subject: Subject, within: Duration },
-    #[error("no node says within {} s that it leads", within.as_secs())]
+    #[error("no leader was elected within {} s", within.as_secs())]
     NoLeader { within: Duration },
-    #[error("a node built no snapshot during a load that was to show their cost: give more --secs")]
+    #[error("a node built no snapshot during the snapshot benchmark; increase --secs")]
     NoSnapshot,
-    #[error("{path} is no data of a run")]
+    #[error("{path} is not a valid benchmark data file")]
     Data {
         path: PathBuf,
         source: serde_json::Error,
     },
-    #[error("{path} has no place for tables: two lines `made from benchmarks.json`, begin and end")]
+    #[error("{path} lacks the `generated from benchmarks.json` begin and end markers")]
     MissingMarkers { path: PathBuf },
 }
 

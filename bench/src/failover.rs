@@ -82,7 +82,7 @@ async fn measure_failover(
         })?;
     bench.check(offer, &mut seen.received)?;
     log_progress(&format!(
-        "{} · {ending:?} · next grant after {next_grant_ms:.0} ms · longest gap {gap_ms:.0} ms · faults {:?}",
+        "{} · {ending:?} · next grant after {next_grant_ms:.0} ms · longest pause {gap_ms:.0} ms · errors {:?}",
         subject.title(),
         seen.faults
     ));

@@ -59,7 +59,7 @@ impl HttpConnection {
 
     async fn fill(&mut self) -> Result<(), Fault> {
         if RESPONSE_BYTES_MAX < self.buffer.len() {
-            return Err(Fault::lost("answer too large"));
+            return Err(Fault::lost("response too large"));
         }
         match self.stream.read_buf(&mut self.buffer).await? {
             0 => Err(Fault::lost("connection closed")),
@@ -89,7 +89,7 @@ fn head(bytes: &[u8]) -> Result<Option<(u16, Range<usize>)>, Fault> {
                 .parse::<usize>()
                 .ok()
         })
-        .ok_or_else(|| Fault::lost("answer without a length"))?;
+        .ok_or_else(|| Fault::lost("response has no content-length"))?;
     let end = begin.saturating_add(length);
     Ok(Some((response.code.unwrap_or_default(), begin..end)))
 }

@@ -71,7 +71,7 @@ impl Source for HttpSource {
                 .wrapping_add(attempt)
                 .checked_rem(self.addresses.len());
             let address = turn.and_then(|turn| self.addresses.get(turn));
-            let address = address.ok_or_else(|| Fault::lost("nobody to ask"))?;
+            let address = address.ok_or_else(|| Fault::lost("no node is available"))?;
             let lessee = LeaseConnection {
                 http: HttpConnection::open(*address).await?,
                 form: self.form,

@@ -23,7 +23,7 @@ const IDS_PER_BATCH: u32 = 4096;
 /// the used and unused ids add up to the total granted.
 pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError> {
     let directory = bench.directory.join("library");
-    std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "made"))?;
+    std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "create"))?;
     let mut cluster = Highwater::new(plan.program.clone(), directory)?;
     let servers = peers::start(&mut cluster).await?;
     let urls = cluster.addresses_from(peers::leader(&cluster).await?);
@@ -40,7 +40,7 @@ pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError
             };
             let ids_per_second = taken.and_then(|taken| taken).map_err(failed)?;
             log_progress(&format!(
-                "round {round} · worker library · {handles} handles on as many threads · {:.1} million ids/s",
+                "round {round} · client library · {handles} handles, one per thread · {:.1} million ids/s",
                 ids_per_second / 1e6
             ));
             bench.samples.push(Sample::Library(Library {
@@ -87,7 +87,9 @@ fn measure(
         let ended = threads.into_iter().map(|thread| thread.join());
         ended
             .map(|ended| {
-                ended.unwrap_or_else(|_panic| Err(Fault::lost("a thread ended".to_owned())))
+                ended.unwrap_or_else(|_panic| {
+                    Err(Fault::lost("a worker thread panicked".to_owned()))
+                })
             })
             .collect()
     });
@@ -97,7 +99,8 @@ fn measure(
     let used: u64 = taken.iter().map(|taken| taken.all).sum();
     let granted = mark()? - before;
     if used + unused != granted {
-        let text = format!("{used} ids used and {unused} unused are not the {granted} granted");
+        let text =
+            format!("{used} used and {unused} unused ids do not add up to {granted} granted");
         return Err(Fault::lost(text));
     }
     Ok(rounded(taken.iter().map(|taken| taken.per_second).sum()))
@@ -124,7 +127,9 @@ fn take(handle: &Sequence, warm: Duration, measured: Duration) -> Result<HandleR
                     let id = handle.next_id().await;
                     let id = id.map_err(|error| Fault::lost(error.to_string()))?;
                     if id <= last {
-                        return Err(Fault::lost(format!("{id} came after {last}")));
+                        return Err(Fault::lost(format!(
+                            "id {id} is not above the previous id {last}"
+                        )));
                     }
                     last = id;
                 }

@@ -35,7 +35,7 @@ pub(crate) fn measure(
         LimitKind::SyncOverwrite => sync(&path, WriteMode::Overwrite, time),
         LimitKind::Loopback => loopback(time),
     };
-    let latencies = measured.map_err(BenchError::file(path, "written and synced"))?;
+    let latencies = measured.map_err(BenchError::file(path, "write and fsync"))?;
     Ok(Limit {
         round,
         limit,

@@ -63,16 +63,16 @@ fn measured(plan: &Plan) -> Result<(), BenchError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let runtime = runtime.map_err(BenchError::file("a runtime", "started"))?;
+    let runtime = runtime.map_err(BenchError::file("the async runtime", "start"))?;
     let directory =
-        tempfile::tempdir().map_err(BenchError::file("a temporary directory", "made"))?;
+        tempfile::tempdir().map_err(BenchError::file("a temporary directory", "create"))?;
     let run = runtime.block_on(run(plan, directory.path()));
     let run = run.inspect_err(|_| {
         let kept = directory.keep();
         log_progress(&format!("logs and data are kept in {}", kept.display()));
     })?;
     let written = std::io::stdout().write_all(report::tables(&run).as_bytes());
-    written.map_err(BenchError::file("standard output", "written"))?;
+    written.map_err(BenchError::file("standard output", "write"))?;
     match &plan.docs {
         Some(docs) => docs::write(docs, &run),
         None => Ok(()),
@@ -83,7 +83,7 @@ async fn run(plan: &Plan, directory: &Path) -> Result<Run, BenchError> {
     let mut versions = BTreeMap::new();
     let mut all = Vec::new();
     for who in plan.systems() {
-        log_progress(&format!("{who:?} …"));
+        log_progress(&format!("preparing {who:?}"));
         all.push((who, peers::make(who, plan, directory, &mut versions)?));
     }
     let about = machine::about(plan, directory, versions)?;
@@ -119,7 +119,7 @@ fn handler(listen: std::net::SocketAddr) -> Result<(), BenchError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
-    let runtime = runtime.map_err(BenchError::file("a runtime", "started"))?;
+    let runtime = runtime.map_err(BenchError::file("the async runtime", "start"))?;
     let served = runtime.block_on(limits::serve_counter(listen));
-    served.map_err(BenchError::file(listen.to_string(), "listened on"))
+    served.map_err(BenchError::file(listen.to_string(), "listen on"))
 }

@@ -99,10 +99,7 @@ pub(crate) fn rounded(figure: f64) -> f64 {
     (figure * 1e4).round() / 1e4
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "2^53 of anything take longer than a run"
-)]
+#[expect(clippy::cast_precision_loss, reason = "no count in a run reaches 2^53")]
 pub(crate) fn u64_to_f64(count: u64) -> f64 {
     count as f64
 }

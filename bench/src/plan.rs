@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 
-/// Measures Highwater beside the limits of the machine and beside what else gives numbers
+/// Benchmark Highwater against hardware limits and other id generators
 #[derive(Debug, Parser)]
 #[command(name = "scripts/bench", bin_name = "scripts/bench")]
 pub(crate) struct Arguments {
@@ -15,62 +15,62 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
-    /// Measures, and prints the tables
+    /// Run the benchmarks and print the results
     Run(Plan),
-    /// Makes pages and plot again, of the data beside them
+    /// Regenerate the pages and the plot from benchmarks.json
     Page {
-        /// Where benchmarks.json, benchmarks.md and benchmarks.svg are
+        /// Directory that contains benchmarks.json and the pages
         docs: PathBuf,
     },
-    /// The limit: an axum handler that adds to a counter in memory
+    /// Serve the baseline: an axum handler that increments an in-memory counter
     #[command(hide = true)]
     Handler { listen: std::net::SocketAddr },
 }
 
-/// How a run is made.
+/// The options of a run.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Plan {
-    /// The highwater program that is measured
+    /// Path of the highwater binary to measure
     #[arg(long, value_name = "FILE")]
     pub(crate) program: PathBuf,
-    /// What is measured
-    #[arg(long, value_name = "WHO,…", value_delimiter = ',')]
+    /// Systems to measure [default: all]
+    #[arg(long, value_name = "SYSTEM,…", value_delimiter = ',')]
     only: Vec<System>,
-    /// What is asked: all of it, or only `load` where --only says of whom
+    /// Benchmarks to run [default: all, or `load` with --only]
     #[arg(long, value_name = "PART,…", value_delimiter = ',')]
     parts: Vec<Part>,
-    /// How often everything is measured, in turn
+    /// Number of interleaved rounds
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub(crate) rounds: u32,
-    /// For how long each is measured
+    /// Duration of each measurement
     #[arg(long, value_name = "SECONDS", default_value_t = 1.0)]
     secs: f64,
-    /// For how long each is asked before that, in milliseconds
+    /// Warm-up before each measurement, in milliseconds
     #[arg(long, value_name = "N", default_value_t = 300)]
     pub(crate) warm_ms: u64,
-    /// How many workers ask at once, each with one connection and one request on its way
+    /// Numbers of concurrent workers, each with one request in flight
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 16, 64, 256, 1024])]
     pub(crate) conc: Vec<usize>,
-    /// How often the leader is killed, and as often told to end; of peers a quarter of that
+    /// Failover trials per signal; other systems run 25% as many
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub(crate) losses: u32,
-    /// How many sequences a large table has
+    /// Number of sequences in the largest cluster
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     pub(crate) sequences: u32,
-    /// The tsoracle program
+    /// Path of the tsoracle binary
     #[arg(long, value_name = "FILE", default_value = "tsoracle")]
     pub(crate) tsoracle: PathBuf,
-    /// Writes benchmarks.json there, and makes benchmarks.md and benchmarks.svg of it
+    /// Write benchmarks.json to this directory and regenerate its pages and plot
     #[arg(long, value_name = "DIR")]
     pub(crate) docs: Option<PathBuf>,
 }
 
-/// Who is measured.
+/// A system to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum System {
-    /// Three nodes of Highwater.
+    /// A 3-node Highwater cluster
     Ours,
-    /// The disk, the loopback network and a handler in memory.
+    /// The disk, the loopback network and an in-memory HTTP handler
     Limits,
     Tsoracle,
     Etcd,
@@ -79,16 +79,16 @@ pub(crate) enum System {
     Mariadb,
 }
 
-/// What is asked of them.
+/// A benchmark to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// Grants per second, latency and costs.
+    /// Throughput, latency and cost per grant
     Load,
-    /// Of Highwater, the same over many sequences.
+    /// Highwater's throughput with many sequences
     Sequences,
-    /// Ids out of the worker library's memory.
+    /// Ids served from the client library's buffer
     Library,
-    /// The loss of the leader.
+    /// Recovery time after the leader stops
     Failover,
 }
 

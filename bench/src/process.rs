@@ -92,7 +92,7 @@ pub(crate) fn run(name: &str, command: &mut Command) -> Result<String, BenchErro
 
 /// Creates a directory owned by the unprivileged user.
 pub(crate) fn unprivileged_directory(directory: &Path) -> Result<(), BenchError> {
-    fs::create_dir_all(directory).map_err(BenchError::file(directory, "made"))?;
+    fs::create_dir_all(directory).map_err(BenchError::file(directory, "create"))?;
     if !getuid().is_root() {
         return Ok(());
     }
@@ -100,9 +100,9 @@ pub(crate) fn unprivileged_directory(directory: &Path) -> Result<(), BenchError>
     let user = user.trim().parse().ok();
     if let Some(parent) = directory.parent() {
         fs::set_permissions(parent, Permissions::from_mode(0o755))
-            .map_err(BenchError::file(parent, "opened to all"))?;
+            .map_err(BenchError::file(parent, "set permissions on"))?;
     }
-    chown(directory, user, None).map_err(BenchError::file(directory, "given away"))
+    chown(directory, user, None).map_err(BenchError::file(directory, "change the owner of"))
 }
 
 fn process_error(name: &str, action: &'static str) -> impl FnOnce(io::Error) -> BenchError {
@@ -131,13 +131,13 @@ impl Server {
     ) -> Result<Self, BenchError> {
         let log = directory.join(format!("{name}.log"));
         let file = File::options().create(true).append(true).open(&log);
-        let file = file.map_err(BenchError::file(&log, "opened"))?;
-        let copy = file.try_clone().map_err(BenchError::file(&log, "opened"))?;
+        let file = file.map_err(BenchError::file(&log, "open"))?;
+        let copy = file.try_clone().map_err(BenchError::file(&log, "open"))?;
         let child = command.stdout(copy).stderr(file).spawn();
         Ok(Self {
             name: name.to_owned(),
             log,
-            child: child.map_err(process_error(name, "started"))?,
+            child: child.map_err(process_error(name, "start"))?,
         })
     }
 
@@ -185,7 +185,7 @@ impl Server {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
         let sent = pid.map_or(Ok(()), |pid| kill_process(pid, signal));
         sent.map_err(io::Error::from)
-            .map_err(process_error(&self.name, "signalled"))
+            .map_err(process_error(&self.name, "signal"))
     }
 
     /// Sends `signal` and waits for the server to exit. Kills it after [`WAIT_TIMEOUT`].
@@ -200,7 +200,7 @@ impl Server {
 
     fn has_exited(&mut self) -> Result<bool, BenchError> {
         let ended = self.child.try_wait();
-        let ended = ended.map_err(process_error(&self.name, "waited for"))?;
+        let ended = ended.map_err(process_error(&self.name, "wait for"))?;
         Ok(ended.is_some())
     }
 

@@ -87,13 +87,13 @@ impl Table {
         counter: &'static str,
     ) -> Result<Self, BenchError> {
         let directory = bench.directory.join(counter);
-        std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "made"))?;
+        std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "create"))?;
         let cluster = Highwater::new(plan.program.clone(), directory)?;
         let servers = start_cluster(&cluster).await?;
         let begun = Instant::now();
         create_sequences(&cluster.addresses_from(0), existing).await?;
         let seconds = begun.elapsed().as_secs_f64();
-        log_progress(&format!("{existing} sequences made in {seconds:.1} s"));
+        log_progress(&format!("{existing} sequences created in {seconds:.1} s"));
         peers::stop(&cluster, servers).await?;
         Ok(Self {
             cluster,

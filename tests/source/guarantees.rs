@@ -1,4 +1,4 @@
-//! Checks that every test named on the guarantees page exists.
+//! Checks that every test named on the testing page exists.
 
 use super::rust_files;
 
@@ -17,8 +17,8 @@ fn tests_named(page: &str) -> Vec<&str> {
 }
 
 #[test]
-fn tests_named_on_guarantees_page_exist() {
-    let page = include_str!("../../docs/guarantees.md");
+fn tests_named_on_testing_page_exist() {
+    let page = include_str!("../../docs/testing.md");
     let files = rust_files(&["crates", "src", "tests"]);
 
     let named = tests_named(page);
@@ -28,7 +28,7 @@ fn tests_named_on_guarantees_page_exist() {
         let function = format!("fn {name}(");
         assert!(
             files.values().any(|text| text.contains(&function)),
-            "there is no test {name}"
+            "test {name} does not exist"
         );
     }
 }

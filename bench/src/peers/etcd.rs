@@ -171,7 +171,7 @@ impl Source for EtcdSource {
             let client = self.clients.get(worker, async |number| {
                 let turn = number.checked_rem(self.members.len());
                 let member = turn.and_then(|turn| self.members.get(turn));
-                client_of(*member.ok_or_else(|| Fault::lost("nobody to ask"))?).await
+                client_of(*member.ok_or_else(|| Fault::lost("no node is available"))?).await
             });
             let client = client.await?;
             let connection: Box<dyn Connection> = match self.form {
@@ -188,7 +188,7 @@ impl Source for EtcdSource {
 }
 
 fn positive(value: i64) -> Result<u64, Fault> {
-    u64::try_from(value).map_err(|_negative| Fault::lost("a negative revision"))
+    u64::try_from(value).map_err(|_negative| Fault::lost("negative revision"))
 }
 
 struct Put(Client);
@@ -199,7 +199,7 @@ impl Connection for Put {
             let put = self.0.put("ticket", "", None).await.map_err(fault)?;
             let header = put
                 .header()
-                .ok_or_else(|| Fault::lost("a put without a header"))?;
+                .ok_or_else(|| Fault::lost("put response has no header"))?;
             granted.push(Grant::one(positive(header.revision())?));
             Ok(())
         })
@@ -226,7 +226,9 @@ impl Connection for Swap {
                     .or_else([TxnOp::get(KEY, None::<GetOptions>)]);
                 let answer = self.client.txn(swap).await.map_err(fault)?;
                 if answer.succeeded() {
-                    let header = answer.header().ok_or_else(|| Fault::lost("no header"))?;
+                    let header = answer
+                        .header()
+                        .ok_or_else(|| Fault::lost("response has no header"))?;
                     (self.value, self.revision) = (next, header.revision());
                     granted.push(Grant::one(next));
                     return Ok(());
@@ -237,7 +239,7 @@ impl Connection for Swap {
                     };
                     if let Some(pair) = found.kvs().first() {
                         let value = pair.value_str().ok().and_then(|text| text.parse().ok());
-                        self.value = value.ok_or_else(|| Fault::lost("no number"))?;
+                        self.value = value.ok_or_else(|| Fault::lost("counter is not a number"))?;
                         self.revision = pair.mod_revision();
                     }
                 }

@@ -19,7 +19,7 @@ pub(super) struct Handler {
 impl Handler {
     pub(super) fn new(directory: PathBuf) -> Result<Self, BenchError> {
         let program =
-            std::env::current_exe().map_err(BenchError::file("the benchmark", "found"))?;
+            std::env::current_exe().map_err(BenchError::file("the benchmark binary", "find"))?;
         let address = process::free_address()?;
         Ok(Self {
             directory,

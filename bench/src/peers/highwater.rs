@@ -74,7 +74,7 @@ impl Highwater {
             apis.push(api);
         }
         let file = directory.join("cluster.toml");
-        std::fs::write(&file, text).map_err(BenchError::file(&file, "written"))?;
+        std::fs::write(&file, text).map_err(BenchError::file(&file, "write"))?;
         Ok(Self {
             program,
             directory,
@@ -158,7 +158,7 @@ pub(crate) async fn request_once(
     });
     asked
         .await
-        .unwrap_or_else(|_elapsed| Err(Fault::lost("no answer")))
+        .unwrap_or_else(|_elapsed| Err(Fault::lost("request timed out")))
 }
 
 impl Peer for Highwater {

@@ -155,7 +155,7 @@ pub(crate) fn make(
     versions: &mut BTreeMap<String, String>,
 ) -> Result<Box<dyn Peer>, BenchError> {
     let directory = directory.join(format!("{who:?}").to_lowercase());
-    std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "made"))?;
+    std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "create"))?;
     if let Some((name, program)) = program(who, plan) {
         versions.insert(name.to_owned(), version(name, &program)?);
     }
@@ -189,7 +189,7 @@ fn version(name: &str, program: &Path) -> Result<String, BenchError> {
     let said = process::run(name, Command::new(program).arg("--version"))?;
     let words = said.split([' ', '=', '-', '\n']);
     let mut versions = words.filter(|word| word.starts_with(|c: char| c.is_ascii_digit()));
-    let version = versions.next().unwrap_or("of unknown version");
+    let version = versions.next().unwrap_or("(unknown version)");
     Ok(version.to_owned())
 }
 

@@ -193,11 +193,10 @@ impl Connection for Session {
             let statement = self
                 .statement
                 .as_ref()
-                .ok_or_else(|| Fault::lost("no statement"))?;
+                .ok_or_else(|| Fault::lost("statement is not prepared"))?;
             let row = drive(&mut self.wire, self.client.query_one(statement, &[])).await?;
             let value: i64 = row.try_get(0).map_err(fault)?;
-            let value =
-                u64::try_from(value).map_err(|_negative| Fault::lost("a negative value"))?;
+            let value = u64::try_from(value).map_err(|_negative| Fault::lost("negative value"))?;
             granted.push(Grant::one(value));
             Ok(())
         })

@@ -74,7 +74,7 @@ impl Subject {
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::Highwater => "Highwater",
-            Self::HighwaterFollower => "Highwater, asked at a follower",
+            Self::HighwaterFollower => "Highwater, via a follower",
             Self::HighwaterCached => "Highwater, cached sequence",
             Self::Tsoracle => "tsoracle, GetSeq",
             Self::EtcdPut => "etcd, revision of a put",
@@ -84,7 +84,7 @@ impl Subject {
             Self::PostgresUpdate => "PostgreSQL, UPDATE … RETURNING",
             Self::MariadbReplace => "MariaDB, REPLACE + LAST_INSERT_ID (Flickr)",
             Self::MariadbSegment => "MariaDB, UPDATE of 1,000 ids (Leaf)",
-            Self::Handler => "limit: axum handler, counter in memory",
+            Self::Handler => "Baseline: in-memory axum handler",
         }
     }
 
@@ -96,7 +96,7 @@ impl Subject {
             | Self::HighwaterCached
             | Self::Tsoracle
             | Self::EtcdPut
-            | Self::EtcdSwap => "2 disks of 3",
+            | Self::EtcdSwap => "2 of 3 disks",
             Self::Redis
             | Self::PostgresNextval
             | Self::PostgresUpdate
@@ -244,9 +244,9 @@ impl LimitKind {
 
     pub(crate) const fn title(self) -> &'static str {
         match self {
-            Self::SyncAppend => "fdatasync after 4 KiB appended",
-            Self::SyncOverwrite => "fdatasync after 4 KiB overwritten",
-            Self::Loopback => "one byte over loopback TCP and back",
+            Self::SyncAppend => "Append 4 KiB and fdatasync",
+            Self::SyncOverwrite => "Overwrite 4 KiB and fdatasync",
+            Self::Loopback => "1-byte round trip over loopback TCP",
         }
     }
 }

@@ -6,9 +6,9 @@
 pub(crate) mod data;
 mod figures;
 pub(crate) mod plot;
+mod ratios;
 pub(crate) mod scale;
 pub(crate) mod tables;
-mod targets;
 
 pub(crate) use plot::plot;
 pub(crate) use scale::scale;

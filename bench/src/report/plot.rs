@@ -132,7 +132,7 @@ fn grid(svg: &mut String, axes: &Axes, columns: &[f64]) {
         text(svg, (x, bottom + 20.0), "text-anchor=\"middle\"", &label);
     }
     let middle = f64::midpoint(LEFT, right);
-    let label = "workers, each with one request on its way";
+    let label = "Concurrent workers (one request in flight each)";
     text(
         svg,
         (middle, bottom + 44.0),

@@ -29,22 +29,22 @@ const fn way(title: &'static str, work: Work, values: u32) -> Way {
 
 const WAYS: [Way; 6] = [
     way(
-        "one value a lease, c=64",
+        "1 id per lease, c=64",
         Work::plain(Subject::Highwater, 64),
         1,
     ),
     way(
-        "one value a lease, c=256",
+        "1 id per lease, c=256",
         Work::plain(Subject::Highwater, 256),
         1,
     ),
     way(
-        "1,000 values a lease, c=64",
+        "1,000 ids per lease, c=64",
         Work::plain(Subject::Highwater, 64),
         1_000,
     ),
     way(
-        "100 leases of one value a request, c=64",
+        "100 leases of 1 id per request, c=64",
         Work {
             leases: 100,
             ..Work::plain(Subject::Highwater, 64)
@@ -52,12 +52,12 @@ const WAYS: [Way; 6] = [
         1,
     ),
     way(
-        "a cached sequence, one value a lease, c=64",
+        "Cached sequence, 1 id per lease, c=64",
         Work::plain(Subject::HighwaterCached, 64),
         1,
     ),
     way(
-        "a cached sequence, one value a lease, c=256",
+        "Cached sequence, 1 id per lease, c=256",
         Work::plain(Subject::HighwaterCached, 256),
         1,
     ),
@@ -66,12 +66,12 @@ const WAYS: [Way; 6] = [
 /// Returns the table, with one row per measured access pattern.
 pub(crate) fn scale(run: &Run) -> String {
     let mut head = vec![
-        "asked for".to_owned(),
-        "values/s of a cluster".to_owned(),
-        "as many as the first".to_owned(),
-        "CPU of all nodes for a value, µs".to_owned(),
+        "Access pattern".to_owned(),
+        "Ids/s per cluster".to_owned(),
+        "Relative to first row".to_owned(),
+        "Server CPU per id, µs".to_owned(),
     ];
-    head.extend(WANTED.map(|wanted| format!("clusters for {}/s", count(wanted.into()))));
+    head.extend(WANTED.map(|wanted| format!("Clusters for {}/s", count(wanted.into()))));
     let rate = |way: &Way| {
         let grants = run.spread(way.work, |load| load.grants_per_second)?.median;
         Some(grants * f64::from(way.values))

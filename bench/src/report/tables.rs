@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::data::{Ending, Failover, LimitKind, Load, Run, Sample, Subject, Work};
 use super::figures::{Spread, count, number, quantile};
-use super::targets;
+use super::ratios;
 
 /// The concurrency at which per-grant costs are compared.
 const COSTS_WORKERS: usize = 64;
@@ -12,16 +12,16 @@ const COSTS_WORKERS: usize = 64;
 /// Returns all non-empty sections, each under its heading.
 pub(crate) fn tables(run: &Run) -> String {
     let sections = [
-        ("The machine, and this run", machine(run)),
-        ("Targets", targets::table(run)),
-        ("Short of its target", targets::short(run)),
-        ("Grants per second", rates(run)),
+        ("Environment", machine(run)),
+        ("Comparison", ratios::comparison(run)),
+        ("Throughput", rates(run)),
         ("Latency", latencies(run)),
-        ("What a grant costs", costs(run)),
-        ("Several leases in one request", several(run)),
+        ("Cost per grant", costs(run)),
+        ("Multiple leases per request", several(run)),
         ("Many sequences", sequences(run)),
-        ("Loss of the leader", failovers(run)),
-        ("Limits of the machine", limits(run)),
+        ("Client library", ratios::library(run)),
+        ("Failover", failovers(run)),
+        ("Hardware limits", limits(run)),
         ("Not measured", skipped(run)),
     ];
     let mut text = String::new();
@@ -81,33 +81,33 @@ fn machine(run: &Run) -> String {
     let average = Spread::of(run.all_loads().map(|load| load.load_average));
     let written = |spread: Option<Spread>| spread.map_or_else(String::new, |s| s.written(number));
     table(&[
-        row(["", ""]),
-        row(["date", &about.date]),
+        row(["Item", "Value"]),
+        row(["Date", &about.date]),
         row([
-            "machine",
+            "Machine",
             &format!(
                 "{}, {} cores, {} GiB, {}, Linux {}",
                 about.processor, about.cores, about.memory_gib, about.filesystem, about.kernel
             ),
         ]),
-        row(["versions", &versions.join(", ")]),
+        row(["Versions", &versions.join(", ")]),
         row([
-            "rounds",
+            "Rounds",
             &format!(
-                "{} interleaved, each {} ms after {} ms of warming up",
+                "{} interleaved, {} ms each after a {} ms warm-up",
                 about.rounds, about.measured_ms, about.warm_ms
             ),
         ]),
-        row(["processor time of others, % of all", &written(others)]),
-        row(["load average of the last minute", &written(average)]),
-        row(["grants verified", &count(run.verified)]),
+        row(["CPU used by other processes, %", &written(others)]),
+        row(["1-minute load average", &written(average)]),
+        row(["Grants verified", &count(run.verified)]),
     ])
 }
 
 /// Formats a table with one row per subject and one column per concurrency.
 fn by_concurrency(run: &Run, cell: impl Fn(Work) -> Option<String>) -> String {
     let concurrencies = concurrencies(run);
-    let mut head = row(["", "on"]);
+    let mut head = row(["System", "Stored on"]);
     head.extend(concurrencies.iter().map(|workers| format!("c={workers}")));
     let mut rows = vec![head];
     for subject in Subject::ALL {
@@ -132,7 +132,9 @@ fn rates(run: &Run) -> String {
     if table.is_empty() {
         return table;
     }
-    format!("{table}\n![Grants per second by concurrency](benchmarks.svg)\n")
+    format!(
+        "Each cell is in grants per second.\n\n{table}\n![Grants per second by concurrency](benchmarks.svg)\n"
+    )
 }
 
 fn latencies(run: &Run) -> String {
@@ -144,17 +146,17 @@ fn latencies(run: &Run) -> String {
     if table.is_empty() {
         return table;
     }
-    format!("Median of the rounds' p50 / p99, in milliseconds.\n\n{table}")
+    format!("Each cell is p50 / p99 in milliseconds, as the median of all rounds.\n\n{table}")
 }
 
 fn costs(run: &Run) -> String {
     let mut rows = vec![row([
-        "at c=64",
-        "CPU of the servers, µs",
-        "CPU of the worker, µs",
-        "disk flushes",
-        "bytes written",
-        "memory of all servers, MiB",
+        "System, c=64",
+        "Server CPU, µs",
+        "Worker CPU, µs",
+        "Disk flushes",
+        "Bytes written",
+        "Total server memory, MiB",
     ])];
     for subject in Subject::ALL {
         let work = Work::plain(subject, COSTS_WORKERS);
@@ -178,9 +180,9 @@ fn costs(run: &Run) -> String {
 
 fn several(run: &Run) -> String {
     let mut rows = vec![row([
-        "leases a request",
+        "Leases per request",
         "c",
-        "grants/s",
+        "Grants/s",
         "p50, ms",
         "p99, ms",
     ])];
@@ -197,7 +199,7 @@ fn several(run: &Run) -> String {
 }
 
 /// Returns the distinct loads that match `kind`, in sample order.
-pub(super) fn works(run: &Run, kind: impl Fn(Work) -> bool) -> Vec<Work> {
+fn works(run: &Run, kind: impl Fn(Work) -> bool) -> Vec<Work> {
     let mut found = Vec::new();
     for load in run.all_loads().filter(|load| kind(load.work)) {
         if !found.contains(&load.work) {
@@ -214,14 +216,14 @@ fn cell(run: &Run, work: Work, figure: impl Fn(&Load) -> f64) -> String {
 
 fn sequences(run: &Run) -> String {
     let mut rows = vec![row([
-        "sequences",
-        "meanwhile",
+        "Sequences",
+        "Background work",
         "c",
-        "grants/s",
-        "÷ one sequence's",
+        "Grants/s",
+        "Relative to 1 sequence",
         "p50, ms",
         "p99, ms",
-        "memory of all nodes, MiB",
+        "Total server memory, MiB",
     ])];
     for work in works(run, |work| 1 < work.sequences) {
         let ratio = run.ratio((work, work.of_one_sequence()), |load| {
@@ -246,20 +248,18 @@ fn sequences(run: &Run) -> String {
     let mut starts = Vec::new();
     for (existing, seconds) in starts_by_table(run) {
         let seconds = seconds.written(number);
-        starts.push(format!(
-            "All three nodes, stopped with {} sequences, were started and served again after {seconds} s.\n",
-            count(existing.into())
-        ));
+        starts.push(format!("| {} | {seconds} |\n", count(existing.into())));
     }
     let table = table(&rows);
     if starts.is_empty() {
         return table;
     }
-    format!("{table}\n{}", starts.join(""))
+    let head = "| Sequences | Time to restart all 3 nodes and serve, s |\n| --- | --- |\n";
+    format!("{table}\n{head}{}", starts.join(""))
 }
 
 /// Returns the startup times in seconds, by number of sequences.
-pub(super) fn starts_by_table(run: &Run) -> Vec<(u32, Spread)> {
+fn starts_by_table(run: &Run) -> Vec<(u32, Spread)> {
     let starts = || {
         run.samples.iter().filter_map(|sample| match sample {
             Sample::Start {
@@ -280,15 +280,15 @@ pub(super) fn starts_by_table(run: &Run) -> Vec<(u32, Spread)> {
 
 fn failovers(run: &Run) -> String {
     let mut rows = vec![row([
-        "the leader is",
-        "of",
-        "times",
-        "until the next grant, ms: median",
-        "p95",
-        "worst",
-        "longest gap between grants, ms: median",
-        "worst",
-        "errors",
+        "Signal",
+        "System",
+        "Trials",
+        "Next grant p50, ms",
+        "Next grant p95, ms",
+        "Next grant max, ms",
+        "Longest pause p50, ms",
+        "Longest pause max, ms",
+        "Errors",
     ])];
     for subject in Subject::ALL {
         for ending in [Ending::Killed, Ending::Told] {
@@ -299,7 +299,9 @@ fn failovers(run: &Run) -> String {
     if table.is_empty() {
         return table;
     }
-    format!("Eight workers ask the other nodes meanwhile.\n\n{table}")
+    format!(
+        "The leader receives a signal while 8 workers send requests to the other nodes.\n\n{table}"
+    )
 }
 
 fn endings(run: &Run, subject: Subject, ending: Ending) -> Option<Vec<String>> {
@@ -317,8 +319,8 @@ fn endings(run: &Run, subject: Subject, ending: Ending) -> Option<Vec<String>> {
     let faults: u64 = of().map(|failover| failover.faults).sum();
     Some(vec![
         match ending {
-            Ending::Killed => "killed (kill -9)".to_owned(),
-            Ending::Told => "told to end (SIGTERM)".to_owned(),
+            Ending::Killed => "SIGKILL".to_owned(),
+            Ending::Told => "SIGTERM".to_owned(),
         },
         subject.title().to_owned(),
         next.len().to_string(),
@@ -332,7 +334,7 @@ fn endings(run: &Run, subject: Subject, ending: Ending) -> Option<Vec<String>> {
 }
 
 fn limits(run: &Run) -> String {
-    let mut rows = vec![row(["", "per second", "p50, ms", "p99, ms"])];
+    let mut rows = vec![row(["Operation", "Operations/s", "p50, ms", "p99, ms"])];
     for kind in LimitKind::ALL {
         let spread =
             |figure: fn(&super::data::Limit) -> f64| Spread::of(run.limits(kind).map(figure));

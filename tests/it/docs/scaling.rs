@@ -41,17 +41,17 @@ async fn scaling_out_page_examples_print_documented_output() {
 
     let printing = console_examples(PAGE);
 
-    assert_eq!(printing.len(), 13, "the page has its commands");
+    assert_eq!(printing.len(), 13, "unexpected number of commands");
     let mut highest = 0;
     for (command, output) in printing {
         assert_prints(directory.path(), "", &here(&command), &here(&output));
         if command.starts_with("highwater lease orders.id 3") {
             let (first, last) = range(&output).unwrap();
-            assert!(highest < first, "I1, I2: {first} comes after {highest}");
+            assert!(highest < first, "I1, I2: {first} is not above {highest}");
             highest = last;
         }
     }
-    assert_eq!(highest, 1_003, "from both clusters");
+    assert_eq!(highest, 1_003, "the examples must lease from both clusters");
 }
 
 /// Leases single values from the cluster that the routing table names, until 20 have come from
@@ -87,7 +87,7 @@ async fn moving_sequence_under_load_keeps_uniqueness_and_order() {
         for _ in 0..4 {
             workers.spawn(lease_via_routing_table(seen.clone(), second_url.clone()));
         }
-        wait_until("it is leased from", async || {
+        wait_until("the mark is above 20", async || {
             let shown = send("GET", &sequence, "", &[]).await;
             shown.json()["high"].as_u64() > Some(20)
         })
@@ -111,6 +111,6 @@ async fn moving_sequence_under_load_keeps_uniqueness_and_order() {
             "I1: {values:?}"
         );
         let above = values.iter().filter(|value| mark < **value).count();
-        assert_eq!(above, 80, "what the second cluster granted, and no more");
+        assert_eq!(above, 80, "only the second cluster grants above the mark");
     }
 }
