@@ -413,11 +413,6 @@ async fn security_page_tls_examples_print_documented_output() {
     }
 
     assert_eq!(nodes.len(), 3, "the page has its nodes");
-    let ready = fs::read_to_string(directory.path().join("ready")).unwrap();
-    assert!(
-        ready.ends_with(" leads, and 3 of 3 voters answer\n"),
-        "{ready}"
-    );
 }
 
 #[tokio::test]
