@@ -18,29 +18,29 @@ use super::output::{Output, or_dash};
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater backup photos.backup              from any node, while it serves
-  highwater backup photos.backup --force      in place of what is there
+  highwater backup photos.backup              back up a running cluster
+  highwater backup photos.backup --force      overwrite an existing file
   highwater backup last.backup --from-dir ./data/2
-                                              where no quorum comes back
+                                              recover after losing the quorum
 
-It holds every sequence's settings and high-water mark, as they were at one
-moment after it was asked for. What is granted later is not in it: `highwater
-restore` asks how far the marks are to be raised. With --from-dir the node must
-be stopped; its directory is checked as by a start, and not changed.
+A backup contains every sequence's settings and high-water mark, the tokens and
+the feature level, from one point in time after the request. It does not cover
+later grants, so `highwater restore` must raise the marks. With --from-dir the
+node must be stopped. Its directory is verified as at startup, and not modified.
 
-Exit codes: 0 the file is whole and on disk, 4 FILE is there already, 8 no node
-sent it, 1 the directory would be refused by a start";
+Exit codes: 0 backup verified and on disk, 1 the directory failed verification,
+4 FILE already exists, 8 no node sent a backup";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Where to write it; a name that appears once the backup is whole
+    /// Output file; created only after the backup is complete and verified
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Replace FILE where it is there
+    /// Overwrite FILE if it exists
     #[arg(long)]
     force: bool,
-    /// Instead of asking a node, read the data directory of a stopped one, with its whole log
+    /// Read a stopped node's data directory, including its entire log, instead of the cluster
     #[arg(long, value_name = "DIR")]
     from_dir: Option<PathBuf>,
     #[command(flatten)]

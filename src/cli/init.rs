@@ -23,7 +23,7 @@ Exit codes: 0 prepared, 1 DIR cannot be used, 4 DIR belongs to a cluster";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// The data directory to prepare; created if it does not exist
+    /// Data directory to prepare; created if it does not exist
     #[arg(long, value_name = "DIR", env = "HIGHWATER_DATA_DIR")]
     data_dir: PathBuf,
 }

@@ -19,17 +19,17 @@ Examples:
   highwater inspect ./highwater-data
   highwater inspect /var/lib/highwater --json
 
-The node must be stopped. Nothing in DIR is changed: the database is looked at
-in a copy, in TMPDIR. Marks are those of the last snapshot; what was granted
-after it is in the log. Whether another user may write DIR is not looked at.
+The node must be stopped. DIR is not modified: the database is copied to TMPDIR
+and opened there. High-water marks come from the last snapshot and exclude later
+grants in the log. Write permissions on DIR are not checked.
 
-Exit codes: 0 a node would start from it, 1 it would be refused, and the first
-line is why, 2 it is no data directory";
+Exit codes: 0 a node would start, 1 a node would refuse to start (the first line
+gives the reason), 2 DIR is not a data directory";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// The data directory of a stopped node
+    /// Data directory of a stopped node
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
@@ -90,9 +90,11 @@ fn verdict(inspection: &Inspection) -> String {
         .map(|identity| &identity.cluster);
     match (&inspection.reason, cluster) {
         (Some(reason), _) => format!("refused: {reason}"),
-        (None, Some(Some(_))) => "starts: nothing that was promised is missing".to_owned(),
-        (None, Some(None)) => "starts: it belongs to no cluster yet".to_owned(),
-        (None, None) => "starts: it is empty, so a new node would be made".to_owned(),
+        (None, Some(Some(_))) => {
+            "starts: the vote and all acknowledged entries are intact".to_owned()
+        }
+        (None, Some(None)) => "starts: the directory does not belong to a cluster yet".to_owned(),
+        (None, None) => "starts: the directory is empty and would become a new node".to_owned(),
     }
 }
 
@@ -125,15 +127,15 @@ fn parts(inspection: &Inspection) -> Table {
     }
     if let Some(superblock) = &inspection.superblock {
         let snapshot = superblock.snapshot.as_ref();
-        rows.push(("promised vote", or_dash(superblock.vote.map(vote))));
-        rows.push(("promised log", or_dash(superblock.last.map(entry))));
-        rows.push(("promised purge", or_dash(superblock.purged.map(entry))));
-        rows.push(("promised snapshot", or_dash(snapshot)));
+        rows.push(("superblock vote", or_dash(superblock.vote.map(vote))));
+        rows.push(("superblock log", or_dash(superblock.last.map(entry))));
+        rows.push(("superblock purge", or_dash(superblock.purged.map(entry))));
+        rows.push(("superblock snapshot", or_dash(snapshot)));
     }
     for unreadable in &inspection.unreadable {
         let (part, reason) = (unreadable.part, &unreadable.reason);
         let why = if Some(reason) == inspection.reason.as_ref() {
-            "as above"
+            "see above"
         } else {
             reason
         };
@@ -159,7 +161,7 @@ fn marks(inspection: &Inspection) -> String {
     });
     match all.len().saturating_sub(MARKS_SHOWN_MAX) {
         0 => table.to_string(),
-        more => format!("{table}and {more} more: --json shows all\n"),
+        more => format!("{table}and {more} more; use --json to list all\n"),
     }
 }
 

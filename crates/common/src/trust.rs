@@ -22,7 +22,7 @@ use crate::connection::{ConnectionFailure, causes};
 use crate::sync::IgnorePoison as _;
 
 /// The maximum size of a certificate file. A full system CA bundle has a few hundred KiB.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
+pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// An error from loading a CA certificate file.
 #[derive(Debug, thiserror::Error)]

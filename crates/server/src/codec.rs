@@ -13,23 +13,24 @@ use serde::de::DeserializeOwned;
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The input exceeds the size limit.
-    #[error("{length} bytes are more than the {limit} allowed")]
+    #[error("{length} bytes exceed the limit of {limit}")]
     TooLong { length: usize, limit: usize },
     /// The bytes do not follow the type's layout.
-    #[error("the bytes do not decode")]
+    #[error("invalid encoding")]
     Layout(#[source] bincode::error::DecodeError),
     /// Extra bytes follow the value.
-    #[error("{trailing} bytes follow the value")]
+    #[error("{trailing} trailing bytes after the value")]
     Trailing { trailing: usize },
 }
 
 /// Encodes a value.
 #[expect(
     clippy::expect_used,
-    reason = "writing to memory fails only for types whose lengths are unknown, and we have none"
+    reason = "encoding to memory fails only for types of unknown length, which are not used"
 )]
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, config::legacy()).expect("our types encode")
+    bincode::serde::encode_to_vec(value, config::legacy())
+        .expect("every encoded type has a known length")
 }
 
 /// Decodes exactly one value from at most `LIMIT` bytes.
@@ -283,13 +284,13 @@ mod tests {
         let error = decode::<Batch, 64>(&bytes).unwrap_err();
         assert_eq!(
             error.to_string(),
-            format!("{} bytes are more than the 64 allowed", bytes.len())
+            format!("{} bytes exceed the limit of 64", bytes.len())
         );
         let error = decode::<Batch, 1024>(&bytes[..bytes.len() - 1]).unwrap_err();
-        assert_eq!(error.to_string(), "the bytes do not decode");
+        assert_eq!(error.to_string(), "invalid encoding");
         bytes.push(0);
         let error = decode::<Batch, 1024>(&bytes).unwrap_err();
-        assert_eq!(error.to_string(), "1 bytes follow the value");
+        assert_eq!(error.to_string(), "1 trailing bytes after the value");
     }
 
     #[test]

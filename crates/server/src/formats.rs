@@ -124,7 +124,7 @@ impl TryFrom<MembershipFormat> for Membership {
 
 /// A stored or sent membership that openraft does not accept.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the membership is not valid: {reason}")]
+#[error("invalid membership: {reason}")]
 pub struct MembershipFormatError {
     reason: String,
 }

@@ -9,7 +9,7 @@ pub(crate) const INJECTED_BUG_VARIABLE: &str = "HIGHWATER_TEST_PLANTED";
 static ACTIVE_BUG: LazyLock<Option<Bug>> = LazyLock::new(|| {
     let name = std::env::var(INJECTED_BUG_VARIABLE).ok()?;
     let found = Bug::ALL.into_iter().find(|bug| bug.name() == name);
-    Some(found.unwrap_or_else(|| panic!("no bug is called {name:?}")))
+    Some(found.unwrap_or_else(|| panic!("unknown injected bug {name:?}")))
 });
 
 /// A bug that can be injected.

@@ -18,7 +18,7 @@
 #![expect(
     missing_docs,
     clippy::missing_errors_doc,
-    reason = "no application uses this crate directly"
+    reason = "internal crate with no stable API"
 )]
 
 mod batcher;

@@ -109,16 +109,16 @@ fn message(payload: &(dyn Any + Send)) -> String {
         .downcast_ref::<&str>()
         .copied()
         .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("a panic without a message");
+        .unwrap_or("panic without a message");
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[expect(
     clippy::exit,
-    reason = "a node must not run with a dead thread, and unwinding stops only that thread"
+    reason = "unwinding stops only one thread, and a node must not keep running without it"
 )]
 fn exit_process(text: &str) {
-    let line = format!("highwater: internal error, the process ends: {text}; please report this\n");
+    let line = format!("highwater: internal error, exiting: {text}; please report this\n");
     // If stderr is closed, there is nowhere to report that.
     drop(std::io::stderr().write_all(line.as_bytes()));
     std::process::exit(1);
@@ -180,7 +180,8 @@ mod tests {
         assert_eq!(output.status.code(), Some(1));
         assert_eq!(stderr.lines().count(), 1, "{stderr}");
         assert!(stderr.starts_with(
-            "highwater: internal error, the process ends: the queue is gone (at crates/server/src/panic_guard.rs:"
+            "highwater: internal error, exiting: the queue is gone (at \
+             crates/server/src/panic_guard.rs:"
         ));
     }
 
@@ -232,7 +233,7 @@ mod tests {
         assert_eq!(output.status.code(), Some(1));
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert!(
-            stderr.starts_with("highwater: internal error, the process ends: page 7 is damaged"),
+            stderr.starts_with("highwater: internal error, exiting: page 7 is damaged"),
             "{stderr}"
         );
         assert!(

@@ -243,7 +243,7 @@ impl fmt::Debug for Address {
 
 /// The error for a string that is not `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an address: write host:port, for example 127.0.0.1:7101")]
+#[error("{text:?} is not a valid address; use host:port, for example 127.0.0.1:7101")]
 pub struct AddressError {
     text: String,
 }
@@ -323,7 +323,9 @@ mod tests {
             let error = text.parse::<Address>().unwrap_err();
             assert_eq!(
                 error.to_string(),
-                format!("{text:?} is not an address: write host:port, for example 127.0.0.1:7101")
+                format!(
+                    "{text:?} is not a valid address; use host:port, for example 127.0.0.1:7101"
+                )
             );
         }
     }

@@ -11,11 +11,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-/// The maximum number of bytes read from a secret file. Keys and certificate chains are smaller.
+/// The maximum size of a secret file.
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
 
-/// Returns the contents of a secret file without surrounding whitespace. Fails if other users can
-/// access the file.
+/// Returns the contents of a secret file without a byte order mark or surrounding whitespace. Fails
+/// if other users can access the file, or if it is larger than `SECRET_BYTES_MAX`.
 pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
     let unreadable = |source| SecretError::Unreadable {
         path: path.to_path_buf(),
@@ -27,10 +27,21 @@ pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
         let path = path.to_path_buf();
         return Err(SecretError::Open { path, mode });
     }
-    let mut text = String::new();
-    let mut file = file.take(SECRET_BYTES_MAX);
-    file.read_to_string(&mut text).map_err(unreadable)?;
-    Ok(text.trim().to_owned())
+    let mut bytes = Vec::new();
+    let mut file = file.take(SECRET_BYTES_MAX + 1);
+    file.read_to_end(&mut bytes).map_err(unreadable)?;
+    if file.limit() == 0 {
+        let reason = format!("the file exceeds the size limit of {SECRET_BYTES_MAX} bytes");
+        return Err(unreadable(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            reason,
+        )));
+    }
+    let text = str::from_utf8(&bytes).map_err(|_invalid| {
+        let reason = "the file is not UTF-8 text; save it as UTF-8";
+        unreadable(io::Error::new(io::ErrorKind::InvalidData, reason))
+    })?;
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
 }
 
 /// Reads a secret file and parses it as a token.
@@ -154,7 +165,7 @@ pub(crate) fn insecure_mode(_metadata: &fs::Metadata) -> Option<u32> {
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// The file does not exist or cannot be read.
-    #[error("{} cannot be read", path.display())]
+    #[error("cannot read the secret file {}", path.display())]
     Unreadable {
         /// The path of the file.
         path: PathBuf,
@@ -162,7 +173,7 @@ pub enum SecretError {
         source: io::Error,
     },
     /// The file cannot be created or written.
-    #[error("{} cannot be written", path.display())]
+    #[error("cannot write the secret file {}", path.display())]
     Unwritable {
         /// The path of the file.
         path: PathBuf,
@@ -171,7 +182,8 @@ pub enum SecretError {
     },
     /// The file is accessible to other users, so the secret may have leaked.
     #[error(
-        "{} is a secret that others can read (its mode is {mode:o}): chmod 600 it, and replace the secret if others may have seen it",
+        "secret file {} is accessible to other users (mode {mode:o}); run chmod 600 on it, and \
+         rotate the secret if it may have leaked",
         path.display()
     )]
     Open {
@@ -181,7 +193,7 @@ pub enum SecretError {
         mode: u32,
     },
     /// The file does not contain a valid token.
-    #[error("{} holds no token", path.display())]
+    #[error("{} does not contain a valid token", path.display())]
     NoToken {
         /// The path of the file.
         path: PathBuf,
@@ -205,7 +217,7 @@ mod tests {
         let another = StagedSecret::write(&path, "another").unwrap().install();
         let again = read_or_create_token(&path).unwrap();
 
-        assert!(another.is_err(), "nothing is written over");
+        assert!(another.is_err(), "an existing file must not be overwritten");
         assert_eq!(created.reveal(), again.reveal());
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
@@ -213,8 +225,31 @@ mod tests {
         let error = read_or_create_token(&nowhere).unwrap_err();
         assert_eq!(
             error.to_string(),
-            format!("{} cannot be written", nowhere.display())
+            format!("cannot write the secret file {}", nowhere.display())
         );
+    }
+
+    #[test]
+    fn secret_over_size_limit_is_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "x".repeat(65_536)).unwrap();
+        assert_eq!(read(file.path()).unwrap().len(), 65_536);
+
+        fs::write(&file, "x".repeat(65_537)).unwrap();
+        let error = read(file.path()).unwrap_err();
+        assert_eq!(
+            std::error::Error::source(&error).unwrap().to_string(),
+            "the file exceeds the size limit of 65536 bytes"
+        );
+    }
+
+    #[test]
+    fn token_file_may_have_bom_crlf_and_blank_lines() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let token = TokenSecret::generate();
+        fs::write(&file, format!("\u{feff}{}\r\n\r\n", token.reveal())).unwrap();
+
+        assert_eq!(read_token(file.path()).unwrap().reveal(), token.reveal());
     }
 
     #[test]
@@ -240,8 +275,8 @@ mod tests {
             if others {
                 let shown = path.display();
                 let expected = format!(
-                    "{shown} is a secret that others can read (its mode is {mode:o}): chmod 600 it, and replace the secret if \
-                     others may have seen it"
+                    "secret file {shown} is accessible to other users (mode {mode:o}); run chmod \
+                     600 on it, and rotate the secret if it may have leaked"
                 );
                 assert_eq!(read.unwrap_err().to_string(), expected);
             } else {

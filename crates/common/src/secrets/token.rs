@@ -63,10 +63,10 @@ impl FromStr for TokenSecret {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenSecretError {
     /// The text does not start with `hwt_`.
-    #[error("a token begins with {PREFIX}: highwater token create makes one")]
+    #[error("a token must start with {PREFIX}; create one with highwater token create")]
     Prefix,
     /// The length or checksum is wrong, so the token is truncated or mistyped.
-    #[error("the token's checksum does not match: copy the whole of it again")]
+    #[error("the token's checksum does not match; copy the complete token again")]
     Check,
 }
 
@@ -139,7 +139,7 @@ mod tests {
         }
         assert_eq!(
             TokenSecretError::Check.to_string(),
-            "the token's checksum does not match: copy the whole of it again"
+            "the token's checksum does not match; copy the complete token again"
         );
     }
 }

@@ -209,35 +209,37 @@ impl Config {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The cluster file cannot be read.
-    #[error("{} cannot be read: name the cluster file with --cluster", path.display())]
+    #[error("cannot read the cluster file {} (set by --cluster)", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
     /// The cluster file is readable but invalid.
     #[error("{}", path.display())]
     File { path: PathBuf, source: Box<Self> },
     /// The file is not TOML of the expected shape.
-    #[error("{reason} (highwater serve --help shows a cluster file)")]
+    #[error("{reason} (see highwater serve --help for an example cluster file)")]
     Syntax {
         /// The parser's message.
         reason: String,
     },
     /// The file lists too few or too many nodes.
-    #[error("{found} nodes are named: name 1 to {NODES_MAX}, best 3 or 5")]
+    #[error("the cluster file lists {found} nodes; list 1 to {NODES_MAX} (3 or 5 are recommended)")]
     NodeCount { found: usize },
     /// A node has id 0.
-    #[error("node id 0 is no id: number the nodes from 1 on")]
+    #[error("node id 0 is not valid; node ids start at 1")]
     ZeroId,
     /// Two nodes have the same id.
-    #[error("node id {id} is given twice: every node needs its own")]
+    #[error("duplicate node id {id}; give each node a unique id")]
     DuplicateId { id: NodeId },
     /// Two listeners have the same address.
-    #[error("address {address} is given twice: every listener needs its own")]
+    #[error("duplicate address {address}; give each listener a unique address")]
     DuplicateAddress { address: Address },
     /// An address has port 0. The system would choose the port, and the other nodes could not know
     /// it.
-    #[error("address {address} has port 0: the other nodes must know the port, so choose one")]
+    #[error("address {address} has port 0; set a fixed port so that other nodes can connect")]
     NoPort { address: Address },
     /// The cluster file does not list this node.
-    #[error("the cluster file has no node {node}, only {known}: correct --node or the file")]
+    #[error(
+        "node {node} is not in the cluster file, which lists {known}; correct --node or the file"
+    )]
     UnknownNode {
         /// The requested id.
         node: NodeId,
@@ -245,23 +247,29 @@ pub enum ConfigError {
         known: String,
     },
     /// The heartbeat interval is out of range.
-    #[error("a heartbeat of {millis} ms is out of bounds: use {} to {} ms", HEARTBEAT_MS.start(), HEARTBEAT_MS.end())]
+    #[error("heartbeat interval {millis} ms is out of range; use {} to {} ms", HEARTBEAT_MS.start(), HEARTBEAT_MS.end())]
     Heartbeat { millis: u64 },
     /// The free-space threshold is out of range.
-    #[error("a disk floor of {mib} MiB is out of bounds: use 0 (none) to {DISK_FREE_MIB_MAX} MiB")]
+    #[error(
+        "free-space threshold {mib} MiB is out of range; use 0 (disabled) to {DISK_FREE_MIB_MAX} \
+         MiB"
+    )]
     FreeSpaceThreshold { mib: u64 },
     /// The snapshot interval is out of range.
-    #[error("a snapshot every {entries} entries is out of bounds: use {} to {}", SNAPSHOT_ENTRIES.start(), SNAPSHOT_ENTRIES.end())]
+    #[error("snapshot interval {entries} is out of range; use {} to {} entries", SNAPSHOT_ENTRIES.start(), SNAPSHOT_ENTRIES.end())]
     SnapshotInterval { entries: u64 },
     /// The number of threads is out of range.
-    #[error("{threads} threads are out of bounds: use {} to {}", THREADS.start(), THREADS.end())]
+    #[error("thread count {threads} is out of range; use {} to {}", THREADS.start(), THREADS.end())]
     Threads { threads: usize },
     /// There are too many quota rules to check on every lease.
-    #[error("{found} quotas are too many: give at most {QUOTA_RULES_MAX}, with prefixes")]
+    #[error(
+        "{found} quotas exceed the limit of {QUOTA_RULES_MAX}; use a prefix to cover several \
+         sequences with one quota"
+    )]
     TooManyQuotas { found: usize },
     /// This binary does not support the feature level.
     #[error(
-        "feature level {level} is out of bounds: use 1 to {}",
+        "feature level {level} is out of range; use 1 to {}",
         FeatureLevel::LATEST
     )]
     FeatureLevel { level: u32 },
@@ -269,18 +277,19 @@ pub enum ConfigError {
     #[error(transparent)]
     Secret(#[from] SecretError),
     /// The host of an address does not resolve.
-    #[error("address {address} does not resolve: correct its host, or make this machine know it")]
+    #[error("cannot resolve address {address} (check the host name and DNS)")]
     Unresolved { address: Address, source: io::Error },
     /// The API or admin address is not loopback and is not secured with TLS and tokens.
     #[error(
-        "address {address} is not loopback, and nothing protects it: give the node both a certificate, with \
-         --tls-cert and --tls-key, and an --admin-token-file, or accept the risk with --insecure"
+        "address {address} is not loopback and requires TLS and authentication; set --tls-cert, \
+         --tls-key and --admin-token-file, or accept the risk with --insecure"
     )]
     ApiExposed { address: Address },
     /// The peer address is not loopback, and peers are not authenticated.
     #[error(
-        "address {address} is not loopback, and nothing protects it: give all nodes one --cluster-secret-file, or \
-         certificates with --peer-tls-cert, or accept the risk with --insecure"
+        "address {address} is not loopback and requires peer authentication; set \
+         --cluster-secret-file or --peer-tls-cert on all nodes, or accept the risk with \
+         --insecure"
     )]
     PeersExposed { address: Address },
 }
@@ -375,7 +384,7 @@ mod tests {
 
     #[test]
     fn invalid_cluster_file_is_rejected_with_advice() {
-        let help = "(highwater serve --help shows a cluster file)";
+        let help = "(see highwater serve --help for an example cluster file)";
         let none = TWO.split("[[node]]").next().unwrap();
         let ten: String = (1..=10)
             .map(|id| format!("[[node]]\nid = {id}\napi = \"a{id}:1\"\npeer = \"a{id}:2\"\n"))
@@ -383,38 +392,38 @@ mod tests {
         let cases = [
             (
                 TWO.replace("id = 2", "id = 1"),
-                "node id 1 is given twice: every node needs its own".to_owned(),
+                "duplicate node id 1; give each node a unique id".to_owned(),
             ),
             (
                 TWO.replace("id = 2", "id = 0"),
-                "node id 0 is no id: number the nodes from 1 on".to_owned(),
+                "node id 0 is not valid; node ids start at 1".to_owned(),
             ),
             // An address repeated within a node, across nodes, and in a different spelling.
             (
                 TWO.replace("7202", "7102"),
-                "address 127.0.0.1:7102 is given twice: every listener needs its own".to_owned(),
+                "duplicate address 127.0.0.1:7102; give each listener a unique address".to_owned(),
             ),
             (
                 TWO.replace("7202", "7101"),
-                "address 127.0.0.1:7101 is given twice: every listener needs its own".to_owned(),
+                "duplicate address 127.0.0.1:7101; give each listener a unique address".to_owned(),
             ),
             (
                 TWO.replace("127.0.0.1:7202", "LOCALHOST:07101")
                     .replace("127.0.0.1:7101", "localhost:7101"),
-                "address LOCALHOST:07101 is given twice: every listener needs its own".to_owned(),
+                "duplicate address LOCALHOST:07101; give each listener a unique address".to_owned(),
             ),
             (
                 TWO.replace("7202", "0"),
-                "address 127.0.0.1:0 has port 0: the other nodes must know the port, so choose one"
+                "address 127.0.0.1:0 has port 0; set a fixed port so that other nodes can connect"
                     .to_owned(),
             ),
             (
                 none.to_owned(),
-                "0 nodes are named: name 1 to 9, best 3 or 5".to_owned(),
+                "the cluster file lists 0 nodes; list 1 to 9 (3 or 5 are recommended)".to_owned(),
             ),
             (
                 format!("{none}{ten}"),
-                "10 nodes are named: name 1 to 9, best 3 or 5".to_owned(),
+                "the cluster file lists 10 nodes; list 1 to 9 (3 or 5 are recommended)".to_owned(),
             ),
             (
                 TWO.replace("name", "nmae"),
@@ -423,7 +432,8 @@ mod tests {
             (
                 TWO.replace("127.0.0.1:7202", "nowhere"),
                 format!(
-                    "line 11: \"nowhere\" is not an address: write host:port, for example 127.0.0.1:7101 {help}"
+                    "line 11: \"nowhere\" is not a valid address; use host:port, for example \
+                     127.0.0.1:7101 {help}"
                 ),
             ),
         ];
@@ -435,7 +445,7 @@ mod tests {
             Config::member(&file, 3.into(), "d".into())
                 .unwrap_err()
                 .to_string(),
-            "the cluster file has no node 3, only 1, 2: correct --node or the file"
+            "node 3 is not in the cluster file, which lists 1, 2; correct --node or the file"
         );
     }
 
@@ -454,7 +464,7 @@ mod tests {
             FreeSpaceThreshold::from_mib(1_048_577)
                 .unwrap_err()
                 .to_string(),
-            "a disk floor of 1048577 MiB is out of bounds: use 0 (none) to 1048576 MiB"
+            "free-space threshold 1048577 MiB is out of range; use 0 (disabled) to 1048576 MiB"
         );
     }
 }

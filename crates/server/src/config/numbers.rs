@@ -121,7 +121,7 @@ mod tests {
 
         let errors = [0, 65].map(|count| Threads::from_count(count).unwrap_err().to_string());
 
-        let expected = |count| format!("{count} threads are out of bounds: use 1 to 64");
+        let expected = |count| format!("thread count {count} is out of range; use 1 to 64");
         assert_eq!(errors, [0, 65].map(expected));
     }
 
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(
             errors,
             [99, 100_001].map(|entries| format!(
-                "a snapshot every {entries} entries is out of bounds: use 100 to 100000"
+                "snapshot interval {entries} is out of range; use 100 to 100000 entries"
             ))
         );
     }

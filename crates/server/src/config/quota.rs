@@ -23,8 +23,8 @@ pub struct QuotaRule {
 /// The error for a string that is not a valid quota rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is no quota: write a name or a prefix with its limits, such as 'photos* requests_per_second=50 ids_per_second=10000 \
-     lease_max=1000'"
+    "{text:?} is not a valid quota; use a sequence name or prefix followed by limits, for example \
+     'photos* requests_per_second=50 ids_per_second=10000 lease_max=1000'"
 )]
 pub struct QuotaRuleError {
     text: String,
@@ -97,7 +97,7 @@ mod tests {
             .set_quotas(vec![rule; QUOTA_RULES_MAX + 1])
             .unwrap_err();
 
-        let text = "65 quotas are too many: give at most 64, with prefixes";
+        let text = "65 quotas exceed the limit of 64; use a prefix to cover several sequences with one quota";
         assert_eq!(error.to_string(), text);
         assert_eq!(config.quotas.len(), QUOTA_RULES_MAX);
     }
@@ -122,7 +122,7 @@ mod tests {
         ] {
             let error = invalid.parse::<QuotaRule>().unwrap_err().to_string();
             assert!(
-                error.starts_with(&format!("{invalid:?} is no quota")),
+                error.starts_with(&format!("{invalid:?} is not a valid quota")),
                 "{error}"
             );
         }

@@ -159,13 +159,15 @@ mod tests {
             bound.err().map(|error| error.to_string())
         };
 
-        let prefix = "address 0.0.0.0:0 is not loopback, and nothing protects it: ";
-        let api = "give the node both a certificate, with --tls-cert and --tls-key, and an --admin-token-file, or accept the risk with --insecure";
+        let prefix = "address 0.0.0.0:0 is not loopback and requires ";
+        let api = "TLS and authentication; set --tls-cert, --tls-key and --admin-token-file, or accept \
+             the risk with --insecure";
         assert_eq!(
             bind_error(&config, ListenerKind::Api),
             Some(format!("{prefix}{api}"))
         );
-        let peers = "give all nodes one --cluster-secret-file, or certificates with --peer-tls-cert, or accept the risk with --insecure";
+        let peers = "peer authentication; set --cluster-secret-file or --peer-tls-cert on all nodes, or \
+             accept the risk with --insecure";
         assert_eq!(
             bind_error(&config, ListenerKind::Peers),
             Some(format!("{prefix}{peers}"))

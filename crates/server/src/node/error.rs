@@ -9,7 +9,7 @@ use super::start_mode::BootstrapError;
 use crate::config::{ConfigError, ListenerKind};
 use crate::consensus::{ConsensusError, DivergenceError, FormationError, RejectedByPeer};
 use crate::security::SecurityError;
-use crate::store::{DirectoryLost, FailureReceiver, StoreError, StoreFailure};
+use crate::store::{DirectoryLost, FailureReceiver, StoreError, StoreFailure, advice_for};
 use crate::types::Address;
 
 /// The reason why a node failed to start or had to exit.
@@ -22,16 +22,17 @@ pub enum ServerError {
     #[error(transparent)]
     Security(#[from] SecurityError),
     /// A listener's address cannot be bound.
-    #[error("{kind} address {address} cannot be listened on: {}", way_out_of(*kind, source))]
+    #[error("cannot listen on {kind} address {address}: {cause}; {}", bind_advice(*kind, cause))]
     Bind {
         kind: ListenerKind,
         /// The configured address.
         address: Address,
-        source: io::Error,
+        cause: io::Error,
     },
     /// The limit on open files is too low.
     #[error(
-        "this process may open {found} files at once, and a node needs {needed}: raise the limit, with ulimit -n or LimitNOFILE"
+        "the open file limit is {found}, but a node needs at least {needed}; raise it with ulimit \
+         -n or LimitNOFILE"
     )]
     OpenFiles {
         /// The current limit.
@@ -58,34 +59,34 @@ pub enum ServerError {
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
     /// `ready.json`, which lists the node's addresses, cannot be written.
-    #[error("{} cannot be written: look at its disk and how that is mounted", path.display())]
-    Ready { path: PathBuf, source: io::Error },
+    #[error("cannot write {}: {cause}; {}", path.display(), advice_for(cause))]
+    Ready { path: PathBuf, cause: io::Error },
     /// The audit log cannot be opened.
-    #[error("audit log {} cannot be written: correct --audit-log, or give its directory to the user that runs this node", path.display())]
-    AuditLog { path: PathBuf, source: io::Error },
+    #[error("cannot open the audit log {}: {cause}; {}, or change --audit-log", path.display(), advice_for(cause))]
+    AuditLog { path: PathBuf, cause: io::Error },
     /// The grant log cannot be opened.
-    #[error("grant log {} cannot be written: correct --grant-log, or give its directory to the user that runs this node", path.display())]
-    GrantLog { path: PathBuf, source: io::Error },
+    #[error("cannot open the grant log {}: {cause}; {}, or change --grant-log", path.display(), advice_for(cause))]
+    GrantLog { path: PathBuf, cause: io::Error },
     /// The disk is full.
     #[error(
-        "the disk of {} is full: free some, then start the node again",
+        "disk full in {}: {cause}; free disk space, then restart the node",
         path.display()
     )]
     DiskFull {
         /// The data directory.
         path: PathBuf,
-        source: io::Error,
+        cause: io::Error,
     },
     /// The disk failed. The last write may or may not be durable, and a later successful write
     /// would not show which.
     #[error(
-        "the disk of {} failed: look at it, then start the node again",
+        "disk failure in {}: {cause}; check the disk, then restart the node",
         path.display()
     )]
     Disk {
         /// The data directory.
         path: PathBuf,
-        source: io::Error,
+        cause: io::Error,
     },
     /// A peer rejected this node's identity.
     #[error(transparent)]
@@ -94,7 +95,10 @@ pub enum ServerError {
     #[error(transparent)]
     Diverged(#[from] DivergenceError),
     /// Raft stopped while the node was running.
-    #[error("raft ended: {reason}; restart the node, and look at its disk if it ends again")]
+    #[error(
+        "Raft stopped unexpectedly: {reason}; restart the node, and check its disk if the error \
+         recurs"
+    )]
     RaftStopped {
         /// Why it stopped.
         reason: String,
@@ -118,47 +122,45 @@ impl ServerError {
     /// Returns a function that wraps an I/O error of the audit log at `path`.
     pub(crate) fn audit_log(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
-        |source| Self::AuditLog { path, source }
+        |cause| Self::AuditLog { path, cause }
     }
 
     /// Returns a function that wraps an I/O error of the grant log at `path`.
     pub(crate) fn grant_log(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
-        |source| Self::GrantLog { path, source }
+        |cause| Self::GrantLog { path, cause }
     }
 
     /// Converts the failure that stopped the store in this data directory.
     pub(crate) fn store(path: &Path, failure: StoreFailure) -> Self {
         match failure {
-            StoreFailure::Disk(source) => Self::disk(path, source),
+            StoreFailure::Disk(cause) => Self::disk(path, cause),
             StoreFailure::Level(later) => StoreError::from(later).into(),
         }
     }
 
     /// Converts a write error in this data directory, distinguishing a full disk from a failed one.
-    fn disk(path: &Path, source: io::Error) -> Self {
+    fn disk(path: &Path, cause: io::Error) -> Self {
         let path = path.to_path_buf();
-        match source.kind() {
+        match cause.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Self::DiskFull { path, source }
+                Self::DiskFull { path, cause }
             }
-            _ => Self::Disk { path, source },
+            _ => Self::Disk { path, cause },
         }
     }
 }
 
 /// Returns advice for an address that cannot be bound.
-fn way_out_of(kind: ListenerKind, error: &io::Error) -> String {
+fn bind_advice(kind: ListenerKind, error: &io::Error) -> String {
     let first = match error.kind() {
-        io::ErrorKind::AddrInUse => "stop what listens there",
-        io::ErrorKind::AddrNotAvailable => "give this machine that address",
-        io::ErrorKind::PermissionDenied => {
-            "give the node the right to it (ports below 1024 need one)"
-        }
-        _ => "free it",
+        io::ErrorKind::AddrInUse => "stop the process that is using it",
+        io::ErrorKind::AddrNotAvailable => "assign the address to this machine",
+        io::ErrorKind::PermissionDenied => "grant CAP_NET_BIND_SERVICE for a port below 1024",
+        _ => "check the network configuration",
     };
     let flag = kind.flag();
-    format!("{first}, or choose another by {flag} or in the cluster file")
+    format!("{first}, or set another address with {flag} or in the cluster file")
 }
 
 #[cfg(test)]
@@ -180,8 +182,8 @@ mod tests {
     /// random ids.
     const PLACEHOLDERS: [(&str, &str); 5] = [
         (
-            "put the whole directory back as it last was, or replace the node by a new one",
-            "WAY OUT",
+            "put back the data directory exactly as the node left it, or replace the node with a new one",
+            "RECOVERY",
         ),
         ("00000000000000000000000000000001", "CLUSTER"),
         ("00000000000000000000000000000002", "OTHER CLUSTER"),
@@ -289,14 +291,18 @@ mod tests {
         ],
         ConfigError::Unresolved { .. } => [ConfigError::Unresolved {
             address: "HOST:7101".parse().unwrap(),
-            source: io::Error::other("WHAT THE RESOLVER SAYS"),
+            source: io::Error::other("REASON"),
         }],
         ConfigError::ApiExposed { .. } => [ConfigError::ApiExposed { address: "0.0.0.0:7101".parse().unwrap() }],
         ConfigError::PeersExposed { .. } => [ConfigError::PeersExposed { address: "0.0.0.0:7201".parse().unwrap() }],
     }
 
     samples! { protection_samples, SecurityError,
-        SecurityError::Unreadable { .. } => [SecurityError::Unreadable { path: "FILE".into(), source: os(13) }],
+        SecurityError::Unreadable { .. } => [
+            SecurityError::Unreadable { path: "FILE".into(), cause: os(2) },
+            SecurityError::Unreadable { path: "FILE".into(), cause: os(13) }
+        ],
+        SecurityError::TooLarge { .. } => [SecurityError::TooLarge { path: "FILE".into() }],
         SecurityError::UnsafePermissions { .. } => [SecurityError::UnsafePermissions { path: "FILE".into(), mode: 0o644 }],
         SecurityError::NoCertificate { .. } => [SecurityError::NoCertificate { path: "FILE".into() }],
         SecurityError::NoKey { .. } => [SecurityError::NoKey { path: "FILE".into() }],
@@ -328,9 +334,9 @@ mod tests {
             dial: ForeignDial { cluster: other(), from: node(2), to: node(1) },
         }.into()],
         ServerError::Bind { .. } => [
-            ServerError::Bind { kind: ListenerKind::Api, address: address(), source: os(98) },
-            ServerError::Bind { kind: ListenerKind::Peers, address: address(), source: os(99) },
-            ServerError::Bind { kind: ListenerKind::Api, address: "127.0.0.1:80".parse().unwrap(), source: os(13) }
+            ServerError::Bind { kind: ListenerKind::Api, address: address(), cause: os(98) },
+            ServerError::Bind { kind: ListenerKind::Peers, address: address(), cause: os(99) },
+            ServerError::Bind { kind: ListenerKind::Api, address: "127.0.0.1:80".parse().unwrap(), cause: os(13) }
         ],
         ServerError::Join(_) => [
             ServerError::Join(JoinError::Refused { reason: "REASON".to_owned() }),
@@ -363,7 +369,7 @@ mod tests {
             own: id(5),
             peer_hash: id(6),
         })],
-        ServerError::Ready { .. } => [ServerError::Ready { path: "DIR/ready.json".into(), source: os(28) }],
+        ServerError::Ready { .. } => [ServerError::Ready { path: "DIR/ready.json".into(), cause: os(28) }],
         ServerError::GrantLog { .. } => [ServerError::grant_log("FILE".as_ref())(os(13))],
         ServerError::AuditLog { .. } => [ServerError::audit_log("FILE".as_ref())(os(13))],
         ServerError::OpenFiles { .. } => [ServerError::OpenFiles { found: 100, needed: 1024 }],
@@ -411,7 +417,7 @@ mod tests {
         let stale: Vec<_> = on_page.difference(&messages).collect();
         assert!(
             missing.is_empty() && stale.is_empty(),
-            "not on the page: {missing:#?}\nnot told any more: {stale:#?}"
+            "missing from the page: {missing:#?}\nstale on the page: {stale:#?}"
         );
         assert!(PAGE.contains(PLACEHOLDERS[0].0));
     }

@@ -32,15 +32,16 @@ pub enum JoinError {
     #[error(transparent)]
     Urls(#[from] BuildError),
     /// The cluster rejected the node.
-    #[error("the cluster does not admit this node: {reason}")]
+    #[error("the cluster rejected this node's join request: {reason}")]
     Refused {
         /// The cluster's explanation.
         reason: String,
     },
     /// The directory holds a one-node cluster of its own, probably from a start without `--join`.
     #[error(
-        "this directory contains the one-node cluster {own}, but the nodes given by --join belong to cluster {other}: to join \
-         them, use an empty data directory; to keep this cluster, remove --join"
+        "this data directory contains the single-node cluster {own}, but the --join nodes belong \
+         to cluster {other}; to join them, use an empty data directory; to keep this cluster, \
+         remove --join"
     )]
     NeverJoined {
         /// The directory's cluster.
@@ -50,8 +51,9 @@ pub enum JoinError {
     },
     /// The `--join` nodes belong to a cluster that was restored after this directory's.
     #[error(
-        "this directory belongs to cluster {own}, but the nodes given by --join belong to the restored cluster {other}: to join \
-         them, use an empty data directory; only if the two clusters are unrelated, remove --join"
+        "this data directory belongs to cluster {own}, but the --join nodes belong to the \
+         restored cluster {other}; to join them, use an empty data directory; remove --join only \
+         if the clusters are unrelated"
     )]
     Superseded {
         /// The directory's cluster.
@@ -61,7 +63,8 @@ pub enum JoinError {
     },
     /// The `--join` nodes are not in the pinned cluster.
     #[error(
-        "the nodes given by --join belong to cluster {other}, but --cluster-id is {pinned}: give --join the nodes of that cluster"
+        "the --join nodes belong to cluster {other}, but --cluster-id is {pinned}; correct --join \
+         or --cluster-id"
     )]
     OtherCluster {
         /// The value of `--cluster-id`.
@@ -71,7 +74,8 @@ pub enum JoinError {
     },
     /// The cluster's response is invalid.
     #[error(
-        "the cluster's answer is not understood, because {reason}: run the same version of highwater on all nodes"
+        "invalid response to the join request: {reason}; run the same version of highwater on all \
+         nodes"
     )]
     InvalidResponse { reason: String },
 }
@@ -167,7 +171,7 @@ impl Node {
         if !self.ignores_join(consensus).await {
             return Err(JoinError::NeverJoined { own, other });
         }
-        tracing::warn!(cluster = %own, other, "--join names another cluster and is ignored");
+        tracing::warn!(cluster = %own, other, "ignoring --join because its nodes belong to another cluster");
         Ok(())
     }
 

@@ -83,7 +83,7 @@ impl Node {
         self.api_tasks.spawn(async move {
             let served = http::serve(listener, middleware, http, connections, tls);
             if let Err(error) = served.await {
-                tracing::error!(%error, "the API's listener ended");
+                tracing::error!(%error, "API listener failed");
             }
         });
         Ok(())

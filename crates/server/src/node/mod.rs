@@ -210,7 +210,7 @@ impl Node {
         self.update_bootstrap_state()?;
 
         if self.waits_for_others() {
-            supervisor::notify_ready("waits for the other nodes of its cluster");
+            supervisor::notify_ready("waiting for the other cluster members");
         }
         let plan = match start_mode {
             StartMode::Known(plan) => plan,

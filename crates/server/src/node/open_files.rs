@@ -52,7 +52,8 @@ mod tests {
 
         assert_eq!(
             error.to_string(),
-            "this process may open 575 files at once, and a node needs 576: raise the limit, with ulimit -n or LimitNOFILE"
+            "the open file limit is 575, but a node needs at least 576; raise it with ulimit -n \
+             or LimitNOFILE"
         );
     }
 }

@@ -67,9 +67,10 @@ impl Sockets {
     pub(super) fn warn_of_exposure(&self) {
         for (kind, at) in &self.exposed {
             let error = format!(
-                "whoever reaches the {kind} address {at} may do anything: protect it, and leave --insecure out"
+                "anyone who can reach the {kind} address {at} has full access; enable TLS and \
+                 authentication, and remove --insecure"
             );
-            tracing::warn!(error, "this node is insecure");
+            tracing::warn!(error, "insecure listener");
         }
     }
 
@@ -86,9 +87,9 @@ impl Sockets {
     /// with port 0.
     pub(super) fn write_ready_file(&self, dir: &Path, node: NodeId) -> Result<(), ServerError> {
         let path = dir.join("ready.json");
-        let failed = |source| ServerError::Ready {
+        let failed = |cause| ServerError::Ready {
             path: path.clone(),
-            source,
+            cause,
         };
         let address = |socket: &BoundSocket| {
             let bound = socket.listener.local_addr();
@@ -133,10 +134,10 @@ impl BoundSocket {
                 configured,
                 listener,
             }),
-            Err(source) => Err(ServerError::Bind {
+            Err(cause) => Err(ServerError::Bind {
                 kind,
                 address: configured,
-                source,
+                cause,
             }),
         }
     }
@@ -148,7 +149,7 @@ impl BoundSocket {
             listener.set_nonblocking(true)?;
             Ok(listener)
         });
-        set.map_err(|source| self.bind_error(source))
+        set.map_err(|cause| self.bind_error(cause))
     }
 
     /// Returns the IP address that the socket is bound to.
@@ -156,15 +157,15 @@ impl BoundSocket {
         let address = self.listener.local_addr();
         address
             .map(|address| address.ip())
-            .map_err(|source| self.bind_error(source))
+            .map_err(|cause| self.bind_error(cause))
     }
 
     /// Wraps an error from a socket that is bound but cannot be used.
-    pub(super) fn bind_error(&self, source: io::Error) -> ServerError {
+    pub(super) fn bind_error(&self, cause: io::Error) -> ServerError {
         ServerError::Bind {
             kind: self.kind,
             address: self.configured.clone(),
-            source,
+            cause,
         }
     }
 

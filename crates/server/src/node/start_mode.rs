@@ -34,8 +34,9 @@ const PROBATION: Duration = Duration::from_secs(600);
 pub enum BootstrapError {
     /// `--require-init` is set and the directory was not prepared.
     #[error(
-        "{} contains no cluster data, and --require-init forbids starting a new one: mount or put back the node's directory, or \
-         replace the node by a new one with --join; only for the first start of a new cluster, run highwater init",
+        "{} contains no cluster data, and --require-init forbids creating a new cluster; mount or \
+         put back the data directory, or replace the node with a new one using --join; run \
+         highwater init only for the first start of a new cluster",
         path.display()
     )]
     NotInitialized {
@@ -44,8 +45,8 @@ pub enum BootstrapError {
     },
     /// `--cluster-id` is set and the directory belongs to no cluster.
     #[error(
-        "{} contains no data of cluster {pinned}, which --cluster-id requires: mount or put back the node's directory, or \
-         replace the node by a new one with --join",
+        "{} contains no data for cluster {pinned}, which --cluster-id requires; mount or put back \
+         the data directory, or replace the node with a new one using --join",
         path.display()
     )]
     NoCluster {
@@ -56,7 +57,8 @@ pub enum BootstrapError {
     },
     /// `--cluster-id` is set and the directory belongs to another cluster.
     #[error(
-        "{} belongs to cluster {found}, but --cluster-id is {pinned}: correct --data-dir or --cluster-id",
+        "{} belongs to cluster {found}, but --cluster-id is {pinned}; correct --data-dir or \
+         --cluster-id",
         path.display()
     )]
     OtherCluster {
@@ -69,10 +71,11 @@ pub enum BootstrapError {
     },
     /// Another cluster dialed this node during probation.
     #[error(
-        "this node created the new cluster {own} on an empty directory, but node {} of cluster {} expects its node {} at \
-         this address, so this node has probably lost its data and would repeat ids: mount or put back the original \
-         directory, or empty {} and replace the node by a new one (start it with --join, then run highwater member \
-         replace {}); only if the two clusters are unrelated, start this node with --cluster-id {own}",
+        "this node has probably lost its data and would grant duplicate ids: it created the new \
+         cluster {own} in an empty directory, but node {} of cluster {} expects its node {} at \
+         this address; mount or put back the original data directory, or empty {} and replace the \
+         node with a new one (start it with --join, then run highwater member replace {}); start \
+         with --cluster-id {own} only if the clusters are unrelated",
         dial.from, dial.cluster, dial.to, path.display(), dial.to
     )]
     Conflict {
@@ -268,7 +271,7 @@ async fn store_conflict(dir: &DataDir, own: ClusterId, dial: ForeignDial) -> Boo
 async fn store_state(dir: &DataDir, state: Option<BootstrapState>) {
     let dir = dir.clone();
     if let Ok(Err(error)) = host::blocking(move || dir.set_bootstrap_state(state)).await {
-        tracing::error!(%error, "bootstrap state not saved; the next start is on probation again");
+        tracing::error!(%error, "cannot save the bootstrap state; the next start will be on probation again");
     }
 }
 

@@ -36,6 +36,6 @@ pub(super) async fn ping_watchdog() {
 
 fn send(state: &[NotifyState<'_>]) {
     if let Err(error) = notify(state) {
-        tracing::warn!(%error, "supervisor not told");
+        tracing::warn!(%error, "cannot notify the service manager");
     }
 }

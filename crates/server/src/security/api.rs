@@ -45,11 +45,11 @@ impl Source for ApiFiles {
         let own = self.0.parse(contents)?;
         #[expect(
             clippy::expect_used,
-            reason = "the library's own versions go with its own ciphers"
+            reason = "the default TLS versions are compatible with the built-in cipher suites"
         )]
         let config = ServerConfig::builder_with_provider(trust::provider())
             .with_safe_default_protocol_versions()
-            .expect("ring has ciphers for each version");
+            .expect("ring has cipher suites for every TLS version");
         let mut config = config
             .with_no_client_auth()
             .with_cert_resolver(own.resolver);

@@ -8,10 +8,17 @@ use highwater_common::{secrets, trust};
 
 use super::SecurityError;
 
-/// Reads a file that is not secret.
+/// The UTF-8 byte order mark, which some editors write at the start of a file.
+pub(super) const BOM: &[u8] = "\u{feff}".as_bytes();
+
+pub(super) fn without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(BOM).unwrap_or(bytes)
+}
+
+/// Reads a certificate file. Drops a byte order mark, which would hide the first PEM block.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {
     let read = File::open(path).and_then(trust::read_bounded);
-    read.map_err(unreadable(path))
+    Ok(without_bom(&read.map_err(unreadable(path))?).to_vec())
 }
 
 /// Reads a secret file. Rejects it if other users can read it.
@@ -26,9 +33,28 @@ pub(super) fn read_secret(path: &Path) -> Result<Vec<u8>, SecurityError> {
     trust::read_bounded(file).map_err(unreadable(path))
 }
 
-fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> SecurityError + use<'_> {
-    |source| SecurityError::Unreadable {
-        path: path.to_owned(),
-        source,
+fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> SecurityError + use<> {
+    let path = path.to_owned();
+    |cause| match cause.kind() {
+        io::ErrorKind::FileTooLarge => SecurityError::TooLarge { path },
+        _ => SecurityError::Unreadable { path, cause },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_over_size_limit_is_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for read in [read, read_secret] {
+            file.as_file().set_len(trust::FILE_BYTES_MAX).unwrap();
+            read(file.path()).unwrap();
+
+            file.as_file().set_len(trust::FILE_BYTES_MAX + 1).unwrap();
+            let error = read(file.path()).unwrap_err().to_string();
+            assert!(error.contains("size limit of 1048576 bytes"), "{error}");
+        }
     }
 }

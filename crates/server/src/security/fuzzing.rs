@@ -3,7 +3,7 @@
     clippy::panic,
     clippy::expect_used,
     clippy::missing_panics_doc,
-    reason = "that is how a target says that something is wrong"
+    reason = "a fuzz target reports a failure by panicking"
 )]
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,7 +17,7 @@ use super::secret::{PROOF_BYTES, SECRET_BYTES_MIN, Secrets, Side};
 use crate::host::Socket;
 
 static SECRETS: LazyLock<Secrets> = LazyLock::new(|| {
-    Secrets::parse(&[b's'; SECRET_BYTES_MIN]).expect("it is as long as a secret must be")
+    Secrets::parse(&[b's'; SECRET_BYTES_MIN]).expect("the secret has the minimum length")
 });
 
 /// Built once, because generating its certificate takes longer than running an input.
@@ -33,8 +33,10 @@ pub fn strangers(bytes: &[u8]) {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let socket = Socket::new((reads, tokio::io::sink()), address);
     match pollster::block_on(PEER_AUTH.accept(socket)) {
-        Ok(_) => panic!("a stranger was let in"),
-        Err(PeerAuthError::WrongSecret) => panic!("it cannot have come so far"),
+        Ok(_) => panic!("an unauthenticated peer was accepted"),
+        Err(PeerAuthError::WrongSecret) => {
+            panic!("fuzz input must not get this far in the handshake")
+        }
         Err(_) => {}
     }
     if let Some(proof) = bytes.first_chunk::<PROOF_BYTES>() {

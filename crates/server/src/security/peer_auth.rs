@@ -42,17 +42,19 @@ pub(crate) enum PeerAuthError {
     #[error("{reason}")]
     Tls { reason: String },
     /// The other side did not prove that it has the cluster secret.
-    #[error("it has another cluster secret")]
+    #[error("the peer has a different cluster secret")]
     WrongSecret,
     /// The other side closed the connection after the TLS handshake, so it probably rejected this
     /// node.
     #[error(
-        "it ends the connection unheard: give both nodes the same cluster secret, or certificates of one authority"
+        "the peer closed the connection after the TLS handshake; give both nodes the same cluster \
+         secret, or certificates from the same CA"
     )]
     Rejected,
     /// The other side closed the connection during the TLS handshake.
     #[error(
-        "it ends the connection at once: it is stopping, or protected in another way than this node"
+        "the peer closed the connection during the TLS handshake; it is shutting down or uses a \
+         different peer authentication method"
     )]
     Closed,
     /// The connection failed.
@@ -132,7 +134,7 @@ impl PeerAuth {
         };
         let name = ServerName::try_from(name.to_owned());
         let name = name.map_err(|_no_name| PeerAuthError::Tls {
-            reason: format!("{} is a name that no certificate can have", to.host()),
+            reason: format!("{} is not a valid host name for a certificate", to.host()),
         })?;
         let connector = TlsConnector::from(Arc::clone(&tls.client));
         let connected = connector.connect(name, join(reads, writes)).await;
@@ -246,7 +248,10 @@ mod tests {
                 drop(theirs);
                 let mut said = String::new();
                 ours.reads.read_to_string(&mut said).await.unwrap();
-                assert_eq!(said, "hello", "and an end that is none of TLS");
+                assert_eq!(
+                    said, "hello",
+                    "a close without TLS close_notify reads as end of file"
+                );
                 [None, None]
             }
             (admitted, passed) => {
@@ -270,53 +275,64 @@ mod tests {
 
         let unknown = Some("its certificate is signed by an unknown CA");
         let distrusted = Some("it rejected our certificate");
-        let other_secret = Some("it has another cluster secret");
+        let other_secret = Some("the peer has a different cluster secret");
         let unheard = Some(
-            "it ends the connection unheard: give both nodes the same cluster secret, or certificates of one authority",
+            "the peer closed the connection after the TLS handshake; give both nodes the same \
+             cluster secret, or certificates from the same CA",
         );
         for (name, listener_auth, caller_auth, expected) in [
-            ("one secret", &secret_one, &secret_one, [None, None]),
-            ("the old one", &rotating, &secret_one, [None, None]),
-            ("the new one", &secret_two, &rotating, [None, None]),
+            ("same secret", &secret_one, &secret_one, [None, None]),
             (
-                "another secret",
+                "old secret during rotation",
+                &rotating,
+                &secret_one,
+                [None, None],
+            ),
+            (
+                "new secret during rotation",
+                &secret_two,
+                &rotating,
+                [None, None],
+            ),
+            (
+                "different secret",
                 &secret_one,
                 &secret_two,
                 [other_secret, unheard],
             ),
-            ("one authority", &node, &node, [None, None]),
+            ("same CA", &node, &node, [None, None]),
             (
-                "while an authority takes the other's place",
+                "during CA rotation",
                 &certificates(theirs.node(directory, "new"), &both),
                 &certificates(ours.node(directory, "old"), &both),
                 [None, None],
             ),
             (
-                "another authority",
+                "different CA",
                 &node,
                 &certificates(theirs.node(directory, "other"), &both),
                 [unknown, distrusted],
             ),
             (
-                "an impostor",
+                "untrusted certificate",
                 &certificates(theirs.node(directory, "impostor"), &both),
                 &node,
                 [distrusted, unknown],
             ),
             (
-                "too late",
+                "expired certificate",
                 &node,
                 &certificates(ours.node_until(directory, "late", 2020), &one),
                 [Some("its certificate has expired"), distrusted],
             ),
             (
-                "a secret where certificates count",
+                "secret presented, certificate required",
                 &node,
                 &secret_one,
                 [unknown, distrusted],
             ),
             (
-                "certificates where a secret counts",
+                "certificate presented, secret required",
                 &secret_one,
                 &node,
                 [distrusted, unknown],

@@ -81,13 +81,13 @@ impl PeerTls {
 /// Restricts the builder to TLS 1.3. Both sides are Highwater nodes, so no older version is needed.
 #[expect(
     clippy::expect_used,
-    reason = "the library's own version goes with its own ciphers"
+    reason = "TLS 1.3 is compatible with the built-in cipher suites"
 )]
 fn tls13_only<S: ConfigSide>(
     builder: ConfigBuilder<S, rustls::WantsVersions>,
 ) -> ConfigBuilder<S, WantsVerifier> {
     let chosen = builder.with_protocol_versions(&[&TLS13]);
-    chosen.expect("ring has ciphers for TLS 1.3")
+    chosen.expect("ring has cipher suites for TLS 1.3")
 }
 
 /// The files for mutual TLS: this node's certificate and key, and the trusted CA certificates.
@@ -153,14 +153,19 @@ impl Source for SecretFile {
 
 /// Generates a self-signed certificate. TLS requires one, but peers that use a secret do not verify
 /// it.
-#[expect(clippy::expect_used, reason = "nothing in it comes from outside")]
+#[expect(clippy::expect_used, reason = "the inputs are constants")]
 fn placeholder_certificate() -> Arc<SingleCertAndKey> {
     let generated = rcgen::generate_simple_self_signed(["highwater".to_owned()]);
-    let rcgen::CertifiedKey { cert, signing_key } = generated.expect("this is a name");
+    let rcgen::CertifiedKey { cert, signing_key } =
+        generated.expect("the constant is a valid name");
     let key = PrivateKeyDer::Pkcs8(signing_key.serialize_der().into());
     let chain = vec![cert.der().clone()];
     let resolver = CertifiedKey::from_der(chain, key, &trust::provider());
-    Arc::new(resolver.expect("they were made together").into())
+    Arc::new(
+        resolver
+            .expect("the key and certificate were generated together")
+            .into(),
+    )
 }
 
 /// A verifier that accepts any certificate whose key the other side holds. The cluster secret does
@@ -186,7 +191,7 @@ impl ServerCertVerifier for AnyCertificate {
         _certificate: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("only TLS 1.3 is spoken".to_owned()))
+        Err(Error::General("only TLS 1.3 is enabled".to_owned()))
     }
 
     fn verify_tls13_signature(

@@ -101,7 +101,7 @@ impl WatchedFiles {
             ReloadOutcome::Reloaded => {
                 self.last_error = None;
                 self.last_warning_days = None;
-                info!(port, "new certificate or secret in use");
+                info!(port, "certificate or secret reloaded");
             }
             ReloadOutcome::Failed(error) => {
                 let text = error.to_string();
@@ -112,7 +112,11 @@ impl WatchedFiles {
                 // Log only the second consecutive failure. A certificate and its key are written
                 // one after the other, so a brief mismatch is normal.
                 if times == 2 {
-                    warn!(port, error = text, "certificate or secret stays as it was");
+                    warn!(
+                        port,
+                        error = text,
+                        "certificate or secret reload failed; keeping the previous one"
+                    );
                 }
                 self.last_error = Some((text, times));
             }
@@ -127,12 +131,13 @@ impl WatchedFiles {
         self.last_warning_days = Some(days);
         let port = self.files.port();
         if expires <= now {
-            let what =
-                "nobody believes it any more: put a new one into its file, which counts at once";
+            let what = "clients and peers reject it; replace the certificate file, which the node \
+                 reloads automatically";
             error!(port, error = what, "certificate has expired");
         } else {
-            let what =
-                format!("{days} days are left: put a new one into its file, which counts at once");
+            let what = format!(
+                "{days} days remain; replace the certificate file, which the node reloads automatically"
+            );
             warn!(port, error = what, "certificate expires soon");
         }
     }
@@ -174,7 +179,7 @@ mod tests {
         assert_eq!(warned(31), None);
         assert_eq!(warned(30), Some(29));
         assert_eq!(warned(2), Some(1));
-        assert_eq!(warned(0), Some(-1), "it has expired");
+        assert_eq!(warned(0), Some(-1), "the certificate has expired");
 
         let line =
             format!("highwater_certificate_expiry_timestamp_seconds{{port=\"api\"}} {ends}\n");
@@ -199,13 +204,13 @@ mod tests {
         let first = config();
 
         reloader.poll(0);
-        assert_eq!(config(), first, "nothing has changed");
+        assert_eq!(config(), first, "the files are unchanged");
         let CertificateFiles { certificate, key } = &own;
         let other = authority.node(directory.path(), "other");
         std::fs::copy(&other.certificate, certificate).unwrap();
         for times in 1..=3 {
             reloader.poll(0);
-            assert_eq!(config(), first, "it is not the key's");
+            assert_eq!(config(), first, "the certificate does not match the key");
             assert_eq!(reloader.watched[0].last_error.as_ref().unwrap().1, times);
         }
         std::fs::copy(&other.key, key).unwrap();

@@ -9,6 +9,8 @@ use std::fmt;
 
 use blake3::{Hash, OUT_LEN};
 
+use super::files::{BOM, without_bom};
+
 /// The minimum length of a secret. An attacker who has seen a proof could brute-force a shorter
 /// one.
 pub(super) const SECRET_BYTES_MIN: usize = 32;
@@ -23,7 +25,11 @@ const CONTEXT: &str = "highwater 2026 cluster secret between peers";
 /// The keys derived from a node's secrets.
 #[derive(Clone)]
 pub(super) struct Secrets {
+    /// The keys that this node proves. A byte order mark is part of the secret here, because peers
+    /// that run version 0.1.0 treat it so.
     keys: Vec<[u8; OUT_LEN]>,
+    /// The keys that this node accepts: each secret with and without a byte order mark.
+    accepted: Vec<[u8; OUT_LEN]>,
 }
 
 impl fmt::Debug for Secrets {
@@ -55,14 +61,19 @@ impl Secrets {
     /// too short.
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let lines: Vec<&[u8]> = lines.filter(|line| !line.is_empty()).collect();
+        let lines: Vec<&[u8]> = lines.filter(|line| !without_bom(line).is_empty()).collect();
         let are_long_enough = lines.iter().all(|line| SECRET_BYTES_MIN <= line.len());
         if !are_long_enough || !(1..=SECRETS_MAX).contains(&lines.len()) {
             return None;
         }
         let keys = lines.iter().map(|line| blake3::derive_key(CONTEXT, line));
+        let accepted = lines.iter().flat_map(|line| {
+            let bare = without_bom(line);
+            [bare, &[BOM, bare].concat()].map(|secret| blake3::derive_key(CONTEXT, secret))
+        });
         Some(Self {
             keys: keys.collect(),
+            accepted: accepted.collect(),
         })
     }
 
@@ -84,7 +95,7 @@ impl Secrets {
         proof: &[u8; PROOF_BYTES],
     ) -> bool {
         let mut found = false;
-        for key in &self.keys {
+        for key in &self.accepted {
             let expected = keyed_hash(key, side, channel_binding);
             for slot in proof.chunks_exact(OUT_LEN) {
                 // `Hash` compares in constant time, and the loops never exit early.
@@ -129,6 +140,26 @@ mod tests {
                 assert_eq!(remote.verify(side, b"session", &proof), expected);
             }
         }
+    }
+
+    #[test]
+    fn bom_and_line_endings_do_not_affect_authentication() {
+        let clean = secrets(&[ONE]);
+        for text in [
+            format!("\u{feff}{ONE}"),
+            format!("\u{feff}{ONE}\r\n{TWO}\r\n\r\n"),
+            format!("\u{feff}\r\n{ONE}\r\n"),
+        ] {
+            let saved = secrets(&[&text]);
+            for (from, to) in [(&clean, &saved), (&saved, &clean), (&saved, &saved)] {
+                let proof = from.proof(Side::Dialer, b"session");
+                assert!(to.verify(Side::Dialer, b"session", &proof), "{text:?}");
+            }
+        }
+        // Version 0.1.0 derives this key from a file with a byte order mark.
+        let marked = format!("\u{feff}{ONE}");
+        let released = blake3::derive_key(CONTEXT, marked.as_bytes());
+        assert_eq!(secrets(&[&marked]).keys, [released]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Errors that prevent a store from opening. The messages are written for the operator who has to
-//! fix them.
+//! fix them. Each message includes its cause, so that the advice comes last.
 
+use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,28 +18,28 @@ use crate::types::{LogId, NodeId};
 /// Rejoining under the old node id is deliberately not offered, because it could create two
 /// majorities. The runbook for a node that refuses to start describes both options.
 pub(crate) const RECOVERY_ADVICE: &str =
-    "put the whole directory back as it last was, or replace the node by a new one";
+    "put back the data directory exactly as the node left it, or replace the node with a new one";
 
 /// An error opening a data directory or its store. A failed open repairs nothing, although sled
 /// writes its own bookkeeping when it opens.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// An operating system error.
-    #[error("cannot {action} {path}: {}", advice_for(source))]
+    #[error("cannot {action} {path}: {cause}; {}", advice_for(cause))]
     Io {
         /// The operation that failed.
         action: &'static str,
         path: PathBuf,
-        #[source]
-        source: io::Error,
+        cause: io::Error,
     },
     /// The data directory, or one of its ancestors, is not a directory.
-    #[error("{path} is not a directory: move it away, or choose another data directory")]
+    #[error("{path} is not a directory; move it, or choose another data directory")]
     NotDirectory { path: PathBuf },
     /// The data directory, or one of its ancestors, is a dangling symlink. Its disk may not be
     /// mounted.
     #[error(
-        "{path} is a link to {target}, where nothing is: mount or make that, or choose another data directory"
+        "{path} is a symlink to {target}, which does not exist; mount or create the target, or \
+         choose another data directory"
     )]
     DanglingSymlink {
         /// The link.
@@ -47,28 +48,30 @@ pub enum StoreError {
         target: PathBuf,
     },
     /// Another process holds the directory's lock.
-    #[error("{path} is in use by another process: stop it, or choose another data directory")]
+    #[error(
+        "{path} is in use by another process; stop that process, or choose another data directory"
+    )]
     Locked {
         /// The data directory.
         path: PathBuf,
     },
     /// The directory has a store but no identity file.
-    #[error("{path} is missing beside a store: {RECOVERY_ADVICE}")]
+    #[error("{path} is missing, but the directory contains node data; {RECOVERY_ADVICE}")]
     IdentityMissing {
         /// The identity file.
         path: PathBuf,
     },
     /// The identity file is corrupt.
-    #[error("{path} is damaged: {RECOVERY_ADVICE}")]
+    #[error("{path} is corrupt: {}; {RECOVERY_ADVICE}", error_chain(cause))]
     IdentityCorrupt {
         /// The identity file.
         path: PathBuf,
-        #[source]
-        source: FrameError,
+        cause: FrameError,
     },
     /// The directory has already adopted a different formation record.
     #[error(
-        "this directory belongs to node {node} of cluster {cluster}: use another data directory for another cluster"
+        "this data directory already belongs to node {node} of cluster {cluster}; use a separate \
+         data directory for each cluster"
     )]
     AlreadyInCluster {
         /// The directory's node id.
@@ -78,7 +81,8 @@ pub enum StoreError {
     },
     /// The formation record lists this node with a different incarnation.
     #[error(
-        "the formation record expects other disks for node {node} than {path}: {RECOVERY_ADVICE}"
+        "the cluster was formed with a different data directory for node {node} than {path}; \
+         {RECOVERY_ADVICE}"
     )]
     IncarnationMismatch {
         /// The node id that the record assigns to this directory.
@@ -87,25 +91,34 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The store was opened before the node formed or joined a cluster.
-    #[error("{path} belongs to no cluster yet: form or join one first")]
+    #[error("{path} does not belong to a cluster yet; form or join a cluster first")]
     NotInCluster {
         /// The data directory.
         path: PathBuf,
     },
     /// The superblock, which holds the hard state, is missing.
-    #[error("{path} is missing, and with it what this node promised: {RECOVERY_ADVICE}")]
+    #[error(
+        "{path} is missing, so this node's vote and acknowledged entries cannot be verified; \
+         {RECOVERY_ADVICE}"
+    )]
     SuperblockMissing {
         /// The superblock.
         path: PathBuf,
     },
     /// The superblock has the wrong length, no intact slot, or a gap in its journal.
-    #[error("{path} is damaged, and with it what this node promised: {RECOVERY_ADVICE}")]
+    #[error(
+        "{path} is corrupt, so this node's vote and acknowledged entries cannot be verified; \
+         {RECOVERY_ADVICE}"
+    )]
     SuperblockCorrupt {
         /// The superblock.
         path: PathBuf,
     },
     /// A file or record was written in a newer format version.
-    #[error("{path} was written by a later version: start that version, or {RECOVERY_ADVICE}")]
+    #[error(
+        "{path} was written by a newer version of highwater; run that version, or \
+         {RECOVERY_ADVICE}"
+    )]
     NewerVersion {
         /// The file.
         path: PathBuf,
@@ -115,7 +128,8 @@ pub enum StoreError {
     Level(#[from] UnsupportedLevel),
     /// The superblock and the identity file belong to different nodes.
     #[error(
-        "{path} belongs to another {what} ({found}) than the identity file beside it ({expected}): {RECOVERY_ADVICE}"
+        "{path} belongs to {what} {found}, but the identity file has {what} {expected}; \
+         {RECOVERY_ADVICE}"
     )]
     OwnerMismatch {
         /// The superblock.
@@ -128,20 +142,22 @@ pub enum StoreError {
         expected: String,
     },
     /// One of the database's files is missing.
-    #[error("{path} is missing, and with it this node's log: {RECOVERY_ADVICE}")]
+    #[error("{path} is missing, so this node's Raft log is lost; {RECOVERY_ADVICE}")]
     DatabaseMissing {
         /// The file or directory.
         path: PathBuf,
     },
     /// The database holds a vote or records, but there is no superblock and the identity file
     /// records no store.
-    #[error("{path} holds a vote or a log, but its superblock is missing: {RECOVERY_ADVICE}")]
+    #[error(
+        "{path} contains a vote or log entries, but the superblock is missing; {RECOVERY_ADVICE}"
+    )]
     DatabaseOrphaned {
         /// The database.
         path: PathBuf,
     },
     /// sled failed or panicked on its files.
-    #[error("{path} does not open ({reason}): {RECOVERY_ADVICE}")]
+    #[error("database {path} is corrupt: {reason}; {RECOVERY_ADVICE}")]
     DatabaseCorrupt {
         /// The database.
         path: PathBuf,
@@ -150,7 +166,8 @@ pub enum StoreError {
     },
     /// Opening or checking the database timed out.
     #[error(
-        "{path} did not open within {limit:?}: try once more on a quieter disk; then {RECOVERY_ADVICE}"
+        "database {path} did not open within {limit:?}; retry when the disk is less busy; if it \
+         fails again, {RECOVERY_ADVICE}"
     )]
     DatabaseTimeout {
         /// The database.
@@ -159,29 +176,31 @@ pub enum StoreError {
         limit: Duration,
     },
     /// sled moved a value to a blob file, which the store does not make durable.
-    #[error("{path} is not empty, and nothing in it is durable: {RECOVERY_ADVICE}")]
+    #[error("{path} contains unexpected blob files, which are not crash-safe; {RECOVERY_ADVICE}")]
     Blobs {
         /// sled's blob directory.
         path: PathBuf,
     },
     /// A log metadata value is corrupt.
-    #[error("the stored {what} is damaged: {RECOVERY_ADVICE}")]
+    #[error(
+        "the stored {what} value is corrupt: {}; {RECOVERY_ADVICE}",
+        error_chain(cause)
+    )]
     ValueCorrupt {
         /// The key: vote, purged or committed.
         what: &'static str,
-        #[source]
-        source: FrameError,
+        cause: FrameError,
     },
     /// A log record is corrupt.
-    #[error("the log record at index {index} is damaged: {RECOVERY_ADVICE}")]
-    RecordCorrupt {
-        index: u64,
-        #[source]
-        source: RecordError,
-    },
+    #[error(
+        "the log record at index {index} is corrupt: {}; {RECOVERY_ADVICE}",
+        error_chain(cause)
+    )]
+    RecordCorrupt { index: u64, cause: RecordError },
     /// A record does not link to its predecessor, so records are missing.
     #[error(
-        "the log record at index {index} does not follow {before}: records are missing; {RECOVERY_ADVICE}"
+        "log records are missing before index {index} (previous entry: {before}); \
+         {RECOVERY_ADVICE}"
     )]
     ChainBroken {
         /// The index of the record that was found.
@@ -190,7 +209,10 @@ pub enum StoreError {
         before: String,
     },
     /// Acknowledged entries are missing.
-    #[error("the log ends at {found}, but this node acknowledged {promised}: {RECOVERY_ADVICE}")]
+    #[error(
+        "acknowledged log entries are missing (last entry: {found}, acknowledged: {promised}); \
+         {RECOVERY_ADVICE}"
+    )]
     LogBehind {
         /// The greatest log id among the last record, the purge marker and the snapshot.
         found: String,
@@ -198,7 +220,10 @@ pub enum StoreError {
         promised: LogId,
     },
     /// The purge marker has regressed, so other values may have regressed too.
-    #[error("the log is purged to {found}, but was purged to {promised} before: {RECOVERY_ADVICE}")]
+    #[error(
+        "the log's purge marker moved backward (found: {found}, expected: {promised}); \
+         {RECOVERY_ADVICE}"
+    )]
     PurgedBehind {
         /// The marker in the database.
         found: String,
@@ -206,22 +231,25 @@ pub enum StoreError {
         promised: LogId,
     },
     /// The snapshot that the superblock references is missing.
-    #[error("the snapshot {path} is missing: {RECOVERY_ADVICE}")]
+    #[error("snapshot {path} is missing; {RECOVERY_ADVICE}")]
     SnapshotMissing {
         /// The file.
         path: PathBuf,
     },
     /// The snapshot is corrupt.
-    #[error("the snapshot {path} is damaged: {RECOVERY_ADVICE}")]
+    #[error(
+        "snapshot {path} is corrupt: {}; {RECOVERY_ADVICE}",
+        error_chain(cause)
+    )]
     SnapshotCorrupt {
         /// The file.
         path: PathBuf,
-        #[source]
-        source: SnapshotError,
+        cause: SnapshotError,
     },
     /// Entries between the snapshot and the start of the log are missing.
     #[error(
-        "the log is purged to {purged}, but the snapshot ends at {snapshot}: {RECOVERY_ADVICE}"
+        "the snapshot does not cover the purged log (purged to: {purged}, snapshot: {snapshot}); \
+         {RECOVERY_ADVICE}"
     )]
     SnapshotBehind {
         /// The last purged log id.
@@ -238,10 +266,10 @@ impl StoreError {
         path: impl AsRef<Path>,
     ) -> impl FnOnce(io::Error) -> Self {
         let path = path.as_ref().to_path_buf();
-        move |source| Self::Io {
+        move |cause| Self::Io {
             action,
             path,
-            source,
+            cause,
         }
     }
 }
@@ -297,9 +325,9 @@ impl StoreError {
 }
 
 /// Formats the error and its causes on one line.
-pub(super) fn error_chain(error: &StoreError) -> String {
+pub(super) fn error_chain(error: &dyn Error) -> String {
     let mut line = error.to_string();
-    let mut cause = std::error::Error::source(error);
+    let mut cause = error.source();
     while let Some(source) = cause {
         line.push_str(": ");
         line.push_str(&source.to_string());
@@ -309,18 +337,19 @@ pub(super) fn error_chain(error: &StoreError) -> String {
 }
 
 /// Returns advice for the operator about an OS error.
-fn advice_for(error: &io::Error) -> &'static str {
+pub(crate) fn advice_for(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::PermissionDenied => "give it to the user that runs this node",
-        io::ErrorKind::ReadOnlyFilesystem => {
-            "mount its disk for writing, or choose another data directory"
+        io::ErrorKind::PermissionDenied => "give this node's user access to it",
+        io::ErrorKind::ReadOnlyFilesystem => "mount the file system read-write",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free disk space",
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory => {
+            "check the path"
         }
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free space on its disk",
-        _ => "look at its disk and how that is mounted",
+        _ => "check the disk and its mount options",
     }
 }
 
-/// Formats a log id, or "nothing" for `None`.
-pub(super) fn or_nothing(log_id: Option<LogId>) -> String {
-    log_id.map_or_else(|| "nothing".to_owned(), |log_id| log_id.to_string())
+/// Formats a log id, or "none" for `None`.
+pub(super) fn or_none(log_id: Option<LogId>) -> String {
+    log_id.map_or_else(|| "none".to_owned(), |log_id| log_id.to_string())
 }

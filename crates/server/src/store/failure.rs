@@ -75,7 +75,7 @@ impl FailureReceiver {
 
 /// The error returned to all pending and future writes after the disk has failed.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("nothing is written any more since the disk failed: {reason}")]
+#[error("writes are disabled after a disk failure: {reason}")]
 pub(super) struct WriterFailure {
     reason: String,
 }

@@ -5,7 +5,7 @@
 #![expect(
     clippy::panic,
     clippy::missing_panics_doc,
-    reason = "that is how a target says that something is wrong"
+    reason = "a fuzz target reports a failure by panicking"
 )]
 
 use super::backup::{Backup, CHECKSUM_BYTES};

@@ -20,7 +20,7 @@ use super::db::{Database, MetaKey};
 use super::disk::durable_file;
 use super::disk::identity::{DataDir, Identity, StoreState};
 use super::disk::io_hook::IoHook;
-use super::error::{StoreError, or_nothing};
+use super::error::{StoreError, or_none};
 use super::log::cache::{LogCache, SharedLog};
 use super::log::superblock::{self, HardState, Owner, Superblock, SuperblockContents};
 use super::snapshot::file::{SnapshotDirectory, SnapshotFile};
@@ -189,7 +189,7 @@ pub(super) fn detect_store(paths: &Paths, state: StoreState) -> Result<StorePres
             | StoreError::NewerVersion { .. },
         ) => true,
         // Whether the database holds data is unknown, so return the error.
-        Err(StoreError::Io { source, .. }) if source.kind() != io::ErrorKind::NotFound => {
+        Err(StoreError::Io { cause, .. }) if cause.kind() != io::ErrorKind::NotFound => {
             return found.map(|_| StorePresence::Present);
         }
         Err(StoreError::DatabaseTimeout { .. }) => return found.map(|_| StorePresence::Present),
@@ -271,7 +271,7 @@ fn check_log(database: &Database, slot: HardState) -> Result<LogCache, StoreErro
         && let Some(persisted) = slot.purged
     {
         return Err(StoreError::PurgedBehind {
-            found: or_nothing(purged),
+            found: or_none(purged),
             promised: persisted,
         });
     }
@@ -285,7 +285,7 @@ fn check_log(database: &Database, slot: HardState) -> Result<LogCache, StoreErro
         let index = record.entry.index();
         let broken = StoreError::ChainBroken {
             index,
-            before: or_nothing(cache.last),
+            before: or_none(cache.last),
         };
         if record.previous != cache.last {
             return Err(broken);
@@ -312,7 +312,7 @@ fn check_log_bounds(
     {
         return Err(StoreError::SnapshotBehind {
             purged,
-            snapshot: or_nothing(snapshot),
+            snapshot: or_none(snapshot),
         });
     }
     let found = cache.last.max(snapshot);
@@ -320,7 +320,7 @@ fn check_log_bounds(
         && let Some(persisted) = slot.last
     {
         return Err(StoreError::LogBehind {
-            found: or_nothing(found),
+            found: or_none(found),
             promised: persisted,
         });
     }

@@ -26,7 +26,8 @@ pub struct RaisePolicy {
 pub enum RaiseError {
     /// A sequence has neither a floor nor an advance.
     #[error(
-        "nothing says how far {name} is to be raised: give it a --floor, or all an --advance-by"
+        "no new high-water mark for sequence {name}; pass --floor for it, or --advance-by for all \
+         sequences"
     )]
     Undecided {
         /// The first such sequence.
@@ -51,7 +52,10 @@ impl RaisePolicy {
             }
             let skip = by.map_or(Skip::NONE, Skip::Distance);
             let high = RestoreStep { skip, floor }.raise(&sequence.settings, sequence.high);
-            assert!(sequence.high <= high, "I1: the mark of {name} would fall");
+            assert!(
+                sequence.high <= high,
+                "I1: the high-water mark of {name} would decrease"
+            );
             raised.restore(name.clone(), Sequence { high, ..sequence });
         }
         self.add_steps(table, &mut raised);
@@ -161,7 +165,8 @@ mod tests {
     fn sequence_without_floor_or_advance_is_an_error() {
         assert_eq!(
             raised(None, &[("granted", 11)]).unwrap_err().to_string(),
-            "nothing says how far new is to be raised: give it a --floor, or all an --advance-by"
+            "no new high-water mark for sequence new; pass --floor for it, or --advance-by for \
+             all sequences"
         );
     }
 

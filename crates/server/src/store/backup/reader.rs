@@ -30,15 +30,15 @@ pub struct BackupError {
 /// The cause of a [`BackupError`].
 #[derive(Debug, thiserror::Error)]
 enum Fault {
-    #[error("it cannot be read")]
+    #[error("cannot read the backup")]
     Read(#[source] io::Error),
-    #[error("it is no backup of Highwater's, or damaged where it begins")]
+    #[error("not a Highwater backup, or its header is corrupt")]
     NotBackup,
-    #[error("it was written by a later version: use that one")]
+    #[error("the backup was written by a newer version of highwater; use that version")]
     NewerVersion,
-    #[error("it is damaged or cut off, its checksum does not match: use another backup")]
+    #[error("the backup is corrupt or truncated (checksum mismatch); use another backup")]
     Corrupt,
-    #[error("it is whole, and yet not understood")]
+    #[error("the backup has a valid checksum but invalid content")]
     Content(#[source] SnapshotError),
 }
 
@@ -230,8 +230,8 @@ mod tests {
     #[test]
     fn bit_flips_and_truncation_are_detected() {
         let bytes = written(&backup());
-        let damaged = "it is damaged or cut off, its checksum does not match: use another backup";
-        let foreign = "it is no backup of Highwater's, or damaged where it begins";
+        let damaged = "the backup is corrupt or truncated (checksum mismatch); use another backup";
+        let foreign = "not a Highwater backup, or its header is corrupt";
 
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
@@ -258,7 +258,7 @@ mod tests {
 
         assert_eq!(
             read_error(&with_checksum(body)),
-            "it was written by a later version: use that one"
+            "the backup was written by a newer version of highwater; use that version"
         );
         // The embedded snapshot has its own version, in the last byte of its magic.
         let mut body = written(&backup());
@@ -267,11 +267,11 @@ mod tests {
         body[snapshot.unwrap() + MAGIC.len() - 1] = u8::MAX;
         assert_eq!(
             read_error(&with_checksum(body)),
-            "it was written by a later version: use that one"
+            "the backup was written by a newer version of highwater; use that version"
         );
         assert_eq!(
             read_error(&with_checksum(b"-- a dump".to_vec())),
-            "it is no backup of Highwater's, or damaged where it begins"
+            "not a Highwater backup, or its header is corrupt"
         );
     }
 
@@ -283,7 +283,7 @@ mod tests {
 
         assert_eq!(
             read_error(&with_checksum(body)),
-            "it is whole, and yet not understood"
+            "the backup has a valid checksum but invalid content"
         );
     }
 
@@ -298,10 +298,13 @@ mod tests {
         piece.extend(length(PIECE_BYTES_MAX + 1));
 
         let error_of = |bytes: &[u8]| Backup::read_body(&mut &*bytes).unwrap_err().to_string();
-        assert_eq!(error_of(&header), "a piece of 257 bytes is longer than 256");
+        assert_eq!(
+            error_of(&header),
+            "a chunk of 257 bytes exceeds the limit of 256"
+        );
         assert_eq!(
             error_of(&piece),
-            "a piece of 36873 bytes is longer than 36872"
+            "a chunk of 36873 bytes exceeds the limit of 36872"
         );
     }
 

@@ -40,7 +40,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 pub enum RestoreError {
     /// The directory is not empty, and may hold another node's vote and log.
     #[error(
-        "{} is not empty: restore into an empty directory; remove this one only if all in it is what an interrupted restore left",
+        "{} is not empty; restore into an empty directory, and delete this one only if it \
+         contains nothing but an interrupted restore",
         path.display()
     )]
     NotEmpty {

@@ -81,14 +81,17 @@ fn to_backup(cluster: ClusterId, taken_ms: u64, state: State) -> Backup {
 fn no_store_error(path: &Path) -> InspectError {
     InspectError::NotDataDirectory {
         path: path.to_path_buf(),
-        what: "nothing was ever stored in it",
+        what: "it has never stored any data",
     }
 }
 
 fn apply_error(index: u64, error: &io::Error) -> StoreError {
     let reason = error.to_string();
     let source = FrameError::Invalid { reason };
-    StoreError::RecordCorrupt { index, source }
+    StoreError::RecordCorrupt {
+        index,
+        cause: source,
+    }
 }
 
 /// Returns the time of the node's last write. Values that other nodes granted after it are not in

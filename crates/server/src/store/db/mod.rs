@@ -297,7 +297,7 @@ impl Database {
         if frame::is_newer_version(META_FORMAT, &bytes) {
             return Err(self.newer_version_error());
         }
-        let corrupt = |source| StoreError::ValueCorrupt { what, source };
+        let corrupt = |cause| StoreError::ValueCorrupt { what, cause };
         let body = frame::open(META_FORMAT, &bytes).map_err(corrupt)?;
         codec::decode::<T, META_BYTES_MAX>(body)
             .map(Some)
@@ -328,7 +328,7 @@ impl Database {
             }
             decode(&key, &value)
                 .map(|record| (value.len(), record))
-                .map_err(|(index, source)| StoreError::RecordCorrupt { index, source })
+                .map_err(|(index, cause)| StoreError::RecordCorrupt { index, cause })
         })
     }
 
@@ -391,7 +391,7 @@ fn decode(key: &[u8], value: &[u8]) -> Result<Record, (u64, RecordError)> {
         return Err((
             index,
             FrameError::Invalid {
-                reason: format!("it is the record of index {found}"),
+                reason: format!("the record has index {found}"),
             },
         ));
     }

@@ -38,7 +38,7 @@ struct RecordFormat {
 
 /// The error for an entry that exceeds the record size limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("an entry of {length} bytes is too large: a record has at most {RECORD_BYTES_MAX}")]
+#[error("an entry of {length} bytes exceeds the record limit of {RECORD_BYTES_MAX}")]
 pub(crate) struct TooLarge {
     length: usize,
 }

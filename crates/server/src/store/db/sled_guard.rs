@@ -54,7 +54,7 @@ pub(super) fn run_guarded<T: Send + 'static>(
         }),
         Err(mpsc::RecvTimeoutError::Disconnected) => Err(StoreError::DatabaseCorrupt {
             path: path.to_path_buf(),
-            reason: "it ended without an answer".to_owned(),
+            reason: "the thread that opens it exited without a result".to_owned(),
         }),
         Err(mpsc::RecvTimeoutError::Timeout) => Err(StoreError::DatabaseTimeout {
             path: path.to_path_buf(),
@@ -145,9 +145,9 @@ mod tests {
         });
 
         let error = hung.unwrap_err().to_string();
-        assert!(error.contains(" did not open within 20ms: "), "{error}");
+        assert!(error.contains(" did not open within 20ms; "), "{error}");
         let error = large.unwrap_err().to_string();
-        assert!(error.contains(" did not open within 1.02s: "), "{error}");
+        assert!(error.contains(" did not open within 1.02s; "), "{error}");
         drop((release, release_later));
     }
 }

@@ -13,14 +13,14 @@ use std::time::Duration;
 use super::identity;
 use crate::host;
 use crate::store::snapshot::CurrentSnapshot;
-use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
+use crate::store::{DATABASE_NAME, RECOVERY_ADVICE, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A file or directory that the node needs for its next start is gone.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{} was deleted, unmounted or replaced while the node was running: put the whole directory back as it last was, or replace the node by a new one",
+    "{} was deleted, unmounted or replaced while the node was running; {RECOVERY_ADVICE}",
     path.display()
 )]
 pub struct DirectoryLost {

@@ -12,7 +12,7 @@ pub(crate) const CHECKSUM_LENGTH: usize = 4;
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// Too short to be a frame.
-    #[error("{length} bytes are too short")]
+    #[error("truncated to {length} bytes")]
     Short {
         /// The actual length.
         length: usize,
@@ -21,13 +21,13 @@ pub enum FrameError {
     #[error("unknown format")]
     Format,
     /// The frame is corrupt.
-    #[error("the checksum does not match")]
+    #[error("checksum mismatch")]
     Checksum,
     /// The frame is intact, but its body does not decode.
-    #[error("the content does not decode")]
+    #[error("cannot decode the content")]
     Content(#[source] DecodeError),
     /// The body decodes to an invalid value.
-    #[error("the content is not valid: {reason}")]
+    #[error("invalid content: {reason}")]
     Invalid { reason: String },
 }
 

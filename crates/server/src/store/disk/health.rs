@@ -157,7 +157,7 @@ impl IoTimer {
 }
 
 /// A guard that times one disk operation until it is dropped.
-#[must_use = "the disk is asked for as long as this lives"]
+#[must_use = "the operation is timed until this guard is dropped"]
 pub(crate) struct IoGuard<'a>(&'a IoTimer);
 
 impl Drop for IoGuard<'_> {
@@ -213,10 +213,7 @@ impl DiskWatch {
         }
         if let Some(took) = self.take_slow_report() {
             let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-            tracing::warn!(
-                took_ms,
-                "the disk is slow: a write or a sync took this long"
-            );
+            tracing::warn!(took_ms, "slow disk write or fsync");
             events.publish(Event::DiskSlow { took_ms });
         }
         let state = self.disk.state();
@@ -225,7 +222,7 @@ impl DiskWatch {
             // Use a thread that may block on the disk. A panic there exits the process.
             let result = tokio::task::spawn_blocking(move || disk.ensure_ballast()).await;
             if let Ok(Err(error)) = result {
-                tracing::debug!(%error, "the ballast cannot be made");
+                tracing::debug!(%error, "cannot create the ballast file");
             }
         }
         self.report_state(state, events);
@@ -248,21 +245,27 @@ impl DiskWatch {
         }
         events.publish(match state {
             DiskState::Fit => {
-                tracing::info!("the disk is fit again");
+                tracing::info!("disk is healthy again");
                 Event::DiskFit
             }
             DiskState::Full => {
                 tracing::warn!(
                     free_bytes = self.disk.free(),
                     floor_bytes = self.disk.threshold(),
-                    "the disk is full: less is free than the floor, and nothing is proposed from here"
+                    "disk full: free space is below --disk-free-mib-min; this node has stopped \
+                     proposing writes"
                 );
                 Event::DiskFull
             }
             DiskState::Stuck => {
                 tracing::error!(
-                    waits_ms = self.disk.inner.timer.elapsed().map(|elapsed| elapsed.as_millis()),
-                    "the disk does not answer: a write or a sync has not ended for seconds"
+                    waits_ms = self
+                        .disk
+                        .inner
+                        .timer
+                        .elapsed()
+                        .map(|elapsed| elapsed.as_millis()),
+                    "disk stuck: a write or fsync has not completed"
                 );
                 Event::DiskStuck
             }
@@ -289,7 +292,9 @@ impl DiskWatch {
             .spawn(move || database.wake());
         match spawned {
             Ok(wake_thread) => self.wake_thread = Some(wake_thread),
-            Err(error) => tracing::error!(%error, "no thread to wake the database with"),
+            Err(error) => {
+                tracing::error!(%error, "cannot start the thread that wakes the database")
+            }
         }
     }
 }
@@ -301,14 +306,20 @@ mod tests {
     #[test]
     fn timer_tracks_pending_operation() {
         let timer = IoTimer::default();
-        assert!(!timer.is_pending_for(Duration::ZERO), "nothing is asked");
+        assert!(
+            !timer.is_pending_for(Duration::ZERO),
+            "no operation has started"
+        );
 
         let io_guard = timer.start();
         assert!(timer.is_pending_for(Duration::ZERO));
         assert!(!timer.is_pending_for(Duration::from_secs(600)));
 
         drop(io_guard);
-        assert!(!timer.is_pending_for(Duration::ZERO), "it has answered");
+        assert!(
+            !timer.is_pending_for(Duration::ZERO),
+            "the operation has completed"
+        );
     }
 
     #[test]
@@ -336,7 +347,7 @@ mod tests {
         assert_eq!(
             watch.take_slow_report().unwrap().as_secs(),
             1,
-            "the 4 s are over"
+            "the suppressed 4 s operation must not be reported later"
         );
     }
 

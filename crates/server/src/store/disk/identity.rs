@@ -235,7 +235,10 @@ fn decode_error(file: &Path, bytes: &[u8], source: FrameError) -> StoreError {
     if frame::is_newer_version(MAGIC, bytes) {
         return StoreError::NewerVersion { path };
     }
-    StoreError::IdentityCorrupt { path, source }
+    StoreError::IdentityCorrupt {
+        path,
+        cause: source,
+    }
 }
 
 #[cfg(test)]

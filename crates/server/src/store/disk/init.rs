@@ -13,7 +13,8 @@ use crate::types::ClusterId;
 pub enum InitError {
     /// The directory already belongs to a cluster.
     #[error(
-        "{} already belongs to cluster {cluster}: start it with highwater serve, or choose an empty directory",
+        "{} already belongs to cluster {cluster}; start it with highwater serve, or choose an \
+         empty directory",
         path.display()
     )]
     AlreadyMember {

@@ -65,7 +65,7 @@ impl DiskSpace {
         let mut warned = false;
         while let Some(shortage) = self.free_space_for_start() {
             if !warned {
-                tracing::warn!(error = %shortage, "no room for a start: the node waits for it");
+                tracing::warn!(error = %shortage, "waiting for free disk space before starting");
                 warned = true;
             }
             tokio::time::sleep(START_PAUSE).await;
@@ -78,10 +78,12 @@ impl DiskSpace {
         let found = || self.free().ok().filter(|free| *free < START_BYTES);
         found()?;
         match fs::remove_file(self.ballast()) {
-            Ok(()) => tracing::warn!("the disk is full: the ballast made room for a start"),
+            Ok(()) => {
+                tracing::warn!("disk full: deleted the ballast file to free space for startup")
+            }
             // There is no ballast to delete.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::error!(%error, "the ballast cannot be removed"),
+            Err(error) => tracing::error!(%error, "cannot delete the ballast file"),
         }
         found().map(|free| SpaceShortage {
             path: self.path.clone(),
@@ -110,7 +112,7 @@ impl DiskSpace {
 /// The error for a disk with too little free space to start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the disk of {} has {} MiB free, and a start needs {}: free some",
+    "the disk of {} has {} MiB free, but startup needs {} MiB; free disk space",
     path.display(), free >> 20, START_BYTES >> 20
 )]
 struct SpaceShortage {
@@ -197,7 +199,7 @@ mod tests {
 
         assert_eq!(
             shortage.to_string(),
-            "the disk of /data has 3 MiB free, and a start needs 10: free some"
+            "the disk of /data has 3 MiB free, but startup needs 10 MiB; free disk space"
         );
     }
 }

@@ -48,7 +48,10 @@ pub enum InspectError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The database cannot be copied.
-    #[error("{path} cannot be copied for a look at it: give TMPDIR a directory with as much space")]
+    #[error(
+        "cannot copy {path} to a temporary directory (set TMPDIR to a writable directory with \
+         enough free space)"
+    )]
     Copy {
         /// The source of the copy.
         path: PathBuf,
@@ -96,7 +99,7 @@ fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
         Ok(found) if !found.is_dir() => return not_data_directory("it is a file"),
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return not_data_directory("nothing is there");
+            return not_data_directory("it does not exist");
         }
         Err(error) => return Err(StoreError::io("read", path)(error).into()),
     }
@@ -105,7 +108,7 @@ fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
     if is_empty || identity::has_store(path) || path.join(identity::FILE_NAME).exists() {
         return Ok(());
     }
-    not_data_directory("it holds other things than a node's")
+    not_data_directory("it contains only unrelated files")
 }
 
 fn copy_error(path: &Path) -> impl FnOnce(io::Error) -> InspectError {

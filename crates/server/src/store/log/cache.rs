@@ -112,7 +112,7 @@ impl LogCache {
         if !follows {
             return Err(io::Error::other(format!(
                 "entry {log_id} does not follow {}",
-                crate::store::error::or_nothing(self.last)
+                crate::store::error::or_none(self.last)
             )));
         }
         if self.indices.is_empty() {

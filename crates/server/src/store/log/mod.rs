@@ -167,7 +167,7 @@ impl LogStore {
 /// Returns the error for a stopped writer. The writer stops only after its last sender is dropped,
 /// or by a panic, which exits the process.
 fn writer_stopped() -> io::Error {
-    io::Error::other("the store's writer has ended")
+    io::Error::other("the storage writer has stopped")
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {

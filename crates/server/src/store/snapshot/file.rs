@@ -193,7 +193,7 @@ impl SnapshotFile {
                 intact_level.map_or(Ok(()), |level| level_max.check(level))?;
                 return Err(match (intact_level, source) {
                     (Some(_), SnapshotError::Format) => StoreError::NewerVersion { path },
-                    (_, source) => StoreError::SnapshotCorrupt { path, source },
+                    (_, cause) => StoreError::SnapshotCorrupt { path, cause },
                 });
             }
         };

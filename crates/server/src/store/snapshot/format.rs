@@ -55,7 +55,7 @@ pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 1 << 34;
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The file cannot be read.
-    #[error("it cannot be read")]
+    #[error("read failed")]
     Read(#[source] io::Error),
     /// The file is not a snapshot, or has an unsupported version.
     #[error("unknown format")]
@@ -64,7 +64,7 @@ pub enum SnapshotError {
     #[error(transparent)]
     Level(#[from] UnsupportedLevel),
     /// A piece exceeds its size limit.
-    #[error("a piece of {length} bytes is longer than {limit}")]
+    #[error("a chunk of {length} bytes exceeds the limit of {limit}")]
     TooLong {
         /// The piece's length prefix.
         length: usize,
@@ -72,16 +72,16 @@ pub enum SnapshotError {
         limit: usize,
     },
     /// A header or piece that does not decode.
-    #[error("its content does not decode")]
+    #[error("cannot decode the content")]
     Content(#[source] DecodeError),
     /// The membership is invalid.
-    #[error("its membership is not valid")]
+    #[error("invalid membership")]
     Membership(#[source] MembershipFormatError),
     /// The content is shorter or longer than the header declares.
-    #[error("it ends elsewhere than it says")]
+    #[error("the length does not match the header")]
     Length,
     /// The number of sequences differs from the header's count.
-    #[error("it has {found} sequences, not {expected}")]
+    #[error("found {found} sequences, expected {expected}")]
     Count {
         /// The number read.
         found: u64,
@@ -89,10 +89,10 @@ pub enum SnapshotError {
         expected: u64,
     },
     /// The checksum differs from the one in the superblock.
-    #[error("its checksum does not match")]
+    #[error("checksum mismatch")]
     Checksum,
     /// The last log id differs from the one in the snapshot's name.
-    #[error("it ends at another entry than its name says")]
+    #[error("the last log entry does not match the file name")]
     LogIdMismatch,
 }
 
@@ -437,19 +437,19 @@ mod tests {
 
         assert_eq!(
             read_error(&header),
-            "a piece of 4294967295 bytes is longer than 131072"
+            "a chunk of 4294967295 bytes exceeds the limit of 131072"
         );
         assert_eq!(
             beyond("sequences", PIECE_BYTES_MAX),
-            "a piece of 65545 bytes is longer than 65544"
+            "a chunk of 65545 bytes exceeds the limit of 65544"
         );
         assert_eq!(
             beyond("sessions", SESSION_BYTES_MAX),
-            "a piece of 257 bytes is longer than 256"
+            "a chunk of 257 bytes exceeds the limit of 256"
         );
         assert_eq!(
             beyond("keys", KEYS_BYTES_MAX),
-            "a piece of 131081 bytes is longer than 131080"
+            "a chunk of 131081 bytes exceeds the limit of 131080"
         );
     }
 

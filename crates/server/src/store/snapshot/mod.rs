@@ -102,7 +102,7 @@ impl SnapshotManager {
         {
             return Ok(current);
         }
-        let writer_stopped = || io::Error::other("the store's writer has ended");
+        let writer_stopped = || io::Error::other("the storage writer has stopped");
         let (done, reply) = oneshot::channel();
         // Keep the file from here on. Even if the reply is lost, the superblock may reference it.
         file.keep();

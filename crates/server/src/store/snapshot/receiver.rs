@@ -52,7 +52,7 @@ impl SnapshotInbox {
             .map_err(|_full| {
                 io::Error::new(
                     io::ErrorKind::ResourceBusy,
-                    format!("{INCOMING_MAX} snapshots are being received already"),
+                    format!("already receiving {INCOMING_MAX} snapshots"),
                 )
             })?;
         let temporary = self.directory.temporary();
@@ -87,7 +87,7 @@ impl IncomingSnapshot {
         self.length = self.length.saturating_add(bytes.len() as u64);
         if SNAPSHOT_BYTES_MAX < self.length {
             return Err(invalid(format!(
-                "a snapshot of {} bytes is too large: the limit is {SNAPSHOT_BYTES_MAX}",
+                "a snapshot of {} bytes exceeds the limit of {SNAPSHOT_BYTES_MAX}",
                 self.length
             )));
         }
@@ -105,7 +105,7 @@ impl IncomingSnapshot {
         };
         if digest != (Digest { length, checksum }) {
             return Err(invalid(format!(
-                "the snapshot received ({} bytes) is not the one sent ({length} bytes)",
+                "the received snapshot ({} bytes) does not match the one sent ({length} bytes)",
                 self.length
             )));
         }

@@ -60,7 +60,7 @@ fn batches(log_id: LogId, proposal: &Proposal) -> io::Result<Vec<Batch>> {
         .iter()
         .map(|bytes| codec::decode::<Batch, BATCH_BYTES_MAX>(bytes));
     batches.collect::<Result<_, _>>().map_err(|error| {
-        let text = format!("entry {log_id} holds a batch that is none: {error}");
+        let text = format!("entry {log_id} contains an invalid batch: {error}");
         io::Error::new(io::ErrorKind::InvalidData, text)
     })
 }
@@ -120,7 +120,7 @@ impl State {
             && log_id.index() <= last.index()
         {
             return Err(io::Error::other(format!(
-                "I8: entry {log_id} is to be applied after {last}"
+                "I8: entry {log_id} is out of order; the last applied entry is {last}"
             )));
         }
         let applied = match decoded {

@@ -25,7 +25,7 @@ use openraft::type_config::alias::SnapshotOf;
 
 use self::apply::DecodedEntry;
 use self::usage_rate::SkippedValues;
-use super::error::or_nothing;
+use super::error::or_none;
 use super::log::size::LogSize;
 use super::snapshot::file::SnapshotFile;
 use super::snapshot::format::State;
@@ -303,7 +303,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> io::Result<()> {
         if snapshot.meta() != meta {
             return Err(io::Error::other(format!(
-                "the snapshot is of {}, not of {meta}",
+                "the snapshot contains {}, expected {meta}",
                 snapshot.meta()
             )));
         }
@@ -311,8 +311,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if meta.last_log_id < last {
             // Installing an older state would grant the same values again (I1, uniqueness).
             return Err(io::Error::other(format!(
-                "I1: the state would fall from {} to {meta}",
-                or_nothing(last)
+                "I1: the state would regress from {} to {meta}",
+                or_none(last)
             )));
         }
         let source = snapshot.clone();

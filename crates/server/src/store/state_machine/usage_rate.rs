@@ -280,7 +280,7 @@ fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Samp
         }
         #[expect(
             clippy::cast_possible_truncation,
-            reason = "a mean for a comparison by ten"
+            reason = "the mean is only compared by order of magnitude"
         )]
         let mean = (mean + (now - mean) * weight) as f32;
         Some((name.clone(), Mark { net_growth, mean }))
@@ -296,7 +296,10 @@ fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Samp
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a rate: 53 bits are plenty")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "53 bits are precise enough for a rate"
+)]
 fn float(number: u64) -> f64 {
     number as f64
 }
@@ -350,7 +353,7 @@ mod tests {
         for _ in 0..12 {
             assert_eq!(rise(10_000), []);
         }
-        assert_eq!(rise(200_000), [], "no day is known yet");
+        assert_eq!(rise(200_000), [], "no daily rate has been measured yet");
         for _ in 0..85 {
             assert_eq!(rise(10_000), []);
         }

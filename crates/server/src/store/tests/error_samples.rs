@@ -8,7 +8,7 @@ use openraft::vote::RaftLeaderId;
 
 use crate::store::StoreError;
 use crate::store::disk::frame::FrameError;
-use crate::store::error::or_nothing;
+use crate::store::error::or_none;
 use crate::store::snapshot::format::SnapshotError;
 use crate::table::{FeatureLevel, UnsupportedLevel};
 use crate::types::{Leadership, LogId, NodeId};
@@ -58,7 +58,7 @@ samples! {
     }],
     StoreError::IdentityCorrupt { .. } => [StoreError::IdentityCorrupt {
         path: path("DIR/identity"),
-        source: FrameError::Checksum,
+        cause: FrameError::Checksum,
     }],
     StoreError::AlreadyInCluster { .. } => [StoreError::AlreadyInCluster {
         node: NodeId::from(1),
@@ -96,7 +96,7 @@ samples! {
     }],
     StoreError::DatabaseCorrupt { .. } => [StoreError::DatabaseCorrupt {
         path: path("DIR/sled"),
-        reason: "WHAT SLED SAYS".to_owned(),
+        reason: "REASON".to_owned(),
     }],
     StoreError::DatabaseTimeout { .. } => [StoreError::DatabaseTimeout {
         path: path("DIR/sled"),
@@ -107,22 +107,22 @@ samples! {
     }],
     StoreError::ValueCorrupt { .. } => [StoreError::ValueCorrupt {
         what: "vote",
-        source: FrameError::Checksum,
+        cause: FrameError::Checksum,
     }],
     StoreError::RecordCorrupt { .. } => [StoreError::RecordCorrupt {
         index: 90,
-        source: FrameError::Checksum,
+        cause: FrameError::Checksum,
     }],
     StoreError::ChainBroken { .. } => [StoreError::ChainBroken {
         index: 90,
-        before: or_nothing(Some(log_id(70))),
+        before: or_none(Some(log_id(70))),
     }],
     StoreError::LogBehind { .. } => [StoreError::LogBehind {
-        found: or_nothing(Some(log_id(70))),
+        found: or_none(Some(log_id(70))),
         promised: log_id(90),
     }],
     StoreError::PurgedBehind { .. } => [StoreError::PurgedBehind {
-        found: or_nothing(None),
+        found: or_none(None),
         promised: log_id(90),
     }],
     StoreError::SnapshotMissing { .. } => [StoreError::SnapshotMissing {
@@ -130,10 +130,10 @@ samples! {
     }],
     StoreError::SnapshotCorrupt { .. } => [StoreError::SnapshotCorrupt {
         path: path("DIR/snapshots/FILE"),
-        source: SnapshotError::Checksum,
+        cause: SnapshotError::Checksum,
     }],
     StoreError::SnapshotBehind { .. } => [StoreError::SnapshotBehind {
         purged: log_id(90),
-        snapshot: or_nothing(Some(log_id(70))),
+        snapshot: or_none(Some(log_id(70))),
     }],
 }

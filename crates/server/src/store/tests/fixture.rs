@@ -249,7 +249,10 @@ pub(super) async fn receive(store: &Store, sent: &SnapshotFile) -> SnapshotFile 
 pub(super) async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
     while !condition() {
-        assert!(std::time::Instant::now() < deadline, "in vain: {what}");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "timed out waiting until {what}"
+        );
         tokio::task::yield_now().await;
     }
 }

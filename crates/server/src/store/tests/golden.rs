@@ -38,7 +38,7 @@ fn assert_golden(bytes: &[u8], golden: &str) {
     assert_eq!(
         hex(bytes),
         golden,
-        "what older versions wrote is not what is written now"
+        "the encoding differs from that of earlier versions"
     );
 }
 

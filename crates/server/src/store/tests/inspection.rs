@@ -199,7 +199,7 @@ async fn verdict_matches_startup_for_missing_or_newer_files() {
 
         let found = inspect_and_verify(copy.path(), &format!("{file} later")).await;
 
-        assert!(found.reason.unwrap().contains("written by a later version"));
+        assert!(found.reason.unwrap().contains("written by a newer version"));
     }
 }
 
@@ -214,7 +214,7 @@ async fn verdict_matches_startup_for_foreign_superblock() {
 
     let found = inspect_and_verify(copy.path(), "another directory's superblock").await;
 
-    let text = format!("{} belongs to another cluster (", superblock.display());
+    let text = format!("{} belongs to cluster ", superblock.display());
     let reason = found.reason.unwrap();
     assert!(reason.starts_with(&text), "{reason}");
 }
@@ -243,7 +243,7 @@ async fn store_of_another_incarnation_is_rejected_before_formation() {
     assert_eq!(found.reason, Some(error_chain(&refused)));
     assert!(
         tree(unformed.path()) == before,
-        "a refusal changed the directory"
+        "a failed open changed the directory"
     );
 }
 
@@ -313,7 +313,7 @@ async fn orphaned_database_is_rejected_before_and_after_formation() {
         assert_eq!(
             found.reason.unwrap(),
             format!(
-                "{} holds a vote or a log, but its superblock is missing: {}",
+                "{} contains a vote or log entries, but the superblock is missing; {}",
                 path.join("sled").display(),
                 crate::store::error::RECOVERY_ADVICE
             )
@@ -333,8 +333,8 @@ async fn rejects_non_data_directory_and_directory_in_use() {
     fs::write(&file, "").unwrap();
     for (path, what) in [
         (file.as_path(), "it is a file"),
-        (&missing, "nothing is there"),
-        (guard.path(), "it holds other things than a node's"),
+        (&missing, "it does not exist"),
+        (guard.path(), "it contains only unrelated files"),
     ] {
         let refused = inspect(path).unwrap_err();
         assert!(matches!(refused, InspectError::NotDataDirectory { .. }));
@@ -351,7 +351,7 @@ async fn rejects_non_data_directory_and_directory_in_use() {
     assert_eq!(
         refused,
         format!(
-            "{} is in use by another process: stop it, or choose another data directory",
+            "{} is in use by another process; stop that process, or choose another data directory",
             used.path().display()
         )
     );
@@ -383,7 +383,7 @@ fn fails_if_node_starts_during_inspection() {
     assert_eq!(
         refused,
         format!(
-            "{} is in use by another process: stop it, or choose another data directory",
+            "{} is in use by another process; stop that process, or choose another data directory",
             guard.path().display()
         )
     );

@@ -58,7 +58,11 @@ async fn raise_to_unsupported_level_is_fatal_and_not_applied() {
     let error = try_apply(&mut store, entries).await.unwrap_err();
 
     assert_eq!(error.to_string(), LATER);
-    assert_eq!(store.tables.level(), level(1), "it is seen by nobody");
+    assert_eq!(
+        store.tables.level(),
+        level(1),
+        "the entry must not be visible"
+    );
     let later = level_failure(&mut store).await;
     assert_eq!((later.found, later.known), (level(2), level(1)));
 }

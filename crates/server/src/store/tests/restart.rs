@@ -236,7 +236,7 @@ async fn data_directory_lock_is_exclusive() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{} is in use by another process: stop it, or choose another data directory",
+            "{} is in use by another process; stop that process, or choose another data directory",
             path.display()
         )
     );
@@ -262,7 +262,7 @@ async fn formation_record_is_permanent() {
 
     let error = dir.adopt(other_incarnation).unwrap_err().to_string();
     assert!(
-        error.starts_with("the formation record expects other disks for node 1"),
+        error.starts_with("the cluster was formed with a different data directory for node 1"),
         "{error}"
     );
     dir.adopt(record.clone()).unwrap();
@@ -271,7 +271,8 @@ async fn formation_record_is_permanent() {
     assert_eq!(
         error.to_string(),
         format!(
-            "this directory belongs to node 1 of cluster {}: use another data directory for another cluster",
+            "this data directory already belongs to node 1 of cluster {}; use a separate data \
+             directory for each cluster",
             record.cluster
         )
     );

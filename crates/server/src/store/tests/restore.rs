@@ -75,7 +75,10 @@ async fn restore_creates_single_node_cluster_with_raised_marks() {
     assert_eq!(table.get(&name("s")).unwrap().high, Some(127));
     assert_eq!((table.sessions().len(), table.keys().len()), (0, 0));
     let epoch = table.header().epoch;
-    assert!(1_700_000_000 < epoch, "the seconds since 1970: {epoch}");
+    assert!(
+        1_700_000_000 < epoch,
+        "the epoch must be the Unix time in seconds: {epoch}"
+    );
     // The state looks as if node 1 had won one more term and committed its membership.
     assert_eq!(last, Some(log_id(3, 11)));
     assert_eq!(stored_vote(&mut store).await, Some(vote(3)));
@@ -119,7 +122,8 @@ async fn interrupted_restore_is_rejected_by_startup_and_restore() {
         }
         let refused = DataDir::open(left.path()).unwrap_err();
         assert!(
-            error_chain(&refused).contains("identity is missing beside a store"),
+            error_chain(&refused)
+                .contains("identity is missing, but the directory contains node data"),
             "{refused}"
         );
         let again = restore_with_advance(left.path(), &backup, 0).unwrap_err();
@@ -146,7 +150,8 @@ async fn restore_requires_empty_directory_except_lost_and_found() {
     assert_eq!(
         refused.to_string(),
         format!(
-            "{} is not empty: restore into an empty directory; remove this one only if all in it is what an interrupted restore left",
+            "{} is not empty; restore into an empty directory, and delete this one only if it \
+             contains nothing but an interrupted restore",
             guard.path().display()
         )
     );
@@ -210,7 +215,7 @@ async fn salvage_rejects_empty_or_corrupt_directory() {
     fs::remove_file(guard.path().join("superblock")).unwrap();
     let refused = salvage(guard.path()).unwrap_err();
 
-    let nothing = "is not a data directory: nothing was ever stored in it";
+    let nothing = "is not a data directory: it has never stored any data";
     assert!(in_none.to_string().contains(nothing), "{in_none}");
     assert!(matches!(refused, InspectError::Store(_)), "{refused}");
     assert!(

@@ -184,7 +184,10 @@ async fn transfer_postpones_builds_until_log_limit() {
 
     let (first, second) = (sent.transfer(), sent.transfer());
     assert!(!builds(&mut store, false).await);
-    assert!(builds(&mut store, true).await, "Raft cannot do without");
+    assert!(
+        builds(&mut store, true).await,
+        "Raft requires this snapshot"
+    );
     drop(first);
     assert!(!builds(&mut store, false).await);
     drop(second);
@@ -210,7 +213,7 @@ async fn startup_removes_leftover_snapshot_files() {
         "whole",
     )
     .unwrap();
-    fs::write(directory.join("note.txt"), "an operator's").unwrap();
+    fs::write(directory.join("note.txt"), "an unrelated file").unwrap();
 
     open(copy.path()).unwrap();
 
@@ -241,7 +244,7 @@ async fn invalid_incoming_snapshot_is_rejected_and_removed() {
     let mut flipped = bytes.clone();
     flipped[500] ^= 1;
     let not_sent = format!(
-        "the snapshot received ({0} bytes) is not the one sent ({0} bytes)",
+        "the received snapshot ({0} bytes) does not match the one sent ({0} bytes)",
         bytes.len()
     );
     assert_eq!(
@@ -273,7 +276,7 @@ async fn concurrent_incoming_snapshots_are_limited_to_two() {
 
     let error = store.snapshots.begin().await.unwrap_err();
 
-    assert_eq!(error.to_string(), "2 snapshots are being received already");
+    assert_eq!(error.to_string(), "already receiving 2 snapshots");
     drop(first);
     store.snapshots.begin().await.unwrap();
 }
@@ -346,7 +349,7 @@ async fn installing_older_snapshot_is_rejected() {
     assert!(
         error
             .to_string()
-            .starts_with("I1: the state would fall from"),
+            .starts_with("I1: the state would regress from"),
         "{error}"
     );
     assert_eq!(store.tables.applied(), Some(log_id(1, 4)));
@@ -363,7 +366,7 @@ async fn undecodable_batch_fails_apply() {
         .await
         .unwrap_err();
 
-    let expected = format!("entry {} holds a batch that is none", log_id(1, 0));
+    let expected = format!("entry {} contains an invalid batch", log_id(1, 0));
     assert!(error.to_string().starts_with(&expected), "{error}");
     assert_eq!(store.tables.applied(), None);
 }
@@ -378,7 +381,7 @@ async fn oversized_incoming_snapshot_is_rejected_and_removed() {
 
     assert_eq!(
         error.to_string(),
-        "a snapshot of 17179869185 bytes is too large: the limit is 17179869184"
+        "a snapshot of 17179869185 bytes exceeds the limit of 17179869184"
     );
     drop(incoming);
     assert!(snapshot_paths(guard.path()).is_empty());

@@ -168,5 +168,5 @@ async fn torn_unacknowledged_group_is_tolerated() {
         kept += usize::from(last == BEFORE);
     }
 
-    assert_eq!(kept, changed.len() / 2 + 1, "one whole copy is enough");
+    assert_eq!(kept, changed.len() / 2 + 1, "one intact copy is enough");
 }

@@ -50,7 +50,7 @@ async fn growth_covers_last_5_to_10_minutes() {
     assert_eq!(
         tracker.growth(&store.tables.table()),
         MarkGrowth::default(),
-        "nothing is known yet"
+        "no rate has been measured yet"
     );
     let (recovered, recovery) = watch::channel(false);
     let mut tracking = tokio::task::JoinSet::new();
@@ -67,7 +67,7 @@ async fn growth_covers_last_5_to_10_minutes() {
     assert_eq!(
         tracker.growth(&store.tables.table()),
         MarkGrowth::default(),
-        "no time to measure in"
+        "no time has elapsed"
     );
     tokio::time::sleep(Duration::from_millis(59_001)).await;
     lease(&mut store, 3, "s", 300).await;

@@ -35,7 +35,7 @@ async fn appends_queued_during_fsync_form_one_group() {
     disk.steps();
     disk.hold();
     let mut pending = vec![start_append(&mut store, [grant(1, 0)]).await];
-    wait_until("the first group is at its sync", || disk.is_blocked()).await;
+    wait_until("the first group reaches its fsync", || disk.is_blocked()).await;
 
     for index in 1..=10 {
         pending.push(start_append(&mut store, [grant(1, index)]).await);
@@ -140,16 +140,8 @@ async fn truncation_writes_slots_before_removing_records() {
 
     let steps = disk.steps();
     let checkpoint_steps = [IoStep::Superblock; 3];
-    assert_eq!(
-        syncs(&steps[..1]).len(),
-        1,
-        "nothing is left in the journal"
-    );
-    assert_eq!(
-        steps[1..4],
-        checkpoint_steps,
-        "that is told, then the promise falls"
-    );
+    assert_eq!(syncs(&steps[..1]).len(), 1, "the journal is empty");
+    assert_eq!(steps[1..4], checkpoint_steps, "a checkpoint follows");
     let syncs = syncs(&steps[4..]);
     assert_eq!(syncs.len(), steps.len() - 4);
     assert_eq!(syncs.iter().map(|sync| sync.0).sum::<usize>(), 900);
@@ -168,7 +160,7 @@ async fn purge_does_not_wait_for_disk() {
     disk.steps();
     disk.hold();
     let flushed = start_append(&mut store, [grant(1, 1000)]).await;
-    wait_until("an append is at its sync", || disk.is_blocked()).await;
+    wait_until("an append reaches its fsync", || disk.is_blocked()).await;
 
     // The purge returns although the writer is blocked.
     store.log.purge(log_id(1, 899)).await.unwrap();
@@ -181,9 +173,13 @@ async fn purge_does_not_wait_for_disk() {
 
     assert_eq!(found.first(), Some(&grant(1, 900)));
     let steps = disk.steps();
-    assert_eq!(groups(&steps)[..2], [1, 1], "the append, and the marker");
+    assert_eq!(
+        groups(&steps)[..2],
+        [1, 1],
+        "the append and the purge marker"
+    );
     let removed: usize = syncs(&steps)[1..].iter().map(|sync| sync.0).sum();
-    assert_eq!(removed, 900, "all removals, behind the marker");
+    assert_eq!(removed, 900, "all removals follow the purge marker");
     let copy = copy_of(guard.path());
     let mut reopened = open(copy.path()).unwrap();
     assert_eq!(entries(&mut reopened).await.len(), 102);
@@ -199,7 +195,7 @@ async fn appends_interleave_with_purge_removals() {
     // Allow the purge marker's group, database and slot writes. Block the first batch of removals.
     disk.hold_after(3);
     store.log.purge(log_id(1, 2999)).await.unwrap();
-    wait_until("the first removals are at their sync", || disk.is_blocked()).await;
+    wait_until("the first removals reach their fsync", || disk.is_blocked()).await;
     let flushed = start_append(&mut store, [grant(1, 3000)]).await;
     disk.release();
     flushed.await.unwrap().unwrap();
@@ -207,7 +203,11 @@ async fn appends_interleave_with_purge_removals() {
 
     let steps = disk.steps();
     let removals = |steps: &[IoStep]| syncs(steps)[0].0;
-    assert_eq!(steps[0], IoStep::Group { operations: 1 }, "the marker");
+    assert_eq!(
+        steps[0],
+        IoStep::Group { operations: 1 },
+        "the purge marker"
+    );
     assert!(300 < removals(&steps[3..]), "a part of the removal");
     assert_eq!(steps[4], IoStep::Group { operations: 1 }, "the append");
     assert!(300 < removals(&steps[5..]), "the next part");
@@ -220,7 +220,7 @@ async fn purge_does_not_block_on_full_queue() {
     append_grants(&mut store, 1, 0..10).await;
     disk.hold();
     let first = start_append(&mut store, [grant(1, 10)]).await;
-    wait_until("an append is at its sync", || disk.is_blocked()).await;
+    wait_until("an append reaches its fsync", || disk.is_blocked()).await;
     let mut pending = vec![first];
     for index in 11..11 + 1024 {
         pending.push(start_append(&mut store, [grant(1, index)]).await);
@@ -249,7 +249,7 @@ async fn failed_fsync_fails_all_later_writes_without_retry() {
     store.log.save_vote(&vote(1)).await.unwrap();
     disk.hold();
     let first = start_append(&mut store, [grant(1, 3)]).await;
-    wait_until("an append is at its sync", || disk.is_blocked()).await;
+    wait_until("an append reaches its fsync", || disk.is_blocked()).await;
     let second = start_append(&mut store, [grant(1, 4)]).await;
     disk.fail_next(1, is_group);
     disk.steps();
@@ -258,7 +258,7 @@ async fn failed_fsync_fails_all_later_writes_without_retry() {
     let error = first.await.unwrap().unwrap_err();
     assert_eq!(
         error.to_string(),
-        "nothing is written any more since the disk failed: Input/output error (os error 5)"
+        "writes are disabled after a disk failure: Input/output error (os error 5)"
     );
     second.await.unwrap().unwrap_err();
     start_append(&mut store, [grant(1, 5)])
@@ -279,7 +279,7 @@ async fn failed_fsync_fails_all_later_writes_without_retry() {
 
     assert!(
         disk.steps().len() <= 1,
-        "nothing is asked of the disk any more"
+        "no disk operation follows the failure"
     );
     let failed = std::mem::replace(&mut store.failed, new_store().1.failed);
     let StoreFailure::Disk(error) = failed.wait().await else {
@@ -312,7 +312,7 @@ async fn acknowledged_writes_survive_failed_checkpoint() {
         flushed.await.unwrap().unwrap_err();
         assert!(
             groups(&disk.steps()).is_empty(),
-            "it is not in the journal either"
+            "the entry must not be in the journal either"
         );
         let copy = copy_of(guard.path());
         let mut reopened = open(copy.path()).unwrap();
@@ -398,7 +398,7 @@ async fn oversized_entry_is_rejected() {
 
     assert_eq!(
         error.to_string(),
-        "an entry of 65590 bytes is too large: a record has at most 65536"
+        "an entry of 65590 bytes exceeds the record limit of 65536"
     );
 }
 

@@ -270,7 +270,7 @@ impl Writer {
         let format = VoteFormat::from(vote);
         if Some(format) < self.hard_state.vote.map(Into::into) {
             return Err(io::Error::other(format!(
-                "I7: the vote would fall to {vote}"
+                "I7: the vote would regress to {vote}"
             )));
         }
         self.make_room(META_BYTES_MAX)?;

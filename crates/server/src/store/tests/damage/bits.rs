@@ -70,7 +70,7 @@ async fn database_bit_flip_causes_no_silent_loss() {
     }
     assert!(
         !refused.is_empty(),
-        "sled does not find most of this by itself"
+        "sled alone misses most of this corruption"
     );
 }
 
@@ -184,11 +184,11 @@ async fn truncation_found_during_journal_replay_is_corruption() {
         file.set_len(length / 10 * tenths).unwrap();
 
         let Err(error) = open(copy.path()) else {
-            panic!("{tenths} tenths of {length} bytes are not all");
+            panic!("truncation to {tenths}/10 of {length} bytes must be detected");
         };
         assert!(
             matches!(error, StoreError::DatabaseCorrupt { .. }),
-            "{tenths} tenths of {length} bytes: {error}"
+            "truncated to {tenths}/10 of {length} bytes: {error}"
         );
     }
 }
@@ -219,14 +219,14 @@ async fn zeroed_file_is_rejected() {
     let snapshot = first_snapshot_path(template.path());
     let snapshot = snapshot.strip_prefix(template.path()).unwrap();
     for (file, text) in [
-        ("identity", "FILE is damaged: "),
+        ("identity", "FILE is corrupt: "),
         (
             "superblock",
-            "FILE is damaged, and with it what this node promised: ",
+            "FILE is corrupt, so this node's vote and acknowledged entries cannot be verified; ",
         ),
-        ("sled/conf", "sled does not open"),
+        ("sled/conf", "sled is corrupt"),
         ("sled/db", ""),
-        (snapshot.to_str().unwrap(), "the snapshot FILE is damaged: "),
+        (snapshot.to_str().unwrap(), "snapshot FILE is corrupt: "),
     ] {
         let copy = copy_of(template.path());
         let file = copy.path().join(file);

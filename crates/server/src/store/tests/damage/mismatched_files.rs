@@ -25,9 +25,9 @@ async fn store_of_another_node_is_rejected() {
     let error = open(copy.path()).unwrap_err().to_string();
 
     let path = copy.path().join("superblock");
-    let expected = format!("{} belongs to another cluster (", path.display());
+    let expected = format!("{} belongs to cluster ", path.display());
     assert!(error.starts_with(&expected), "{error}");
-    let expected = format!("than the identity file beside it ({cluster}): {RECOVERY_ADVICE}");
+    let expected = format!("but the identity file has cluster {cluster}; {RECOVERY_ADVICE}");
     assert!(error.ends_with(&expected), "{error}");
 }
 
@@ -51,7 +51,8 @@ async fn database_older_than_superblock_is_rejected() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the log ends at {}, but this node acknowledged {}: {RECOVERY_ADVICE}",
+            "acknowledged log entries are missing (last entry: {}, acknowledged: {}); \
+             {RECOVERY_ADVICE}",
             log_id(1, 9),
             log_id(1, 11)
         )
@@ -78,7 +79,7 @@ async fn lost_purge_marker_is_detected() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the log is purged to nothing, but was purged to {} before: {RECOVERY_ADVICE}",
+            "the log's purge marker moved backward (found: none, expected: {}); {RECOVERY_ADVICE}",
             log_id(1, 5)
         )
     );
@@ -96,7 +97,8 @@ async fn purged_log_without_snapshot_is_rejected() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the log is purged to {}, but the snapshot ends at nothing: {RECOVERY_ADVICE}",
+            "the snapshot does not cover the purged log (purged to: {}, snapshot: none); \
+             {RECOVERY_ADVICE}",
             log_id(1, 5)
         )
     );
@@ -149,7 +151,7 @@ async fn newer_version_files_are_rejected_unmodified() {
 
 fn newer_version_message(path: &Path) -> String {
     format!(
-        "{} was written by a later version: start that version, or {RECOVERY_ADVICE}",
+        "{} was written by a newer version of highwater; run that version, or {RECOVERY_ADVICE}",
         path.display()
     )
 }
@@ -198,7 +200,7 @@ async fn newer_version_snapshot_is_not_corruption() {
         .chunks(4096)
         .flat_map(|slot| {
             let at = slot.windows(32).position(|bytes| bytes == now.as_bytes());
-            let at = at.expect("every slot names the snapshot");
+            let at = at.expect("every slot must reference the snapshot");
             let mut body = slot[12..].to_vec();
             body[at - 12..at + 20].copy_from_slice(then.as_bytes());
             crate::store::disk::frame::seal(&slot[..8], &body)

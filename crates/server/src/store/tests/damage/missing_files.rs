@@ -16,24 +16,27 @@ async fn deleted_file_is_named_in_error() {
     let snapshot = snapshot.strip_prefix(template.path()).unwrap();
     let snapshot = snapshot.to_str().unwrap();
     for (deleted, text) in [
-        ("identity", "FILE is missing beside a store: ADVICE"),
+        (
+            "identity",
+            "FILE is missing, but the directory contains node data; ADVICE",
+        ),
         (
             "superblock",
-            "FILE is missing, and with it what this node promised: ADVICE",
+            "FILE is missing, so this node's vote and acknowledged entries cannot be verified; ADVICE",
         ),
         (
             "sled",
-            "FILE is missing, and with it this node's log: ADVICE",
+            "FILE is missing, so this node's Raft log is lost; ADVICE",
         ),
         (
             "sled/db",
-            "FILE is missing, and with it this node's log: ADVICE",
+            "FILE is missing, so this node's Raft log is lost; ADVICE",
         ),
         (
             "sled/conf",
-            "FILE is missing, and with it this node's log: ADVICE",
+            "FILE is missing, so this node's Raft log is lost; ADVICE",
         ),
-        (snapshot, "the snapshot FILE is missing: ADVICE"),
+        (snapshot, "snapshot FILE is missing; ADVICE"),
     ] {
         let copy = copy_of(template.path());
         let file = copy.path().join(deleted);
@@ -50,7 +53,11 @@ async fn deleted_file_is_named_in_error() {
             .replace("FILE", &file.display().to_string())
             .replace("ADVICE", RECOVERY_ADVICE);
         assert_eq!(error.to_string(), expected);
-        assert_eq!(listing(copy.path()), before, "a refusal changes nothing");
+        assert_eq!(
+            listing(copy.path()),
+            before,
+            "a failed open must not change the directory"
+        );
     }
 }
 
@@ -119,7 +126,7 @@ async fn store_opens_only_after_joining_cluster() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{} belongs to no cluster yet: form or join one first",
+            "{} does not belong to a cluster yet; form or join a cluster first",
             guard.path().display()
         )
     );
@@ -145,10 +152,12 @@ async fn file_or_dangling_symlink_is_rejected_as_data_directory() {
 
         let at = at.display();
         let what = if path.starts_with(&file) {
-            format!("{at} is not a directory: move it away, or ")
+            format!("{at} is not a directory; move it, or ")
         } else {
             let target = target.display();
-            format!("{at} is a link to {target}, where nothing is: mount or make that, or ")
+            format!(
+                "{at} is a symlink to {target}, which does not exist; mount or create the target, or "
+            )
         };
         assert_eq!(error, format!("{what}choose another data directory"));
     }
@@ -162,7 +171,7 @@ async fn startup_tolerates_missing_blob_directory_and_removes_stale_snapshot() {
         .path()
         .join("snapshots/00000000000000000001-0.snapshot");
     fs::remove_dir(template.path().join("sled/blobs")).unwrap();
-    fs::write(&stale, "an older one, that a crash left").unwrap();
+    fs::write(&stale, "an older snapshot left by a crash").unwrap();
 
     let fate = check_outcome(open(template.path()), &acknowledged, "no blobs").await;
 

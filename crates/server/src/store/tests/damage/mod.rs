@@ -105,7 +105,10 @@ async fn check_outcome(
     let found = AcknowledgedState::read(&mut store).await;
     assert_eq!(found.vote, acknowledged.vote, "{damage}");
     assert_eq!(found.state, acknowledged.state, "{damage}");
-    assert!(found == *acknowledged, "{damage}: data is not what it was");
+    assert!(
+        found == *acknowledged,
+        "{damage}: the recovered data differs"
+    );
     close(store).await;
     OpenOutcome::Intact
 }

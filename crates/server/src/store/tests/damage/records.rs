@@ -34,18 +34,18 @@ async fn lost_records_are_detected_at_any_position() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
     let template = checkpointed_copy(guard.path()).await;
-    let first = "the log record at index 3 does not follow nothing: records are missing".to_owned();
+    let first = "log records are missing before index 3 (previous entry: none)".to_owned();
     let between = format!(
-        "the log record at index 6 does not follow {}: records are missing",
+        "log records are missing before index 6 (previous entry: {})",
         log_id(1, 3)
     );
     let last = format!(
-        "the log ends at {}, but this node acknowledged {}",
+        "acknowledged log entries are missing (last entry: {}, acknowledged: {})",
         log_id(1, 7),
         log_id(1, 9)
     );
     let all = format!(
-        "the log ends at nothing, but this node acknowledged {}",
+        "acknowledged log entries are missing (last entry: none, acknowledged: {})",
         log_id(1, 9)
     );
     for (lost, text) in [(0..3, first), (4..6, between), (8..10, last), (0..10, all)] {
@@ -58,16 +58,7 @@ async fn lost_records_are_detected_at_any_position() {
 
         let error = open(copy.path()).unwrap_err();
 
-        assert_eq!(
-            error.to_string(),
-            format!(
-                "{text}{}",
-                match error {
-                    StoreError::ChainBroken { .. } => format!("; {RECOVERY_ADVICE}"),
-                    _ => format!(": {RECOVERY_ADVICE}"),
-                }
-            )
-        );
+        assert_eq!(error.to_string(), format!("{text}; {RECOVERY_ADVICE}"));
     }
 }
 
@@ -142,7 +133,7 @@ async fn corrupt_metadata_is_named_in_error() {
         );
         assert_eq!(
             error.to_string(),
-            format!("the stored {what} is damaged: {RECOVERY_ADVICE}")
+            format!("the stored {what} value is corrupt: checksum mismatch; {RECOVERY_ADVICE}")
         );
     }
 }
