@@ -15,8 +15,8 @@ fn level(number: u32) -> FeatureLevel {
     FeatureLevel::from_number(number).unwrap()
 }
 
-const LATER: &str = "the cluster is at feature level 2, and this node knows levels up to 1: start the version that the other nodes \
-                     run, without --feature-level-max";
+const LATER: &str = "the cluster is at feature level 2, but this node supports only levels up to \
+    1: run the same version as the other nodes, without --feature-level-max";
 
 fn raise(index: u64, to: u32) -> Entry {
     let to = level(to);
