@@ -282,18 +282,8 @@ mod tests {
         );
         for (name, listener_auth, caller_auth, expected) in [
             ("same secret", &secret_one, &secret_one, [None, None]),
-            (
-                "old secret during rotation",
-                &rotating,
-                &secret_one,
-                [None, None],
-            ),
-            (
-                "new secret during rotation",
-                &secret_two,
-                &rotating,
-                [None, None],
-            ),
+            ("old secret", &rotating, &secret_one, [None, None]),
+            ("new secret", &secret_two, &rotating, [None, None]),
             (
                 "different secret",
                 &secret_one,

@@ -293,7 +293,7 @@ impl DiskWatch {
         match spawned {
             Ok(wake_thread) => self.wake_thread = Some(wake_thread),
             Err(error) => {
-                tracing::error!(%error, "cannot start the thread that wakes the database")
+                tracing::error!(%error, "cannot start the thread that wakes the database");
             }
         }
     }

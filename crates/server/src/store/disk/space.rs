@@ -79,7 +79,7 @@ impl DiskSpace {
         found()?;
         match fs::remove_file(self.ballast()) {
             Ok(()) => {
-                tracing::warn!("disk full: deleted the ballast file to free space for startup")
+                tracing::warn!("disk full: deleted the ballast file to free space for startup");
             }
             // There is no ballast to delete.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
