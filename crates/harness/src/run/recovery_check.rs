@@ -72,7 +72,9 @@ impl RunContext<'_> {
             let text = format!("nodes {ids:?} are running, but the members are {members:?}");
             findings.push(Finding::new("I12", text));
         }
-        nodes.final_reads(sequences, lines, &mut findings).await?;
+        nodes
+            .final_reads(sequences, (lines, deadline), &mut findings)
+            .await?;
         for finding in findings {
             self.report_violation(finding.invariant, finding.text);
         }
@@ -154,19 +156,24 @@ impl NodeEndpoints {
         Ok(last)
     }
 
-    /// Reads every high-water mark through every node, and records each as a final read.
+    /// Reads every high-water mark through every node, retrying until the deadline, and records
+    /// each as a final read.
     pub(super) async fn final_reads(
         &self,
         sequences: &[SequenceName],
-        lines: &mpsc::Sender<Line>,
+        (lines, deadline): (&mpsc::Sender<Line>, Instant),
         findings: &mut Vec<Finding>,
     ) -> Result<(), HarnessError> {
         for (at, sequence) in self.node_sequence_pairs(sequences) {
             let (node, _) = at;
             let worker = self.worker(format!("last-{node}"), at, sequence, lines)?;
-            if let Err(error) = worker.read_finally().await {
-                let text = format!("cannot read {sequence} through node {node}: {error}");
-                findings.push(Finding::new("I10", text));
+            while let Err(error) = worker.read_finally().await {
+                if deadline < Instant::now() {
+                    let text = format!("cannot read {sequence} through node {node}: {error}");
+                    findings.push(Finding::new("I10", text));
+                    break;
+                }
+                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())

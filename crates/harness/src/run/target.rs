@@ -121,7 +121,9 @@ async fn execute(
         .final_leases(&sequences, (lines, deadline), findings)
         .await?;
     wait_for_convergence(&client, deadline, findings).await;
-    nodes.final_reads(&sequences, lines, findings).await?;
+    nodes
+        .final_reads(&sequences, (lines, deadline), findings)
+        .await?;
     if let (None, [own]) = (&plan.sequence, &sequences) {
         let step = "cannot retire the test sequence";
         let retired = client.retire_sequence(own).await;
