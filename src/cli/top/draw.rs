@@ -173,7 +173,7 @@ fn draw_sequences(frame: &mut Frame<'_>, area: Rect, sequences: &[SequenceBody],
     };
     let visible = usize::from(area.height).saturating_sub(TABLE_HEADER_LINES);
     let title = if visible < sequences.len() {
-        "sequences, nearest to exhaustion first (more with --prefix or a taller window)"
+        "sequences, nearest to exhaustion first (enlarge the window to see more)"
     } else {
         "sequences, nearest to exhaustion first"
     };

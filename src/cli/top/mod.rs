@@ -171,16 +171,20 @@ fn sort_by_exhaustion(known: impl Iterator<Item = SequenceBody>) -> Vec<Sequence
     let known: BTreeMap<SequenceName, SequenceBody> = known.collect();
     let mut sequences: Vec<SequenceBody> = known.into_values().collect();
     sequences.retain(|sequence| !sequence.retired);
-    let seconds_left = |sequence: &SequenceBody| match sequence.next {
-        None => 0,
-        Some(_) => sequence.exhausted_in_seconds.unwrap_or(u64::MAX),
-    };
     sequences.sort_by(|one, other| {
         let fullest = other.used_ratio.total_cmp(&one.used_ratio);
         seconds_left(one).cmp(&seconds_left(other)).then(fullest)
     });
     sequences.truncate(SHOWN_MAX);
     sequences
+}
+
+/// Returns the estimated time to exhaustion, or `u64::MAX` for an idle sequence.
+fn seconds_left(sequence: &SequenceBody) -> u64 {
+    match sequence.next {
+        None => 0,
+        Some(_) => sequence.exhausted_in_seconds.unwrap_or(u64::MAX),
+    }
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
@@ -260,7 +264,13 @@ struct Load {
 }
 
 impl Dashboard {
-    fn add(&mut self, sample: Sample) {
+    fn add(&mut self, mut sample: Sample) {
+        // Order the sequences that are far from exhaustion by usage, so that a nearly full idle
+        // sequence is not hidden behind active ones that will last for centuries.
+        let is_near = |sequence: &SequenceBody| seconds_left(sequence) < summary::HORIZON_SECONDS;
+        let near = sample.sequences.partition_point(is_near);
+        let (_, far) = sample.sequences.split_at_mut(near);
+        far.sort_by(|one, other| other.used_ratio.total_cmp(&one.used_ratio));
         let members = || sample.cluster.members.iter();
         let rates = members().filter_map(|member| member.grants_per_second);
         let p99 =

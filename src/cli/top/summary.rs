@@ -12,6 +12,8 @@ pub(super) const SYNC_SLOW_MS: f64 = 100.0;
 /// Longest name shown inside a sentence. The rest of the sentence then fits in 80 columns.
 pub(super) const NAME_CHARS_MAX: usize = 24;
 const DAY: u64 = 86_400;
+/// Exhaustion estimates from here on are not shown as numbers: they say nothing useful.
+pub(super) const HORIZON_SECONDS: u64 = 100 * 365 * DAY;
 
 /// Returns the five summary lines.
 pub(super) fn lines(
@@ -27,12 +29,14 @@ pub(super) fn lines(
             cluster.cluster, cluster.node
         )),
     ]);
-    let exhaustion = exhaustion_line(&sample.sequences, colours);
     if let Some(error) = &dashboard.last_error {
         let stale = Line::styled(" Refresh failed: the data below is stale.", colours.alarm());
-        let error = Line::raw(format!(" {error}"));
-        return [title, stale, error, exhaustion, Line::default()];
+        // The cause comes last, so spread the error over the lines that would show stale health.
+        let mut parts = error.splitn(3, ": ");
+        let mut part = || Line::raw(format!(" {}", parts.next().unwrap_or_default()));
+        return [title, stale, part(), part(), part()];
     }
+    let exhaustion = exhaustion_line(&sample.sequences, colours);
     let [leader, quorum] = quorum_lines(cluster, colours);
     [
         title,
@@ -89,7 +93,7 @@ fn exhaustion_line(sequences: &[SequenceBody], colours: Colours) -> Line<'static
             let text = format!(" Sequence {name} is exhausted and rejects leases.");
             Line::styled(text, colours.alarm())
         }
-        Some(seconds) => {
+        Some(seconds @ ..HORIZON_SECONDS) => {
             let time = format_duration(seconds);
             let text = format!(" Next exhaustion: {name} in {time} ({used} used).");
             match seconds {
@@ -97,7 +101,7 @@ fn exhaustion_line(sequences: &[SequenceBody], colours: Colours) -> Line<'static
                 _ => Line::raw(text),
             }
         }
-        None => Line::raw(format!(" Fullest sequence: {name} ({used} used).")),
+        _ => Line::raw(format!(" Fullest sequence: {name} ({used} used).")),
     }
 }
 
@@ -149,6 +153,7 @@ pub(super) fn format_duration(seconds: u64) -> String {
         ("minutes", 60),
     ];
     match units.into_iter().find(|(_, size)| 2 * size <= seconds) {
+        _ if HORIZON_SECONDS <= seconds => "100+ years".to_owned(),
         Some((unit, size)) => format!("{} {unit}", seconds / size),
         None if seconds == 1 => "1 second".to_owned(),
         None => format!("{seconds} seconds"),

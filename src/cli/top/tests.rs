@@ -194,6 +194,19 @@ fn numbers_are_never_cut_at_any_width() {
 }
 
 #[test]
+fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
+    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    sample.sequences[0].exhausted_in_seconds = Some(u64::MAX);
+    sample.sequences[1].used_ratio = 0.99;
+    dashboard.add(sample);
+
+    let lines: Vec<String> = shown(&dashboard).lines().map(collapse_spaces).collect();
+
+    assert_eq!(lines[3], "Fullest sequence: photos (99.00% used).");
+    assert_eq!(lines[13], "orders 900 100 90.00% - 100+ years");
+}
+
+#[test]
 fn slow_disk_is_flagged() {
     let (mut dashboard, mut sample) = (Dashboard::default(), sample());
     sample.cluster.members[1].sync_ms = Some(100.0);
