@@ -75,7 +75,7 @@ pub(super) fn for_attempt(reason: &SetbackReason) -> String {
             ConnectionFailure::from_message(cause).map_or(CHECK_PORT, for_connection)
         }
         SetbackReason::Elapsed => {
-            "check that the node is running and that no firewall blocks the port, or raise --timeout"
+            "check that the node is running and no firewall blocks the port, or raise --timeout"
         }
         SetbackReason::Foreign { status: 500.. } => {
             "check that the proxy at this address can reach a node, or set --url to a node"
