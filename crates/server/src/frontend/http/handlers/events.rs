@@ -48,7 +48,7 @@ impl EventStreams {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit = permit.map_err(|_full| ApiError::StreamsFull {
             max: EVENT_STREAMS_MAX,
-            what: "streams of events",
+            what: "event streams",
         })?;
         let reader = (self.events.subscribe_after(after), permit);
         let events = futures::stream::unfold(reader, async |(mut reader, permit)| {
@@ -86,7 +86,7 @@ mod tests {
 
         assert_eq!(
             refused,
-            "64 streams of events are being sent by this node already"
+            "this node has reached its limit of 64 concurrent event streams"
         );
         open.pop();
         assert!(streams.open(None).is_ok());
