@@ -19,7 +19,7 @@ use crate::support::node::{
 /// Makes a wiped node listen for its old peers for 75 s, so that the test does not depend on
 /// machine speed. The node still exits at the first dial.
 const LONG_WAIT: [&str; 2] = ["--heartbeat-ms", "10000"];
-const CONFLICT: &str = "so this node has probably lost its data and would repeat ids";
+const CONFLICT: &str = "this node has probably lost its data and would grant duplicate ids";
 const OTHER_ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// Machines numbered from 1, each with fixed addresses and a data directory.
@@ -84,7 +84,7 @@ impl Site {
     async fn add_voter(&self, machine: usize) -> Node {
         let node = self.start(machine, &["--join", &self.url(1)]).await;
         let added = self.cli(1, "member add");
-        assert!(added.contains(" votes"), "{added}");
+        assert!(added.contains(" is a voter"), "{added}");
         node
     }
 
@@ -135,7 +135,7 @@ async fn wiped_first_node_of_a_grown_cluster_never_grants_and_can_be_replaced() 
     fs::remove_dir_all(site.dir(1)).unwrap();
     let _new = site.start(1, &["--join", &site.url(2)]).await;
     let replaced = site.cli(2, "member replace 1");
-    assert!(replaced.contains("node 4 votes"), "{replaced}");
+    assert!(replaced.contains("node 4 is a voter"), "{replaced}");
     assert!(before.last() < lease_photos(&[site.url(1)]).await.first());
 }
 
@@ -158,7 +158,7 @@ async fn wiped_first_node_of_a_restored_cluster_never_grants() {
     site.wipe(1, first).await;
 
     let pinned = site.serve(1, &pin);
-    site.assert_start_fails(1, pinned, "contains no data of cluster")
+    site.assert_start_fails(1, pinned, "contains no data for cluster")
         .await;
     let plain = site.serve(1, &LONG_WAIT);
     site.assert_start_fails(1, plain, CONFLICT).await;
@@ -203,7 +203,10 @@ async fn cluster_file_cluster_that_lost_a_majority_of_volumes_does_not_form_agai
 
     for node in wiped {
         let log = node.wait_until_failed().await;
-        assert!(log.contains("has lost its data: cluster "), "{log}");
+        assert!(
+            log.contains("has lost its data: node 3 of cluster "),
+            "{log}"
+        );
     }
 }
 
@@ -264,14 +267,15 @@ async fn established_node_keeps_serving_when_an_unrelated_cluster_dials_it() {
         .wait_until_failed()
         .await;
     let (_, own) = log.trim_end().rsplit_once("--cluster-id ").unwrap();
+    let (own, _) = own.split_once(' ').unwrap();
 
     // Confirming the id ends probation, as 10 minutes of uptime do. The node then no longer needs
     // the flag.
     site.start(1, &["--cluster-id", own]).await.kill().await;
     let node = site.start(1, &[]).await;
 
-    wait_until("the dial is rejected", async || {
-        node.log().contains("peer refused")
+    wait_until("the node rejects the peer", async || {
+        node.log().contains("peer rejected")
     })
     .await;
     assert_eq!(lease_photos(&[site.url(1)]).await.cluster(), own);
@@ -282,13 +286,13 @@ async fn established_node_keeps_serving_when_an_unrelated_cluster_dials_it() {
 async fn require_init_allows_exactly_one_bootstrap() {
     let site = Site::new(1);
     let guarded = || site.serve(1, &["--require-init"]);
-    let forbidden = "--require-init forbids starting a new one";
+    let forbidden = "--require-init forbids creating a new cluster";
     site.assert_start_fails(1, guarded(), forbidden).await;
-    assert!(!site.dir(1).exists(), "a refused start creates nothing");
+    assert!(!site.dir(1).exists(), "a failed start creates no files");
 
     // The identity that an unfinished join leaves behind is not a permission.
     let joiner = site.spawn(1, with_args(guarded(), &["--join", &site.url(1)]));
-    wait_until("it has an identity", async || {
+    wait_until("the identity file exists", async || {
         site.dir(1).join("identity").exists()
     })
     .await;
@@ -379,7 +383,7 @@ async fn node_that_bootstrapped_by_mistake_exits_once_join_is_added() {
     let mistaken = site.spawn(2, site.serve(2, &["--join", &site.url(1)]));
 
     let log = mistaken.wait_until_failed().await;
-    assert!(log.contains("contains the one-node cluster"), "{log}");
+    assert!(log.contains("contains the single-node cluster"), "{log}");
 }
 
 #[tokio::test]
@@ -394,7 +398,10 @@ async fn first_node_of_a_grown_cluster_restarts_when_join_names_another_cluster(
     let first = site.start(1, &["--join", &site.url(3)]).await;
 
     first
-        .wait_until_logged("--join names another cluster and is ignored", 1)
+        .wait_until_logged(
+            "ignoring --join because its nodes belong to another cluster",
+            1,
+        )
         .await;
     assert_eq!(lease_photos(&[site.url(1)]).await.cluster(), id);
 }

@@ -32,7 +32,7 @@ async fn acknowledged_grants_survive_repeated_cluster_crashes() {
         };
         timeout(WAIT_TIMEOUT, grown)
             .await
-            .expect("grants go on in every life");
+            .expect("grants resume after every crash");
         cluster.kill(&[1, 2, 3]).await.unwrap();
         cluster.start_all().unwrap();
         cluster.all_ready(WAIT_TIMEOUT).await.unwrap();

@@ -19,8 +19,8 @@ use crate::support::node::{
 
 /// Flags that limit a node to feature level 1, like an older binary.
 const LEVEL_1_FLAGS: [&str; 2] = ["--feature-level-max", "1"];
-const LEVEL_TOO_HIGH_ERROR: &str = "the cluster is at feature level 2, and this node knows levels up to 1: start the version that the other nodes \
-                     run, without --feature-level-max";
+const LEVEL_TOO_HIGH_ERROR: &str = "the cluster is at feature level 2, but this node supports only \
+    levels up to 1: run the same version as the other nodes, without --feature-level-max";
 
 async fn import(url: &str) -> HttpResponse {
     let body = json!([{ "sequence": "imported", "at_least": 5000 }]).to_string();
@@ -54,7 +54,7 @@ async fn restart_with(cluster: &mut LocalCluster, node: u64, settings: &[&str]) 
 async fn wait_for_supported_levels(cluster: &mut LocalCluster, levels: Value) {
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(0);
-    wait_until("all say what they know", async || {
+    wait_until("all members report their supported level", async || {
         supported_levels(&url).await == levels
     })
     .await;
@@ -69,7 +69,7 @@ async fn assert_import_rejected(url: &str, reason: &str) {
     assert_eq!(refused.field("outcome"), "not_applied");
     assert_eq!(refused.field("retryable"), "true");
     assert!(refused.headers.contains_key("retry-after"));
-    assert!(refused.field("hint").contains("highwater cluster status"));
+    assert!(refused.field("hint").contains("GET /v1/cluster"));
     let nothing = send("GET", &format!("{url}/v1/sequences/imported"), "", &[]).await;
     assert_eq!(nothing.status, 404, "I5");
     assert_eq!(cluster_status(url).await["feature_level"], 1);
@@ -88,14 +88,14 @@ async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
     for url in &urls {
         assert_import_rejected(
             url,
-            "feature level 2 is needed, and node 3 knows levels up to 1",
+            "feature level 2 is required, but node 3 supports only up to level 1",
         )
         .await;
     }
     assert_eq!(send("POST", &lease, "", &[]).await.json()["first"], 1);
     let status = highwater(&["cluster", "status", "--url", &urls[1]]);
-    let line =
-        "feature level 1 in use; node 1 knows 3, node 2 knows 3, node 3 knows 1\n".to_owned();
+    let line = "feature level 1 in use; node 1 supports 3, node 2 supports 3, node 3 supports 1\n"
+        .to_owned();
     assert!(status.out.contains(&line), "{}", status.out);
     let list = directory.path().join("marks.csv");
     std::fs::write(&list, "sequence,at_least\nimported,5000\n").unwrap();
@@ -108,7 +108,7 @@ async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
     ]);
     assert_eq!(said.exit, 8, "{}", said.err);
     assert!(
-        said.err.contains("node 3 knows levels up to 1"),
+        said.err.contains("node 3 supports only up to level 1"),
         "{}",
         said.err
     );
@@ -122,7 +122,7 @@ async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
     }
     assert_eq!(send("POST", &lease, "", &[]).await.json()["first"], 2);
     for url in &urls {
-        wait_until("every node has applied it", async || {
+        wait_until("the node is at feature level 2", async || {
             cluster_status(url).await["feature_level"] == 2
         })
         .await;
@@ -152,7 +152,11 @@ async fn unreachable_member_blocks_level_raise() {
     cluster.kill(&[2]).await.unwrap();
 
     for url in [&urls[0], &urls[2]] {
-        assert_import_rejected(url, "feature level 2 is needed, and node 2 does not answer").await;
+        assert_import_rejected(
+            url,
+            "feature level 2 is required, but node 2 is unreachable",
+        )
+        .await;
     }
     cluster.start(&[2]).unwrap();
     wait_for_supported_levels(&mut cluster, json!([3, 3, 3])).await;
@@ -206,7 +210,9 @@ async fn joiner_below_cluster_level_is_rejected_and_gets_no_id() {
 
     assert_eq!(refused.status.code(), Some(1));
     let said = String::from_utf8(refused.stderr).unwrap();
-    let line = format!("highwater: the cluster does not admit this node: {LEVEL_TOO_HIGH_ERROR}\n");
+    let line = format!(
+        "highwater: the cluster rejected this node's join request: {LEVEL_TOO_HIGH_ERROR}\n"
+    );
     assert!(said.ends_with(&line), "{said}");
     let nothing_said = json!({
         "incarnation": format!("{:032x}", 9),
@@ -221,7 +227,7 @@ async fn joiner_below_cluster_level_is_rejected_and_gets_no_id() {
     // The rejected attempts used up no node id, so this node gets id 2.
     let joined = with_args(serve_args(&path.join("2")), &["--join", &url]);
     let _second = Node::start(&path.join("2.log"), joined);
-    wait_until("it is a member", async || {
+    wait_until("node 2 is a member", async || {
         cluster_status(&url).await["members"][1]["id"] == 2
     })
     .await;
@@ -297,10 +303,10 @@ async fn out_of_range_feature_level_max_is_rejected() {
         let refused = run_to_exit(highwater_command(arguments)).await;
 
         let said = String::from_utf8(refused.stderr).unwrap();
-        let line = format!("highwater: feature level {level} is out of bounds: use 1 to 3\n");
+        let line = format!("highwater: feature level {level} is out of range; use 1 to 3\n");
         assert_eq!(said, line);
         assert_eq!(refused.status.code(), Some(2));
-        assert!(!data_dir.exists(), "nothing is made before");
+        assert!(!data_dir.exists(), "the data directory is not created");
     }
 }
 
@@ -327,5 +333,5 @@ async fn upgrading_page_examples_print_documented_output() {
 
     run_page(&page, path, &urls.join(","), &mut nodes).await;
 
-    assert_eq!(nodes.len(), 7, "the page has its nodes");
+    assert_eq!(nodes.len(), 7, "number of nodes started");
 }

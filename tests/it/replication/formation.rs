@@ -99,11 +99,11 @@ async fn wiped_node_exits_even_if_it_starts_first() {
         );
         let line = refused.to_string();
         assert!(
-            line.contains(&format!("node {wiped} has lost its data: cluster ")),
+            line.contains(&format!("node {wiped} has lost its data: node ")),
             "{line}"
         );
         assert!(
-            line.contains("bring back its directory, or replace the node"),
+            line.contains("put the original data directory back, or replace the node"),
             "{line}"
         );
         // The other two nodes are a quorum and stay available.

@@ -83,10 +83,13 @@ async fn joiner_logs_why_target_is_not_a_cluster() {
     let waiting = [
         (
             start_joiner(path, "page", &page),
-            "answered 404 in a way that no Highwater node does",
+            "returned HTTP 404, but not a Highwater response",
         ),
-        (start_joiner(path, "mute", &mute), "gave no answer in time"),
-        (start_joiner(path, "peer", &peer), "lost the connection ("),
+        (start_joiner(path, "mute", &mute), "did not respond in time"),
+        (
+            start_joiner(path, "peer", &peer),
+            "dropped the connection: ",
+        ),
     ];
 
     for (node, expected) in &waiting {
@@ -117,7 +120,7 @@ async fn joiner_logs_peer_protocol_mismatch() {
         let api = start_stub(&mut servers, http("200 OK", &admitted.to_string())).await;
         let node = start_joiner(directory.path(), name, &api);
         let ready = directory.path().join(name).join("ready.json");
-        wait_until("it has its id", async || ready.exists()).await;
+        wait_until("the node has an id", async || ready.exists()).await;
         let ready: Value = serde_json::from_slice(&fs::read(ready).unwrap()).unwrap();
 
         let mut leader = TcpStream::connect(ready["peer"].as_str().unwrap())
@@ -125,9 +128,9 @@ async fn joiner_logs_peer_protocol_mismatch() {
             .unwrap();
         leader.write_all(&handshake_frame(version)).await.unwrap();
 
-        let line = format!("it speaks peer protocol {version}, this node ");
+        let line = format!("peer protocol mismatch (remote {version}, local ");
         node.wait_until_logged(&line, 1).await;
-        let way_out = ": run the same version of highwater on both";
+        let way_out = ": run the same version of highwater on both nodes";
         assert!(node.log().contains(way_out), "{}", node.log());
         assert!(node.terminate().await.success());
     }
@@ -145,7 +148,7 @@ async fn member_restarts_and_warns_when_join_names_another_cluster() {
 
     let member = start_joiner(path, "2", &other_url);
 
-    let warning = "--join names another cluster and is ignored";
+    let warning = "ignoring --join because its nodes belong to another cluster";
     member.wait_until_logged(warning, 1).await;
     let url = wait_until_ready(&path.join("2")).await;
     assert_eq!(lease_photos(&[url]).await.cluster(), own);
@@ -171,7 +174,7 @@ async fn old_member_exits_when_join_names_the_restored_cluster() {
         .await;
 
     let expected = format!(
-        "this directory belongs to cluster {old}, but the nodes given by --join belong to the restored cluster {new}"
+        "this data directory belongs to cluster {old}, but the --join nodes belong to the restored cluster {new}"
     );
     assert!(error.contains(&expected), "{error}");
 }

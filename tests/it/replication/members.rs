@@ -28,7 +28,7 @@ async fn members_page_examples_print_documented_output() {
 
     run_page(&page, directory.path(), &urls, &mut nodes).await;
 
-    assert_eq!(nodes.len(), 6, "the page has its nodes");
+    assert_eq!(nodes.len(), 6, "number of nodes started");
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn joiner_waits_for_unreachable_cluster() {
         serde_json::from_slice(&fs::read(second.join("ready.json")).unwrap()).unwrap();
     assert_eq!(ready["node"], 2);
     let created = send("PUT", &format!("{at}/v1/sequences/p"), "", &[]).await;
-    assert_eq!(created.status, 201, "a learner takes requests");
+    assert_eq!(created.status, 201, "a learner accepts requests");
 
     // A member restarts with `--join`, even if that address is no longer reachable.
     joins.kill().await;
@@ -186,7 +186,7 @@ async fn restored_cluster_accepts_new_member() {
     );
     wait_until_ready(&path.join("2")).await;
 
-    assert_prints(path, &url, "highwater member add", "node 2 votes\n");
+    assert_prints(path, &url, "highwater member add", "node 2 is a voter\n");
     assert_prints(path, &url, "highwater lease p", "101 101\n");
 }
 

@@ -26,17 +26,13 @@ async fn leases_across_nodes_are_contiguous_and_ordered() {
             .await
             .unwrap();
 
-        assert_eq!(
-            grant.first(),
-            next,
-            "I2: no value is skipped and none comes late"
-        );
+        assert_eq!(grant.first(), next, "I2: ids are contiguous and in order");
         assert_eq!(grant.count(), count);
         next = grant.last() + 1;
         nodes.insert(grant.node());
     }
 
-    assert_eq!(nodes.len(), 3, "every node was asked");
+    assert_eq!(nodes.len(), 3, "every node served a lease");
 }
 
 // A burst of concurrent requests on a sequence that was never leased from.
@@ -112,7 +108,7 @@ async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
     assert!(before.last() < after.first(), "I1, I2");
     assert!(
         after.first() <= before.last() + 2,
-        "only the one unknown lease may be a gap"
+        "only the lease with an unknown outcome may leave a gap"
     );
 }
 
@@ -176,7 +172,7 @@ async fn graceful_shutdown_and_restart_leave_no_gap() {
     assert_eq!(
         after.first(),
         before.last() + 1,
-        "clockworklabs/SpacetimeDB#158: continues, and without a gap"
+        "the sequence continues without a gap"
     );
 }
 
@@ -236,7 +232,7 @@ async fn frozen_member_is_reported_unreachable() {
     // The connection is still open, so only the timeout of the status query ends the wait.
     let shown = timeout(Duration::from_secs(15), reachable()).await;
     assert_eq!(
-        shown.expect("nobody is waited for so long"),
+        shown.expect("the status query does not wait for the frozen member"),
         (true.into(), false.into())
     );
 }
@@ -263,7 +259,7 @@ async fn shutdown_does_not_wait_for_request_blocked_on_quorum() {
     let within = Duration::from_secs(30);
     let ended = cluster.terminate(&[leader], within).await;
 
-    let ended = ended.expect("it waits for the request");
+    let ended = ended.expect("the node exits without waiting for the request");
     assert!(ended.iter().all(ExitStatus::success), "{ended:?}");
 }
 
@@ -293,7 +289,7 @@ async fn can_stop_reports_whether_quorum_would_remain() {
 
     let (exit, text) = can_stop(&cluster, "2");
     assert_eq!(exit, 8, "{text}");
-    let output = "node 2 cannot be stopped: of 3 voters 1 would serve on, and 2 must; node 3 does not answer\n";
+    let output = "node 2 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 is unreachable\n";
     assert_eq!(text, output);
     assert_eq!(can_stop(&cluster, "3").0, 0);
 }

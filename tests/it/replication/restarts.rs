@@ -29,7 +29,10 @@ async fn wait_for_grant(client: &Client, sequence: &SequenceName, count: u32) ->
                 panic!("{refused}")
             }
         }
-        assert!(Instant::now() < deadline, "nothing is granted");
+        assert!(
+            Instant::now() < deadline,
+            "no lease was granted before the deadline"
+        );
     }
 }
 

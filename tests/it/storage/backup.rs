@@ -90,7 +90,7 @@ async fn backup_from_any_node_includes_all_acknowledged_grants() {
         assert_eq!(
             marks,
             [("photos".to_owned(), grant.last().into())],
-            "{id}, led by {leader}"
+            "node {id}, leader {leader}"
         );
     }
     assert_eq!(names(files.path()), ["1.backup", "2.backup", "3.backup"]);
@@ -128,7 +128,7 @@ async fn existing_file_is_replaced_only_with_force() {
     assert_eq!(
         refused.err,
         format!(
-            "highwater: {path} is there already\n  do: choose another name, or replace it with --force\n"
+            "highwater: {path} already exists\n  hint: choose another name, or overwrite it with --force\n"
         )
     );
     assert_eq!(forced.exit, 0, "{}", forced.err);
@@ -182,8 +182,8 @@ async fn truncated_download_leaves_existing_file_untouched() {
     };
 
     for (answer, exit, line) in [
-        (answer(bytes.len(), 100), 8, "lost the connection"),
-        (answer(100, 100), 1, "damaged or cut off"),
+        (answer(bytes.len(), 100), 8, "dropped the connection"),
+        (answer(100, 100), 1, "corrupt or truncated"),
     ] {
         let url = start_one_shot_stub(answer);
         let said = highwater(&["backup", path, "--force", "--url", &url, "--timeout", "1s"]);
@@ -209,17 +209,20 @@ async fn restore_rejects_corrupt_or_newer_backup() {
     let mut later = bytes[..bytes.len() - 32].to_vec();
     later[7] = u8::MAX;
     later.extend(blake3::hash(&later).as_bytes());
-    let damaged = "it is damaged or cut off, its checksum does not match: use another backup";
+    let damaged = "the backup is corrupt or truncated (checksum mismatch); use another backup";
     let restored = guard.path().join("restored");
 
     for (content, line) in [
         (flipped, damaged),
         (bytes[..bytes.len() - 1].to_vec(), damaged),
         (Vec::new(), damaged),
-        (later, "it was written by a later version: use that one"),
+        (
+            later,
+            "the backup was written by a newer version of highwater; use that version",
+        ),
         (
             b"CREATE SEQUENCE photos START 1 INCREMENT 1;".to_vec(),
-            "it is no backup of Highwater's, or damaged where it begins",
+            "not a Highwater backup, or its header is corrupt",
         ),
     ] {
         fs::write(&file, content).unwrap();
@@ -276,7 +279,7 @@ async fn restore_suggests_advance_from_usage_rate_in_backup() {
     let photos = format!("{url}/v1/sequences/photos");
 
     // A node has no usage rate during its first second.
-    wait_until("rates are known", async || {
+    wait_until("the backup has usage rates", async || {
         assert_eq!(send("POST", &largest, "", &[]).await.status, 201);
         let path = file.to_str().unwrap();
         let said = highwater(&["backup", path, "--force", "--url", &url]);
@@ -291,11 +294,14 @@ async fn restore_suggests_advance_from_usage_rate_in_backup() {
     assert_eq!(send("PATCH", &photos, &narrow, &[]).await.status, 200);
     fs::remove_file(&file).unwrap();
     take_backup(&url, &file);
-    wait_until("the suggestion grows with the age", async || {
-        1_000_000
-            < restore_preview(&file)["sequences"][0]["suggested_advance"]
-                .as_u64()
-                .unwrap()
-    })
+    wait_until(
+        "the suggested advance grows with the backup's age",
+        async || {
+            1_000_000
+                < restore_preview(&file)["sequences"][0]["suggested_advance"]
+                    .as_u64()
+                    .unwrap()
+        },
+    )
     .await;
 }

@@ -214,7 +214,7 @@ async fn data_directories_open_with_nothing_lost() {
     fixture.assert_replayed(&urls[0], expected).await;
     fixture.assert_leases_continue(&urls[1], expected).await;
     let url = format!("{}/v1/cluster", urls[0]);
-    wait_until("all nodes hold the same state", async || {
+    wait_until("all nodes have the same state hash", async || {
         let cluster = fixture.send("admin.token", "GET", &url).await.json();
         assert_fields(&cluster, &expected["cluster"]);
         let members = list(&cluster["members"]).iter();
@@ -296,5 +296,8 @@ fn interface_still_has_every_name_and_code() {
     let current: BTreeSet<&str> = current.lines().collect();
     let missing = released.lines().filter(|line| !current.contains(line));
     let missing = missing.collect::<Vec<_>>().join("\n");
-    assert!(missing.is_empty(), "true of 0.1.0, but not now:\n{missing}");
+    assert!(
+        missing.is_empty(),
+        "missing from the 0.1.0 interface:\n{missing}"
+    );
 }

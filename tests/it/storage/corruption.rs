@@ -28,7 +28,7 @@ const LONG_LOG_THRESHOLD: usize = 500;
 /// Number of nodes started concurrently. A start spends most of its time waiting.
 const CONCURRENT_STARTS: usize = 4;
 const RECOVERY_HINT: &str =
-    "put the whole directory back as it last was, or replace the node by a new one";
+    "put back the data directory exactly as the node left it, or replace the node with a new one";
 
 /// Returns the number of leases in each of the node's two runs. The longer log includes a snapshot
 /// and a purge, which happen every 10,000 entries.
@@ -96,14 +96,14 @@ async fn start_on(data_dir: &Path, owed: &ExpectedState) -> Recovery {
     match node.wait_until_started().await {
         StartOutcome::Serving(node) => match owed.check(&node.api).await {
             Ok(()) => Recovery::Intact,
-            Err(lost) => Recovery::Fault(format!("lost: {lost}")),
+            Err(lost) => Recovery::Fault(format!("lost data: {lost}")),
         },
         StartOutcome::Refused(line) => match line.split_once(RECOVERY_HINT) {
             // A cause may follow.
             Some((line, _)) => Recovery::Refused(normalize_error(line, data_dir)),
-            None => Recovery::Fault(format!("refused without a way out: {line}")),
+            None => Recovery::Fault(format!("refused to start without recovery advice: {line}")),
         },
-        StartOutcome::Crashed(said) => Recovery::Fault(format!("broke: {said}")),
+        StartOutcome::Crashed(said) => Recovery::Fault(format!("crashed: {said}")),
         StartOutcome::Hung(said) => Recovery::Fault(format!("hung: {said}")),
     }
 }

@@ -152,11 +152,11 @@ async fn full_cluster_serves_only_reads_until_space_is_freed() {
         assert_eq!(refused.headers["retry-after"], "1");
         assert_eq!(
             refused.field("detail"),
-            "the leader's disk is full, and no node with room can lead"
+            "the leader's disk is full, and no node with free space can take over"
         );
         assert_eq!(
             refused.field("hint"),
-            "free space on the nodes' disks: grants resume by themselves"
+            "free disk space on the nodes, and leases resume automatically; GET /v1/cluster shows which disks are full"
         );
         let read = send("GET", &format!("{url}/v1/sequences/p"), "", &[]).await;
         assert_eq!((read.status, read.field("high").as_str()), (200, "1"));
@@ -171,12 +171,15 @@ async fn full_cluster_serves_only_reads_until_space_is_freed() {
             Ok(grant) => break grant,
             Err(error) => assert_eq!(error.outcome(), ProblemOutcome::NotApplied, "{error}"),
         }
-        assert!(Instant::now() < deadline, "room at a follower is not used");
+        assert!(
+            Instant::now() < deadline,
+            "leases resume once a follower has free space"
+        );
     };
     assert_eq!(
         after.first(),
         before.last() + 1,
-        "the refused leases used up nothing"
+        "rejected leases consume no ids"
     );
     assert_eq!(cluster.leader(WAIT_TIMEOUT).await.unwrap(), other);
 }
@@ -196,6 +199,16 @@ async fn wait_for_disk_full_error(url: &str) -> cluster::HttpResponse {
     }
 }
 
+#[track_caller]
+fn assert_disk_full_message(line: &str, data_dir: &Path) {
+    let problem = format!("highwater: disk full in {}: ", data_dir.display());
+    let advice = "; free disk space, then restart the node";
+    assert!(
+        line.starts_with(&problem) && line.ends_with(advice),
+        "{line}"
+    );
+}
+
 // The node restarts while the disk is still full, and needs no repair afterward.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_exits_on_enospc_and_restarts_without_repair() {
@@ -211,16 +224,12 @@ async fn node_exits_on_enospc_and_restarts_without_repair() {
     let load = RecordedLoad::start(&cluster, &sequence, WORKERS, directory.path());
     load.wait_until_granted(100).await;
     let data_dir = cluster.data_dir(1).unwrap().to_owned();
-    let full = format!(
-        "highwater: the disk of {} is full: free some, then start the node again: ",
-        data_dir.display()
-    );
     assert!(data_dir.join("ballast").exists());
 
     disks[0].fill_completely();
     let ended = wait_for_node_exit(&mut cluster).await;
     assert_eq!(ended.code, Some(1), "{ended:?}");
-    assert!(ended.last_line.starts_with(&full), "{ended:?}");
+    assert_disk_full_message(&ended.last_line, &data_dir);
 
     // Deleting the ballast frees enough space to start and to serve until that space is used up.
     cluster.start_all().unwrap();
@@ -230,14 +239,14 @@ async fn node_exits_on_enospc_and_restarts_without_repair() {
     disks[0].fill_completely();
     let ended = wait_for_node_exit(&mut cluster).await;
     assert_eq!(ended.code, Some(1), "{ended:?}");
-    assert!(ended.last_line.starts_with(&full), "{ended:?}");
+    assert_disk_full_message(&ended.last_line, &data_dir);
 
     // Now the ballast is gone. The node waits for free space and then serves.
     cluster.start_all().unwrap();
     wait_until_logged(
         directory.path(),
         1,
-        "no room for a start: the node waits for it",
+        "waiting for free disk space before starting",
     )
     .await;
     let url = cluster.urls().remove(0);
@@ -254,7 +263,11 @@ async fn node_exits_on_enospc_and_restarts_without_repair() {
 async fn wait_until_exists(path: &Path) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while !path.exists() {
-        assert!(Instant::now() < deadline, "{} is not made", path.display());
+        assert!(
+            Instant::now() < deadline,
+            "{} was not created",
+            path.display()
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -278,12 +291,7 @@ async fn follower_exits_on_enospc_and_rejoins_under_load() {
     for_node(&disks, follower).fill_completely();
     let ended = wait_for_node_exit(&mut cluster).await;
     assert_eq!((ended.node, ended.code), (follower, Some(1)), "{ended:?}");
-    assert!(
-        ended
-            .last_line
-            .contains(" is full: free some, then start the node again: "),
-        "{ended:?}"
-    );
+    assert_disk_full_message(&ended.last_line, cluster.data_dir(follower).unwrap());
     load.wait_until_granted(100).await;
 
     cluster.start_all().unwrap();
@@ -334,7 +342,7 @@ async fn leader_keeps_leading_after_failed_transfer() {
     for_node(&disks, leader).fill((FREE_MIB_MIN - 2) * MIB);
     wait_for_disk_full_error(&url).await;
     faults.wait_until_hit().await;
-    let in_vain = format!("node {hung} was asked to lead, and nobody else led within");
+    let in_vain = format!("the leadership transfer to node {hung} did not complete within");
     wait_until_logged(directory.path(), leader, &in_vain).await;
 
     for_node(&disks, leader).clear();
@@ -345,7 +353,11 @@ async fn leader_keeps_leading_after_failed_transfer() {
         if answer.status == 201 {
             break;
         }
-        assert!(Instant::now() < deadline, "it has room: {}", answer.text);
+        assert!(
+            Instant::now() < deadline,
+            "leases resume once space is freed: {}",
+            answer.text
+        );
     }
     assert_eq!(leadership(&url).await, before);
     faults.clear();
@@ -372,7 +384,7 @@ async fn disk_full_page_examples_print_documented_output() {
 
     let examples = console_examples(include_str!("../../../docs/disk-full.md"));
 
-    assert_eq!(examples.len(), 7, "the page has its commands");
+    assert_eq!(examples.len(), 7, "number of commands on the page");
     for (command, output) in examples {
         let command = command.replace("http://127.0.0.1:7101", &url);
         assert_prints(path, &url, &command, &output);

@@ -82,21 +82,21 @@ async fn reports_every_part_of_intact_directory() {
     assert_eq!(
         text,
         format!(
-            "starts: nothing that was promised is missing\n\
+            "starts: the vote and all acknowledged entries are intact\n\
              \n\
-             cluster            {cluster}\n\
-             node               1\n\
-             incarnation        {incarnation}\n\
-             member             1, API {api}, peer {peer}\n\
-             vote               term 1 for node 1, granted by a quorum\n\
-             log                0 (term 0, node 1) to 4 (term 1, node 1), 5 records\n\
-             log purged to      -\n\
-             log committed to   {committed} (term 1, node 1)\n\
-             snapshot           -\n\
-             promised vote      term 1 for node 1, granted by a quorum\n\
-             promised log       4 (term 1, node 1)\n\
-             promised purge     -\n\
-             promised snapshot  -\n"
+             cluster              {cluster}\n\
+             node                 1\n\
+             incarnation          {incarnation}\n\
+             member               1, API {api}, peer {peer}\n\
+             vote                 term 1 for node 1, granted by a quorum\n\
+             log                  0 (term 0, node 1) to 4 (term 1, node 1), 5 records\n\
+             log purged to        -\n\
+             log committed to     {committed} (term 1, node 1)\n\
+             snapshot             -\n\
+             superblock vote      term 1 for node 1, granted by a quorum\n\
+             superblock log       4 (term 1, node 1)\n\
+             superblock purge     -\n\
+             superblock snapshot  -\n"
         )
     );
 }
@@ -125,7 +125,7 @@ async fn text_lists_50_sequences_and_json_lists_all() {
     let body = Value::Array((0..50).map(lease).collect()).to_string();
     let granted = send("POST", &format!("{url}/v1/leases"), &body, &[]).await;
     assert_eq!(granted.status, 201, "{}", granted.text);
-    wait_until("there is a snapshot", async || {
+    wait_until("a snapshot exists", async || {
         send("POST", &at("busy/leases"), "", &[]).await;
         let cluster = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
         cluster.json()["members"][0]["snapshot_index"].is_u64()
@@ -155,7 +155,7 @@ async fn text_lists_50_sequences_and_json_lists_all() {
     assert_eq!(rows[0], ["HIGH", "NEXT", "RETIRED"]);
     assert_eq!(rows[2], ["gone", "5", "-", "yes"]);
     assert_eq!(rows[50], ["s47", "1", "2", "no"]);
-    assert_eq!(rows[51].join(" "), "and 3 more: --json shows all");
+    assert_eq!(rows[51].join(" "), "and 3 more; use --json to list all");
     assert_eq!(rows.len(), 52);
 }
 
@@ -164,11 +164,11 @@ async fn member_directory_is_intact_after_stop_and_kill() {
     let guard = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(guard.path()).await;
     lease_photos(&cluster.urls()).await;
-    for last in ["its end", "its death"] {
+    for last in ["SIGTERM", "SIGKILL"] {
         // A node killed during a write may have more in its log than its superblock records.
         wait_until_replicated(&cluster.urls()[0]).await;
         match last {
-            "its end" => cluster.stop_all(WAIT_TIMEOUT).await.unwrap(),
+            "SIGTERM" => cluster.stop_all(WAIT_TIMEOUT).await.unwrap(),
             _ => cluster.kill(&[1, 2, 3]).await.unwrap(),
         }
 
@@ -210,7 +210,7 @@ async fn reports_same_error_as_failed_start() {
         "{text}"
     );
     assert!(
-        text.contains("\nunreadable        superblock: as above\n"),
+        text.contains("\nunreadable        superblock: see above\n"),
         "{text}"
     );
     let refusal = runtime_failure("directory_refused", reason.to_owned());
@@ -228,7 +228,7 @@ async fn empty_and_unbootstrapped_directories_would_start() {
     assert_eq!(empty.status.code(), Some(0));
     assert_eq!(
         String::from_utf8(empty.stdout).unwrap(),
-        "starts: it is empty, so a new node would be made\n\nvote      -\nsnapshot  -\n"
+        "starts: the directory is empty and would become a new node\n\nvote      -\nsnapshot  -\n"
     );
     assert_eq!(fs::read_dir(guard.path()).unwrap().count(), 0);
 
@@ -244,7 +244,7 @@ async fn empty_and_unbootstrapped_directories_would_start() {
     assert_eq!(reported["identity"]["cluster"], Value::Null);
     let text = String::from_utf8(inspect(&[], &data_dir).stdout).unwrap();
     assert!(
-        text.starts_with("starts: it belongs to no cluster yet\n"),
+        text.starts_with("starts: the directory does not belong to a cluster yet\n"),
         "{text}"
     );
 }
@@ -261,14 +261,14 @@ async fn rejects_invalid_or_locked_directory() {
         (
             "data",
             1,
-            "is in use by another process: stop it, or choose another data directory",
+            "is in use by another process; stop that process, or choose another data directory",
         ),
         ("file", 2, "is not a data directory: it is a file"),
-        ("missing", 2, "is not a data directory: nothing is there"),
+        ("missing", 2, "is not a data directory: it does not exist"),
         (
             "",
             2,
-            "is not a data directory: it holds other things than a node's",
+            "is not a data directory: it contains only unrelated files",
         ),
     ] {
         let path = if path.is_empty() {

@@ -60,9 +60,10 @@ async fn restore_requires_advance_and_stop_confirmation() {
         let to = [target.to_str().unwrap()];
         highwater(&[&arguments, &to[..], choices].concat())
     };
-    let how_far = "how far the sequences are to be raised above the backup (--advance-suggested, --advance-by N, --floor NAME=VALUE or \
-        --floors FILE; --no-advance only where nothing was granted after it)";
-    let stopped = "that no node of the old cluster runs any more (--old-cluster-is-stopped)";
+    let how_far = "how far to raise the marks (--advance-suggested, --advance-by N, \
+        --floor NAME=VALUE or --floors FILE; --no-advance only if no ids were granted after \
+        the backup)";
+    let stopped = "that the old cluster is stopped (--old-cluster-is-stopped)";
 
     for (choices, missing) in [
         (&[][..], format!("{how_far}, and {stopped}")),
@@ -75,7 +76,7 @@ async fn restore_requires_advance_and_stop_confirmation() {
         assert_eq!(said.exit, 2, "{choices:?}");
         assert_eq!(
             said.err,
-            format!("highwater: nothing is restored: say {missing}\n")
+            format!("highwater: nothing was restored: specify {missing}\n")
         );
         let lines: Vec<&str> = said.out.lines().collect();
         let first = format!(
@@ -126,27 +127,29 @@ async fn invalid_restore_arguments_create_nothing() {
             &["--floors", empty][..],
             2,
             "usage",
-            format!("{empty} has no floors (--help tells more)"),
+            format!(
+                "{empty}:1: invalid list of floors: the file has no floors; check that the export succeeded"
+            ),
         ),
         (
             &["--floors", csv],
             2,
             "usage",
             format!(
-                "{csv}: line 2: \"photos\" is not a floor: write a name, ',' and a number up to 2^64 - 1 (--help tells more)"
+                "{csv}:2: invalid list of floors: \"photos\" has fewer cells than the 2 columns of the list; give the line one cell per column, or delete it if it is not an entry"
             ),
         ),
         (
             &["--floors", "/nowhere.csv"],
             2,
             "cannot_open",
-            "/nowhere.csv cannot be opened: No such file or directory (os error 2)".to_owned(),
+            "cannot open /nowhere.csv: No such file or directory (os error 2)".to_owned(),
         ),
         (
             &["--no-advance", "--listen", "127.0.0.1:0"],
             2,
             "invalid_config",
-            "address 127.0.0.1:0 has port 0: the other nodes must know the port, so choose one"
+            "address 127.0.0.1:0 has port 0; set a fixed port so that other nodes can connect"
                 .to_owned(),
         ),
     ] {
@@ -365,7 +368,7 @@ async fn killed_restore_leaves_complete_or_rejected_directory() {
         }
         let line = output["reason"].as_str().unwrap().to_owned();
         assert!(
-            line.contains("identity is missing beside a store"),
+            line.contains("identity is missing, but the directory contains node data"),
             "{line}"
         );
         let command =
@@ -431,7 +434,7 @@ async fn separately_restored_nodes_do_not_form_one_cluster() {
             highwater_command(arguments.into_iter().chain(os_args(more)))
         };
         let line = format!(
-            "this directory belongs to node 1, not to node {id}: start it as before, with --node 1 or --join, or give node {id} its own directory"
+            "this data directory belongs to node 1, not node {id}: restart it with --node 1 or --join as before, or use a separate data directory for node {id}"
         );
         assert_fails_with(command, &runtime_failure("cluster_refused", line)).await;
     }
@@ -450,7 +453,7 @@ async fn separately_restored_nodes_do_not_form_one_cluster() {
         assert_eq!(shown["cluster"], clusters[place]);
         assert_eq!(shown["members"].as_array().unwrap().len(), 1, "{shown:#}");
         // The node warns that its cluster file lists nodes that are not members.
-        let alone = "no member of this cluster, which serves without: 2, 3; have each join";
+        let alone = "because they are not members: 2, 3; add each with serve --join";
         nodes[place].wait_until_logged(alone, 1).await;
         urls.push(url);
     }
@@ -539,7 +542,7 @@ async fn offline_backup_rejects_in_use_or_empty_directory() {
     fs::create_dir(&empty).unwrap();
 
     let in_use = format!(
-        "{} is in use by another process: stop it, or choose another data directory",
+        "{} is in use by another process; stop that process, or choose another data directory",
         data_dir.display()
     );
     assert_fails_with(
@@ -548,7 +551,7 @@ async fn offline_backup_rejects_in_use_or_empty_directory() {
     )
     .await;
     let nothing = format!(
-        "{} is not a data directory: nothing was ever stored in it",
+        "{} is not a data directory: it has never stored any data",
         empty.display()
     );
     assert_fails_with(

@@ -22,6 +22,8 @@ use crate::support::recorded_load::RecordedLoad;
 
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
+/// The cause and advice in the exit message after `EIO`.
+const EIO_MESSAGE: &str = "Input/output error (os error 5); check the disk, then restart the node";
 
 /// The system calls that persist a group of log writes, in order, each with its file.
 const PERSIST_STEPS: [(&str, &str); 5] = [
@@ -82,7 +84,7 @@ async fn lease_until_one_fails(
             }
             Err(error) => return error,
         }
-        assert!(Instant::now() < deadline, "no call met the fault");
+        assert!(Instant::now() < deadline, "no call hit the injected fault");
     }
 }
 
@@ -94,7 +96,7 @@ fn syncs_after_the_failure(calls: &Path) -> Vec<String> {
     let lines = traced.lines();
     let after = lines.skip_while(|line| !line.starts_with("failed "));
     let after: Vec<&str> = after.collect();
-    assert!(!after.is_empty(), "the library failed nothing: {traced}");
+    assert!(!after.is_empty(), "no call failed in the trace: {traced}");
     let is_sync = |line: &&str| line.starts_with("fsync ") || line.starts_with("fdatasync ");
     after
         .into_iter()
@@ -173,16 +175,12 @@ async fn single_node_exits_on_io_error_without_acknowledging() {
                 ..
             } = wait_for_node_exit(&mut cluster).await;
             assert_eq!(code, Some(1), "{call} {path}: {line}");
-            let said = format!(
-                "highwater: the disk of {data_dir} failed: look at it, then start the node again: "
-            );
-            assert!(line.starts_with(&said), "{call} {path}: {line}");
-            let reason = "then start the node again: Input/output error (os error 5)";
-            assert!(line.ends_with(reason), "{call} {path}: {line}");
+            let expected = format!("highwater: disk failure in {data_dir}: {EIO_MESSAGE}");
+            assert_eq!(line, expected, "{call} {path}");
             let syncs = syncs_after_the_failure(&calls);
             assert!(
                 syncs.is_empty(),
-                "{call} {path} failed, and then: {syncs:?}"
+                "syncs after {call} {path} failed: {syncs:?}"
             );
 
             faults.clear();
@@ -191,7 +189,7 @@ async fn single_node_exits_on_io_error_without_acknowledging() {
             let after = client.lease(&sequence, RangeCount::ONE).await.unwrap();
             assert!(
                 last < after.first() && after.first() <= last + 2,
-                "{call} {path}: {} after {last}: the one that failed may be a gap",
+                "{call} {path}: {} after {last}: only the failed lease may leave a gap",
                 after.first()
             );
             last = after.last();
@@ -200,7 +198,7 @@ async fn single_node_exits_on_io_error_without_acknowledging() {
     let log = fs::read_to_string(directory.path().join("node-1.log")).unwrap();
     let lines = log.lines().filter(|line| line.starts_with("highwater: "));
     let ends = usize::try_from(rounds()).unwrap() * PERSIST_STEPS.len();
-    assert_eq!(lines.count(), ends, "one line each time: {log}");
+    assert_eq!(lines.count(), ends, "one error line per exit: {log}");
 }
 
 // The in-flight request is waiting for a leader, with a deadline of 1 minute.
@@ -228,8 +226,8 @@ async fn exit_on_io_error_does_not_wait_for_blocked_request() {
     let ends = wait_for_node_exit(&mut cluster);
     let ended = timeout(Duration::from_secs(30), ends).await;
 
-    let ended = ended.expect("it waits for the request");
-    assert!(ended.last_line.contains(" failed: "), "{ended:?}");
+    let ended = ended.expect("the node exits without waiting for the request");
+    assert!(ended.last_line.contains("disk failure in "), "{ended:?}");
 }
 
 // The failing disk may be the leader's or a follower's.
@@ -263,10 +261,10 @@ async fn node_exits_on_io_error_and_cluster_stays_available() {
             last_line: line,
         } = wait_for_node_exit(&mut cluster).await;
         assert_eq!((ended, code), (node, Some(1)), "{call} {path}: {line}");
-        let why = if number == 4 { "is full" } else { "failed" };
+        let why = if number == 4 { "full" } else { "failure" };
         assert!(
             line.starts_with(&format!(
-                "highwater: the disk of {} {why}: ",
+                "highwater: disk {why} in {}: ",
                 cluster.data_dir(node).unwrap().display()
             )),
             "{call} {path}: {line}"
@@ -308,7 +306,7 @@ async fn identity_write_error_is_reported_and_restart_succeeds() {
             assert_eq!(
                 line,
                 format!(
-                    "highwater: cannot write {}/identity: look at its disk and how that is mounted: Input/output error (os error 5)",
+                    "highwater: cannot write {}/identity: Input/output error (os error 5); check the disk and its mount options",
                     data_dir.display()
                 )
             );
@@ -342,12 +340,7 @@ async fn node_exits_on_snapshot_io_error_and_retries_after_restart() {
         cluster.start_all().unwrap();
         let ended = wait_for_node_exit(&mut cluster).await;
         assert_eq!(ended.code, Some(1), "{call}: {ended:?}");
-        assert!(
-            ended
-                .last_line
-                .contains(" failed: look at it, then start the node again: Input/output error"),
-            "{call}: {ended:?}"
-        );
+        assert!(ended.last_line.ends_with(EIO_MESSAGE), "{call}: {ended:?}");
         assert_eq!(fs::read_dir(&snapshots).unwrap().count(), 0, "{call}");
         faults.clear();
     }
@@ -362,7 +355,7 @@ async fn node_exits_on_snapshot_io_error_and_retries_after_restart() {
 async fn wait_for_snapshot(snapshots: &Path) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while fs::read_dir(snapshots).unwrap().count() == 0 {
-        assert!(Instant::now() < deadline, "no snapshot");
+        assert!(Instant::now() < deadline, "no snapshot was written");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -421,7 +414,7 @@ async fn hung_leader_disk_causes_failover() {
     };
     timeout(Duration::from_secs(15), relieved)
         .await
-        .expect("another node leads and grants");
+        .expect("another node becomes leader and grants ids");
     wait_for_readyz(&url, 503, "disk does not answer\n").await;
 
     // The disk recovers, and the node resumes without a restart.
@@ -541,7 +534,7 @@ async fn node_blocked_persisting_vote_exits_on_sigterm() {
     faults.wait_until_hit().await;
     let ended = cluster.terminate(&[voter], Duration::from_secs(30)).await;
 
-    let ended = ended.expect("it waits for its disk");
+    let ended = ended.expect("the node exits without waiting for its disk");
     assert!(ended.iter().all(ExitStatus::success), "{ended:?}");
     faults.clear();
 }
