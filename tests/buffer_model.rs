@@ -16,7 +16,7 @@ mod atomics {
     pub(super) use loom::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 }
 #[path = "../crates/client/src/sequence/buffer.rs"]
-#[expect(dead_code, reason = "each model uses what it is about")]
+#[expect(dead_code, reason = "the models use only part of the module")]
 mod buffer;
 
 use loom::sync::{Arc, Mutex};
@@ -60,7 +60,11 @@ impl Source {
         };
         *next += u64::from(COUNT);
         if let Err(range) = self.buffer.put(range, 1) {
-            assert_eq!(self.buffer.take(1), Err(Empty::Closed), "two are there");
+            assert_eq!(
+                self.buffer.take(1),
+                Err(Empty::Closed),
+                "only a closed buffer may reject a range"
+            );
             self.late.lock().unwrap().push(range);
         }
     }
@@ -73,7 +77,7 @@ impl Source {
                 *fetching += 1;
                 *fetching
             };
-            assert_eq!(fetching, 1, "two refills at once");
+            assert_eq!(fetching, 1, "only one refill may be in flight");
             // An earlier refill may have completed in the meantime.
             if self.buffer.is_low() {
                 self.fetch();
@@ -127,7 +131,7 @@ fn two_callers_get_unique_increasing_values_across_ranges() {
         }
         let mut all = [ours, theirs].concat();
         all.sort_unstable();
-        assert_eq!(all, [1, 2, 3, 4], "twice or lost");
+        assert_eq!(all, [1, 2, 3, 4], "an id is duplicated or lost");
     });
 }
 
@@ -144,7 +148,7 @@ fn stalled_caller_gets_no_duplicate_after_slot_reuse() {
         all.extend(sleeper.join().unwrap());
 
         all.sort_unstable();
-        assert_eq!(all, [1, 2, 3, 4, 5, 6], "twice or lost");
+        assert_eq!(all, [1, 2, 3, 4, 5, 6], "an id is duplicated or lost");
     });
 }
 
@@ -160,14 +164,22 @@ fn close_returns_every_unused_value() {
         let mut all = taker.join().unwrap();
 
         assert_eq!(source.buffer.take(1), Err(Empty::Closed));
-        assert_eq!(source.buffer.close(), None, "it is closed once");
+        assert_eq!(
+            source.buffer.close(),
+            None,
+            "a second close must return nothing"
+        );
         let late = source.late.lock().unwrap().clone();
         for piece in source.buffer.unused(ended).into_iter().chain(late) {
             all.extend(piece.first..piece.first + u64::from(piece.count));
         }
         all.sort_unstable();
         let put = *source.next.lock().unwrap();
-        assert_eq!(all, (1..put).collect::<Vec<_>>(), "twice or lost");
+        assert_eq!(
+            all,
+            (1..put).collect::<Vec<_>>(),
+            "an id is duplicated or lost"
+        );
     });
 }
 
@@ -192,7 +204,11 @@ fn drain_leaves_no_earlier_value_and_shares_none_with_a_caller() {
             all.extend(piece.first..piece.first + u64::from(piece.count));
         }
         all.sort_unstable();
-        assert_eq!(all, (1..mark).collect::<Vec<_>>(), "twice or lost");
+        assert_eq!(
+            all,
+            (1..mark).collect::<Vec<_>>(),
+            "an id is duplicated or lost"
+        );
     });
 }
 
@@ -217,7 +233,7 @@ fn refill_request_is_never_lost() {
         assert!(took);
         assert!(
             asked || !was_asked || sees_more,
-            "nobody fetches, though the buffer is low"
+            "the buffer is low, but no refill is in flight"
         );
     });
 }

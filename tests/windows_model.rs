@@ -721,7 +721,7 @@ impl Model for Cluster {
                         || state.advance == CommandState::Done && state.nodes.iter().any(survives)
                 },
             ),
-            Property::sometimes("all is answered", |_, state: &State| {
+            Property::sometimes("every request has a response", |_, state: &State| {
                 state.granted.len() == 2 && state.advance == CommandState::Done
             }),
         ]
@@ -767,6 +767,6 @@ fn disabling_any_rule_causes_a_violation() {
         (DisabledRule::StalePeerConfirms, Second::Lease),
     ] {
         let found = check(broken, second, Advance::Ends).discovery("unique and ordered");
-        assert!(found.is_some(), "{broken:?} is not found");
+        assert!(found.is_some(), "{broken:?} was not detected");
     }
 }

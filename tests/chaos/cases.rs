@@ -170,7 +170,11 @@ async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
 
     assert!(values.is_sorted_by(|one, next| one < next), "I1, I2");
     let granted = values.len() as u64 + answers.lost();
-    assert_eq!(world.high().await, granted, "nothing else is missing");
+    assert_eq!(
+        world.high().await,
+        granted,
+        "the high-water mark must equal the granted ids"
+    );
 }
 
 // A client with a shorter timeout disconnects before the request's deadline. Its abandoned request
@@ -237,7 +241,7 @@ async fn wait_for_node_exit(world: &mut TestCluster) -> String {
         if let Err(HarnessError::Died { last_line, .. }) = world.cluster.check_alive() {
             return last_line;
         }
-        assert!(Instant::now() < deadline, "no node has ended");
+        assert!(Instant::now() < deadline, "no node has exited");
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -270,7 +274,7 @@ async fn rolled_back_node_is_rejected_without_crashing_others() {
     // The cluster distinguishes the node from one that merely lags. It exits, and the other nodes
     // are unaffected.
     let output = wait_for_node_exit(&mut world).await;
-    let expected = format!("node {rolled_back} was given an older copy of its data directory");
+    let expected = format!("node {rolled_back} is using an older copy of its data directory");
     assert!(output.contains(&expected), "{output}");
     others.wait_until_granted(500).await;
 

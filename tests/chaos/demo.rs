@@ -107,7 +107,7 @@ fn injected_duplicate_is_detected_and_history_is_kept() {
     assert!(
         ended
             .stderr
-            .contains("I1: two grants of demo-cached share values (1 such in all)")
+            .contains("I1: two grants of demo-cached overlap (1 in total)")
     );
     let kept = ended
         .stderr

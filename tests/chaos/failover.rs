@@ -30,7 +30,7 @@ fn longest_pause(taken: &[TimedGrant], since: Instant) -> Duration {
     pauses
         .map(|pair| pair[1] - pair[0])
         .max()
-        .expect("grants went on")
+        .expect("grants must resume")
 }
 
 /// One load on the plain sequence `p` and one on the cached sequence.
@@ -143,14 +143,17 @@ async fn leader_shutdown_transfers_leadership_without_errors() {
         let said = world.log_of(leader).split_off(before);
         crowds.wait_until_granted(250).await;
         let taken = crowds.stop().await;
-        if said.contains("leadership handed over before this node ends") {
+        if said.contains("transferred leadership before shutdown") {
             seen.pauses(&taken, output);
             stops -= 1;
         } else {
             // A busy machine may have caused an election in the meantime. The node then has no
             // leadership to transfer.
             deposed += 1;
-            assert!(!said.contains("leadership not handed over"), "{said}");
+            assert!(
+                !said.contains("leadership transfer before shutdown failed"),
+                "{said}"
+            );
             assert!(deposed <= DEPOSED_MAX, "{said}");
         }
         seen.add_grants(taken);
@@ -158,7 +161,7 @@ async fn leader_shutdown_transfers_leadership_without_errors() {
     }
 
     seen.check(&world).await;
-    seen.report("leader told to stop", "FAILOVER_STOP_LIMITS");
+    seen.report("leader shut down", "FAILOVER_STOP_LIMITS");
 }
 
 /// Workers that lease through the client library from all nodes until stopped. Any error fails the

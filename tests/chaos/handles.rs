@@ -86,7 +86,7 @@ async fn handles_return_unique_increasing_ids_across_leader_kills() {
     while let Some(got) = workers.join_next().await {
         let got = got.unwrap().expect("no worker gets an error");
         let rises = got.ids.is_sorted_by(|one, next| one < next);
-        assert!(rises, "a worker's values rise");
+        assert!(rises, "each worker's ids must increase");
         growing += got.waits_growing;
         grown += got.waits_grown;
         all.extend(got.ids);
@@ -97,11 +97,11 @@ async fn handles_return_unique_increasing_ids_across_leader_kills() {
     assert_eq!(
         all.len(),
         count,
-        "{} values were given twice",
+        "{} ids were handed out twice",
         count - all.len()
     );
     println!(
-        "{count} values to {WORKERS} workers, {kills} leaders killed, {growing} waits while ranges grew and {grown} later"
+        "{count} ids to {WORKERS} workers, {kills} leaders killed, {growing} waits while ranges grew and {grown} later"
     );
     let allowed = setting("HANDLES_WAITS").unwrap_or(u64::MAX);
     assert!(grown <= allowed, "an outage was noticed {grown} times");

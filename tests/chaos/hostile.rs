@@ -190,7 +190,7 @@ async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
     ratios.sort_by(f64::total_cmp);
     let ratio = ratios[ratios.len() / 2];
     let text = format!(
-        "{hostile} clients that misbehave, {} times: p99 of honest leases {ratio:.2} times that of quiet runs (median), a node \
+        "{hostile} misbehaving clients, {} rounds: p99 of normal leases {ratio:.2} times that of quiet runs (median), a node \
          grows by {} MiB at most",
         ratios.len(),
         growth / 1024 / 1024

@@ -31,7 +31,7 @@ async fn run_duplicate_node(world: &TestCluster, node: u64, data_dir: &Path) -> 
         .output();
     let output = timeout(WAIT_TIMEOUT, serve)
         .await
-        .expect("it ends by itself");
+        .expect("the node must exit");
     let output = output.unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{said}");
@@ -52,11 +52,11 @@ async fn wait_until_clone_is_detected(world: &mut TestCluster, original: u64) {
 
         let reported = run_duplicate_node(world, original, &copied).await;
 
-        if reported.contains(&format!("node {original} runs twice: node ")) {
+        if reported.contains(&format!("node {original} is running twice: node ")) {
             return;
         }
         // A busy machine may have caused an election since the copy was made.
-        let older = "was given an older copy of its data directory, or there are two";
+        let older = "is using an older copy of its data directory, or two copies are in use";
         assert!(reported.contains(older), "{reported}");
         assert!(Instant::now() < deadline, "{reported}");
     }
@@ -92,9 +92,12 @@ async fn empty_directory_with_id_of_running_node_is_rejected() {
 
         let reported = run_duplicate_node(&world, node, &directory.path().join("new")).await;
 
-        let expected = format!("node {node} has lost its data: cluster ");
+        let expected = format!("node {node} has lost its data: node ");
         assert!(reported.contains(&expected), "{reported}");
-        let both = ["knows it as incarnation ", "this directory is incarnation "];
+        let both = [
+            "has it on record as incarnation ",
+            "this data directory is incarnation ",
+        ];
         assert!(
             both.iter().all(|text| reported.contains(text)),
             "{reported}"
@@ -111,7 +114,7 @@ async fn empty_directory_with_id_of_running_node_is_rejected() {
 async fn wait_for_exit(world: &mut TestCluster, node: u64) -> String {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while world.cluster.check_alive().is_ok() {
-        assert!(Instant::now() < deadline, "node {node} runs on");
+        assert!(Instant::now() < deadline, "node {node} is still running");
         sleep(POLL_INTERVAL).await;
     }
     world.log_of(node)
@@ -141,7 +144,7 @@ async fn wiped_node_forms_no_majority_with_lagging_node() {
     };
     let answer = asked.await;
 
-    let expected = format!("node {forgets} has lost its data: cluster ");
+    let expected = format!("node {forgets} has lost its data: node ");
     assert!(said.contains(&expected), "{said}");
     let body = String::from_utf8_lossy(&answer.body);
     assert_eq!(answer.status, 503, "{body}");

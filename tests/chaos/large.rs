@@ -53,7 +53,10 @@ async fn wait_for_snapshots(load: &LeaseLoad, files: &SnapshotFiles) -> (Rate, R
     let deadline = at + WAIT_TIMEOUT * 10;
     while saves < SNAPSHOTS {
         sleep(SAMPLE_INTERVAL).await;
-        assert!(Instant::now() < deadline, "saved {saves} times only");
+        assert!(
+            Instant::now() < deadline,
+            "only {saves} snapshots were saved"
+        );
         let saves_now = files.has_unfinished();
         let (now, granted_now) = (Instant::now(), load.granted());
         let rate = if saved_before { &mut saving } else { &mut idle };
@@ -83,14 +86,14 @@ async fn large_table_is_snapshotted_under_load_and_survives_restart() {
     let sequences = setting("LARGE_SEQUENCES").unwrap_or(SEQUENCES);
     let begun = Instant::now();
     create_sequences(&world.url(1), sequences).await;
-    eprintln!("{sequences} sequences made in {:?}", begun.elapsed());
+    eprintln!("{sequences} sequences created in {:?}", begun.elapsed());
     let leader = world.leader().await;
 
     let load = LeaseLoad::start(&[world.url(leader)], WORKERS);
     let (saving, idle) = wait_for_snapshots(&load, &SnapshotFiles::of(&world, leader)).await;
     let (with, without) = (saving.per_second(), idle.per_second());
     eprintln!(
-        "grants/s while it is saved {with} (for {:?}), else {without}",
+        "grants/s: {with} while saving a snapshot (for {:?}), {without} otherwise",
         saving.time
     );
     print_memory(&world);

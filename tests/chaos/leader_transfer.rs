@@ -74,7 +74,7 @@ async fn transfer_to_unresponsive_node_keeps_the_leader() {
         (refused.status, &body["code"]),
         (503, &json!("no_successor"))
     );
-    let output = format!("no other voter is fit to lead: node {stopped} does not answer");
+    let output = format!("no other voter can take over leadership: node {stopped} is unreachable");
     assert_eq!(body["detail"], output);
     load.wait_until_granted(100).await;
     assert_eq!(world.leader().await, leader);

@@ -39,7 +39,7 @@ async fn dead_learner_is_not_promoted_even_if_caught_up() {
 
     let error = client.members().promote(node).await.unwrap_err();
 
-    let what = format!("node {node} is to vote, and does not answer yet");
+    let what = format!("node {node} cannot become a voter yet: it is unreachable");
     assert!(error.to_string().contains(&what), "{error}");
     assert_eq!(world.role(node).await, Some(MemberRole::Learner));
 }
@@ -80,7 +80,7 @@ async fn members_reconnect_after_swapping_addresses() {
     // Do not use a lease here: the history could not account for its values.
     let path = "/v1/sequences/other?timeout=200ms";
     let answer = connection.ask("PUT", path, "").await.unwrap();
-    assert_ne!(answer.status, 201, "it is in one log only");
+    assert_ne!(answer.status, 201, "the entry must not commit");
 
     world.cluster.swap_addresses(one, other).await.unwrap();
 
@@ -141,9 +141,12 @@ async fn node_removed_while_partitioned_exits_without_starting_a_term() {
     world.network().heal();
 
     world.expect_removed_exit(gone).await;
-    assert!(has_voted_for_a_leader(&data_dir).await, "it began a term");
+    assert!(
+        has_voted_for_a_leader(&data_dir).await,
+        "the node must not start a new term"
+    );
     let refused =
-        format!("peer refused peer={gone} error=node {gone} was removed from the cluster");
+        format!("peer rejected peer={gone} error=node {gone} was removed from the cluster");
     let logs = others.map(|node| world.log_of(node));
     assert!(logs.iter().any(|log| log.contains(&refused)), "{logs:?}");
     watched.stop_and_check(&world).await;
@@ -155,10 +158,16 @@ async fn promote_and_demote(client: Client, node: u64, rounds: u64) {
     for _ in 0..rounds {
         let promote = async |members: Members<'_>| members.promote(node).await;
         wait_until_done(&client, promote).await;
-        assert!(!wait_until_done(&client, promote).await, "{node} votes");
+        assert!(
+            !wait_until_done(&client, promote).await,
+            "{node} is already a voter"
+        );
         let demote = async |members: Members<'_>| members.demote(node).await;
         wait_until_done(&client, demote).await;
-        assert!(!wait_until_done(&client, demote).await, "{node} learns");
+        assert!(
+            !wait_until_done(&client, demote).await,
+            "{node} is already a learner"
+        );
     }
 }
 

@@ -103,7 +103,8 @@ impl TestCluster {
         let ended = self.cluster.left(node, WAIT_TIMEOUT).await.unwrap();
         let (status, line) = ended.unwrap();
         assert_eq!(status.code(), Some(1), "{line}");
-        let output = format!("highwater: node {node} was removed from its cluster, as node ");
+        let output =
+            format!("highwater: node {node} was removed from its cluster (reported by node ");
         assert!(line.starts_with(&output), "{line}");
     }
 
@@ -179,12 +180,15 @@ async fn learner_is_promoted_only_after_catching_up() {
 
     let error = wait_until_rejected(&client, node).await;
 
-    let what = format!("node {node} is to vote, and ");
+    let what = format!("node {node} cannot become a voter yet: ");
     assert!(error.to_string().contains(&what), "{error}");
     assert_eq!(world.role(node).await, Some(MemberRole::Learner));
     world.cluster.thaw(node).unwrap();
     assert!(wait_until_done(&client, async |members| members.promote(node).await).await);
-    assert!(!client.members().promote(node).await.unwrap(), "it votes");
+    assert!(
+        !client.members().promote(node).await.unwrap(),
+        "the node is already a voter"
+    );
     assert_eq!(world.role(node).await, Some(MemberRole::Follower));
 }
 
@@ -207,13 +211,13 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
         client.members().remove(leader).await,
     ] {
         let Err(ClientError::Refused { problem }) = ask else {
-            panic!("it was not refused: {ask:?}");
+            panic!("the change was not rejected: {ask:?}");
         };
         assert_eq!(
             (problem.status, problem.code.as_str()),
             (409, "quorum_at_risk")
         );
-        let arithmetic = "of which 1 answer now, and 2 must: start";
+        let arithmetic = "with 1 reachable, and a quorum needs 2: start";
         assert!(problem.detail.contains(arithmetic), "{problem:?}");
     }
     assert_eq!(world.members().await.len(), before);
@@ -228,7 +232,8 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
     world.expect_removed_exit(leader).await;
     let last = client.members().remove(other).await.unwrap_err();
     assert!(
-        last.to_string().contains("that would leave no voter"),
+        last.to_string()
+            .contains("the change would leave no voters"),
         "{last}"
     );
     client.lease(&p(), RangeCount::ONE).await.unwrap();
@@ -247,7 +252,10 @@ async fn replaced_node_exits_when_restarted() {
     let changed = wait_until_done(&client, async |members| members.replace(dead, new).await).await;
 
     assert!(changed);
-    assert!(!client.members().replace(dead, new).await.unwrap(), "again");
+    assert!(
+        !client.members().replace(dead, new).await.unwrap(),
+        "a retry must change nothing"
+    );
     world.expect_removed_exit(dead).await;
     world.assert_voters(&world.cluster.ids()).await;
     watched.wait_until_granted(20).await;

@@ -96,11 +96,11 @@ impl Partitions {
 
     async fn check(self) {
         self.served_after.report(
-            "network split: until each served node grants",
+            "network split: until each available node grants",
             "FAILOVER_SPLIT_LIMITS",
         );
         self.unready_after.report(
-            "network split: until each other node says so",
+            "network split: until each other node reports not ready",
             "FAILOVER_UNREADY_LIMITS",
         );
         let seen = self.watched.stop_and_check(&self.world).await;

@@ -302,7 +302,7 @@ async fn nodes_converge_after_kills_in_each_snapshot_phase() {
             if hit {
                 break;
             }
-            assert!(tries < 20, "{phase:?} was never hit");
+            assert!(tries < 20, "{phase:?} was never interrupted");
         }
         eprintln!("round {round}: {phase:?} at {percent} %, {tries} tries");
         for node in world.cluster.ids() {

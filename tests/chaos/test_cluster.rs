@@ -127,7 +127,10 @@ impl TestCluster {
     pub(crate) async fn check_values(&self, mut values: Vec<u64>) {
         values.sort_unstable();
         let granted = values.len() as u64;
-        assert!(values.into_iter().eq(1..=granted), "I1, and dense");
+        assert!(
+            values.into_iter().eq(1..=granted),
+            "I1: ids must be unique and without gaps"
+        );
         assert_eq!(self.high().await, granted);
     }
 
@@ -167,7 +170,7 @@ impl Drop for TestCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.directory.disable_cleanup(true);
-            eprintln!("left: {}", self.directory.path().display());
+            eprintln!("kept for inspection: {}", self.directory.path().display());
         }
     }
 }
@@ -278,7 +281,7 @@ pub(crate) async fn wait_until_not_ready(url: &str) {
         if answer.status == 503 {
             return;
         }
-        assert!(Instant::now() < deadline, "{url} says that it is ready");
+        assert!(Instant::now() < deadline, "{url} is still ready");
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -98,7 +98,7 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
         eprintln!("node {node} is upgraded, and an import there is {status}: {body}");
         if node < 3 {
             assert_eq!((status, &body["code"]), (503, &json!("upgrade_unfinished")));
-            let who = format!("node {} knows levels up to {}", node + 1, known[0]);
+            let who = format!("node {} supports only up to level {}", node + 1, known[0]);
             assert!(body["detail"].as_str().unwrap().contains(&who), "{body}");
         } else {
             assert_eq!(status, 200, "{body}");
@@ -115,11 +115,12 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     restart_with(&mut world, 3, (older(), BEFORE_IMPORTS)).await;
     let died = world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap_err();
     eprintln!("{died}");
-    let line =
-        format!("the cluster is at feature level {in_use}, and this node knows levels up to");
+    // The second wording is that of release 0.1.0.
+    let lines = ["but this node supports only", "and this node knows"]
+        .map(|text| format!("the cluster is at feature level {in_use}, {text} levels up to"));
     let died = died.to_string();
     assert!(
-        died.contains(&line) && died.contains("exit status: 1"),
+        lines.iter().any(|line| died.contains(line)) && died.contains("exit status: 1"),
         "{died}"
     );
     world.cluster.start_by(program());

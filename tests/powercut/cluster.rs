@@ -209,7 +209,7 @@ async fn wait_until_killed(pid: Pid) {
         .unwrap_or_default()
         .contains(") Z ")
     {
-        assert!(Instant::now() < deadline, "{pid:?} goes on");
+        assert!(Instant::now() < deadline, "{pid:?} is still running");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -269,7 +269,7 @@ impl<'t> Disk<'t> {
 
     fn change_file(&mut self, now: Moment, inode: Inode, change: Change) {
         let OpenTarget::File(file) = self.opened[&inode] else {
-            panic!("a directory is written");
+            panic!("write to a directory");
         };
         let file = self.files.get_mut(&file).unwrap();
         file.pending.push((now, change));

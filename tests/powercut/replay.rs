@@ -33,10 +33,10 @@ pub(crate) enum Verdict {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Recovered => f.write_str("right"),
+            Self::Recovered => f.write_str("recovered"),
             Self::WrongState(what) => write!(f, "wrong: {what}"),
             Self::Refused(line) => write!(f, "refused: {line}"),
-            Self::Crashed(said) => write!(f, "broke: {said}"),
+            Self::Crashed(said) => write!(f, "crashed: {said}"),
             Self::Hung(said) => write!(f, "hung: {said}"),
         }
     }

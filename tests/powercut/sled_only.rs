@@ -166,7 +166,7 @@ pub(crate) async fn check_recovery(
     if (has_all && has_marks) || owed.is_empty() {
         Verdict::Recovered
     } else {
-        Verdict::WrongState(format!("it has {found:?} and owes {owed:?}"))
+        Verdict::WrongState(format!("found {found:?}, expected {owed:?}"))
     }
 }
 
@@ -322,7 +322,10 @@ impl Store {
                 assert_eq!(records.end, index, "a hole in the log");
                 records.start
             });
-            assert!(value == broken.value(index), "record {index} is another");
+            assert!(
+                value == broken.value(index),
+                "record {index} has the wrong value"
+            );
             records = Some(start..index + 1);
         }
         let records = records.unwrap_or_default();

@@ -108,7 +108,11 @@ fn assert_no_fault(tally: &Tally) {
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let kept = folder.keep().join("root");
         fault.image.write(&kept);
-        panic!("{} is kept; all:\n{}", kept.display(), faults.join("\n"));
+        panic!(
+            "kept {}; all faults:\n{}",
+            kept.display(),
+            faults.join("\n")
+        );
     }
 }
 
@@ -130,14 +134,16 @@ async fn replayed_trace_matches_the_real_directory() {
 }
 
 /// The errors that indicate lost database writes.
-const DATA_LOSS_ERRORS: [&str; 4] = [
-    "sled does not open",
-    "the log ends at",
-    "the log is purged to",
+const DATA_LOSS_ERRORS: [&str; 6] = [
+    "sled is corrupt",
+    "acknowledged log entries are missing",
+    "purge marker moved backward",
+    "the snapshot does not cover the purged log",
     "the log record at",
+    "log records are missing before",
 ];
 /// The errors that indicate that the node bootstrapped a new cluster.
-const NEW_CLUSTER_ERRORS: [&str; 2] = ["it leads in term", "404"];
+const NEW_CLUSTER_ERRORS: [&str; 2] = ["the term did not increase", "404"];
 
 /// Returns each omission with the errors that it may cause.
 fn omission_symptoms() -> Vec<(Omission, Vec<&'static str>)> {
@@ -147,14 +153,14 @@ fn omission_symptoms() -> Vec<(Omission, Vec<&'static str>)> {
         (
             Omission::Slots,
             vec![
-                "superblock is damaged",
-                "the log ends at",
-                "the snapshot ends at",
+                "superblock is corrupt",
+                "acknowledged log entries are missing",
+                "the snapshot does not cover the purged log",
                 ".snapshot is missing",
                 "wrong: ",
             ],
         ),
-        (Omission::Configuration, vec!["sled does not open"]),
+        (Omission::Configuration, vec!["sled is corrupt"]),
         (
             Omission::FirstOpening,
             [&DATA_LOSS_ERRORS[..], &["conf is missing", "db is missing"]].concat(),
@@ -165,7 +171,11 @@ fn omission_symptoms() -> Vec<(Omission, Vec<&'static str>)> {
             Omission::DataDirectory,
             [
                 &NEW_CLUSTER_ERRORS[..],
-                &["is missing", "holds a vote or a log", "belongs to another"],
+                &[
+                    "is missing",
+                    "contains a vote or log entries",
+                    "but the identity file has",
+                ],
             ]
             .concat(),
         ),
@@ -173,9 +183,9 @@ fn omission_symptoms() -> Vec<(Omission, Vec<&'static str>)> {
         (
             Omission::Replacement,
             vec![
-                "identity is damaged",
-                "superblock is damaged",
-                ".snapshot is damaged",
+                "identity is corrupt",
+                "superblock is corrupt",
+                ".snapshot is corrupt",
             ],
         ),
     ]
@@ -203,16 +213,16 @@ async fn acknowledged_state_survives_power_cuts_and_every_fsync_is_needed() {
             );
         }
         let images = tally.images;
-        println!("{omission:?} left out: {} of {images}", tally.faults.len());
+        println!("{omission:?} omitted: {} of {images}", tally.faults.len());
         for fault in &tally.faults {
             println!("  {fault}");
             let text = fault.verdict.to_string();
             let is_expected = expected.iter().any(|part| text.contains(part));
-            assert!(is_expected, "{omission:?} left out: {fault}");
+            assert!(is_expected, "{omission:?} omitted: {fault}");
         }
         assert!(
             !tally.faults.is_empty(),
-            "{omission:?} left out of {images} images, and nothing is missed"
+            "{omission:?} was omitted, but none of {images} images has a fault"
         );
     }
 }
@@ -269,7 +279,7 @@ async fn acknowledged_state_survives_cluster_wide_power_cut() {
         if verdict != Verdict::Recovered {
             let kept = scratch.keep();
             panic!(
-                "power cut {number}: {verdict}; all is in {}",
+                "power cut {number}: {verdict}; files kept in {}",
                 kept.display()
             );
         }
@@ -287,7 +297,7 @@ async fn cluster_wide_power_cut_loses_data_without_fsync() {
             return;
         }
     }
-    panic!("{POWER_CUTS_TO_DETECT} power cuts took nothing that was never synced");
+    panic!("{POWER_CUTS_TO_DETECT} power cuts lost no unsynced data");
 }
 
 async fn cut_sled(broken: BrokenRule, wanted: usize, random: &mut StdRng) -> Tally {
@@ -334,7 +344,7 @@ async fn sled_loses_data_only_if_a_sync_rule_is_broken() {
         }
         assert!(
             !tally.faults.is_empty(),
-            "{broken:?} broken, and nothing is missed"
+            "{broken:?} was injected, but no fault was found"
         );
     }
 }

@@ -74,7 +74,7 @@ impl Workers {
         let before = self.log.grown();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.log.grown() < before + entries {
-            assert!(Instant::now() < deadline, "nothing is granted any more");
+            assert!(Instant::now() < deadline, "grants have stalled");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

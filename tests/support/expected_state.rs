@@ -32,7 +32,7 @@ impl ExpectedState {
         if term <= self.term {
             let before = self.term;
             return Err(format!(
-                "it leads in term {term}, and granted in term {before}"
+                "the term did not increase: {term} now, {before} at the last grant"
             ));
         }
         for (sequence, expected) in &self.marks {
@@ -49,13 +49,13 @@ impl ExpectedState {
             let (first, index) = (grant["first"].as_u64(), grant["index"].as_u64());
             if first != Some(high + 1) {
                 return Err(format!(
-                    "{sequence} grants {first:?} where its mark is {high}"
+                    "{sequence} granted {first:?}, but its mark is {high}"
                 ));
             }
             if index <= Some(self.index) {
                 let before = self.index;
                 return Err(format!(
-                    "it grants at index {index:?}, and granted at {before}"
+                    "the log index did not increase: {index:?} now, {before} at the last grant"
                 ));
             }
         }

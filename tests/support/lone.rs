@@ -59,7 +59,7 @@ impl SingleNode {
     pub(crate) async fn wait_until_serving(self) -> Self {
         match self.wait_until_started().await {
             StartOutcome::Serving(node) => *node,
-            other => panic!("the node does not serve: {other:?}"),
+            other => panic!("the node did not start: {other:?}"),
         }
     }
 
@@ -131,9 +131,9 @@ mod tests {
 
     #[test]
     fn refusal_requires_one_error_line_and_exit_code_1() {
-        let logged = "2026-01-01T00:00:00.000000Z  INFO highwater::server: stopping\n";
+        let logged = "2026-01-01T00:00:00.000000Z  INFO highwater::server: shutting down\n";
         let line = "highwater: DIR/sled is missing: put it back";
-        let panicked = "highwater: internal error, the process ends: page 7; please report this";
+        let panicked = "highwater: internal error, exiting: page 7; please report this";
 
         let refused = format!("{logged}{line}\n");
         assert_eq!(refusal(Some(1), &refused), Some(line));

@@ -66,7 +66,10 @@ impl Terminal {
                 return seen;
             }
             let shown = self.look(|screen| format!("{}\n{}", screen.screen(), screen.lines));
-            assert!(Instant::now() < deadline, "{what} is not seen:\n{shown}");
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting for {what}:\n{shown}"
+            );
             thread::sleep(POLL_INTERVAL);
         }
     }
@@ -155,7 +158,7 @@ impl Screen {
             ("J", "2") => self.rows.clear(),
             // Ignore colors and other attributes.
             ("m", _) => {}
-            _ => panic!("this terminal does not know {sequence:?}"),
+            _ => panic!("unsupported escape sequence {sequence:?}"),
         }
     }
 

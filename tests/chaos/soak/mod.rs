@@ -136,7 +136,7 @@ async fn check_marks(url: &str, load: &Load) {
     let unknown = load.unknown();
     assert!(
         missing <= unknown,
-        "{missing} values are missing, and {unknown} were lost on the way"
+        "{missing} ids are missing, and {unknown} have an unknown outcome"
     );
 }
 
@@ -199,7 +199,10 @@ impl Outcome<'_> {
     fn text(&self) -> String {
         let last = self.samples.last().unwrap();
         let (load, grants) = (self.load, self.load.grants());
-        #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+        #[expect(
+            clippy::cast_precision_loss,
+            reason = "an approximate rate for display"
+        )]
         let rate = grants as f64 / self.seconds;
         let each = |of: &dyn Fn(usize) -> String| {
             let nodes: Vec<_> = (0..last.nodes.len()).map(of).collect();
@@ -210,9 +213,9 @@ impl Outcome<'_> {
         let appended = |at: usize| (last.nodes[at].appended >> 20).to_string();
         let peak = |at: usize| (last.nodes[at].used.memory_peak >> 20).to_string();
         format!(
-            "{grants} grants ({} leased by themselves) in {:.1} s, {rate:.0} a second\n\
-             each value once, every mark is what was granted; {} values of unknown outcome, {} requests refused and sent again\n\
-             one state on all nodes: {}\n\
+            "{grants} grants ({} single leases) in {:.1} s, {rate:.0} per second\n\
+             all ids unique, all high-water marks match; {} ids with unknown outcome, {} requests rejected and retried\n\
+             state hash of all nodes: {}\n\
              snapshots: {}; restart of all nodes: ready after {:.2} s\n\
              written to disk by each process: {} MiB, for {} MiB of log records: write amplification {}\n\
              memory peak: {} MiB\n\n{}",

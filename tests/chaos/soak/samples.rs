@@ -44,7 +44,10 @@ impl NodeSample {
     }
 
     /// Returns the bytes that the process wrote to disk per byte appended to its log.
-    #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "an approximate ratio for display"
+    )]
     pub(super) fn write_amplification(&self) -> f64 {
         self.used.written as f64 / self.appended.max(1) as f64
     }
@@ -82,7 +85,10 @@ pub(super) fn snapshots(samples: &[Sample], node: usize) -> usize {
 }
 
 /// Checks that `values` levels off. The error describes the growth.
-#[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "an approximate ratio for display"
+)]
 pub(super) fn levels_off(what: &str, values: &[u64]) -> Result<(), String> {
     let third = values.len() / 3;
     let most = |part: &[u64]| part.iter().copied().max().unwrap_or_default();

@@ -47,5 +47,8 @@ async fn admin_endpoints_are_served_only_on_admin_address() {
     let lease = worker.ask("POST", "/v1/sequences/p/leases", "").await;
     assert_eq!(lease.unwrap().status, 201);
     let oldest = tokio::time::timeout(WAIT_TIMEOUT, connections[0].receive()).await;
-    assert!(oldest.unwrap().is_err(), "it has made room");
+    assert!(
+        oldest.unwrap().is_err(),
+        "the oldest connection must be closed"
+    );
 }

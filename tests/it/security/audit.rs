@@ -192,7 +192,7 @@ async fn leader_changes_and_rejected_peers_are_logged() {
             .filter(|line| line["event"] == "peer_refused");
         refused.any(|line| line["peer"] == peer.as_str())
     };
-    wait_until("it is refused", async || {
+    wait_until("a peer rejects the removed node", async || {
         others.iter().any(|log| refused(read_audit_log(log)))
     })
     .await;

@@ -132,7 +132,7 @@ async fn invalid_origin_is_a_usage_error() {
     let output = run_to_exit(highwater_command(arguments)).await;
 
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("\"a.test\" is not an origin"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("invalid origin \"a.test\""));
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ async fn chromium_cannot_lease_from_another_site_but_follows_a_link_to_the_statu
 }
 
 async fn wait_for_status_page(page: &mut Page, origin: &str) {
-    wait_until("the browser is at the page", async || {
+    wait_until("the browser has opened the page", async || {
         page.run("location.origin").await == origin
     })
     .await;

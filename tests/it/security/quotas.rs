@@ -73,15 +73,15 @@ async fn token_and_prefix_quotas_reject_only_excess_leases() {
 
     let lease_at_most = |count: u32, most: u32| {
         let text =
-            format!("a lease of {count} values is too large here: lease at most {most} at once");
+            format!("a lease of {count} ids exceeds the quota: lease at most {most} per request");
         (text, false)
     };
     assert_eq!(quota_error(&too_large), lease_at_most(11, 10));
-    let text = "more than 1 requests a second".to_owned();
+    let text = "rate limit exceeded: more than 1 requests per second".to_owned();
     assert_eq!(quota_error(&too_often), (text, true));
     assert_eq!((others.status, &*others.field("first")), (201, "1"), "I5");
     assert_eq!(quota_error(&of_prefix[0]), lease_at_most(41, 40));
     assert_eq!(of_prefix[1].field("first"), "1", "I5");
-    let text = "more than 1 values a second".to_owned();
+    let text = "rate limit exceeded: more than 1 ids per second".to_owned();
     assert_eq!(quota_error(&of_prefix[2]), (text, true));
 }

@@ -170,7 +170,7 @@ async fn trigger_reload_errors(operator: &Operator, node: &Node) {
     for (path, bytes) in files.iter().zip(&whole) {
         fs::write(path, &bytes[..bytes.len() / 4]).unwrap();
     }
-    let reported = "certificate or secret stays as it was";
+    let reported = "certificate or secret reload failed; keeping the previous one";
     node.wait_until_logged(reported, files.len()).await;
     for (path, bytes) in files.iter().zip(&whole) {
         fs::write(path, bytes).unwrap();
@@ -182,7 +182,7 @@ async fn secrets_do_not_leak_into_output_or_files() {
     let guard = tempfile::tempdir().unwrap();
     let (nodes, mut operator) = start(guard.path()).await;
     let ready = ["wait", "--ready", "--members", "3"];
-    wait_until("it serves", async || {
+    wait_until("the cluster is ready", async || {
         operator.run("admin.token", &ready).await == Some(0)
     })
     .await;
@@ -217,7 +217,7 @@ async fn secrets_do_not_leak_into_output_or_files() {
     assert_eq!(
         found.sum::<usize>(),
         SECRETS.len(),
-        "they are where they belong"
+        "each secret must be found in its own file"
     );
     let written = written
         .into_iter()

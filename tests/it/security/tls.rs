@@ -134,7 +134,7 @@ impl SecuredCluster {
     async fn state(&self) -> (u64, String) {
         let client = self.client();
         let mut state = None;
-        wait_until("all hold one state", async || {
+        wait_until("all members have the same state hash", async || {
             let cluster = client.cluster().await.unwrap();
             let answering = cluster.members.iter();
             let answering = answering.filter(|member| member.reachable == Some(true));
@@ -152,10 +152,10 @@ impl SecuredCluster {
 
     /// Waits until each node has logged at least `times` reloads of a certificate or secret.
     async fn wait_until_reloaded(&self, times: usize) {
-        wait_until("the nodes use what is new", async || {
+        wait_until("every node has reloaded the files", async || {
             let renewed = |node| {
                 self.log(node)
-                    .matches("new certificate or secret in use")
+                    .matches("certificate or secret reloaded")
                     .count()
             };
             (1..=3).all(|node| times <= renewed(node))
@@ -191,7 +191,7 @@ async fn assert_survives_leader_loss(mut world: SecuredCluster) {
     world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     assert_eq!(world.lease(1).await, 8);
     // The leader may not have reconnected to the restarted node yet.
-    wait_until("each member says that it is protected", async || {
+    wait_until("every member reports that it is secure", async || {
         let shown = world.client().cluster().await.unwrap();
         let insecure = shown.members.iter().map(|member| member.insecure);
         insecure.eq([Some(false); 3])
@@ -329,7 +329,7 @@ async fn unauthenticated_peer_changes_neither_term_nor_state() {
         arguments.extend(["--data-dir".into(), data_dir.clone().into()]);
         arguments.extend(shown.iter().map(Into::into));
         let stranger = Node::start(&log, arguments);
-        wait_until("both others refuse it", async || {
+        wait_until("both peers reject the impostor", async || {
             2 <= stranger.log().matches("peer unreachable").count()
         })
         .await;
@@ -338,7 +338,7 @@ async fn unauthenticated_peer_changes_neither_term_nor_state() {
         assert_eq!(world.state().await, before, "{name}");
     }
 
-    assert!(world.log(1).contains("peer refused"));
+    assert!(world.log(1).contains("peer rejected"));
     world.cluster.start(&[3]).unwrap();
     world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     assert_eq!(world.lease(1).await, 7);
@@ -362,7 +362,8 @@ async fn world_readable_key_or_secret_is_rejected() {
         let refusal = usage_failure(
             "not_protected",
             &format!(
-                "{path} is secret, and others than its owner may read it (mode 644): chmod 600 {path}"
+                "secret file {path} is accessible to other users (mode 644); run chmod 600 on it, \
+                 and rotate the secret if it may have leaked"
             ),
         );
 
@@ -412,7 +413,7 @@ async fn security_page_tls_examples_print_documented_output() {
         nodes.push(node.current_dir(directory.path()).spawn().unwrap());
     }
 
-    assert_eq!(nodes.len(), 3, "the page has its nodes");
+    assert_eq!(nodes.len(), 3, "the page must start 3 nodes");
 }
 
 #[tokio::test]
@@ -434,23 +435,23 @@ async fn clients_lease_over_tls_and_cli_rejects_untrusted_ca() {
     let arguments = ["--listen", "127.0.0.1:0", "--ca-cert", &file];
     let agent = Agent::start(&world.cluster.urls(), &arguments).await;
     let next = format!("{}/v1/sequences/p/next", agent.address);
-    wait_until("the agent gives values", async || {
+    wait_until("the agent hands out ids", async || {
         send("POST", &next, "", &[]).await.status == 200
     })
     .await;
 
     assert_eq!(unbelieved.exit, 8);
-    let reason = "could not be reached (its certificate is from an unknown authority)";
+    let reason = "is unreachable: its certificate is signed by an unknown CA";
     assert!(unbelieved.err.contains(reason), "{}", unbelieved.err);
     assert_eq!(plain.exit, 2);
-    let way_out = "write https:// in the node's address";
+    let way_out = "use https:// in --url";
     assert!(plain.err.contains(way_out), "{}", plain.err);
     assert_eq!(said, "3\nrefused\n");
 }
 
 async fn combined_output(command: &mut Command) -> String {
     let output = timeout(WAIT_TIMEOUT, command.output()).await;
-    let output = output.expect("it ends by itself").unwrap();
+    let output = output.expect("the process must exit").unwrap();
     let said = String::from_utf8(output.stdout).unwrap();
     format!("{said}{}", String::from_utf8(output.stderr).unwrap())
 }
@@ -470,12 +471,10 @@ fn cert_rejects_overwrite_url_and_mismatched_ca_key() {
 
     assert_eq!(there.exit, 4, "{}", there.err);
     assert_eq!(address.exit, 2, "{}", address.err);
-    assert!(address.err.contains("leave out ports and http://"));
+    assert!(address.err.contains("omit the scheme and the port"));
     assert_eq!(of_two.exit, 2, "{}", of_two.err);
     assert!(
-        of_two
-            .err
-            .contains(" is not the key of the certificate in "),
+        of_two.err.contains(" does not match certificate "),
         "{}",
         of_two.err
     );
@@ -493,10 +492,10 @@ async fn insecure_node_warns_in_log_and_status() {
     let node = Node::start(&directory.path().join("log"), arguments);
     let url = wait_until_ready(&data_dir).await;
 
-    assert!(node.log().contains("this node is insecure"));
+    assert!(node.log().contains("insecure listener"));
     let shown = highwater(&["cluster", "status", "--json", "--url", &url]);
     assert!(shown.out.contains("\"insecure\":true"), "{}", shown.out);
     let shown = highwater(&["cluster", "status", "--url", &url]);
-    let line = "node 1 runs with --insecure: whoever reaches it may do anything\n";
+    let line = "node 1 runs with --insecure: any client that can reach it has full access\n";
     assert!(shown.out.contains(line), "{}", shown.out);
 }

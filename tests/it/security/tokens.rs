@@ -193,26 +193,34 @@ fn route_permissions_match_expected_table() {
 
     assert_eq!(routes_in_source(), expected);
     let source = include_str!("../../../crates/server/src/frontend/http/routes.rs");
-    assert_eq!(source.matches(".route(").count(), 1, "there is one way in");
+    assert_eq!(
+        source.matches(".route(").count(),
+        1,
+        "all routes must be registered in one place"
+    );
 }
 
 /// Returns `Authorization` headers that must not authenticate: missing, malformed, unknown, revoked
-/// and expired.
-fn unauthenticated(admin: &str, revoked: &str, expired: &str) -> [String; 11] {
+/// and expired. Each comes with the expected error detail.
+fn unauthenticated(admin: &str, revoked: &str, expired: &str) -> [(String, &'static str); 11] {
+    let missing = "this node requires authentication, and the request has no token";
+    let malformed =
+        "the request must have exactly one Authorization header, of the form `Bearer TOKEN`";
+    let invalid = "the token is unknown, expired or revoked";
     let bearer = |token: &str| format!("Authorization: Bearer {token}");
     let cut = &admin[..52];
     [
-        String::new(),
-        "Authorization: ".to_owned(),
-        bearer(""),
-        bearer("hwt_"),
-        bearer(cut),
-        bearer(&format!("{cut}x{cut}")),
-        format!("Authorization: Basic {admin}"),
-        format!("Authorization: {admin}"),
-        bearer(TokenSecret::generate().reveal()),
-        bearer(revoked),
-        bearer(expired),
+        (String::new(), missing),
+        ("Authorization: ".to_owned(), malformed),
+        (bearer(""), malformed),
+        (bearer("hwt_"), invalid),
+        (bearer(cut), invalid),
+        (bearer(&format!("{cut}x{cut}")), invalid),
+        (format!("Authorization: Basic {admin}"), malformed),
+        (format!("Authorization: {admin}"), malformed),
+        (bearer(TokenSecret::generate().reveal()), invalid),
+        (bearer(revoked), invalid),
+        (bearer(expired), invalid),
     ]
 }
 
@@ -242,7 +250,7 @@ async fn every_route_rejects_insufficient_credentials() {
                 .collect();
             send(method, &format!("{url}{path}"), body, &headers).await
         };
-        for header in &unauthenticated {
+        for (header, text) in &unauthenticated {
             let answer = ask(header).await;
             if need == "Nothing" || need == "Page" {
                 assert_eq!(answer.status, 200, "{path}");
@@ -252,8 +260,11 @@ async fn every_route_rejects_insufficient_credentials() {
             assert_eq!(answer.status, 401, "{what}");
             assert_eq!(answer.headers["www-authenticate"], "Bearer", "{what}");
             let reported = ["code", "outcome", "detail"].map(|field| answer.field(field));
-            let text = "this needs a token, and none that is valid now was shown";
-            assert_eq!(reported, ["unauthenticated", "not_applied", text], "{what}");
+            assert_eq!(
+                reported,
+                ["unauthenticated", "not_applied", *text],
+                "{what}"
+            );
         }
         let (token, scope) = match need {
             "Admin" => (&reads, "admin"),
@@ -266,7 +277,7 @@ async fn every_route_rejects_insufficient_credentials() {
         assert_eq!(answer.status, 403, "{method} {path}: {}", answer.text);
         let detail = answer.field("detail");
         assert!(
-            detail.contains(&format!("the scope {scope}, which")),
+            detail.ends_with(&format!("does not have the required scope {scope}")),
             "{detail}"
         );
     }
@@ -363,7 +374,7 @@ async fn revocation_waits_for_lagging_node() {
 
     // On a busy machine, the lagging node may miss the revocation's timeout and be reported as
     // unconfirmed. The test then retries.
-    wait_until("the late node is waited for", async || {
+    wait_until("a revocation waits for the lagging node", async || {
         round += 1;
         let (name, secret) = (format!("w{round}"), TokenSecret::generate());
         let body = json!({"hash": hash(&secret), "scopes": ["read"]}).to_string();
@@ -381,23 +392,29 @@ async fn revocation_waits_for_lagging_node() {
                 .await
                 .status
         };
-        wait_until("it knows the token", async || status(late).await == 200).await;
+        wait_until("the node accepts the token", async || {
+            status(late).await == 200
+        })
+        .await;
         network.set_to(u64::try_from(late + 1).unwrap(), FlowFault::Hold);
         let revoked = async {
             let revoked = guarded.revoke(leader, &name).await;
             (revoked.json()["unconfirmed"].is_null(), status(late).await)
         };
         let heals = async {
-            wait_until("it is revoked", async || status(leader).await == 401).await;
+            wait_until("the token is revoked", async || status(leader).await == 401).await;
             // If the revocation did not wait for the lagging node, it returns during this loop, and
             // the assertion below fails.
             for _ in 0..10 {
-                assert_eq!(status(late).await, 200, "it hears nothing");
+                assert_eq!(status(late).await, 200, "the node must still be lagging");
             }
             network.heal();
         };
         let ((is_confirmed, status), ()) = tokio::join!(revoked, heals);
-        assert!(!is_confirmed || status == 401, "it was said to know");
+        assert!(
+            !is_confirmed || status == 401,
+            "a confirmed revocation must apply on the lagging node"
+        );
         is_confirmed
     })
     .await;
@@ -440,7 +457,7 @@ async fn partitioned_node_grants_nothing_to_revoked_token() {
     );
 
     assert_eq!(revoked.json()["unconfirmed"], json!([id]));
-    assert_eq!(before.status, 200, "it cannot know");
+    assert_eq!(before.status, 200, "a partitioned node has stale tokens");
     for answer in [leased, advanced, shown] {
         assert_eq!(answer.status, 401, "{}", answer.text);
     }
@@ -706,7 +723,10 @@ async fn security_page_token_examples_print_documented_output() {
         .await;
     assert_eq!(made.status, 201, "{}", made.text);
 
-    assert!(4 <= printing.len(), "the page has its commands");
+    assert!(
+        4 <= printing.len(),
+        "the page must have at least 4 more commands"
+    );
     for (command, output) in printing {
         let urls = guarded.cluster.urls().join(",");
         assert_prints(guarded.directory.path(), &urls, &command, &output);
@@ -777,7 +797,10 @@ async fn last_used_time_propagates_to_other_nodes() {
 
     let at_once = used_at(0).await;
     assert!(at_once.is_some());
-    wait_until("the others know", async || used_at(1).await == at_once).await;
+    wait_until("another node reports the same time", async || {
+        used_at(1).await == at_once
+    })
+    .await;
 }
 
 #[tokio::test]
