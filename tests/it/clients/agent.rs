@@ -41,7 +41,7 @@ impl Agent {
         let mut address = String::new();
         let mut out = BufReader::new(child.stdout.take().unwrap());
         let read = timeout(WAIT_TIMEOUT, out.read_line(&mut address)).await;
-        read.expect("it tells where it listens").unwrap();
+        read.expect("the agent must print its address").unwrap();
         let address = address.trim().to_owned();
         Self { child, address }
     }
@@ -76,7 +76,7 @@ impl Agent {
         let mut errors = self.child.stderr.take().unwrap();
         errors.read_to_string(&mut said).await.unwrap();
         let ended = timeout(WAIT_TIMEOUT, self.child.wait()).await;
-        (said, ended.expect("it ends").unwrap().code())
+        (said, ended.expect("the agent must exit").unwrap().code())
     }
 }
 
@@ -107,10 +107,7 @@ async fn serves_requested_count_as_text_or_json() {
     assert_eq!((ready.status, ready.json()), (200, expected));
 
     let (said, code) = agent.stop().await;
-    assert_eq!(
-        (said.as_str(), code),
-        ("95 values of p are unused\n", Some(0))
-    );
+    assert_eq!((said.as_str(), code), ("95 ids of p are unused\n", Some(0)));
 }
 
 #[tokio::test]
@@ -129,10 +126,7 @@ async fn shutdown_does_not_wait_for_partial_request() {
 
     let (said, code) = agent.stop().await;
 
-    assert_eq!(
-        (said.as_str(), code),
-        ("98 values of p are unused\n", Some(0))
-    );
+    assert_eq!((said.as_str(), code), ("98 ids of p are unused\n", Some(0)));
 }
 
 #[tokio::test]
@@ -268,8 +262,20 @@ async fn agent_and_cli_reject_two_clusters_unless_one_is_pinned() {
 /// Invalid requests: path under `/v1/sequences` and body, then the expected status, error code and
 /// part of the detail.
 const INVALID_REQUESTS: &[(&str, &str, u16, &str, &str)] = &[
-    ("q/next", "", 404, "unknown_sequence", "no such sequence"),
-    ("q/leases", "", 404, "unknown_sequence", "no such sequence"),
+    (
+        "q/next",
+        "",
+        404,
+        "unknown_sequence",
+        "the sequence does not exist",
+    ),
+    (
+        "q/leases",
+        "",
+        404,
+        "unknown_sequence",
+        "the sequence does not exist",
+    ),
     ("a%20b/discard", "", 400, "invalid_name", "' ' at byte 1"),
     ("a%20b/next", "", 400, "invalid_name", "' ' at byte 1"),
     (
@@ -277,28 +283,28 @@ const INVALID_REQUESTS: &[(&str, &str, u16, &str, &str)] = &[
         "",
         400,
         "invalid_count",
-        "0 is not a count",
+        "invalid count 0",
     ),
     (
         "p/next?count=-1",
         "",
         400,
         "invalid_count",
-        "\"-1\" is not a count",
+        "\"-1\" is not a valid count",
     ),
     (
         "p/next?count=100001",
         "",
         400,
         "invalid_count",
-        "count 100001 is not 1 to 100000",
+        "count 100001 is out of range: use 1 to 100000",
     ),
     (
         "p/next?count=1",
         r#"{"count":1}"#,
         400,
         "invalid_count",
-        "twice",
+        "both the query and the body",
     ),
     (
         "p/next?number=1",
@@ -322,7 +328,7 @@ const INVALID_REQUESTS: &[(&str, &str, u16, &str, &str)] = &[
         "invalid_count",
         "1000000",
     ),
-    ("p", "", 404, "unknown_path", "an agent serves"),
+    ("p", "", 404, "unknown_path", "the agent serves"),
 ];
 
 #[tokio::test]
@@ -368,7 +374,7 @@ async fn invalid_requests_get_problem_documents() {
     assert_eq!(
         agent.next("p", 1).await,
         [1],
-        "nothing of this took a value"
+        "a rejected request must not consume an id"
     );
 }
 
@@ -417,8 +423,8 @@ async fn rejects_non_loopback_address_and_non_socket_path() {
         |more| highwater_command(["agent", "--listen", "0.0.0.0:0"].iter().chain(more)),
         &usage_failure(
             "cannot_listen",
-            "0.0.0.0:0 is reached from other machines, and an agent asks nobody who they are: listen on 127.0.0.1, [::1] \
-             or --socket",
+            "0.0.0.0:0 is not a loopback address, and the agent does not authenticate callers: \
+             listen on 127.0.0.1 or [::1], or use --socket",
         ),
     )
     .await;
@@ -426,7 +432,7 @@ async fn rejects_non_loopback_address_and_non_socket_path() {
         |more| highwater_command(["agent", "--socket", path].iter().chain(more)),
         &usage_failure(
             "cannot_listen",
-            &format!("{path} is there already and is no socket: name another path"),
+            &format!("{path} already exists and is not a socket: choose another path"),
         ),
     )
     .await;

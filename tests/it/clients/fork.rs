@@ -84,7 +84,7 @@ impl Child {
             }
             if deadline < Instant::now() {
                 kill_process(Pid::from_raw(self.pid).unwrap(), Signal::KILL).unwrap();
-                panic!("the child hangs");
+                panic!("the child did not exit");
             }
             thread::sleep(POLL_INTERVAL);
         };

@@ -72,7 +72,11 @@ async fn ranges_shrink_to_a_tokens_lease_max_and_to_the_end_of_the_sequence() {
     let photos = worker.sequence("photos").unwrap();
 
     assert_eq!(photos.next_id().await.unwrap(), 1);
-    assert_eq!(photos.remaining(), 6, "the range has exactly the limit");
+    assert_eq!(
+        photos.remaining(),
+        6,
+        "the range size must equal the token's limit"
+    );
     let rest = photos.next_ids(44).await.unwrap();
 
     assert_eq!(rest, (2..=45).collect::<Vec<_>>());

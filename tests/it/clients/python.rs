@@ -69,7 +69,10 @@ async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
         .await
         .unwrap()
         .unwrap();
-    let taken: u64 = line.expect("it says how many").parse().unwrap();
+    let taken: u64 = line
+        .expect("the script must print its id count")
+        .parse()
+        .unwrap();
     assert!(workers.wait().await.unwrap().success());
     assert!(100 < taken, "{taken} ids");
 }

@@ -6,11 +6,11 @@ use serde_json::json;
 use crate::support::cluster::send;
 use crate::support::rejections::{RejectionFixture, Request};
 
-const INVALID_KEY_DETAIL: &str =
-    "a request key is one Idempotency-Key header of 1 to 255 visible ASCII characters";
+const INVALID_KEY_DETAIL: &str = "invalid idempotency key: expected one Idempotency-Key header of 1 to 255 visible ASCII \
+     characters";
 const LEASES: &str = "/v1/sequences/small/leases";
 const ADVANCE: &str = "/v1/sequences/small/advance";
-const NUMBER: &str = "expected an integer from 0 to 2^64 - 1, as a number or a string of digits";
+const NUMBER: &str = "an integer from 0 to 2^64 - 1, as a number or a string of digits";
 
 fn lease(body: impl AsRef<[u8]>) -> Request {
     Request::new("POST", LEASES).body(body)
@@ -32,23 +32,23 @@ fn create(body: impl AsRef<[u8]>) -> Request {
     Request::new("PUT", "/v1/sequences/x").body(body)
 }
 
-fn not_understood(what: &str) -> String {
-    format!("the body is not understood: {what}")
+fn invalid_body(what: &str) -> String {
+    format!("invalid request body: {what}")
 }
 
-fn out_of_bounds(count: &str) -> String {
-    format!("count {count} is not 1 to 4294967295")
+fn invalid_count(count: &str) -> String {
+    format!("invalid count {count}: expected an integer from 1 to 4294967295")
 }
 
 #[tokio::test]
 async fn invalid_count_is_rejected_in_body_and_query() {
     let subject = RejectionFixture::start().await;
-    let in_body = |count: &str, what: &str, column: usize| {
-        let text = format!("count: {what}, {NUMBER} at line 1 column {column}");
+    let in_body = |count: &str, found: &str| {
+        let text = format!("`count` must be {NUMBER}, got {found}");
         lease(format!("{{\"count\":{count}}}")).expect_error(
             400,
             "invalid_count",
-            not_understood(&text),
+            invalid_body(&text),
         )
     };
     let out_of_body = |count: &str| {
@@ -56,14 +56,14 @@ async fn invalid_count_is_rejected_in_body_and_query() {
         lease(format!("{{\"count\":{count}}}")).expect_error(
             400,
             "invalid_count",
-            out_of_bounds(shown),
+            invalid_count(shown),
         )
     };
     let in_query = |count: &str, shown: &str| {
         Request::new("POST", &format!("{LEASES}?count={count}")).expect_error(
             400,
             "invalid_count",
-            out_of_bounds(shown),
+            invalid_count(shown),
         )
     };
 
@@ -77,23 +77,19 @@ async fn invalid_count_is_rejected_in_body_and_query() {
             out_of_body("\"9007199254740993\""),
             out_of_body("18446744073709551615"),
             out_of_body("\"18446744073709551616\""),
-            in_body("-1", "invalid type: integer `-1`", 11),
-            in_body("1.5", "invalid type: floating point `1.5`", 12),
-            in_body("1.0", "invalid type: floating point `1.0`", 12),
-            in_body("1e3", "invalid type: floating point `1000.0`", 12),
-            in_body(
-                "18446744073709551616",
-                "invalid type: floating point `1.8446744073709552e+19`",
-                29,
-            ),
-            in_body("\"-1\"", "invalid value: string \"-1\"", 13),
-            in_body("\"1.5\"", "invalid value: string \"1.5\"", 14),
-            in_body("\"1e3\"", "invalid value: string \"1e3\"", 14),
-            in_body("\"\"", "invalid value: string \"\"", 11),
-            in_body("\" 1\"", "invalid value: string \" 1\"", 13),
-            in_body("null", "invalid type: null", 13),
-            in_body("true", "invalid type: boolean `true`", 13),
-            in_body("[1]", "invalid type: list", 10),
+            in_body("-1", "-1"),
+            in_body("1.5", "1.5"),
+            in_body("1.0", "1.0"),
+            in_body("1e3", "1000.0"),
+            in_body("18446744073709551616", "1.8446744073709552e+19"),
+            in_body("\"-1\"", "\"-1\""),
+            in_body("\"1.5\"", "\"1.5\""),
+            in_body("\"1e3\"", "\"1e3\""),
+            in_body("\"\"", "\"\""),
+            in_body("\" 1\"", "\" 1\""),
+            in_body("null", "null"),
+            in_body("true", "true"),
+            in_body("[1]", "a list"),
             in_query("0", "0"),
             in_query("9007199254740993", "9007199254740993"),
             in_query("18446744073709551616", "18446744073709551616"),
@@ -107,7 +103,7 @@ async fn invalid_count_is_rejected_in_body_and_query() {
                 .expect_error(
                     400,
                     "invalid_count",
-                    "the count is given twice, in the query and in the body",
+                    "the count appears in both the query and the body",
                 ),
         ])
         .await;
@@ -116,10 +112,11 @@ async fn invalid_count_is_rejected_in_body_and_query() {
 #[tokio::test]
 async fn state_machine_rejections_change_no_sequence() {
     let subject = RejectionFixture::start().await;
-    let too_large = "a lease of 5 values is too large: lease at most 4 at once";
+    let too_large =
+        "a lease of 5 ids exceeds the sequence's max_lease: lease at most 4 per request";
     let above = "cannot advance to 9007199254740993: max_value is 10";
-    let unknown = "no such sequence: create it first";
-    let retired = "the sequence is retired: create it again, and it continues above its mark";
+    let unknown = "the sequence does not exist";
+    let retired = "the sequence is retired";
     let none = |method: &str, rest: &str, body: &str| {
         let path = format!("/v1/sequences/none{rest}");
         let request = Request::new(method, &path).body(body);
@@ -142,7 +139,7 @@ async fn state_machine_rejections_change_no_sequence() {
                 .expect_error(
                     409,
                     "sequence_exists",
-                    "the sequence exists with other settings",
+                    "the sequence already exists with different settings",
                 ),
             none("GET", "", ""),
             none("PATCH", "", "{\"max_lease\":1}"),
@@ -162,15 +159,20 @@ async fn immutable_settings_and_max_value_below_mark_are_rejected() {
     let subject = RejectionFixture::start().await;
     let immutable =
         |request: Request, what: &str| request.expect_error(409, "immutable_setting", what);
-    let numbers = "the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below";
-    let strings = "the sequence's ids are JSON strings, so stay above 2^53 - 1";
+    let numbers =
+        "the sequence's ids are JSON numbers, so max_value must stay at or below 2^53 - 1";
+    let strings = "the sequence's ids are JSON strings, so max_value must stay above 2^53 - 1";
     let below = "max_value 1 is below the high-water mark: use 2 or more";
     let big = |body: &str| Request::new("PATCH", "/v1/sequences/big").body(body);
 
     subject
         .assert_state_machine_rejects(&[
             alter("{\"max_value\":1}").expect_error(409, "below_granted", below),
-            alter("{\"max_value\":\"1\",\"max_lease\":2}").expect_error(409, "below_granted", below),
+            alter("{\"max_value\":\"1\",\"max_lease\":2}").expect_error(
+                409,
+                "below_granted",
+                below,
+            ),
             Request::new("PUT", "/v1/sequences/gone")
                 .body("{\"max_value\":4}")
                 .expect_error(
@@ -180,24 +182,26 @@ async fn immutable_settings_and_max_value_below_mark_are_rejected() {
                 ),
             immutable(
                 alter("{\"start\":2,\"max_lease\":2}"),
-                "start is 1 for the sequence's whole life: it cannot become 2",
+                "cannot change start from 1 to 2: it is fixed when the sequence is created",
             ),
             immutable(
                 alter("{\"increment\":\"9007199254740993\"}"),
-                "increment is 1 for the sequence's whole life: it cannot become 9007199254740993",
+                "cannot change increment from 1 to 9007199254740993: it is fixed when the \
+                 sequence is created",
             ),
             immutable(
                 alter("{\"max_value\":9007199254740992}"),
-                &format!("max_value cannot become 9007199254740992: {numbers}"),
+                &format!("cannot change max_value to 9007199254740992: {numbers}"),
             ),
             immutable(
                 alter("{\"max_value\":18446744073709551615,\"max_lease\":2}"),
-                &format!("max_value cannot become 18446744073709551615: {numbers}"),
+                &format!("cannot change max_value to 18446744073709551615: {numbers}"),
             ),
             big("{\"max_value\":9007199254740992}").expect_error(
                 400,
                 "invalid_body",
-                "max_value 9007199254740992 is below start 9007199254740993: no value could be granted",
+                "max_value 9007199254740992 is below start 9007199254740993, so the sequence \
+                 would have no ids",
             ),
         ])
         .await;
@@ -207,7 +211,7 @@ async fn immutable_settings_and_max_value_below_mark_are_rejected() {
     subject
         .assert_state_machine_rejects(&[immutable(
             Request::new("PATCH", "/v1/sequences/wide").body("{\"max_value\":9007199254740991}"),
-            &format!("max_value cannot become 9007199254740991: {strings}"),
+            &format!("cannot change max_value to 9007199254740991: {strings}"),
         )])
         .await;
 }
@@ -217,62 +221,52 @@ async fn immutable_settings_and_max_value_below_mark_are_rejected() {
 async fn multi_lease_is_rejected_atomically_with_position() {
     let subject = RejectionFixture::start().await;
     let invalid = |body: &str, what: &str| {
-        let what = not_understood(what);
+        let what = invalid_body(what);
         lease_all(body).expect_error(400, "invalid_body", what)
     };
     let many = |length: usize| {
         let list = vec!["{\"sequence\":\"small\"}"; length].join(",");
-        let detail = format!("{length} leases are not 1 to 256");
+        let detail = format!("a request must list 1 to 256 leases, got {length}");
         lease_all(format!("[{list}]")).expect_error(400, "invalid_body", detail)
     };
 
     subject
         .assert_rejects_before_log(&[
-            invalid(
-                "{}",
-                "invalid type: object, expected a list at line 1 column 0",
-            ),
-            invalid(
-                "null",
-                "invalid type: null, expected a list at line 1 column 4",
-            ),
+            invalid("{}", "expected a list, got an object"),
+            invalid("null", "expected a list, got null"),
             many(0),
             many(257),
             invalid(
                 "[{\"sequence\":\"small\"},[\"small\",1]]",
-                "[1]: invalid type: list, expected an object at line 1 column 22",
+                "expected an object, got a list",
             )
             .at_position(1),
-            invalid(
-                "[{\"count\":1}]",
-                "[0]: missing field `sequence` at line 1 column 12",
-            )
-            .at_position(0),
+            invalid("[{\"count\":1}]", "missing field `sequence`").at_position(0),
             lease_all("[{\"sequence\":\"small\",\"n\":1}]")
                 .expect_error(
                     400,
                     "unknown_field",
-                    "the body has an unknown field `n`, expected `sequence` or `count` at line 1 column 24",
+                    "invalid request body: unknown field `n`: expected `sequence` or `count`",
                 )
                 .at_position(0),
             lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"small\",\"count\":-1}]")
                 .expect_error(
                     400,
                     "invalid_count",
-                    not_understood(&format!(
-                        "[1].count: invalid type: integer `-1`, {NUMBER} at line 1 column 52"
-                    )),
+                    invalid_body(&format!("`count` must be {NUMBER}, got -1")),
                 )
                 .at_position(1),
-            lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"small\",\"count\":9007199254740993}]")
-                .expect_error(400, "invalid_count", out_of_bounds("9007199254740993"))
-                .at_position(1),
+            lease_all(
+                "[{\"sequence\":\"small\"},{\"sequence\":\"small\",\"count\":9007199254740993}]",
+            )
+            .expect_error(400, "invalid_count", invalid_count("9007199254740993"))
+            .at_position(1),
             lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"..\"}]")
                 .expect_error(
                     400,
                     "invalid_name",
-                    "a sequence name has '.' at byte 0: use letters and digits, and after the first also '.', '_', \
-                     ':' and '-'",
+                    "invalid character '.' at byte 0 of the sequence name: start with a letter or \
+                     digit, then use letters, digits, '.', '_', ':' or '-'",
                 )
                 .at_position(1),
         ])
@@ -280,20 +274,21 @@ async fn multi_lease_is_rejected_atomically_with_position() {
     subject
         .assert_state_machine_rejects(&[
             lease_all("[{\"sequence\":\"small\",\"count\":2},{\"sequence\":\"none\"}]")
-                .expect_error(404, "unknown_sequence", "no such sequence: create it first")
+                .expect_error(404, "unknown_sequence", "the sequence does not exist")
                 .at_position(1),
             lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"gone\"}]")
                 .expect_error(
                     410,
                     "retired",
-                    "the sequence is retired: create it again, and it continues above its mark",
+                    "the sequence is retired",
                 )
                 .at_position(1),
             lease_all("[{\"sequence\":\"small\"},{\"sequence\":\"small\",\"count\":5}]")
                 .expect_error(
                     400,
                     "invalid_count",
-                    "a lease of 5 values is too large: lease at most 4 at once",
+                    "a lease of 5 ids exceeds the sequence's max_lease: lease at most 4 per \
+                     request",
                 )
                 .at_position(1),
             // The third lease is checked after the first two have taken their values.
@@ -303,7 +298,7 @@ async fn multi_lease_is_rejected_atomically_with_position() {
             .expect_error(
                 409,
                 "exhausted",
-                "2 values do not fit: 1 are left up to max_value",
+                "the sequence is exhausted: 2 requested, 1 remaining up to max_value",
             )
             .at_position(2),
         ])
@@ -350,91 +345,70 @@ async fn numbers_above_2_pow_53_round_trip_exactly() {
     assert_eq!(last.json()["last"], json!("9007203549708292"));
 }
 
-#[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
 async fn malformed_body_or_unknown_field_is_rejected() {
     let subject = RejectionFixture::start().await;
     let body = |body: &[u8], what: &str| {
-        let what = not_understood(what);
+        let what = invalid_body(what);
         lease(body).expect_error(400, "invalid_body", what)
     };
     let unknown = |body: &str, what: &str| {
-        let what = format!("the body has an unknown field {what}");
+        let what = format!("invalid request body: unknown field {what}");
         lease(body).expect_error(400, "unknown_field", what)
     };
-    let no_object = |text: &[u8], what: &str, column: usize| {
-        let what = format!("invalid type: {what}, expected an object at line 1 column {column}");
-        body(text, &what)
+    let no_object =
+        |text: &[u8], found: &str| body(text, &format!("expected an object, got {found}"));
+    let malformed = |text: &[u8], column: usize, reason: &str| {
+        body(
+            text,
+            &format!("malformed JSON at line 1, column {column}: {reason}"),
+        )
     };
-    let no_value = "expected value at line 1 column 1";
+    let no_value = "expected a value; text needs double quotes";
+    let truncated = "the text ends too early; check for a missing quote or bracket";
+    let unquoted = "field names need double quotes, which a shell may have removed";
+    let bom = "it starts with a byte order mark: send UTF-8 without one";
+    let form = r#"expected JSON such as {"field": 1}, got form data (field=1)"#;
     let long = "a".repeat(60_000);
-    let whole = format!("the body has an unknown field `{long}");
+    let whole = format!("invalid request body: unknown field `{long}");
     let cut: String = whole.chars().take(500).chain(['…']).collect();
 
     subject
         .assert_rejects_before_log(&[
-            unknown(
-                "{\"cuont\":1}",
-                "`cuont`, expected `count` at line 1 column 8",
-            ),
-            unknown(
-                "{\"Count\":1}",
-                "`Count`, expected `count` at line 1 column 8",
-            ),
-            unknown(
-                "{\"count\":1,\"x\":2}",
-                "`x`, expected `count` at line 1 column 14",
-            ),
-            unknown(
-                "{\"a: b\":1}",
-                "`a: b`, expected `count` at line 1 column 7",
-            ),
-            body(
-                b"{\"count\":1,\"count\":1}",
-                "duplicate field `count` at line 1 column 18",
-            ),
-            body(
-                b"{\"count\":1",
-                "EOF while parsing an object at line 1 column 10",
-            ),
-            body(
+            unknown("{\"cuont\":1}", "`cuont`: did you mean `count`?"),
+            unknown("{\"Count\":1}", "`Count`: did you mean `count`?"),
+            unknown("{\"count\":1,\"x\":2}", "`x`: expected `count`"),
+            unknown("{\"a: b\":1}", "`a: b`: expected `count`"),
+            body(b"{\"count\":1,\"count\":1}", "duplicate field `count`"),
+            malformed(b"{\"count\":1", 10, truncated),
+            malformed(
                 b"{\"count\":1}{}",
-                "trailing characters at line 1 column 12",
+                12,
+                "unexpected text after the JSON value",
             ),
-            body(b"{\"count\":1,}", "trailing comma at line 1 column 12"),
-            body(
-                b"{\"count\":NaN}",
-                "count: expected value at line 1 column 10",
+            malformed(
+                b"{\"count\":1,}",
+                12,
+                "remove the comma after the last item",
             ),
-            body(
-                b"{\"count\":0x10}",
-                "expected `,` or `}` at line 1 column 11",
-            ),
-            body(
-                b"{\"count\":01}",
-                "count: invalid number at line 1 column 11",
-            ),
-            body(b"{count:1}", "key must be a string at line 1 column 2"),
-            body(
-                b"{\"count\":\"\xff\"}",
-                "count: invalid unicode code point at line 1 column 11",
-            ),
-            body(b"\xff\xfe", no_value),
-            body(b"\xef\xbb\xbf{\"count\":1}", no_value),
-            body(b"\xff\xfe{\0}\0", no_value),
-            body(b"\0", no_value),
-            body(b"count=1", no_value),
-            body(b" ", "EOF while parsing a value at line 1 column 1"),
-            no_object(b"[]", "list", 0),
-            no_object(b"[1]", "list", 0),
-            no_object("[".repeat(60_000).as_bytes(), "list", 0),
-            no_object(b"null", "null", 4),
-            no_object(b"3", "integer `3`", 1),
-            no_object(b"\"3\"", "string \"3\"", 3),
-            unknown(
-                &"{\"a\":".repeat(12_000),
-                "`a`, expected `count` at line 1 column 4",
-            ),
+            malformed(b"{\"count\":NaN}", 10, no_value),
+            malformed(b"{\"count\":0x10}", 11, "expected `,` or `}`"),
+            malformed(b"{\"count\":01}", 11, "invalid number"),
+            malformed(b"{count:1}", 2, unquoted),
+            malformed(b"{\"count\":\"\xff\"}", 11, "invalid unicode code point"),
+            body(b"\xff\xfe", bom),
+            body(b"\xef\xbb\xbf{\"count\":1}", bom),
+            body(b"\xff\xfe{\0}\0", bom),
+            malformed(b"\0", 1, no_value),
+            body(b"count=1", form),
+            malformed(b" ", 1, truncated),
+            no_object(b"[]", "a list"),
+            no_object(b"[1]", "a list"),
+            no_object("[".repeat(60_000).as_bytes(), "a list"),
+            no_object(b"null", "null"),
+            no_object(b"3", "3"),
+            no_object(b"\"3\"", "\"3\""),
+            unknown(&"{\"a\":".repeat(12_000), "`a`: expected `count`"),
             // Input quoted in an error is truncated.
             lease(format!("{{\"{long}\":1}}")).expect_error(400, "unknown_field", cut),
         ])
@@ -447,100 +421,97 @@ async fn invalid_settings_marks_and_keys_are_rejected() {
     let subject = RejectionFixture::start().await;
     let invalid =
         |request: Request, detail: &str| request.expect_error(400, "invalid_body", detail);
-    let field = |name: &str, what: &str, column: usize| {
-        not_understood(&format!(
-            "{name}: {what}, {NUMBER} at line 1 column {column}"
-        ))
-    };
+    let field =
+        |name: &str, found: &str| invalid_body(&format!("`{name}` must be {NUMBER}, got {found}"));
     let pair = "0 to 2^64 - 1";
 
     subject
         .assert_rejects_before_log(&[
-            invalid(advance(""), &not_understood("missing field `to`")),
-            invalid(advance("{}"), &not_understood("missing field `to` at line 1 column 2")),
-            invalid(advance("{\"to\":null}"), &field("to", "invalid type: null", 10)),
-            invalid(advance("{\"to\":-1}"), &field("to", "invalid type: integer `-1`", 8)),
-            invalid(
-                advance("{\"to\":1.5}"),
-                &field("to", "invalid type: floating point `1.5`", 9),
-            ),
+            invalid(advance(""), &invalid_body("missing field `to`")),
+            invalid(advance("{}"), &invalid_body("missing field `to`")),
+            invalid(advance("{\"to\":null}"), &field("to", "null")),
+            invalid(advance("{\"to\":-1}"), &field("to", "-1")),
+            invalid(advance("{\"to\":1.5}"), &field("to", "1.5")),
             invalid(
                 advance("{\"to\":\"18446744073709551616\"}"),
-                &format!("to is out of bounds: {pair}"),
+                &format!("to is out of range: expected {pair}"),
             ),
             advance("{\"to\":1,\"x\":2}").expect_error(
                 400,
                 "unknown_field",
-                "the body has an unknown field `x`, expected `to` at line 1 column 11",
+                "invalid request body: unknown field `x`: expected `to`",
             ),
-            invalid(
-                create("{\"start\":-1}"),
-                &field("start", "invalid type: integer `-1`", 11),
-            ),
+            invalid(create("{\"start\":-1}"), &field("start", "-1")),
             invalid(
                 create("{\"start\":\"18446744073709551616\"}"),
-                &format!("start is out of bounds: {pair}"),
+                &format!("start is out of range: expected {pair}"),
             ),
-            invalid(create("{\"start\":null}"), &field("start", "invalid type: null", 13)),
-            invalid(create("{\"increment\":0}"), "increment is 0: use 1 or more"),
+            invalid(create("{\"start\":null}"), &field("start", "null")),
+            invalid(create("{\"increment\":0}"), "increment must be at least 1"),
             invalid(
                 create("{\"max_value\":0}"),
-                "max_value 0 is below start 1: no value could be granted",
+                "max_value 0 is below start 1, so the sequence would have no ids",
             ),
             invalid(
                 create("{\"start\":9007199254740993}"),
-                "max_value 9007199254740991 is below start 9007199254740993: no value could be granted",
+                "max_value 9007199254740991 is below start 9007199254740993, so the sequence \
+                 would have no ids",
             ),
             invalid(
                 create("{\"max_lease\":0}"),
-                "max_lease is out of bounds: 1 to 2^32 - 1",
+                "max_lease is out of range: expected 1 to 2^32 - 1",
             ),
             invalid(
                 create("{\"max_lease\":4294967296}"),
-                "max_lease is out of bounds: 1 to 2^32 - 1",
+                "max_lease is out of range: expected 1 to 2^32 - 1",
             ),
             invalid(
                 create("{\"start\":1,\"start\":1}"),
-                &not_understood("duplicate field `start` at line 1 column 18"),
+                &invalid_body("duplicate field `start`"),
             ),
             invalid(
                 create("[1,1]"),
-                &not_understood("invalid type: list, expected an object at line 1 column 0"),
+                &invalid_body("expected an object, got a list"),
             ),
-            invalid(alter(""), "no setting is named: name max_value, column, cache or max_lease"),
-            invalid(alter("{}"), "no setting is named: name max_value, column, cache or max_lease"),
-            invalid(alter("{\"max_value\":null}"), &field("max_value", "invalid type: null", 17)),
+            invalid(
+                alter(""),
+                "no setting to change: set max_value, column, cache or max_lease",
+            ),
+            invalid(
+                alter("{}"),
+                "no setting to change: set max_value, column, cache or max_lease",
+            ),
+            invalid(alter("{\"max_value\":null}"), &field("max_value", "null")),
             invalid(
                 alter("{\"max_lease\":0}"),
-                "max_lease is out of bounds: 1 to 2^32 - 1",
+                "max_lease is out of range: expected 1 to 2^32 - 1",
             ),
             invalid(
                 alter("{\"max_value\":\"18446744073709551616\"}"),
-                &format!("max_value is out of bounds: {pair}"),
+                &format!("max_value is out of range: expected {pair}"),
             ),
             invalid(
                 Request::new("DELETE", "/v1/sequences/small").body("{}"),
-                &not_understood("this request has no body"),
+                &invalid_body("this endpoint does not accept a body"),
             ),
             invalid(
                 alter("{\"cache\":4294967296}"),
-                "cache is out of bounds: 0 to 2^32 - 1",
+                "cache is out of range: expected 0 to 2^32 - 1",
             ),
             alter("{\"colour\":\"id\"}").expect_error(
                 400,
                 "unknown_field",
-                "the body has an unknown field `colour`, expected one of `start`, `increment`, `max_value`, `column`, \
-                 `cache`, `max_lease` at line 1 column 9",
+                "invalid request body: unknown field `colour`: expected one of `start`, \
+                 `increment`, `max_value`, `column`, `cache`, `max_lease`",
             ),
             invalid(
                 create("{\"cache\":\"18446744073709551616\"}"),
-                "cache is out of bounds: 0 to 2^32 - 1",
+                "cache is out of range: expected 0 to 2^32 - 1",
             ),
             create("{\"cycle\":true}").expect_error(
                 400,
                 "unknown_field",
-                "the body has an unknown field `cycle`, expected one of `start`, `increment`, `max_value`, `column`, \
-                 `cache`, `max_lease` at line 1 column 8",
+                "invalid request body: unknown field `cycle`: did you mean `cache`?",
             ),
             lease("")
                 .header(&format!("Idempotency-Key: {}", "k".repeat(256)))
@@ -552,7 +523,8 @@ async fn invalid_settings_marks_and_keys_are_rejected() {
             create("{}").header("Idempotency-Key: k").expect_error(
                 400,
                 "invalid_key",
-                "this request takes no Idempotency-Key: repeated, it changes nothing more anyway",
+                "this endpoint does not accept an Idempotency-Key header, because it is already \
+                 safe to retry",
             ),
         ])
         .await;
@@ -562,7 +534,11 @@ async fn invalid_settings_marks_and_keys_are_rejected() {
 async fn oversized_or_truncated_body_is_rejected() {
     let subject = RejectionFixture::start().await;
     let too_large = |request: Request| {
-        request.expect_error(413, "body_too_large", "the body has more than 65536 bytes")
+        request.expect_error(
+            413,
+            "body_too_large",
+            "the request body exceeds the limit of 65536 bytes",
+        )
     };
     let chunked = |body: &str| {
         let chunks = format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
@@ -572,7 +548,7 @@ async fn oversized_or_truncated_body_is_rejected() {
     };
     let cut_off = |request: Request, what: &str| {
         request
-            .expect_error(400, "invalid_body", not_understood(what))
+            .expect_error(400, "invalid_body", invalid_body(what))
             .half_close()
     };
 
@@ -603,7 +579,7 @@ async fn oversized_or_truncated_body_is_rejected() {
     // A body of exactly the maximum size is read. The state machine then rejects its count.
     let count = "{\"count\":9}";
     let longest = " ".repeat(64 * 1024 - count.len()) + count;
-    let too_many = "a lease of 9 values is too large: lease at most 4 at once";
+    let too_many = "a lease of 9 ids exceeds the sequence's max_lease: lease at most 4 per request";
     subject
         .assert_state_machine_rejects(
             &[chunked(&longest), lease(&longest)]

@@ -13,14 +13,14 @@ const ADVANCE: &str = "/v1/sequences/small/advance";
 #[tokio::test]
 async fn invalid_name_is_rejected_on_every_route() {
     let subject = RejectionFixture::start().await;
-    let use_these = "use letters and digits, and after the first also '.', '_', ':' and '-'";
+    let use_these = "start with a letter or digit, then use letters, digits, '.', '_', ':' or '-'";
     let found = |character: char, at: usize| {
-        format!("a sequence name has {character:?} at byte {at}: {use_these}")
+        format!("invalid character {character:?} at byte {at} of the sequence name: {use_these}")
     };
     let names = [
         (
             "a".repeat(129),
-            "a sequence name of 129 bytes is too long: use at most 128".to_owned(),
+            "the sequence name is too long: it has 129 bytes, and the limit is 128".to_owned(),
         ),
         (".".to_owned(), found('.', 0)),
         ("..".to_owned(), found('.', 0)),
@@ -44,7 +44,7 @@ async fn invalid_name_is_rejected_on_every_route() {
         ("%ef%bc%8e".to_owned(), found('．', 0)),
         (
             "%ff".to_owned(),
-            "a sequence name is not UTF-8: use letters, digits, '.', '_', ':' or '-'".to_owned(),
+            "the sequence name is not valid UTF-8".to_owned(),
         ),
         ("-a".to_owned(), found('-', 0)),
         ("_a".to_owned(), found('_', 0)),
@@ -67,8 +67,8 @@ async fn invalid_name_is_rejected_on_every_route() {
             })
         })
         .collect();
-    let empty = "a sequence name is empty: use 1 to 128 letters, digits, '.', '_', ':' or '-'";
-    let nothing = "there is nothing at this path";
+    let empty = "the sequence name is empty: use 1 to 128 letters, digits, '.', '_', ':' or '-'";
+    let nothing = "no endpoint exists at this path";
 
     subject.assert_rejects_before_log(&rows).await;
     subject
@@ -169,8 +169,11 @@ async fn wrong_method_lists_allowed_methods() {
         ];
         for method in all.iter().filter(|method| !methods.contains(*method)) {
             let request = Request::new(method, path);
-            let row =
-                request.expect_error(405, "method_not_allowed", "the path has no such method");
+            let row = request.expect_error(
+                405,
+                "method_not_allowed",
+                "this endpoint does not support the request's method",
+            );
             subject
                 .assert_rejects_before_log(std::slice::from_ref(&row))
                 .await;
@@ -190,13 +193,13 @@ async fn wrong_method_lists_allowed_methods() {
 async fn only_unsupported_content_types_and_encodings_are_rejected() {
     let subject = RejectionFixture::start().await;
     let media = |header: &str, reason: &str| {
-        let detail = format!("the body is not read: its {reason}");
+        let detail = format!("unsupported request body: the {reason}");
         Request::new("POST", LEASES)
             .body("{\"count\":3}")
             .header(header)
             .expect_error(415, "unsupported_media_type", detail)
     };
-    let too_many = "a lease of 9 values is too large: lease at most 4 at once";
+    let too_many = "a lease of 9 ids exceeds the sequence's max_lease: lease at most 4 per request";
     let read = |header: &str| {
         let request = Request::new("POST", LEASES)
             .body("{\"count\":9}")
@@ -236,7 +239,7 @@ async fn only_unsupported_content_types_and_encodings_are_rejected() {
 async fn invalid_query_is_rejected() {
     let subject = RejectionFixture::start().await;
     let query = |path: &str, what: &str| {
-        let detail = format!("the query is not understood: {what}");
+        let detail = format!("invalid query: {what}");
         Request::new("GET", path).expect_error(400, "invalid_query", detail)
     };
     let show = "/v1/sequences/small";
@@ -246,62 +249,71 @@ async fn invalid_query_is_rejected() {
     .into_iter()
     .flat_map(|timeout| {
         let shown = timeout.replace("%00", "\0");
-        let what = format!("timeout: {shown:?} is not 10ms to 60s, such as 500ms or 5s");
+        let what = format!(
+            "timeout: expected a duration from 10ms to 60s, such as 500ms or 5s, got {shown:?}"
+        );
         [show, "/v1/cluster"].map(|path| query(&format!("{path}?timeout={timeout}"), &what))
     })
     .collect();
     rows.extend([
-        query(&format!("{show}?timeout=1s&timeout=1s"), "duplicate field `timeout`"),
-        query("/v1/cluster?x=1", "x: unknown field `x`, expected `timeout`"),
+        query(
+            &format!("{show}?timeout=1s&timeout=1s"),
+            "parameter `timeout` appears more than once",
+        ),
+        query(
+            "/v1/cluster?x=1",
+            "unknown parameter `x`: expected `timeout`",
+        ),
         Request::new("POST", &format!("{LEASES}?count=1&count=1")).expect_error(
             400,
             "invalid_query",
-            "the query is not understood: duplicate field `count`",
+            "invalid query: parameter `count` appears more than once",
         ),
         query(
             "/v1/sequences?limit=0",
-            "limit: \"0\" is not 1 to 1000",
+            "limit: expected an integer from 1 to 1000, got \"0\"",
         ),
         query(
             "/v1/sequences?limit=1001",
-            "limit: \"1001\" is not 1 to 1000",
+            "limit: expected an integer from 1 to 1000, got \"1001\"",
         ),
         query(
             "/v1/sequences?limit=9007199254740993",
-            "limit: \"9007199254740993\" is not 1 to 1000",
+            "limit: expected an integer from 1 to 1000, got \"9007199254740993\"",
         ),
         query(
             "/v1/sequences?prefix=..",
-            "prefix: a sequence name has '.' at byte 0: use letters and digits, and after the first also '.', '_', \
-             ':' and '-'",
+            "prefix: invalid character '.' at byte 0 of the sequence name: start with a letter or \
+             digit, then use letters, digits, '.', '_', ':' or '-'",
         ),
         query(
             "/v1/sequences?after=a%2fb",
-            "after: a sequence name has '/' at byte 1: use letters and digits, and after the first also '.', '_', \
-             ':' and '-'",
+            "after: invalid character '/' at byte 1 of the sequence name: start with a letter or \
+             digit, then use letters, digits, '.', '_', ':' or '-'",
         ),
         query(
             "/v1/sequences?offset=1",
-            "offset: unknown field `offset`, expected one of `prefix`, `after`, `limit`, `near_end`, `timeout`, `consistency`",
+            "unknown parameter `offset`: expected one of `prefix`, `after`, `limit`, `near_end`, \
+             `timeout`, `consistency`",
         ),
         query(
             &format!("{show}?consistency=weak"),
-            "consistency: \"weak\" is not linearizable or local",
+            "consistency: expected linearizable or local, got \"weak\"",
         ),
         Request::new("DELETE", &format!("{show}?dry_run=1")).expect_error(
             400,
             "invalid_query",
-            "the query is not understood: dry_run: \"1\" is not true or false",
+            "invalid query: dry_run: expected true or false, got \"1\"",
         ),
         Request::new("DELETE", &format!("{show}?dryrun=true")).expect_error(
             400,
             "invalid_query",
-            "the query is not understood: dryrun: unknown field `dryrun`, expected `timeout` or `dry_run`",
+            "invalid query: unknown parameter `dryrun`: did you mean `dry_run`?",
         ),
         Request::new("POST", &format!("{LEASES}?cuont=1")).expect_error(
             400,
             "invalid_query",
-            "the query is not understood: cuont: unknown field `cuont`, expected `count` or `timeout`",
+            "invalid query: unknown parameter `cuont`: did you mean `count`?",
         ),
     ]);
 
@@ -364,8 +376,9 @@ async fn malformed_http_gets_empty_error_or_closed_connection() {
 #[tokio::test]
 async fn missing_or_duplicate_host_header_is_rejected() {
     let subject = RejectionFixture::start().await;
-    let hosts =
-        |count: usize| format!("the request has {count} Host headers: HTTP/1.1 has exactly one");
+    let hosts = |count: usize| {
+        format!("the request has {count} Host headers, but HTTP/1.1 requires exactly one")
+    };
 
     let two = Request::new("POST", LEASES).header("Host: other");
     let none = exchange(

@@ -61,18 +61,20 @@ impl NearlyExhaustedSequence {
             assert_eq!(lease, Ok((self.start, self.start + (count - 1))));
             count
         } else if u32::try_from(count).is_ok() {
-            let text = format!("{count} values do not fit: {left} are left up to max_value");
+            let text = format!(
+                "the sequence is exhausted: {count} requested, {left} remaining up to max_value"
+            );
             assert_eq!(lease, Err((409, text)));
             0
         } else {
-            let text = format!("count {count} is not 1 to 4294967295");
+            let text = format!("invalid count {count}: expected an integer from 1 to 4294967295");
             assert_eq!(lease, Err((400, text)));
             0
         };
         for value in (self.start..=self.max_value).skip(usize::try_from(next).unwrap()) {
             assert_eq!(self.lease(1).await, Ok((value, value)));
         }
-        let text = "1 values do not fit: 0 are left up to max_value".to_owned();
+        let text = "the sequence is exhausted: 1 requested, 0 remaining up to max_value".to_owned();
         assert_eq!(self.lease(1).await, Err((409, text)));
         let shown = send("GET", &self.url, "", &[]).await.json();
         assert_eq!(number(&shown["high"]), self.max_value);
@@ -140,7 +142,7 @@ async fn two_clients_get_no_gaps_or_duplicates() {
     let different: BTreeSet<u64> = values.iter().copied().collect();
     assert_eq!(different.len(), values.len(), "I1");
     let all = next..next + 2 * 10 * (1 + 2 + 3 + 7);
-    assert_eq!(different, all.collect(), "dense");
+    assert_eq!(different, all.collect(), "the ids must have no gaps");
 }
 
 /// Leases each count in turn and returns all granted values.

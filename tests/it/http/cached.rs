@@ -89,7 +89,7 @@ async fn leases_across_nodes_are_contiguous_and_ordered() {
     let (high, _) = shown(&urls[0]).await;
     assert!(
         next <= high && high.is_multiple_of(2_000),
-        "{high}: whole windows are reserved"
+        "{high}: the mark must be at the end of a window"
     );
     wait_for_convergence(&urls[0]).await;
 }
@@ -131,12 +131,16 @@ async fn advance_into_window_closes_it() {
     assert_eq!(lease(&url, 10).await, (1, 10));
 
     let advanced = post(&url, "/v1/sequences/p/advance", &json!({"to": 500}), &[]).await;
-    assert_eq!(advanced.json()["changed"], false, "the mark was above");
+    assert_eq!(
+        advanced.json()["changed"],
+        false,
+        "the mark must already be above 500"
+    );
 
     let (first, _) = lease(&url, 1).await;
     assert!(
         500 < first,
-        "nothing up to 500 is granted after that, but {first} was"
+        "expected an id above 500 after the advance, got {first}"
     );
 }
 
@@ -161,7 +165,7 @@ async fn keyed_lease_is_replayed_and_keeps_window_open() {
     let (next, _) = lease(&url, 1).await;
     assert!(
         15 < next && next <= 1_000,
-        "I2: {next} is of the same window"
+        "I2: {next} must come from the same window"
     );
 }
 

@@ -113,10 +113,11 @@ async fn large_import_succeeds_and_is_idempotent() {
     assert_eq!((dry.exit, first.exit, exit, checked), (0, 0, 0, 0));
     let said = "10000 created, 0 advanced, 0 unchanged\n";
     assert_eq!((dry.out.as_str(), first.out.as_str()), (said, said));
-    assert_eq!(
-        dry.err,
-        "dry run: nothing was changed, this is what would be\n"
-    );
+    let mut preview = "dry run: nothing was changed\n".to_owned();
+    for number in 0..LARGE_IMPORT {
+        writeln!(preview, "would create {}", sequence_name(number)).unwrap();
+    }
+    assert_eq!(dry.err, preview);
     assert_eq!(first.err, "");
     assert_eq!(counts(&again), [0, 0, 10_000, 0]);
     assert_eq!(again["changed"], json!(false));
@@ -132,7 +133,7 @@ async fn large_import_succeeds_and_is_idempotent() {
     assert_ne!(
         wait_for_convergence(&world.url).await,
         before,
-        "time goes on"
+        "the repeated import must change the state hash"
     );
     let granted = client(&world.cluster)
         .lease(&sequence_name(77).parse().unwrap(), RangeCount::ONE)
@@ -163,17 +164,15 @@ async fn marks_only_advance_and_rejections_name_their_line() {
     let at = |line: u8| format!("{}:{line}", second.display());
     let refused = [
         format!(
-            "{}: p: warning: line 2 has the same name; both lines set one sequence, and the higher mark (60) is kept",
+            "{}: warning: p also appears on line 2; both lines set the same sequence, and the \
+             higher mark (60) is kept",
             at(8)
         ),
         format!(
-            "{}: odd: the sequence exists with other settings (sequence_exists)",
+            "{}: odd: the sequence already exists with different settings (sequence_exists)",
             at(3)
         ),
-        format!(
-            "{}: gone: the sequence is retired: create it again, and it continues above its mark (retired)",
-            at(5)
-        ),
+        format!("{}: gone: the sequence is retired (retired)", at(5)),
         format!(
             "{}: small: cannot advance to 11: max_value is 10 (above_max_value)",
             at(6)
@@ -183,7 +182,8 @@ async fn marks_only_advance_and_rejections_name_their_line() {
     assert_eq!(said, refused);
     assert_eq!(
         partly.out,
-        "1 created, 2 advanced, 1 unchanged, 3 refused: the others are imported, so correct these and run it again\n"
+        "1 created, 2 advanced, 1 unchanged, 3 refused: correct the rejected lines and repeat the \
+         import\n"
     );
     // Accepted lines stay imported, and a second run changes nothing.
     assert_eq!((exit, counts(&again)), (4, [0, 0, 4, 3]));
@@ -219,15 +219,14 @@ async fn file_with_invalid_line_imports_nothing() {
     let folder = world.run("check", world.directory.path(), &[]);
 
     let place = format!("{}:3", bad.display());
-    let what = format!("{place} is not understood (and 1 other line)");
-    let why = "at_least: invalid value: string \"x\", expected an integer from 0 to 2^64 - 1, as a number or a string of \
-               digits";
-    let hint = "nothing was sent: correct the list, then repeat this";
+    let what = format!("{place}: invalid list of marks (2 invalid lines)");
+    let why = "at_least of q is \"x\", which is not an integer";
+    let hint = "write an integer from 0 to 18446744073709551615";
     assert_eq!((said.exit, said.out.as_str()), (2, ""));
-    let output = format!("highwater: {what}\n  why: {why}\n  do: {hint}\n");
+    let output = format!("highwater: {what}\n  cause: {why}\n  hint: {hint}\n");
     assert_eq!(said.err, output);
     let error: Value = serde_json::from_str(&json.err).unwrap();
-    let text = format!("{place} (and 1 other line): {why}");
+    let text = format!("{what}: {why}; {hint}");
     assert_eq!(
         error,
         json!({"error": {
@@ -237,16 +236,13 @@ async fn file_with_invalid_line_imports_nothing() {
     assert_eq!(missing.exit, 2);
     assert_eq!(
         missing.err,
-        "highwater: /nonexistent/list cannot be opened\n  why: No such file or directory (os error 2)\n"
+        "highwater: cannot open /nonexistent/list\n  cause: No such file or directory (os error \
+         2)\n"
     );
     assert_eq!(folder.exit, 2);
-    assert!(
-        folder
-            .err
-            .contains(" cannot be read\n  why: Is a directory"),
-        "{}",
-        folder.err
-    );
+    let directory = world.directory.path().display();
+    let unreadable = format!("cannot read {directory}\n  cause: Is a directory");
+    assert!(folder.err.contains(&unreadable), "{}", folder.err);
     assert_eq!(world.high("p").await, Value::Null);
 }
 
@@ -265,8 +261,9 @@ async fn server_side_rejection_names_its_line() {
 
     assert_eq!((said.exit, said.out.as_str()), (2, ""));
     let line = format!(
-        "highwater: {}:302: cached: the cluster refused this, nothing was changed\n  why: at position 44: cache is out of \
-         bounds: 0 to 2^32 - 1\n  do: correct it, and run it again to finish: the 256 lines before are done and stay\n",
+        "highwater: {}:302: cached: the cluster rejected the request\n  cause: at position 44: \
+         cache is out of range: expected 0 to 2^32 - 1\n  hint: run the command with --help for \
+         usage; correct this line and rerun the import (256 already imported)\n",
         list.display()
     );
     assert_eq!(said.err, line);
@@ -401,7 +398,7 @@ async fn import_and_kill(world: &mut Fixture, more: &[String]) -> (PathBuf, Outp
     let words = ["sequence", "import", list.to_str().unwrap(), "--url", &urls];
     let import = highwater_command(words).spawn().unwrap();
     let some = format!("{}/v1/sequences/{}", world.url, sequence_name(300));
-    wait_until("some are imported", async || {
+    wait_until("the import has started", async || {
         send("GET", &some, "", &[]).await.status == 200
     })
     .await;
@@ -430,14 +427,14 @@ async fn interrupted_import_reports_progress_and_completes_on_rerun() {
     assert_eq!(done % IMPORT_PARTS_MAX, 0, "{said}");
     assert!((256..INTERRUPTED_IMPORT).contains(&done), "{said}");
     assert!(rest.contains(": the outcome is unknown"), "{said}");
-    let stays = format!("run it again to finish: the {done} lines before are done and stay");
+    let stays = format!("rerun the import ({done} already imported)");
     assert!(rest.contains(&stays), "{said}");
     let [created, advanced, unchanged, refused] = counts(&again);
     assert_eq!((exit, advanced, refused), (0, 0, 0));
     assert_eq!(created + unchanged, 4_000);
     assert!(
         u64::try_from(done).unwrap() <= unchanged,
-        "what was told as imported is there"
+        "every line reported as imported must be stored"
     );
     assert_eq!(world.run("check", &list, &[]).exit, 0);
 }
@@ -551,7 +548,7 @@ async fn request_size_limits_are_enforced() {
         );
         assert_eq!(
             refused.field("detail"),
-            format!("{found} sequences are not 1 to 128")
+            format!("an import must list 1 to 128 sequences, got {found}")
         );
     }
     let url = &world.url;
@@ -574,37 +571,37 @@ async fn invalid_import_is_rejected_atomically_with_position() {
             json!([{"sequence": "p", "at_least": 1}, {"sequence": "q"}]),
             "invalid_body",
             json!(1),
-            "at position 1: the body is not understood: [1]: missing field `at_least`",
+            "at position 1: invalid request body: missing field `at_least`",
         ),
         (
             json!([{"sequence": "p", "at_least": 1, "cycle": true}]),
             "unknown_field",
             json!(0),
-            "at position 0: the body has an unknown field `cycle`",
+            "at position 0: invalid request body: unknown field `cycle`",
         ),
         (
             json!([{"sequence": "p", "at_least": 1}, {"sequence": "a/b", "at_least": 1}]),
             "invalid_name",
             json!(1),
-            "at position 1: a sequence name has '/' at byte 1",
+            "at position 1: invalid character '/' at byte 1 of the sequence name",
         ),
         (
             json!([{"sequence": "p", "at_least": "18446744073709551616"}]),
             "invalid_body",
             json!(0),
-            "at position 0: at_least is out of bounds: 0 to 2^64 - 1",
+            "at position 0: at_least is out of range: expected 0 to 2^64 - 1",
         ),
         (
             json!([{"sequence": "p", "at_least": 1, "cache": 4294967296_u64}]),
             "invalid_body",
             json!(0),
-            "at position 0: cache is out of bounds: 0 to 2^32 - 1",
+            "at position 0: cache is out of range: expected 0 to 2^32 - 1",
         ),
         (
             json!({"sequence": "p", "at_least": 1}),
             "invalid_body",
             Value::Null,
-            "the body is not understood: invalid type: object, expected a list",
+            "invalid request body: expected a list, got an object",
         ),
     ] {
         let refused = world.import(&body).await;

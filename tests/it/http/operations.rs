@@ -107,48 +107,62 @@ async fn invalid_query_error_names_the_parameter() {
     let url = follower_url(&mut cluster).await;
 
     for (method, query, reason) in [
-        ("GET", "?limit=0", "limit: \"0\" is not 1 to 1000"),
-        ("GET", "?limit=1001", "limit: \"1001\" is not 1 to 1000"),
+        (
+            "GET",
+            "?limit=0",
+            "limit: expected an integer from 1 to 1000, got \"0\"",
+        ),
+        (
+            "GET",
+            "?limit=1001",
+            "limit: expected an integer from 1 to 1000, got \"1001\"",
+        ),
         (
             "GET",
             "?prefix=a%2Fb",
-            "prefix: a sequence name has '/' at byte 1: use letters and digits, and after the first also '.', '_', ':' and '-'",
+            "prefix: invalid character '/' at byte 1 of the sequence name: start with a letter or \
+             digit, then use letters, digits, '.', '_', ':' or '-'",
         ),
         (
             "GET",
             "?after=-",
-            "after: a sequence name has '-' at byte 0: use letters and digits, and after the first also '.', '_', ':' and '-'",
+            "after: invalid character '-' at byte 0 of the sequence name: start with a letter or \
+             digit, then use letters, digits, '.', '_', ':' or '-'",
         ),
         (
             "GET",
             "?consistency=stale",
-            "consistency: \"stale\" is not linearizable or local",
+            "consistency: expected linearizable or local, got \"stale\"",
         ),
         (
             "GET",
             "/p?consistency=",
-            "consistency: \"\" is not linearizable or local",
+            "consistency: expected linearizable or local, got \"\"",
         ),
         (
             "GET",
             "/p?limit=1",
-            "limit: unknown field `limit`, expected `timeout` or `consistency`",
+            "unknown parameter `limit`: expected `timeout` or `consistency`",
         ),
-        ("PUT", "/p?dry_run=1", "dry_run: \"1\" is not true or false"),
+        (
+            "PUT",
+            "/p?dry_run=1",
+            "dry_run: expected true or false, got \"1\"",
+        ),
         (
             "POST",
             "/p/leases?dry_run=true",
-            "dry_run: unknown field `dry_run`, expected `count` or `timeout`",
+            "unknown parameter `dry_run`: expected `count` or `timeout`",
         ),
         (
             "DELETE",
             "/p?dry_run=true&dry_run=false",
-            "duplicate field `dry_run`",
+            "parameter `dry_run` appears more than once",
         ),
     ] {
         let answer = send(method, &format!("{url}/v1/sequences{query}"), "", &[]).await;
 
-        let detail = format!("the query is not understood: {reason}");
+        let detail = format!("invalid query: {reason}");
         assert_rejected(&answer, 400, "invalid_query", &detail);
     }
     let several = send("POST", &format!("{url}/v1/leases?dry_run=true"), "[]", &[]).await;
@@ -156,7 +170,7 @@ async fn invalid_query_error_names_the_parameter() {
         &several,
         400,
         "invalid_query",
-        "the query is not understood: dry_run: unknown field `dry_run`, expected `timeout`",
+        "invalid query: unknown parameter `dry_run`: expected `timeout`",
     );
 }
 
@@ -173,25 +187,26 @@ const INVALID_ALTERATIONS: &[(&str, u16, &str, &str)] = &[
         r#"{"start":11}"#,
         409,
         "immutable_setting",
-        "start is 10 for the sequence's whole life: it cannot become 11",
+        "cannot change start from 10 to 11: it is fixed when the sequence is created",
     ),
     (
         r#"{"increment":"2"}"#,
         409,
         "immutable_setting",
-        "increment is 1 for the sequence's whole life: it cannot become 2",
+        "cannot change increment from 1 to 2: it is fixed when the sequence is created",
     ),
     (
         r#"{"max_value":9007199254740992}"#,
         409,
         "immutable_setting",
-        "max_value cannot become 9007199254740992: the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below",
+        "cannot change max_value to 9007199254740992: the sequence's ids are JSON numbers, so \
+         max_value must stay at or below 2^53 - 1",
     ),
     (
         r#"{"max_lease":5,"cache":4294967296}"#,
         400,
         "invalid_body",
-        "cache is out of bounds: 0 to 2^32 - 1",
+        "cache is out of range: expected 0 to 2^32 - 1",
     ),
     (
         r#"{"column":"int4","max_value":2147483648}"#,
@@ -203,43 +218,45 @@ const INVALID_ALTERATIONS: &[(&str, u16, &str, &str)] = &[
         r#"{"column":"int8"}"#,
         409,
         "immutable_setting",
-        "max_value cannot become 9223372036854775807: the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below",
+        "cannot change max_value to 9223372036854775807: the sequence's ids are JSON numbers, so \
+         max_value must stay at or below 2^53 - 1",
     ),
     (
         r#"{"column":null}"#,
         400,
         "invalid_body",
-        "the body is not understood: column: invalid type: null, expected a string at line 1 column 14",
+        "invalid request body: `column` must be a string, got null",
     ),
     (
         r#"{"max_lease":0}"#,
         400,
         "invalid_body",
-        "max_lease is out of bounds: 1 to 2^32 - 1",
+        "max_lease is out of range: expected 1 to 2^32 - 1",
     ),
     (
         r#"{"colour":"blue"}"#,
         400,
         "unknown_field",
-        "the body has an unknown field `colour`, expected one of `start`, `increment`, `max_value`, `column`, `cache`, `max_lease` at line 1 column 9",
+        "invalid request body: unknown field `colour`: expected one of `start`, `increment`, \
+         `max_value`, `column`, `cache`, `max_lease`",
     ),
     (
         "{}",
         400,
         "invalid_body",
-        "no setting is named: name max_value, column, cache or max_lease",
+        "no setting to change: set max_value, column, cache or max_lease",
     ),
     (
         "",
         400,
         "invalid_body",
-        "no setting is named: name max_value, column, cache or max_lease",
+        "no setting to change: set max_value, column, cache or max_lease",
     ),
     (
         r#"{"max_lease":7,"max_lease":7}"#,
         400,
         "invalid_body",
-        "the body is not understood: duplicate field `max_lease` at line 1 column 26",
+        "invalid request body: duplicate field `max_lease`",
     ),
 ];
 
@@ -280,7 +297,7 @@ async fn alter_changes_settings_but_not_below_mark() {
         &full,
         409,
         "exhausted",
-        "1 values do not fit: 0 are left up to max_value",
+        "the sequence is exhausted: 1 requested, 0 remaining up to max_value",
     );
     assert_eq!(raised.status, 200, "{}", raised.text);
     assert_eq!(next.json()["first"], json!(15));
@@ -303,7 +320,8 @@ async fn alter_changes_settings_but_not_below_mark() {
         &narrow,
         409,
         "immutable_setting",
-        "max_value cannot become 9007199254740991: the sequence's ids are JSON strings, so stay above 2^53 - 1",
+        "cannot change max_value to 9007199254740991: the sequence's ids are JSON strings, so \
+         max_value must stay above 2^53 - 1",
     );
     let unknown = send(
         "PATCH",
@@ -316,7 +334,7 @@ async fn alter_changes_settings_but_not_below_mark() {
         &unknown,
         404,
         "unknown_sequence",
-        "no such sequence: create it first",
+        "the sequence does not exist",
     );
     assert_eq!(read_without_rates(&photos).await, before);
 }
@@ -345,7 +363,7 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
         (&json!(true), &json!(10), &lease.json()["index"])
     );
     assert_eq!((again.json(), shown.json()), (body.clone(), body));
-    let text = "the sequence is retired: create it again, and it continues above its mark";
+    let text = "the sequence is retired";
     for (method, path, body) in [
         ("POST", "/leases", ""),
         ("POST", "/advance", r#"{"to":50}"#),
@@ -366,14 +384,14 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
         &unknown,
         404,
         "unknown_sequence",
-        "no such sequence: create it first",
+        "the sequence does not exist",
     );
     let bodied = send("DELETE", &photos, "{}", &[]).await;
     assert_rejected(
         &bodied,
         400,
         "invalid_body",
-        "the body is not understood: this request has no body",
+        "invalid request body: this endpoint does not accept a body",
     );
 
     // Retirement and the high-water mark survive a crash of all nodes.
@@ -394,7 +412,7 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
         &other,
         409,
         "sequence_exists",
-        "the sequence exists with other settings",
+        "the sequence already exists with different settings",
     );
     assert_eq!(next.json()["first"], json!(11));
 }
@@ -459,7 +477,7 @@ async fn multi_lease_is_granted_in_one_commit() {
         .iter()
         .map(|grant| grant["index"].as_u64().unwrap())
         .collect();
-    assert_eq!(indices.len(), 1, "one commit");
+    assert_eq!(indices.len(), 1, "all grants must share one log index");
     assert_eq!(text.text, "5 6\n7 7\n");
 }
 
@@ -470,65 +488,79 @@ const INVALID_LEASE_LISTS: &[(&str, Option<u32>, u16, &str, &str)] = &[
         Some(1),
         404,
         "unknown_sequence",
-        "at position 1: no such sequence: create it first",
+        "at position 1: the sequence does not exist",
     ),
     (
         r#"[{"sequence":"gone"}]"#,
         Some(0),
         410,
         "retired",
-        "at position 0: the sequence is retired: create it again, and it continues above its mark",
+        "at position 0: the sequence is retired",
     ),
     (
         r#"[{"sequence":"photos","count":2},{"sequence":"photos","count":2}]"#,
         Some(1),
         409,
         "exhausted",
-        "at position 1: 2 values do not fit: 1 are left up to max_value",
+        "at position 1: the sequence is exhausted: 2 requested, 1 remaining up to max_value",
     ),
     (
         r#"[{"sequence":"photos"},{"sequence":"photos","count":0}]"#,
         Some(1),
         400,
         "invalid_count",
-        "at position 1: count 0 is not 1 to 4294967295",
+        "at position 1: invalid count 0: expected an integer from 1 to 4294967295",
     ),
     (
         r#"[{"sequence":"photos"},{"sequence":"photos","count":1000001}]"#,
         Some(1),
         400,
         "invalid_count",
-        "at position 1: a lease of 1000001 values is too large: lease at most 1000000 at once",
+        "at position 1: a lease of 1000001 ids exceeds the sequence's max_lease: lease at most \
+         1000000 per request",
     ),
     (
         r#"[{"sequence":"photos"},{"sequence":"../photos"}]"#,
         Some(1),
         400,
         "invalid_name",
-        "at position 1: a sequence name has '.' at byte 0: use letters and digits, and after the first also '.', '_', ':' and '-'",
+        "at position 1: invalid character '.' at byte 0 of the sequence name: start with a letter \
+         or digit, then use letters, digits, '.', '_', ':' or '-'",
     ),
     (
         r#"[{"sequence":"photos"},{"sequence":"photos","cuont":1}]"#,
         Some(1),
         400,
         "unknown_field",
-        "at position 1: the body has an unknown field `cuont`, expected `sequence` or `count` at line 1 column 51",
+        "at position 1: invalid request body: unknown field `cuont`: did you mean `count`?",
     ),
     (
         r#"[{"count":1}]"#,
         Some(0),
         400,
         "invalid_body",
-        "at position 0: the body is not understood: [0]: missing field `sequence` at line 1 column 12",
+        "at position 0: invalid request body: missing field `sequence`",
     ),
-    ("[]", None, 400, "invalid_body", "0 leases are not 1 to 256"),
-    ("", None, 400, "invalid_body", "0 leases are not 1 to 256"),
+    (
+        "[]",
+        None,
+        400,
+        "invalid_body",
+        "a request must list 1 to 256 leases, got 0",
+    ),
+    (
+        "",
+        None,
+        400,
+        "invalid_body",
+        "a request must list 1 to 256 leases, got 0",
+    ),
     (
         r#"{"sequence":"photos"}"#,
         None,
         400,
         "invalid_body",
-        "the body is not understood: invalid type: object, expected a list at line 1 column 0",
+        "invalid request body: expected a list, got an object",
     ),
 ];
 
@@ -558,7 +590,12 @@ async fn rejected_multi_lease_names_position_and_grants_nothing() {
     }
     let many = format!("[{}]", vec![r#"{"sequence":"photos"}"#; 257].join(","));
     let many = send("POST", &leases, &many, &[]).await;
-    assert_rejected(&many, 400, "invalid_body", "257 leases are not 1 to 256");
+    assert_rejected(
+        &many,
+        400,
+        "invalid_body",
+        "a request must list 1 to 256 leases, got 257",
+    );
     assert_eq!(read_without_rates(&list).await, before);
 }
 
@@ -632,7 +669,12 @@ async fn node_without_quorum_serves_only_local_reads() {
         assert_eq!(local.status, 200, "{}", local.text);
         for query in ["?timeout=200ms", "?timeout=200ms&consistency=linearizable"] {
             let proved = send("GET", &format!("{read}{query}"), "", &[]).await;
-            assert_rejected(&proved, 503, "no_leader", "no leader proved itself in time");
+            assert_rejected(
+                &proved,
+                503,
+                "no_leader",
+                "timed out waiting for a leader to confirm the read",
+            );
         }
     }
     let local = send("GET", &format!("{photos}?consistency=local"), "", &[]).await;
@@ -644,13 +686,18 @@ async fn node_without_quorum_serves_only_local_reads() {
         &[],
     )
     .await;
-    assert_rejected(&dry, 503, "no_leader", "no leader proved itself in time");
+    assert_rejected(
+        &dry,
+        503,
+        "no_leader",
+        "timed out waiting for a leader to confirm the read",
+    );
 
     // After restarting alone, the node cannot know what the others have committed since.
     cluster.kill(&[own]).await.unwrap();
     cluster.start(&[own]).unwrap();
     wait_until_up(&url).await;
-    let text = "this node is starting: it has not caught up with the cluster yet";
+    let text = "this node is starting and has not caught up with the cluster yet";
     for read in [&photos, &list] {
         let local = send("GET", &format!("{read}?consistency=local"), "", &[]).await;
         assert_rejected(&local, 503, "starting", text);
@@ -664,7 +711,7 @@ async fn node_without_quorum_serves_only_local_reads() {
 async fn wait_until_up(url: &str) {
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let cluster = format!("{url}/v1/cluster");
-    wait_until("the node runs", async || {
+    wait_until("the node has opened its store", async || {
         let answer = http.get(&cluster).send().await;
         answer.is_ok_and(|answer| answer.status().is_success())
     })
@@ -698,9 +745,13 @@ async fn auto_create_creates_sequence_on_first_granted_lease() {
         &large,
         400,
         "invalid_count",
-        "a lease of 1000001 values is too large: lease at most 1000000 at once",
+        "a lease of 1000001 ids exceeds the sequence's max_lease: lease at most 1000000 per \
+         request",
     );
-    assert_eq!(still.status, 404, "I5: what was refused created nothing");
+    assert_eq!(
+        still.status, 404,
+        "I5: a rejected lease must not create the sequence"
+    );
     assert_eq!(
         (first.status, first.json()["last"].clone()),
         (201, json!(3))
@@ -726,14 +777,17 @@ async fn auto_create_creates_sequence_on_first_granted_lease() {
     }
 
     send("DELETE", &photos, "", &[]).await;
-    let text = "the sequence is retired: create it again, and it continues above its mark";
+    let text = "the sequence is retired";
     let retired = send("POST", &format!("{photos}/leases"), "", &[]).await;
     assert_rejected(&retired, 410, "retired", text);
     let several = r#"[{"sequence":"fresh"},{"sequence":"photos"}]"#;
     let several = send("POST", &format!("{url}/v1/leases"), several, &[]).await;
     assert_rejected(&several, 410, "retired", &format!("at position 1: {text}"));
     let fresh = send("GET", &format!("{url}/v1/sequences/fresh"), "", &[]).await;
-    assert_eq!(fresh.status, 404, "I5: what was refused created nothing");
+    assert_eq!(
+        fresh.status, 404,
+        "I5: a rejected lease must not create the sequence"
+    );
 
     let list = format!("{url}/v1/sequences?limit=1000");
     let before = read_without_rates(&list).await;
@@ -744,7 +798,7 @@ async fn auto_create_creates_sequence_on_first_granted_lease() {
     assert_eq!(
         read_without_rates(&list).await,
         before,
-        "I3, I8: the log makes the same sequences again"
+        "I3, I8: replaying the log must recreate the same sequences"
     );
 }
 

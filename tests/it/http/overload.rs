@@ -112,7 +112,7 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
     let during = ProcessUse::of(pid).unwrap();
     assert!(
         1_000 <= refused,
-        "only {refused} of {BURST_SIZE} were refused"
+        "only {refused} of {BURST_SIZE} were rejected"
     );
     assert!(
         during.memory < before.memory + BURST_MEMORY_MAX,
@@ -132,14 +132,14 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
         }
     }
 
-    assert!(!granted.is_empty(), "those who waited are served");
+    assert!(!granted.is_empty(), "queued requests must be granted");
     granted.sort_unstable();
     assert!(granted.windows(2).all(|pair| pair[0] < pair[1]), "I1");
     let all = u64::try_from(granted.len()).unwrap();
     let high = high(&cluster, "p").await;
     assert!(
         (all..=all + unknown).contains(&high),
-        "I5: {high} with {all} grants and {unknown} unknown: something refused was applied"
+        "I5: {high} with {all} grants and {unknown} unknown: a rejected request was applied"
     );
     let after = send("POST", &format!("{url}/v1/sequences/p/leases"), "", &[]).await;
     assert_eq!(
@@ -181,7 +181,7 @@ async fn idle_connections_do_not_block_workers_or_peers() {
                 let whole = b"GET /livez HTTP/1.1\r\nhost: n\r\n\r\n";
                 stream.write_all(whole).await.ok();
                 let answered = timeout(WAIT_TIMEOUT, stream.read(&mut [0; 512])).await;
-                answered.expect("idle ones make room").ok();
+                answered.expect("the node must evict idle connections").ok();
             }
             strangers.push(stream);
             strangers.push(TcpStream::connect(peer).await.unwrap());
@@ -200,7 +200,7 @@ async fn idle_connections_do_not_block_workers_or_peers() {
     let oldest = &mut strangers[0];
     let end = timeout(WAIT_TIMEOUT, oldest.read_to_end(&mut Vec::new())).await;
     // The read fails if the node closed the connection with unread data.
-    drop(end.expect("the oldest is closed"));
+    drop(end.expect("the oldest connection must be closed"));
     // A restarted node and its peers can still connect to each other.
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     cluster.kill(&[leader]).await.unwrap();
@@ -245,7 +245,9 @@ async fn bodies_over_budget_are_rejected_while_leases_continue() {
     let refused = first.unwrap().unwrap();
     assert!(refused.starts_with("HTTP/1.1 503 "), "{refused}");
     assert!(
-        refused.contains("large bodies of 16777216 bytes are on their way to this node already"),
+        refused.contains(
+            "this node has reached its limit of 16777216 bytes of large request bodies in flight"
+        ),
         "{refused}"
     );
     assert_eq!(lease.unwrap().first(), 1);
@@ -267,8 +269,8 @@ async fn low_open_file_limit_fails_startup() {
 
     assert_eq!(ended.status.code(), Some(1));
     let said = String::from_utf8(ended.stderr).unwrap();
-    let expected = "this process may open 500 files at once, and a node needs 576: \
-        raise the limit, with ulimit -n or LimitNOFILE";
+    let expected = "the open file limit is 500, but a node needs at least 576; raise it with \
+                    ulimit -n or LimitNOFILE";
     assert!(said.contains(expected), "{said}");
     assert!(!data.exists());
 }

@@ -85,7 +85,7 @@ async fn large_values_are_returned_as_strings_and_accepted_in_both_forms() {
     );
     assert_eq!(
         none.field("detail"),
-        "1 values do not fit: 0 are left up to max_value"
+        "the sequence is exhausted: 1 requested, 0 remaining up to max_value"
     );
 }
 

@@ -31,7 +31,7 @@ async fn shown(url: &str) -> String {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a gauge is written with its point"
+    reason = "gauges are exported as decimals"
 )]
 async fn metric_value(url: &str, metric: &str) -> u64 {
     let text = shown(url).await;
@@ -148,7 +148,7 @@ async fn documented_metrics_are_exported_in_every_node_state() {
     let mut waiting = LocalCluster::create(directory.path(), ClusterSize::Three, program).unwrap();
     waiting.start(&[1]).unwrap();
     let url = waiting.url(1).unwrap();
-    wait_until("it serves", async || {
+    wait_until("the node is listening", async || {
         reqwest::get(format!("{url}/livez")).await.is_ok()
     })
     .await;
@@ -193,7 +193,10 @@ async fn requests_are_counted_on_receiving_node() {
     // The node caches its scan of the sequences, so this gauge can lag.
     wait_for_line(&url, "highwater_sequence_remaining{sequence=\"p\"} 15").await;
     let forwarded = metric_value(&url, "highwater_batches_forwarded_total").await - before;
-    assert!(5 <= forwarded, "one for each request: {forwarded}");
+    assert!(
+        5 <= forwarded,
+        "expected one batch per request: {forwarded}"
+    );
     let near = send("GET", &format!("{url}/v1/sequences?near_end=true"), "", &[]).await;
     assert_eq!(near.json()["sequences"][0]["sequence"], "p");
     send("PUT", &format!("{url}/v1/sequences/new"), "", &[]).await;
@@ -315,7 +318,11 @@ async fn reserved_values_equal_granted_plus_lost() {
         granted + total_lost(&leader).await
     );
     let shown = send("GET", &format!("{url}/v1/sequences/p"), "", &[]).await;
-    assert_eq!(shown.json()["high"], 3_000, "all that was reserved");
+    assert_eq!(
+        shown.json()["high"],
+        3_000,
+        "the mark must cover all reserved ids"
+    );
 }
 
 #[tokio::test]

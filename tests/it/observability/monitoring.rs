@@ -27,6 +27,8 @@ const LOWERED_THRESHOLDS: [(&str, &str); 3] = [
     ),
 ];
 
+/// The title of the panel that shows how many more voters may fail.
+const TOLERANCE_PANEL: &str = "Failure tolerance";
 /// Avoids elections on a busy machine.
 const SLOW_HEARTBEAT: &str = "--heartbeat-ms=200";
 
@@ -89,6 +91,7 @@ fn dashboard_queries(job: &str) -> Vec<(String, String)> {
         }
     }
     assert_eq!(queries.len(), DASHBOARD.matches("\"expr\"").count());
+    assert!(queries.iter().any(|(title, _)| title == TOLERANCE_PANEL));
     queries
 }
 
@@ -116,7 +119,7 @@ async fn every_dashboard_query_returns_a_number() {
         }
 
         for (title, query) in dashboard_queries(job) {
-            if title == "Voters that may still be lost" {
+            if title == TOLERANCE_PANEL {
                 let query = format!("({query}) == {spare_voters}");
                 prometheus.wait_for(&query).await;
             } else if job == "three" || !query.contains("peer_lag") {

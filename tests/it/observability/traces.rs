@@ -31,7 +31,7 @@ async fn sampled_request_is_logged_by_receiving_node_and_leader() {
     let [at_asked] = &trace_lines(directory.path(), asked)[..] else {
         panic!("{:?}", trace_lines(directory.path(), asked));
     };
-    assert!(at_asked.contains("request answered"), "{at_asked}");
+    assert!(at_asked.contains("request completed"), "{at_asked}");
     let request = "request=\"POST /v1/sequences/p/leases\" status=201 ";
     assert!(at_asked.contains(request), "{at_asked}");
     let [at_leader] = &trace_lines(directory.path(), leader)[..] else {
@@ -57,8 +57,7 @@ async fn sampled_request_is_logged_by_receiving_node_and_leader() {
 #[tokio::test]
 async fn failed_request_is_logged_with_client_request_id() {
     let directory = tempfile::tempdir().unwrap();
-    let program = program_with_debug_log("highwater::server::api");
-    let mut cluster = three_nodes_with(directory.path(), program).await;
+    let mut cluster = cluster::three_nodes(directory.path()).await;
     let url = format!("{}/v1/sequences/p?timeout=50ms", cluster.urls()[0]);
     cluster.kill(&[2, 3]).await.unwrap();
 
@@ -66,7 +65,7 @@ async fn failed_request_is_logged_with_client_request_id() {
 
     assert_eq!(answer.status, 503, "{}", answer.text);
     let trace_lines = trace_lines(directory.path(), 1).concat();
-    assert!(trace_lines.contains("request not served"), "{trace_lines}");
+    assert!(trace_lines.contains("request failed"), "{trace_lines}");
 }
 
 /// Returns the binary with debug logging enabled for `target`.

@@ -122,7 +122,7 @@ pub(crate) async fn wait_for_readyz(url: &str, status: u16, text: &str) {
         }
         assert!(
             std::time::Instant::now() < deadline,
-            "{url} says {}",
+            "{url} returned {}",
             said.text
         );
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -148,7 +148,10 @@ pub(crate) async fn wait_until_replicated(url: &str) {
 pub(crate) async fn wait_for_leader_change(cluster: &mut LocalCluster, node: u64) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     while cluster.leader(WAIT_TIMEOUT).await.unwrap() == node {
-        assert!(std::time::Instant::now() < deadline, "node {node} leads on");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "node {node} is still the leader"
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -181,10 +184,7 @@ pub(crate) async fn wait_for_node_exit(cluster: &mut LocalCluster) -> NodeExit {
             }
             Err(error) => panic!("{error}"),
         }
-        assert!(
-            std::time::Instant::now() < deadline,
-            "no node has ended by itself"
-        );
+        assert!(std::time::Instant::now() < deadline, "no node has exited");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -60,7 +60,7 @@ pub(crate) fn usage_failure(code: &'static str, line: &str) -> ExpectedFailure {
 
 pub(crate) async fn run_to_exit(mut command: Command) -> Output {
     let output = timeout(WAIT_TIMEOUT, command.output()).await;
-    output.expect("it ends by itself").unwrap()
+    output.expect("the process must exit").unwrap()
 }
 
 /// Runs a command with and without `--json`. Asserts that both runs report `expected` on standard
@@ -141,9 +141,9 @@ impl Node {
     /// Waits until the node has this file or directory open.
     pub(crate) async fn wait_until_opened(&mut self, path: &Path) {
         let files = format!("/proc/{}/fd", self.child.id().unwrap());
-        wait_until("it is opened", async || {
+        wait_until("the node has opened the path", async || {
             if let Some(status) = self.child.try_wait().unwrap() {
-                panic!("the node ended by itself, {status}: {}", self.log());
+                panic!("the node exited unexpectedly with {status}: {}", self.log());
             }
             let mut files = fs::read_dir(&files).into_iter().flatten().flatten();
             files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == path))

@@ -71,7 +71,7 @@ impl FaultInjector {
         while !self.is_hit() {
             assert!(
                 std::time::Instant::now() < deadline,
-                "no call met the fault"
+                "no call triggered the fault"
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -70,7 +70,7 @@ fn parse_responses(mut received: &[u8], sent: impl Fn(usize) -> usize) -> Vec<Ht
 
 fn split_at_blank_line(bytes: &[u8]) -> (&str, &[u8]) {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n");
-    let (head, rest) = bytes.split_at(end.expect("an answer has a whole head") + 4);
+    let (head, rest) = bytes.split_at(end.expect("the response head must be complete") + 4);
     (str::from_utf8(head).unwrap().trim_end(), rest)
 }
 

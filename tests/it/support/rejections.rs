@@ -106,7 +106,7 @@ impl RejectionCase {
         let shown = String::from_utf8_lossy(&self.request.body);
         let row = format!("{}{shown:.80}", self.request.head);
         let [answer] = &answers[..] else {
-            panic!("{row}: {} answers", answers.len());
+            panic!("{row}: expected one response, got {}", answers.len());
         };
         assert_eq!(answer.status, self.status, "{row}: {}", answer.text);
         let mut asked = self.request.head.split(' ');
@@ -179,7 +179,11 @@ impl RejectionFixture {
             row.check(&self.url).await;
         }
 
-        assert_eq!(self.state_hash().await, before, "I5: the state hash");
+        assert_eq!(
+            self.state_hash().await,
+            before,
+            "I5: the state hash must not change"
+        );
         assert_eq!(self.files(), files);
     }
 
@@ -192,7 +196,11 @@ impl RejectionFixture {
             row.check(&self.url).await;
         }
 
-        assert_eq!(self.sequences().await, before, "I5: the sequences");
+        assert_eq!(
+            self.sequences().await,
+            before,
+            "I5: the sequences must not change"
+        );
         self.state_hash().await;
     }
 

@@ -38,5 +38,5 @@ pub(crate) async fn capture_terminal_output(mut command: Command) -> (String, Ex
         (String::from_utf8(bytes).unwrap(), child.wait().unwrap())
     });
     let read = timeout(WAIT_TIMEOUT, read).await;
-    read.expect("it ends by itself").unwrap()
+    read.expect("the process must exit").unwrap()
 }
