@@ -94,11 +94,11 @@ impl Advice {
         let index = or_dash(*index);
         let taken = match age_seconds {
             Some(age) => format!("taken {} ago", format_age(*age)),
-            None => "taken at a time that the clock here has not reached".to_owned(),
+            None => "with a timestamp ahead of this machine's clock".to_owned(),
         };
         let rates = match self.window_seconds {
             Some(window) => format!(
-                "or, if that is more,\n{SAFETY_FACTOR} times the backup's age at the rate of the {} before it",
+                "or, if larger,\n{SAFETY_FACTOR} times the backup's age multiplied by the grant rate in the {} before it",
                 format_age(window)
             ),
             None => "because the backup has no rates".to_owned(),
@@ -238,12 +238,12 @@ mod tests {
              busy      1000            1001  no       195000\n\
              idle      1000            1001  no       99900\n\n\
              Ids granted since then are not in the backup. --advance-suggested applies the last column.\n\
-             It is an estimate: 10% of each sequence's remaining ids, or, if that is more,\n\
-             10 times the backup's age at the rate of the 1 min 40 s before it."
+             It is an estimate: 10% of each sequence's remaining ids, or, if larger,\n\
+             10 times the backup's age multiplied by the grant rate in the 1 min 40 s before it."
         );
         let text = Advice::at(&unknown, None).text();
         assert!(
-            text.contains(", taken at a time that the clock here has not reached\n"),
+            text.contains(", with a timestamp ahead of this machine's clock\n"),
             "{text}"
         );
         assert!(

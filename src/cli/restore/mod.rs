@@ -28,12 +28,13 @@ use self::floors::Floor;
 use self::warnings::Warnings;
 use super::error::{CliError, Exit};
 use super::output::{Output, Table, or_dash};
+use super::sequence::marks::read_floors;
 use super::serve::address;
 
 const EXAMPLES: &str = "\
 Examples:
   highwater restore photos.backup --data-dir ./restored
-                                     shows what it holds, and refuses
+                                     # preview only; restores nothing
   highwater restore photos.backup --data-dir ./restored \\
       --advance-suggested --old-cluster-is-stopped
   highwater restore photos.backup --data-dir ./restored \\
@@ -48,8 +49,15 @@ result applies. Use --no-advance only if nothing was granted after the backup.
 The backup also lacks the sequences created after it. The restored cluster
 advances every new sequence until you run highwater cluster finish-restore.
 
-Exit codes: 0 restored, 1 the backup is damaged, cut off or of a later version,
-2 what has to be decided was not, or cannot be, 4 DIR is not empty";
+A floors file has lines such as photos,5120000, or any format that `sequence
+import` reads. Its limits are 256 MiB, 1,000,000 entries, 4,000,000 lines and
+64 KiB per line. See docs/list-format.md.
+
+Exit codes:
+  0  The backup was restored
+  1  The backup is corrupt, truncated or from a later version
+  2  A required option is missing, or an advance or floor is invalid
+  4  DIR is not empty";
 
 /// Maximum number of sequences in text output.
 const SHOWN_MAX: usize = 50;
@@ -59,16 +67,16 @@ const FLOORS_LOGGED_MAX: usize = 1_000;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// The backup
+    /// Backup file to restore
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The data directory to make: empty, or not there
+    /// Data directory to create; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Where workers are to reach the node; 127.0.0.1:7101 by default
+    /// API address of the restored node [default: 127.0.0.1:7101]
     #[arg(long, value_name = "ADDR")]
     listen: Option<Address>,
-    /// Where its peers are to reach it; 127.0.0.1:7201 by default
+    /// Peer address of the restored node [default: 127.0.0.1:7201]
     #[arg(long, value_name = "ADDR")]
     peer_listen: Option<Address>,
     /// Raise every sequence by this distance, even beyond its max_value
@@ -80,19 +88,20 @@ pub(super) struct Args {
     /// Raise a sequence at least to this value, even if it is not in the backup; may be repeated
     #[arg(long = "floor", value_name = "NAME=VALUE")]
     floors: Vec<Floor>,
-    /// The same from a file, a line NAME,VALUE for each sequence
+    /// Read floors from a file with one NAME,VALUE line per sequence; - reads standard input
     #[arg(long = "floors", value_name = "FILE")]
     floors_file: Option<PathBuf>,
-    /// Raise nothing: the old cluster granted nothing after the backup
+    /// Keep the marks of the backup; safe only if the old cluster granted no ids after it
     #[arg(long, conflicts_with_all = ["advance_by", "advance_suggested", "floors", "floors_file"])]
     no_advance: bool,
-    /// Do not advance new sequences: every sequence of the old cluster is in the backup or has a floor
+    /// Do not advance new sequences; safe only if every sequence of the old cluster is in the
+    /// backup or has a floor
     #[arg(long)]
     all_sequences_known: bool,
-    /// No node of the old cluster runs, nor will again
+    /// Confirm that every node of the old cluster is stopped and will never start again
     #[arg(long)]
     old_cluster_is_stopped: bool,
-    /// Tell in this file what was restored, by whom and how far it was raised: a node's audit log
+    /// Record the backup, the user and the advance in this audit log
     #[arg(long, value_name = "FILE", env = "HIGHWATER_AUDIT_LOG")]
     audit_log: Option<PathBuf>,
 }
@@ -101,7 +110,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     let name = args.file.display().to_string();
     let file = File::open(&args.file).map_err(|source| CliError::Open { name, source })?;
     let backup = Backup::read(file, &args.file)?;
-    let raise = args.raise(&backup)?;
+    let raise = args.raise(&backup, output)?;
     let (Some(raise), true) = (&raise, args.old_cluster_is_stopped) else {
         let advice = Advice::of(&backup);
         output.data(advice.text(), &advice)?;
@@ -134,7 +143,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
 
 impl Args {
     /// Returns how to raise the high-water marks, or `None` if no option specifies it.
-    fn raise(&self, backup: &Backup) -> Result<Option<RaisePolicy>, CliError> {
+    fn raise(&self, backup: &Backup, output: &Output) -> Result<Option<RaisePolicy>, CliError> {
         if self.no_advance {
             let by = Some(0);
             return Ok(Some(RaisePolicy {
@@ -144,10 +153,11 @@ impl Args {
         }
         let mut floors = BTreeMap::new();
         let from_file = match &self.floors_file {
-            Some(path) => floors::read(path)?,
+            Some(path) => read_floors(path, output)?,
             None => Vec::new(),
         };
-        for Floor { name, value } in self.floors.iter().cloned().chain(from_file) {
+        let from_options = (self.floors.iter()).map(|floor| (floor.name.clone(), floor.value));
+        for (name, value) in from_options.chain(from_file) {
             let floor: &mut u64 = floors.entry(name).or_default();
             *floor = value.max(*floor);
         }
@@ -180,9 +190,10 @@ impl Args {
     }
 
     fn undecided(&self, raise: Option<&RaisePolicy>) -> CliError {
-        let how_far = "how far the sequences are to be raised above the backup (--advance-suggested, --advance-by N, --floor NAME=VALUE or \
-            --floors FILE; --no-advance only where nothing was granted after it)";
-        let stopped = "that no node of the old cluster runs any more (--old-cluster-is-stopped)";
+        let how_far = "how far to raise the marks (--advance-suggested, --advance-by N, \
+            --floor NAME=VALUE or --floors FILE; --no-advance only if no ids were granted after \
+            the backup)";
+        let stopped = "that the old cluster is stopped (--old-cluster-is-stopped)";
         let missing = match (raise, self.old_cluster_is_stopped) {
             (None, false) => format!("{how_far}, and {stopped}"),
             (None, true) => how_far.to_owned(),
@@ -304,6 +315,6 @@ impl Report {
 fn more(sequences: usize) -> String {
     match sequences.saturating_sub(SHOWN_MAX) {
         0 => String::new(),
-        more => format!("and {more} more: --json shows all\n"),
+        more => format!("and {more} more; use --json to list all\n"),
     }
 }

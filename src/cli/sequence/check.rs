@@ -20,14 +20,14 @@ Examples:
   psql --csv -c \"SELECT 'photos' AS sequence, max(id) AS at_least FROM photos\" |
     highwater sequence check -
 
-A value above its sequence's high-water mark could be granted a second time.
-Those that are, and sequences that are not there, are listed (exit code 10).
-Settings in the list are not compared, and nothing is changed.";
+An id above its sequence's high-water mark could be granted again. The command
+lists such ids and any sequences that do not exist, then exits with code 10. It
+changes nothing and does not compare the settings in the list.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{EXAMPLES}\n\n{FORMATS}"))]
 pub(super) struct Args {
-    /// Lists of sequences and the highest values that exist of them; - is standard input
+    /// Lists of sequences and their highest stored ids; - reads standard input
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let marks = read(&args.files)?;
+    let marks = read(&args.files, output)?;
     let client = args.connect.client()?;
     let found = block_on(possibly_uncovered(&client, &marks))??;
     let report = Report {

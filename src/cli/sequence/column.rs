@@ -15,7 +15,7 @@ pub(super) fn limit(
         Some(column) if column.as_column().is_none() => {
             let max_value = column.limit(max_value).map_err(|error| CliError::Usage {
                 text: error.to_string(),
-                diagnostic: Diagnostic::new(error).hint("lower --max-value, or leave it out"),
+                diagnostic: Diagnostic::new(error).hint("lower --max-value, or omit it"),
             })?;
             Ok((Some(max_value.into()), None))
         }

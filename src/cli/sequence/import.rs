@@ -1,7 +1,7 @@
 //! `highwater sequence import`: creates or advances sequences to the values that other counters
 //! have reached.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,8 @@ use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
 use super::super::error::{CliError, Exit, problem_exit};
-use super::super::output::Output;
+use super::super::output::{Format, Output};
+use super::DRY_RUN_NOTE;
 use super::marks::{FORMATS, Mark, read};
 
 const EXAMPLES: &str = "\
@@ -25,11 +26,12 @@ Stop the old counter before you export its marks. MAX(id) can be below an id
 that was already handed out; docs/migrating.md has a safe export for each kind
 of counter.
 
-What is not there is created. A mark is raised to at least what the list says
-and never falls, so an import can be repeated, and one that was cut off is
-finished by running it again. A line whose sequence is there with other
-settings, or retired, is refused (exit code 4), and the others are imported
-nevertheless.";
+The import creates missing sequences and raises each mark to at least the listed
+value. Marks never decrease, so you can safely repeat an interrupted import.
+
+If a file has an invalid line, nothing is imported (exit code 2). If a sequence
+is retired or exists with other settings, its line is rejected and the other
+lines are still imported (exit code 4).";
 
 /// Interval between progress lines on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,10 +39,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{EXAMPLES}\n\n{FORMATS}"))]
 pub(super) struct Args {
-    /// Lists of sequences and their marks; - is standard input
+    /// Lists of sequences and their marks; - reads standard input
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Show what it would be, and change nothing
+    /// Show the result and the names that would be created, without changing anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -48,17 +50,32 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let marks = read(&args.files)?;
+    let marks = read(&args.files, output)?;
     warn_of_repeated_names(&marks, output);
     let client = args.connect.client()?;
     let run = if args.dry_run { Run::Dry } else { Run::Real };
     let results = block_on(import(client.changes(run), run, &marks, output))??;
     if run == Run::Dry {
-        output.note("dry run: nothing was changed, this is what would be");
+        output.note(DRY_RUN_NOTE);
+        list_new_names(&results, output);
     }
     let report = Report::of(&marks, results);
     output.data(report.text(), &report)?;
     Ok(report.exit())
+}
+
+/// Lists the names that a dry run would create, so that a row such as `Total` stands out. They go
+/// to standard error, because scripts parse the summary. JSON output already has them.
+fn list_new_names(results: &[ImportedBody], output: &Output) {
+    if output.format() == Format::Json {
+        return;
+    }
+    let mut listed = BTreeSet::new();
+    for imported in results {
+        if imported.result == ImportResult::Created && listed.insert(&imported.sequence) {
+            output.note(format_args!("would create {}", imported.sequence));
+        }
+    }
 }
 
 /// Warns if one file lists a name twice, which may merge two unrelated counters. The same name in
@@ -81,8 +98,8 @@ fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
         };
         highest.insert((&location.file, sequence), kept);
         output.note(format_args!(
-            "{location}: {sequence}: warning: line {} has the same name; both lines set one sequence, and the higher mark \
-             ({}) is kept",
+            "{location}: warning: {sequence} also appears on line {}; both lines set the same \
+             sequence, and the higher mark ({}) is kept",
             other.location.line, kept.body.at_least
         ));
     }
@@ -192,9 +209,7 @@ impl<'a> Report<'a> {
         } = self;
         let refused = match refused {
             0 => String::new(),
-            some => format!(
-                ", {some} refused: the others are imported, so correct these and run it again"
-            ),
+            some => format!(", {some} refused: correct the rejected lines and repeat the import"),
         };
         format!("{created} created, {advanced} advanced, {unchanged} unchanged{refused}")
     }

@@ -33,40 +33,46 @@ Examples:
   highwater sequence create wide --max-value 18446744073709551615
   highwater sequence create photos --dry-run
 
-To create it again with the same settings is no error; with other settings it is
-a conflict (exit code 4).";
+If the sequence already exists with the same settings, the command succeeds. If
+its settings differ, the command fails with exit code 4.";
 const SHOW_EXAMPLES: &str = "\
 Examples:
   highwater sequence show photos
   highwater sequence show photos --json
-  highwater sequence show photos --local     as the asked node has it";
+  highwater sequence show photos --local     # read one node's copy";
 const LIST_EXAMPLES: &str = "\
 Examples:
   highwater sequence list
   highwater sequence list --prefix eu.
   highwater sequence list --limit 50 --after photos
-  highwater sequence list --near-end         what ends first, and when
+  highwater sequence list --near-end         # sequences close to exhaustion
   highwater sequence list --json";
 const ALTER_EXAMPLES: &str = "\
 Examples:
   highwater sequence alter photos --max-lease 100000
   highwater sequence alter photos --max-value 1000000 --dry-run
 
-What is not named stays, and so does the next value. A bound below what is
-granted, or on the other side of 2^53 - 1, is a conflict (exit code 4).";
+The other settings and the next id do not change. The command fails with exit
+code 4 if the new maximum is below an id that was already granted, or if it
+moves the maximum across 2^53 - 1.";
 const ADVANCE_EXAMPLES: &str = "\
 Examples:
-  highwater sequence advance photos 5000     the next value granted is 5001
+  highwater sequence advance photos 5000     # the next id is 5001
   highwater sequence advance photos 5000 --dry-run
 
-A mark never falls: a value below it changes nothing.";
+The high-water mark never decreases. A value at or below it has no effect.";
 const RETIRE_EXAMPLES: &str = "\
 Examples:
   highwater sequence retire photos
   highwater sequence retire photos --dry-run
 
-A retired sequence gives nothing (exit code 4). Its name keeps its mark for
-ever: created again, it continues above. To retire it twice is no error.";
+Leases from a retired sequence fail with exit code 4. The name keeps its
+high-water mark permanently, also if you use the alias delete or rm. If you
+create the sequence again, it continues above that mark. Retiring a sequence
+twice is not an error.";
+
+/// The note that precedes the result of a dry run.
+const DRY_RUN_NOTE: &str = "dry run: nothing was changed";
 
 /// The largest page size that nodes accept.
 const PAGE_MAX: NonZeroU32 = match NonZeroU32::new(1_000) {
@@ -83,36 +89,36 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum SequenceCommand {
-    /// Make a sequence
+    /// Create a sequence
     #[command(after_help = CREATE_EXAMPLES)]
     Create(Create),
-    /// Show a sequence's settings and how far it has come
-    #[command(after_help = SHOW_EXAMPLES)]
+    /// Show a sequence's settings and high-water mark
+    #[command(visible_alias = "get", after_help = SHOW_EXAMPLES)]
     Show(Show),
-    /// List sequences by name, retired ones too
-    #[command(after_help = LIST_EXAMPLES)]
+    /// List sequences by name, including retired ones
+    #[command(visible_alias = "ls", after_help = LIST_EXAMPLES)]
     List(List),
-    /// Change a sequence's bounds
+    /// Change a sequence's maximum, cache or lease limit
     #[command(
         after_help = ALTER_EXAMPLES,
         override_usage = "highwater sequence alter [OPTIONS] <NAME>"
     )]
     Alter(Alter),
-    /// Raise a sequence's high-water mark, so that no value up to it is granted any more
+    /// Raise a sequence's high-water mark to skip ids
     #[command(after_help = ADVANCE_EXAMPLES)]
     Advance(Advance),
-    /// End a sequence for good: its name keeps its mark
-    #[command(after_help = RETIRE_EXAMPLES)]
+    /// Stop a sequence from granting ids; its name keeps its high-water mark
+    #[command(visible_aliases = ["delete", "rm"], after_help = RETIRE_EXAMPLES)]
     Retire(Change),
-    /// Take over the marks that other counters have reached, many at once
+    /// Create or advance sequences from a list of marks
     Import(import::Args),
-    /// Tell whether sequences cover the values that a database has
+    /// Check that no id in a list is above its sequence's high-water mark
     Check(check::Args),
 }
 
 #[derive(Debug, clap::Args)]
 struct Read {
-    /// Take what the asked node has, though it may be old
+    /// Read the contacted node's own copy, which may be stale
     #[arg(long)]
     local: bool,
     #[command(flatten)]
@@ -121,7 +127,7 @@ struct Read {
 
 #[derive(Debug, clap::Args)]
 struct Show {
-    /// Of which sequence
+    /// Sequence name
     #[arg(value_name = "NAME")]
     sequence: SequenceName,
     #[command(flatten)]
@@ -130,16 +136,16 @@ struct Show {
 
 #[derive(Debug, clap::Args)]
 struct List {
-    /// Only names that begin so
+    /// List only names that start with this prefix
     #[arg(long)]
     prefix: Option<SequenceName>,
-    /// Only names after this one
+    /// List only names that sort after this one
     #[arg(long, value_name = "NAME")]
     after: Option<SequenceName>,
-    /// At most so many; all by default
+    /// Maximum number of sequences to list [default: all]
     #[arg(long, value_name = "N")]
     limit: Option<NonZeroU32>,
-    /// Only those that have used up 80 % of their values, or will have used up all within 30 days
+    /// List only sequences that have used 80% of their ids or will be exhausted within 30 days
     #[arg(long)]
     near_end: bool,
     #[command(flatten)]
@@ -148,10 +154,10 @@ struct List {
 
 #[derive(Debug, clap::Args)]
 struct Change {
-    /// Of which sequence
+    /// Sequence name
     #[arg(value_name = "NAME")]
     sequence: SequenceName,
-    /// Show what it would be, and change nothing
+    /// Show the result without changing anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -162,24 +168,24 @@ struct Change {
 struct Create {
     #[command(flatten)]
     change: Change,
-    /// The first value, 0 or more; 1 by default
+    /// First id, 0 or more [default: 1]
     #[arg(long)]
     start: Option<u64>,
-    /// The distance between neighbours, 1 or more; 1 by default
+    /// Step between consecutive ids, 1 or more [default: 1]
     #[arg(long)]
     increment: Option<u64>,
-    /// No value above it is granted; 2^53 - 1 by default, up to 2^64 - 1
+    /// Highest id that may be granted, up to 2^64 - 1 [default: 2^53 - 1]
     #[arg(long)]
     max_value: Option<u64>,
-    /// Limit the values to the SQL type of the column that stores them, such as smallint, integer, bigint or "int unsigned"; js is
-    /// 2^53 - 1
+    /// Limit the ids to the SQL type of the column that stores them, such as smallint, integer,
+    /// bigint or "int unsigned"; js means 2^53 - 1
     #[arg(long, value_name = "TYPE")]
     column: Option<ColumnType>,
-    /// Values that the leader reserves at once, to grant them from memory: faster, and a change of the leader leaves a gap of what
-    /// is left of them; 0 by default, every grant is committed by itself
+    /// Number of ids that the leader reserves per commit and grants from memory. A cache is faster,
+    /// but a leader change skips its unused ids. With 0, every grant is committed [default: 0]
     #[arg(long)]
     cache: Option<u64>,
-    /// The most values of one lease; 1000000 by default
+    /// Maximum number of ids in one lease [default: 1000000]
     #[arg(long)]
     max_lease: Option<u64>,
 }
@@ -196,17 +202,17 @@ struct Alter {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct Alterations {
-    /// No value above it is granted; at or above the mark
+    /// Highest id that may be granted; must be at or above the high-water mark
     #[arg(long, value_name = "N")]
     max_value: Option<u64>,
-    /// Limit the values to the SQL type of the column that stores them, such as smallint, integer, bigint or "int unsigned"; js is
-    /// 2^53 - 1
+    /// Limit the ids to the SQL type of the column that stores them, such as smallint, integer,
+    /// bigint or "int unsigned"; js means 2^53 - 1
     #[arg(long, value_name = "TYPE")]
     column: Option<ColumnType>,
-    /// Values that the leader reserves at once; 0: every grant is committed by itself
+    /// Number of ids that the leader reserves per commit; with 0, every grant is committed
     #[arg(long, value_name = "N")]
     cache: Option<u64>,
-    /// The most values of one lease
+    /// Maximum number of ids in one lease
     #[arg(long, value_name = "N")]
     max_lease: Option<u64>,
 }
@@ -215,7 +221,7 @@ struct Alterations {
 struct Advance {
     #[command(flatten)]
     change: Change,
-    /// No value up to this one is granted afterwards
+    /// New high-water mark; only higher ids are granted afterward
     to: u64,
 }
 
@@ -252,7 +258,7 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     let text = if created.fresh {
         format!("{sequence} created")
     } else {
-        format!("{sequence} exists with these settings")
+        format!("{sequence} already exists with these settings")
     };
     args.change.print_result(output, text, &created.sequence)
 }
@@ -275,7 +281,9 @@ fn list(args: &List, output: &Output) -> Result<(), CliError> {
     };
     output.data(table, &listed)?;
     if let Some(last) = &listed.next {
-        output.note(format_args!("there are more: --after {last} continues"));
+        output.note(format_args!(
+            "more sequences follow; continue with --after {last}"
+        ));
     }
     Ok(())
 }
@@ -316,8 +324,10 @@ fn retire(args: &Change, output: &Output) -> Result<(), CliError> {
     let retired = args.with_context(block_on(changes.retire_sequence(&args.sequence))?)?;
     let name = &retired.sequence;
     let text = match retired.high {
-        Some(high) => format!("{name} is retired: created again, it continues above {high}"),
-        None => format!("{name} is retired: no value of it was granted"),
+        Some(high) => {
+            format!("{name} is retired; if you create it again, it continues above {high}")
+        }
+        None => format!("{name} is retired; it never granted an id"),
     };
     args.print_result(output, text, &retired)
 }
@@ -350,7 +360,7 @@ impl Change {
 
     fn note_dry_run(&self, output: &Output) {
         if self.run() == Run::Dry {
-            output.note("dry run: nothing was changed, this is what would be");
+            output.note(DRY_RUN_NOTE);
         }
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn list_table(listed: &SequencesBody) -> Table {
 
 /// Formats sequences that are near exhaustion, with their rate and remaining time.
 pub(super) fn exhaustion_table(listed: &SequencesBody) -> Table {
-    let heading = Table::new().row(["NAME", "USED", "REMAINING", "IDS/S", "ENDS IN"]);
+    let heading = Table::new().row(["NAME", "USED", "REMAINING", "IDS/S", "EXHAUSTED IN"]);
     listed.sequences.iter().fold(heading, |table, sequence| {
         let speed = sequence.ids_per_second;
         table.row([

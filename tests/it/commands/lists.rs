@@ -1,1 +1,124 @@
 //! Imports lists of marks as spreadsheets and database clients write them.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::basics::{highwater, highwater_with_stdin};
+use crate::support::node::{Node, populated_data_dir, serve_args, wait_until_ready};
+
+/// Creates a backup that contains the sequence `photos`, and returns its path.
+async fn backup(directory: &Path) -> String {
+    let data_dir = populated_data_dir(directory, "data").await;
+    let file = directory.join("photos.backup").display().to_string();
+    let created = highwater(&["backup", &file, "--from-dir", data_dir.to_str().unwrap()]);
+    assert_eq!(created.exit, 0, "{}", created.err);
+    file
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn spreadsheet_is_imported_and_checked_against_a_psql_table() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    let run = |words: &str, input: &str| {
+        let words: Vec<&str> = words.split(' ').chain(["--url", &url]).collect();
+        highwater_with_stdin(&words, input)
+    };
+    let sheet =
+        "Marks;;\r\nSequence;At least;Owner\r\nusers;7.654.321;Kim\r\ntags;12.500;\r\n;;\r\n";
+    let table = |tags| format!(" sequence | at_least\n---+---\n tags | {tags}\n(1 row)\n");
+
+    let rehearsed = run("sequence import - --dry-run", sheet);
+    let imported = run("sequence import -", sheet);
+
+    let names = "would create users\nwould create tags\n";
+    assert!(rehearsed.err.ends_with(names), "{}", rehearsed.err);
+    assert_eq!(rehearsed.out, "2 created, 0 advanced, 0 unchanged\n");
+    assert_eq!(imported.out, rehearsed.out);
+    let warning = "standard input:4: warning: \"12.500\" could also be a decimal";
+    assert!(imported.err.contains(warning), "{}", imported.err);
+    assert_eq!(run("sequence check -", &table(12_500)).exit, 0);
+    assert_eq!(run("sequence check -", &table(12_501)).exit, 10);
+    assert_eq!(run("lease users", "").out, "7654322 7654322\n");
+
+    for (alias, command) in [
+        ("get tags", "show tags"),
+        ("ls", "list"),
+        ("delete tags", "retire tags"),
+        ("rm tags", "retire tags"),
+    ] {
+        let [alias, command] = [alias, command].map(|words| run(&format!("sequence {words}"), ""));
+        assert_eq!((alias.exit, alias.out), (0, command.out));
+    }
+    assert!(node.terminate().await.success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_reads_floors_from_a_utf16_spreadsheet() {
+    let directory = tempfile::tempdir().unwrap();
+    let backup = backup(directory.path()).await;
+    let floors = directory.path().join("floors.txt");
+    let text = "\u{feff}At least\tSequence\r\n\"7,654,321\"\tphotos\r\n\t\r\n";
+    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&floors, bytes).unwrap();
+
+    let restored = highwater(&[
+        "restore",
+        &backup,
+        "--data-dir",
+        directory.path().join("restored").to_str().unwrap(),
+        "--floors",
+        floors.to_str().unwrap(),
+        "--old-cluster-is-stopped",
+        "--json",
+    ]);
+
+    assert_eq!((restored.exit, restored.err.as_str()), (0, ""));
+    let report: Value = serde_json::from_str(&restored.out).unwrap();
+    assert_eq!(report["sequences"][0]["next"], 7_654_322);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn oversized_lists_are_rejected_under_a_memory_cap() {
+    let directory = tempfile::tempdir().unwrap();
+    let backup = backup(directory.path()).await;
+    let write = |name: &str, start: &str, part: &str, times: usize, end: &str| {
+        let path = directory.path().join(name);
+        fs::write(&path, [start, &part.repeat(times), end].concat()).unwrap();
+        path.display().to_string()
+    };
+    let header = "sequence,at_least\n";
+    let (lines, entries) = ("limit of 4000000 lines", "at most 1000000 entries");
+    let lists = [
+        ("/dev/zero".to_owned(), "limit of 256 MiB"),
+        (write("short", header, "a,1\n", 20_000_000, ""), lines),
+        (write("blank", header, "\r", 20_000_000, ""), lines),
+        (write("bad", header, "x\n", 2_000_000, ""), "at least 100"),
+        (write("wide", header, ",", 1_000_000, ""), "limit of 64 KiB"),
+        (write("array", "[", "{},", 1_000_000, "{}]"), entries),
+    ];
+    let target = directory.path().join("restored");
+    let restore = ["restore", &backup, "--data-dir", target.to_str().unwrap()];
+    let restore = [&restore[..], &["--old-cluster-is-stopped", "--floors"]].concat();
+
+    for (file, cause) in &lists {
+        for arguments in [&["sequence", "import"][..], &restore] {
+            let output = Command::new("sh")
+                .args(["-c", "ulimit -v 2097152 && exec \"$@\"", "sh"])
+                .arg(env!("CARGO_BIN_EXE_highwater"))
+                .args(arguments)
+                .arg(file)
+                .output()
+                .unwrap();
+
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(output.status.code(), Some(2), "{file}: {error}");
+            assert!(error.contains(cause), "{file}: {error}");
+        }
+    }
+    assert!(!target.exists());
+}

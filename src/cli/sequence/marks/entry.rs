@@ -1,0 +1,157 @@
+//! Validates the values of one table row or JSON object.
+
+use highwater_common::sequence::{IdForm, RangeCount, SequenceName, Settings};
+use highwater_common::wire::{ColumnType, ImportBody, Number};
+
+use super::columns::Field;
+use super::number::{self, Reading};
+use super::report::{Excerpt, Problem, Warning};
+
+/// The ways in which databases and data tools write a missing value.
+const NULLS: [&str; 10] = [
+    "", "NULL", "\\N", "(null)", "[NULL]", "NA", "<NA>", "N/A", "NaN", "None",
+];
+
+/// One value of an entry.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Cell<'a> {
+    pub(super) field: Field,
+    pub(super) text: &'a str,
+    /// Whether the value was a JSON number or text. JSON output repeats it in the same form.
+    pub(super) form: IdForm,
+}
+
+/// A valid entry.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) sequence: SequenceName,
+    pub(super) body: ImportBody,
+    pub(super) warnings: Vec<Warning>,
+}
+
+/// Validates an entry and resolves its `column` to a `max_value`.
+pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
+    let cell = |field| cells.iter().find(|cell| cell.field == field);
+    let given = |field| cell(field).filter(|cell| !is_null(cell.text));
+    let sequence = name(cell(Field::Sequence).map_or("", |cell| cell.text))?;
+    let mut warnings = Vec::new();
+    let mut number = |field| {
+        let parsed = given(field).map(|cell| parse_number(cell, &sequence, &mut warnings));
+        parsed.transpose()
+    };
+    let mut body = ImportBody {
+        sequence: sequence.to_string(),
+        at_least: number(Field::AtLeast)?.ok_or_else(|| no_mark(&sequence))?,
+        start: number(Field::Start)?,
+        increment: number(Field::Increment)?,
+        max_value: number(Field::MaxValue)?,
+        cache: number(Field::Cache)?,
+        max_lease: number(Field::MaxLease)?,
+    };
+    if let Some(Cell { text, .. }) = given(Field::ColumnType) {
+        let column: ColumnType = text.parse().map_err(|error| {
+            let why = format!("column of {sequence} is {}: {error}", Excerpt(text));
+            Problem::new(why, "correct the type, or set max_value instead")
+        })?;
+        let limit = column.limit(body.max_value.and_then(Number::get));
+        let limit = limit.map_err(|error| invalid_settings(&sequence, &error))?;
+        body.max_value = Some(limit.into());
+    }
+    let settings = settings(&sequence, &body)?;
+    let mark = body.at_least.get().unwrap_or(u64::MAX);
+    if number::may_be_rounded(mark) {
+        warnings.push(Warning::Rounded(sequence.clone(), mark));
+    }
+    // A counter that was never used is one increment below its start.
+    let start = settings.start();
+    if mark.saturating_add(settings.increment().get()) < start {
+        warnings.push(Warning::BelowStart(sequence.clone(), mark, start));
+    }
+    if ["Total", "TOTAL", "Totals", "Sum", "SUM"].contains(&sequence.as_str()) {
+        warnings.push(Warning::Total(sequence.clone()));
+    }
+    Ok(Entry {
+        sequence,
+        body,
+        warnings,
+    })
+}
+
+/// Parses a name without the quotes of SQL identifiers, as in `public."Users_id_seq"`.
+pub(super) fn name(text: &str) -> Result<SequenceName, Problem> {
+    let is_quoted = text.matches(['"', '`']).count().is_multiple_of(2);
+    let parsed = if is_quoted {
+        text.replace(['"', '`'], "").parse()
+    } else {
+        text.parse()
+    };
+    parsed.map_err(|error| {
+        Problem::new(
+            format!("invalid name {}: {error}", Excerpt(text)),
+            "correct the name, or delete the line if it is not an entry",
+        )
+    })
+}
+
+fn is_null(text: &str) -> bool {
+    NULLS.iter().any(|null| null.eq_ignore_ascii_case(text))
+}
+
+fn no_mark(sequence: &SequenceName) -> Problem {
+    Problem::new(
+        format!("at_least of {sequence} is NULL or empty"),
+        "write 0 if the counter was never used, or delete the line if it is not a counter; \
+         a database also returns NULL for a counter that you may not read",
+    )
+}
+
+fn parse_number(
+    cell: &Cell<'_>,
+    sequence: &SequenceName,
+    warnings: &mut Vec<Warning>,
+) -> Result<Number, Problem> {
+    let Cell { field, text, form } = *cell;
+    let reading = match (number::parse(text), form) {
+        // The point in a JSON number is never digit grouping.
+        (Ok(Reading::Larger(_)), IdForm::Number) => number::parse(&format!("{text}0")),
+        (reading, _) => reading,
+    };
+    match reading {
+        Ok(Reading::Exact(value)) => Ok(Number::new(value, form)),
+        Ok(Reading::Larger(value)) => {
+            warnings.push(Warning::Ambiguous(text.to_owned(), value));
+            Ok(Number::new(value, form))
+        }
+        Err(error) => {
+            let (field, text) = (field.name(), Excerpt(text));
+            let why = format!("{field} of {sequence} is {text}, {error}");
+            Err(Problem::new(why, error.fix()))
+        }
+    }
+}
+
+/// Validates the settings, so that no part of a list with invalid settings is imported.
+fn settings(sequence: &SequenceName, body: &ImportBody) -> Result<Settings, Problem> {
+    let default = Settings::default();
+    let value =
+        |number: Option<Number>, otherwise| number.and_then(Number::get).unwrap_or(otherwise);
+    let max_lease = value(body.max_lease, default.max_lease().get().into());
+    let max_lease = RangeCount::try_from(max_lease).map_err(|_out_of_range| {
+        let why = format!("max_lease of {sequence} is {max_lease}");
+        Problem::new(why, "write an integer from 1 to 4294967295")
+    })?;
+    Settings::new(
+        value(body.start, default.start()),
+        value(body.increment, default.increment().get()),
+        value(body.max_value, default.max_value()),
+        max_lease,
+    )
+    .map_err(|error| invalid_settings(sequence, &error))
+}
+
+fn invalid_settings(sequence: &SequenceName, error: &dyn std::error::Error) -> Problem {
+    Problem::new(
+        format!("invalid settings for {sequence}: {error}"),
+        "correct the settings on this line",
+    )
+}

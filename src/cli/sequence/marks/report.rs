@@ -1,0 +1,139 @@
+//! Collects the errors and warnings of one list in bounded memory.
+
+use std::fmt::{self, Display};
+use std::mem::{Discriminant, discriminant};
+
+use highwater_common::sequence::SequenceName;
+
+use crate::cli::diagnostic::Diagnostic;
+
+/// Reading stops after this many invalid lines.
+const ERRORS_MAX: usize = 100;
+/// Maximum number of printed warnings of one kind. Further warnings are only counted.
+const WARNINGS_MAX: usize = 20;
+/// Maximum number of characters that a message quotes from the input.
+const EXCERPT_CHARS_MAX: usize = 60;
+
+/// The reason why a line is invalid, and the fix.
+#[derive(Debug)]
+pub(super) struct Problem {
+    why: String,
+    fix: String,
+}
+
+impl Problem {
+    pub(super) fn new(why: impl Display, fix: impl Display) -> Self {
+        Self {
+            why: why.to_string(),
+            fix: fix.to_string(),
+        }
+    }
+}
+
+/// Formats input for a message: quoted, escaped and truncated.
+pub(super) struct Excerpt<'a>(pub(super) &'a str);
+
+impl Display for Excerpt<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shown: String = self.0.chars().take(EXCERPT_CHARS_MAX).collect();
+        let omitted = if shown == self.0 { "" } else { "..." };
+        write!(f, "{shown:?}{omitted}")
+    }
+}
+
+/// Input that was accepted, but that the user should check.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Warning {
+    #[error("column {} is ignored", Excerpt(.0))]
+    IgnoredColumn(String),
+    #[error("skipped {} above the header row", Excerpt(.0))]
+    Title(String),
+    #[error("skipped the comment {}, which looks like an entry", Excerpt(.0))]
+    CommentedEntry(String),
+    #[error("the footer counts {stated} rows, but the table has {found}; check for lost rows")]
+    RowCount { stated: usize, found: usize },
+    #[error("{} could also be a decimal; it is read as the larger number, {}", Excerpt(.0), .1)]
+    Ambiguous(String, u64),
+    #[error(
+        "the mark of {0}, {1}, has only zeros after its 15th digit, so a spreadsheet may have \
+         rounded it down; compare it with the source"
+    )]
+    Rounded(SequenceName, u64),
+    #[error(
+        "{} is read as two columns; if it is one number, remove the digit grouping",
+        Excerpt(.0)
+    )]
+    Split(String),
+    #[error("at_least of {0}, {1}, is below start, {2}; check that the columns line up")]
+    BelowStart(SequenceName, u64, u64),
+    #[error("{0} is read as a sequence name; delete the row if it is a total")]
+    Total(SequenceName),
+}
+
+/// The first error, the number of errors, and the first warnings of each kind.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    first_error: Option<(usize, Problem)>,
+    errors: usize,
+    is_aborted: bool,
+    warnings: Vec<(usize, Warning)>,
+    counts: Vec<(Discriminant<Warning>, usize)>,
+}
+
+impl Report {
+    /// Records an invalid line.
+    pub(super) fn reject(&mut self, line: usize, problem: Problem) {
+        self.first_error.get_or_insert((line, problem));
+        self.errors += 1;
+        self.is_aborted |= ERRORS_MAX <= self.errors;
+    }
+
+    /// Records an error after which the rest of the file is not read.
+    pub(super) fn abort(&mut self, line: usize, problem: Problem) {
+        self.reject(line, problem);
+        self.is_aborted = true;
+    }
+
+    pub(super) fn is_aborted(&self) -> bool {
+        self.is_aborted
+    }
+
+    pub(super) fn has_errors(&self) -> bool {
+        self.first_error.is_some()
+    }
+
+    pub(super) fn warn(&mut self, line: usize, warning: Warning) {
+        let kind = discriminant(&warning);
+        if let Some((_, count)) = self.counts.iter_mut().find(|(other, _)| *other == kind) {
+            *count += 1;
+            if WARNINGS_MAX < *count {
+                return;
+            }
+        } else {
+            self.counts.push((kind, 1));
+        }
+        self.warnings.push((line, warning));
+    }
+
+    /// Returns the first error if there is one, and otherwise the warnings to print.
+    pub(super) fn finish(self, file: &str, subject: &str) -> Result<Vec<String>, Diagnostic> {
+        if let Some((line, Problem { why, fix })) = self.first_error {
+            let more = match self.errors {
+                1 => String::new(),
+                errors if self.is_aborted => format!(" (at least {errors} invalid lines)"),
+                errors => format!(" ({errors} invalid lines)"),
+            };
+            let what = format!("{file}:{line}: invalid list of {subject}{more}");
+            return Err(Diagnostic::new(what).because(why).hint(fix));
+        }
+        let mut lines: Vec<String> = (self.warnings.iter())
+            .map(|(line, warning)| format!("{file}:{line}: warning: {warning}"))
+            .collect();
+        let counts = self.counts.iter();
+        let omitted: usize = counts.map(|(_, n)| n.saturating_sub(WARNINGS_MAX)).sum();
+        if 0 < omitted {
+            lines.push(format!("{file}: similar warnings not shown: {omitted}"));
+        }
+        Ok(lines)
+    }
+}

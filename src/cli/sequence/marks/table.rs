@@ -1,0 +1,331 @@
+//! Reads a list that is a table: finds the header row, then turns each row into an entry.
+//!
+//! Every record below the header is first read as an entry. It is skipped only if that fails and
+//! it is a border, a comment, a footer or another header.
+
+use highwater_common::sequence::IdForm;
+
+use super::columns::{self, Column, Field};
+use super::entry::{self, Cell, Entry};
+use super::layout::{Layout, check_grouping, check_width};
+use super::lines::{self, Footer, Records, SEPARATORS, Splitter};
+use super::number::is_digits;
+use super::report::{Excerpt, Problem, Warning};
+use super::{LINES_MAX, List, Purpose};
+
+/// The header row must be among this many lines, not counting blank lines and leading comments.
+const TITLE_LINES_MAX: usize = 100;
+
+pub(super) fn read(text: &str, list: &mut List) {
+    let has_too_many = |end| text.split_terminator(end).nth(LINES_MAX).is_some();
+    if has_too_many('\n') || has_too_many('\r') {
+        let why = format!("the table is longer than the limit of {LINES_MAX} lines");
+        let fix = "check that this is the right file, or split it";
+        return list.report.abort(LINES_MAX + 1, Problem::new(why, fix));
+    }
+    let mut table = Table {
+        list,
+        splitter: Splitter::default(),
+        separators: SEPARATORS.to_vec(),
+        layout: Layout::headerless(),
+        rows: 0,
+    };
+    let mut records = Records::new(text);
+    if let Err((line, problem)) = table.start(&mut records) {
+        return table.list.report.abort(line, problem);
+    }
+    for (line, record) in records {
+        match record {
+            Ok(text) => table.record(line, &text),
+            Err(problem) => table.list.report.abort(line, problem),
+        }
+        if table.list.report.is_aborted() {
+            return;
+        }
+    }
+}
+
+struct Table<'a> {
+    list: &'a mut List,
+    splitter: Splitter,
+    /// The separators to try on a header row.
+    separators: Vec<u8>,
+    layout: Layout,
+    /// The number of entries since the last header or row count.
+    rows: usize,
+}
+
+impl Table<'_> {
+    /// Sets the layout and advances `records` past the header row, if there is one.
+    fn start(&mut self, records: &mut Records<'_>) -> Result<(), (usize, Problem)> {
+        let mut above: Vec<(usize, String)> = Vec::new();
+        let mut ahead = records.clone();
+        while above.len() < TITLE_LINES_MAX
+            && let Some((line, text)) = ahead.next()
+        {
+            let text = text.map_err(|problem| (line, problem))?;
+            if let Some(separator) = declared_separator(&text) {
+                self.separators = [separator].into_iter().chain(SEPARATORS).collect();
+            } else if self.header(line, &text).map_err(|error| (line, error))? {
+                *records = ahead;
+                return (above.iter()).try_for_each(|(line, text)| self.title(*line, text));
+            } else if above.is_empty() && lines::comment(&text).is_some() {
+                self.comment(line, &text);
+            } else if !lines::is_border(&text) {
+                above.push((line, text.into_owned()));
+                continue;
+            }
+            if above.is_empty() {
+                *records = ahead.clone();
+            }
+        }
+        let Some((line, first)) = above.first() else {
+            return Ok(());
+        };
+        let purpose = self.list.purpose;
+        match purpose {
+            Purpose::Floors if is_floors_header(first) => drop(records.next()),
+            Purpose::Floors if self.pair(first).is_some_and(|cells| cells.len() == 2) => {}
+            Purpose::Floors => return self.incomplete_header(&above),
+            Purpose::Marks => {
+                self.incomplete_header(&above)?;
+                let why = format!("the header row is missing above {}", Excerpt(first));
+                let fix = "add the line sequence,at_least, or export a table with column names";
+                return Err((*line, Problem::new(why, fix)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if one of the lines is a header row that lacks a required column.
+    fn incomplete_header(&mut self, records: &[(usize, String)]) -> Result<(), (usize, Problem)> {
+        for (line, text) in records {
+            for separator in SEPARATORS {
+                let names = self.splitter.split(text, separator);
+                if let Some(problem) = columns::incomplete_header(&names) {
+                    return Err((*line, problem));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adopts the layout of a header row. Returns `false` if the record is not one.
+    fn header(&mut self, line: usize, text: &str) -> Result<bool, Problem> {
+        if !columns::normalize(text).contains("atleast") {
+            return Ok(false);
+        }
+        for &separator in &self.separators {
+            // A comment can be a header, as NumPy writes it, but prose and echoed SQL are not.
+            if separator == b' ' && (lines::comment(text).is_some() || text.contains(',')) {
+                continue;
+            }
+            let names = self.splitter.split(text, separator);
+            if !columns::is_header(&names) {
+                continue;
+            }
+            let columns = columns::identify(&names, self.list.purpose)?;
+            let is_new = columns != self.layout.columns;
+            for column in &columns {
+                if let Column::Ignored(name) = column
+                    && is_new
+                {
+                    (self.list.report).warn(line, Warning::IgnoredColumn(name.clone()));
+                }
+            }
+            self.layout = Layout {
+                separator,
+                columns,
+                rule: Vec::new(),
+            };
+            self.rows = 0;
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Skips a line above the header, unless it could be an entry.
+    fn title(&mut self, line: usize, text: &str) -> Result<(), (usize, Problem)> {
+        if lines::comment(text).is_some() {
+            self.comment(line, text);
+            return Ok(());
+        }
+        if self.splitter.could_be_entry(text, self.layout.separator) {
+            let why = format!("{} is above the header row", Excerpt(text));
+            let fix = "move the line below the header row, or delete it if it is not an entry";
+            return Err((line, Problem::new(why, fix)));
+        }
+        (self.list.report).warn(line, Warning::Title(text.to_owned()));
+        Ok(())
+    }
+
+    /// Skips a comment, with a warning if it could be an entry.
+    fn comment(&mut self, line: usize, text: &str) {
+        let content = lines::comment(text).unwrap_or(text);
+        if self.splitter.could_be_entry(content, self.layout.separator) {
+            (self.list.report).warn(line, Warning::CommentedEntry(text.to_owned()));
+        }
+    }
+
+    /// Reads one record below the header.
+    fn record(&mut self, line: usize, text: &str) {
+        if lines::is_border(text) {
+            let rule = lines::word_spans(text);
+            let is_rule = rule.len() == self.layout.columns.len() && !text.contains('"');
+            if self.layout.separator == b' ' && is_rule {
+                self.layout.rule = rule;
+            }
+            return;
+        }
+        let problem = match self.row(text) {
+            Ok(None) => return,
+            Ok(Some(entry)) => {
+                self.rows += 1;
+                return self.list.add(line, entry);
+            }
+            Err(problem) => problem,
+        };
+        // A row can start with `#` or `--` if its first column is not the name.
+        if lines::comment(text).is_some() && !self.has_name(text) {
+            return self.comment(line, text);
+        }
+        match lines::footer(text) {
+            Some(Footer::Rows(stated)) => {
+                let found = std::mem::take(&mut self.rows);
+                if stated != found {
+                    (self.list.report).warn(line, Warning::RowCount { stated, found });
+                }
+            }
+            Some(Footer::Other) => {}
+            None => match self.header(line, text) {
+                Ok(true) => {}
+                Ok(false) => self.list.report.reject(line, problem),
+                Err(problem) => self.list.report.abort(line, problem),
+            },
+        }
+    }
+
+    /// Returns whether the record is as wide as the header and has a valid name in its column.
+    fn has_name(&mut self, text: &str) -> bool {
+        let cells = self.splitter.split(text, self.layout.separator);
+        let mut named = self.layout.columns.iter().zip(&cells);
+        self.layout.separator != b' '
+            && self.layout.columns.len() <= cells.len()
+            && named.any(|(column, cell)| {
+                *column == Column::Field(Field::Sequence) && entry::name(cell).is_ok()
+            })
+    }
+
+    /// Splits a line of a two-column floors file, in which each line has its own separator.
+    fn pair(&mut self, text: &str) -> Option<Vec<String>> {
+        if lines::footer(text).is_some() {
+            return None;
+        }
+        (self.separators.iter().chain(b"=")).find_map(|&separator| {
+            let mut cells = self.splitter.split(text, separator);
+            cells.retain(|cell| !cell.is_empty());
+            let [name, value, ..] = cells.as_slice() else {
+                return None;
+            };
+            // An empty cell between the two may be a missing value, which must not be closed up.
+            let all = self.splitter.split(text, separator);
+            let are_adjacent = all.windows(2).any(|pair| pair.iter().eq([name, value]));
+            (are_adjacent && entry::name(name).is_ok() && !value.starts_with(['|', '=', ';']))
+                .then_some(cells)
+        })
+    }
+
+    fn cells(&mut self, text: &str) -> Vec<String> {
+        let Layout {
+            separator, rule, ..
+        } = &self.layout;
+        // A row without any padding is not aligned, as in the output of `sqlcmd -W`.
+        let is_padded = text.contains("  ") || text.starts_with(' ') || text.ends_with(' ');
+        let aligned = (!rule.is_empty() && is_padded).then(|| lines::split_aligned(text, rule));
+        let mut cells =
+            (aligned.flatten()).unwrap_or_else(|| self.splitter.split(text, *separator));
+        if !self.layout.starts_with_name_and_mark() {
+            return cells;
+        }
+        let width = self.layout.columns.len();
+        let is_pair = matches!(cells.as_slice(), [name, _] if entry::name(name).is_ok());
+        if self.list.purpose == Purpose::Floors && width == 2 && !is_pair {
+            cells = self.pair(text).unwrap_or(cells);
+        }
+        // R and pandas print a row number that has no heading. The name that follows it cannot be
+        // mistaken for a mark.
+        if let [index, name, ..] = cells.as_slice()
+            && cells.len() == width + 1
+            && is_digits(index)
+            && name.starts_with(|sign: char| sign.is_ascii_alphabetic())
+        {
+            cells.remove(0);
+        }
+        cells
+    }
+
+    /// Parses a row. Returns `None` for a blank row that has only a row number.
+    fn row(&mut self, text: &str) -> Result<Option<Entry>, Problem> {
+        let cells = self.cells(text);
+        let Layout {
+            separator, columns, ..
+        } = &self.layout;
+        let swallows_a_row =
+            |cell: &String| cell.contains('\n') && self.splitter.could_be_entry(cell, *separator);
+        if cells.iter().any(swallows_a_row) {
+            return Err(lines::unclosed_quote());
+        }
+        if let ([Column::Unnamed, ..], [index, rest @ ..]) = (columns.as_slice(), cells.as_slice())
+            && is_digits(index)
+            && cells.len() == columns.len()
+            && rest.iter().all(String::is_empty)
+        {
+            return Ok(None);
+        }
+        let split = check_grouping(&self.layout, text, &cells)?;
+        check_width(columns, text, &cells)?;
+        let named = columns.iter().zip(&cells);
+        let named = named.filter_map(|(column, text)| match *column {
+            Column::Field(field) => Some(Cell {
+                field,
+                text,
+                form: IdForm::Text,
+            }),
+            Column::Ignored(_) | Column::Unnamed => None,
+        });
+        let mut entry = entry::parse(&named.collect::<Vec<_>>())?;
+        if *separator == b' ' && entry.sequence.as_str().ends_with("...") {
+            let why = format!("the name {} was truncated for display", entry.sequence);
+            return Err(Problem::new(why, "export the list as CSV"));
+        }
+        entry.warnings.extend(split);
+        Ok(Some(entry))
+    }
+}
+
+/// Parses the line `sep=;`, which tells Excel the separator.
+fn declared_separator(text: &str) -> Option<u8> {
+    match text.trim_matches([' ', '"']).as_bytes() {
+        [
+            b's' | b'S',
+            b'e' | b'E',
+            b'p' | b'P',
+            b'=',
+            separator,
+            padding @ ..,
+        ] if (separator.is_ascii_punctuation() || *separator == b'\t')
+            && padding.iter().all(|byte| byte == separator) =>
+        {
+            Some(*separator)
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether the first line of a floors file is a header with any name for the values, such
+/// as `name,floor`. It must have no digits, so that a mistyped floor is not skipped.
+fn is_floors_header(text: &str) -> bool {
+    let first = text.split([',', '\t', ';', '|']).next().unwrap_or(text);
+    ["sequence", "name"].contains(&columns::normalize(first).as_str())
+        && !text.contains(|sign: char| sign.is_ascii_digit())
+}
