@@ -9,10 +9,10 @@ use highwater_common::sequence::{RangeCount, RangeError};
 
 use super::error::CliError;
 
-/// Which nodes to call.
+// The nodes to call. A doc comment here would become the description of the command.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct NodeUrls {
-    /// Nodes to call, separated by commas: the next one is asked where one does not serve
+    /// Node URLs, separated by commas; if one node is unavailable, the next is tried
     #[arg(
         long = "url",
         value_name = "URL,…",
@@ -25,14 +25,18 @@ pub(super) struct NodeUrls {
     trust: ClientSecurityArgs,
 }
 
-/// What nodes are shown, and what they have to show.
+// The token and CA certificates for calling nodes.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct ClientSecurityArgs {
-    /// The file of the token to show, where the cluster asks for one; only you may be able to read it
+    /// File with the token, if the cluster requires one; must be readable only by its owner
     #[arg(long, value_name = "FILE", env = "HIGHWATER_TOKEN_FILE")]
     token_file: Option<PathBuf>,
-    /// The authorities whose certificates nodes at https:// may have; those that the system believes by default
-    #[arg(long, value_name = "FILE", env = "HIGHWATER_CA_CERT")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "HIGHWATER_CA_CERT",
+        help = "CA certificates for verifying https:// nodes [default: system trust store]"
+    )]
     ca_cert: Option<PathBuf>,
 }
 
@@ -64,12 +68,12 @@ impl ClientSecurityArgs {
     }
 }
 
-/// Which nodes to call, and for how long.
+// The nodes to call, and the timeout.
 #[derive(Debug, clap::Args)]
 pub(super) struct Connect {
     #[command(flatten)]
     nodes: NodeUrls,
-    /// How long to try in all, 50ms to 60s
+    /// Timeout for a request, including retries, 50ms to 60s
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     timeout: Duration,
 }
@@ -107,9 +111,7 @@ impl NodeUrls {
     }
 
     fn builder(&self, deadline: Duration) -> ClientBuilder {
-        let urls = self.urls.iter().map(|url| url.trim());
-        // Ignore the empty entry after a trailing comma.
-        let urls = urls.filter(|url| !url.is_empty());
+        let urls = self.urls.iter().filter(|url| !url.is_empty());
         self.trust.client().nodes(urls).deadline(deadline)
     }
 }
@@ -145,7 +147,9 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, DurationError> {
 
 /// An invalid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a time: write a number and ms, s, m, h or d, for example 500ms or 20s")]
+#[error(
+    "{text:?} is not a duration; use a whole number and a unit (ms, s, m, h or d), such as 20s"
+)]
 pub(super) struct DurationError {
     text: String,
 }
@@ -162,7 +166,7 @@ pub(super) fn parse_count(text: &str) -> Result<RangeCount, CountError> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CountError {
     /// The text is not a number.
-    #[error("{text:?} is not a count: lease 1 to {max} values at once", max = u32::MAX)]
+    #[error("{text:?} is not a valid count; use a whole number from 1 to {max}", max = u32::MAX)]
     Text { text: String },
     /// The number is out of range.
     #[error(transparent)]
@@ -197,7 +201,7 @@ mod tests {
             assert_eq!(
                 parse_duration(text).unwrap_err().to_string(),
                 format!(
-                    "{text:?} is not a time: write a number and ms, s, m, h or d, for example 500ms or 20s"
+                    "{text:?} is not a duration; use a whole number and a unit (ms, s, m, h or d), such as 20s"
                 )
             );
         }
@@ -211,7 +215,7 @@ mod tests {
                 parse_count(text)
                     .unwrap_err()
                     .to_string()
-                    .ends_with("is not a count: lease 1 to 4294967295 values at once")
+                    .contains("1 to 4294967295")
             );
         }
     }

@@ -11,6 +11,7 @@ mod can_stop;
 mod cert;
 mod chaos;
 mod cluster;
+mod command_line;
 mod completions;
 mod demo;
 mod diagnostic;
@@ -30,6 +31,7 @@ mod restore;
 mod screen;
 mod sequence;
 mod serve;
+mod settings;
 mod token;
 mod top;
 mod verify;
@@ -38,157 +40,192 @@ mod wait;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{Parser, Subcommand};
+use clap::{Args as _, Command, CommandFactory as _, Parser, Subcommand};
 use highwater_server::panic_guard;
+use serde_json::json;
 
+use command_line::{CommandLine, Invocation, ParseError};
 use error::{CliError, Exit};
+use logging::{Filter, LogFormat, LogLevelArg};
 use output::{ErrorStyle, Format, Output};
 
-const ABOUT: &str = "A clustered sequencer: unique, strictly ordered ranges of integers";
+const ABOUT: &str = "A replicated service that hands out unique, ordered integer ids";
 const EXAMPLES: &str = "\
 Examples:
-  highwater demo                     nodes, workers, leader kills, a checker
-  highwater serve                    a durable one-node cluster on loopback
+  highwater demo                     watch a local cluster survive leader kills
+  highwater serve                    run a single node on 127.0.0.1:7101
   highwater sequence create photos
-  highwater lease photos 1000        prints the first and the last value
+  highwater lease photos 1000        print the first and last id of the range
+  highwater --url http://127.0.0.1:7102 status
 
-Exit codes: 0 ok, 1 internal, 2 usage or invalid input, 3 not found, 4 conflict,
-5 exhausted, 6 denied, 7 timed out (it may have happened), 8 unavailable
-(nothing was changed), 10 verification failed";
+Exit codes: 0 success, 1 internal error, 2 usage or invalid input, 3 not found,
+4 conflict, 5 exhausted, 6 denied, 7 timeout (the request may have been
+applied), 8 unavailable (nothing was changed), 10 verification failed";
+const STATUS_EXAMPLES: &str = "\
+Examples:
+  highwater status
+  highwater status --url http://127.0.0.1:7102 --json
+  highwater status --can-stop 2 && systemctl stop highwater";
+const VERSION_EXAMPLES: &str = "\
+Examples:
+  highwater version
+  highwater version --json";
 
 #[derive(Debug, Parser)]
-#[command(name = "highwater", version, about = ABOUT, after_help = EXAMPLES, max_term_width = 80, color = output::colours())]
+#[command(name = "highwater", version, about = ABOUT, after_help = EXAMPLES)]
+#[command(max_term_width = 80, color = output::colours(), subcommands = status_command())]
 struct Cli {
-    /// Write data, and errors, as JSON
-    #[arg(long, global = true, display_order = 1000)]
-    json: bool,
+    // Only for the help and completions: `command_line` passes these options to the subcommand.
+    #[command(flatten)]
+    _connection: args::NodeUrls,
+    // `command_line` reads this flag before parsing, so that it also applies to usage errors.
+    /// Print output and errors as JSON
+    #[arg(id = "json", long = "json", global = true, display_order = 1000)]
+    _json: bool,
     #[command(subcommand)]
     verb: CliCommand,
 }
 
-impl Cli {
-    fn format(&self) -> Format {
-        if self.json {
-            Format::Json
-        } else {
-            Format::Text
-        }
-    }
-}
-
 #[derive(Debug, Subcommand)]
 enum CliCommand {
-    /// Run a node of a cluster, or a cluster of one
+    /// Run a node, alone or as a member of a cluster
     Serve(Box<serve::Args>),
+    /// Validate a node's settings and print each value with its source
+    Config(Box<serve::show::Args>),
     /// Prepare a data directory for the first start of a new cluster
     Init(init::Args),
-    /// Show that the guarantees hold: real nodes, workers, leader kills and a checker
+    /// Run a local cluster, kill its leaders and check the guarantees
     Demo(demo::Args),
-    /// Let everything go wrong at once on a cluster of its own, and check every promise
+    /// Inject random faults into a test cluster and check the guarantees
     Chaos(chaos::Args),
-    /// Lease the next values of a sequence
+    /// Lease a range of ids and print its first and last id
     Lease(lease::Args),
-    /// Lease the next ids of a sequence, one a line
+    /// Lease ids and print one per line
     Next(next::Args),
-    /// Give a sequence's values out of memory to the programs of this machine
-    Agent(agent::Args),
-    /// Create, show, list, alter, advance, retire, import and check sequences
+    /// Serve ids from a local buffer to programs on this machine
+    Agent {
+        #[command(flatten)]
+        args: agent::Args,
+        #[command(flatten)]
+        log: LogLevelArg,
+    },
+    /// Create, inspect, change, import and retire sequences
     Sequence(sequence::Args),
-    /// Look at the cluster
+    /// Show the cluster's status, transfer leadership or finish a restore
     Cluster(cluster::Args),
-    /// List, add, promote, demote, remove and replace the cluster's nodes while it serves
+    /// List, add, remove and replace the nodes of a running cluster
     Member(member::Args),
-    /// Make, show, rotate and revoke the tokens by which a cluster knows who may ask for what
+    /// Create, list, rotate and revoke access tokens
     Token(token::Args),
-    /// Watch who leads, whether a node may be lost, and which sequence ends first
+    /// Show a live view of the nodes and sequences
     Top(top::Args),
-    /// Wait until the cluster serves
+    /// Wait until the cluster is ready
     Wait(wait::Args),
-    /// Measure a cluster that runs: grants a second, and how long each takes
+    /// Measure the throughput and latency of a running cluster
     Bench(bench::Args),
-    /// Look into a stopped node's data directory, and tell whether the node would start from it
+    /// Check whether a stopped node can start from its data directory
     Inspect(inspect::Args),
-    /// Write a cluster's sequences into a file, from a node that serves or from a stopped one's directory
+    /// Back up a running cluster or a stopped node's data directory
     Backup(backup::Args),
-    /// Make a data directory of a backup: the first node of a new cluster
+    /// Restore a backup as the first node of a new cluster
     Restore(restore::Args),
-    /// Check recorded histories for values granted twice, out of order or lost
+    /// Check recorded histories for duplicate, out-of-order or lost ids
     Verify(verify::Args),
-    /// Make certificates: an authority for a cluster, and its nodes'
+    /// Create a certificate authority (CA) and node certificates
     Cert(cert::Args),
-    /// Tell what an error's code means, and what to do
+    /// Explain an error code, or list all codes
     Errors(errors::Args),
-    /// Write the description of the HTTP API: OpenAPI 3.1
+    /// Print the OpenAPI 3.1 description of the HTTP API
     Openapi(openapi::Args),
-    /// Write what a shell needs to complete verbs and flags
+    /// Print a shell completion script
     Completions(completions::Args),
+    /// Print the version
+    #[command(after_help = VERSION_EXAMPLES)]
+    Version,
+}
+
+/// Returns `highwater status`, a copy of `cluster status` for the help and completions.
+/// `command_line` runs the original.
+fn status_command() -> Option<Command> {
+    let cluster = cluster::Args::augment_args(Command::new("cluster"));
+    let status = cluster.find_subcommand("status")?.clone();
+    let status = status.about("Show the leader and the members (same as cluster status)");
+    Some(status.after_help(STATUS_EXAMPLES).display_order(2))
 }
 
 /// Parses the process's arguments, runs the subcommand and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     panic_guard::install();
-    let cli = match Cli::try_parse() {
-        Ok(cli) => cli,
-        Err(error) => return handle_parse_error(error).into(),
+    let root = Cli::command();
+    let line = CommandLine::new(&root, std::env::args_os().skip(1).collect());
+    // Choose the output before parsing, so that it also applies to invalid arguments.
+    let format = if line.requests_json() {
+        Format::Json
+    } else {
+        Format::Text
     };
-    let output = Output::new(cli.format(), error_style());
-    let exit = run(cli.verb, &output).unwrap_or_else(|error| {
+    let error_style = match line.name() {
+        "serve" | "config" | "init" | "inspect" | "restore" => ErrorStyle::SingleLine,
+        _ => ErrorStyle::MultiLine,
+    };
+    let output = Output::new(format, error_style);
+    let result = match line.parse(root) {
+        Ok(invocation) => run(invocation, &output),
+        Err(ParseError::Arguments(error)) => print_help(error),
+        Err(ParseError::Setting(error)) => Err(error),
+    };
+    let exit = result.unwrap_or_else(|error| {
         output.error(&error);
         error.exit()
     });
     exit.into()
 }
 
-/// Prints the help or version if requested, or the help if the subcommand is missing. Prints any
-/// other parse error in the subcommand's usual error format.
-fn handle_parse_error(error: clap::Error) -> Exit {
-    let is_help = match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Some(Exit::Ok),
-        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => Some(Exit::Usage),
-        _ => None,
+/// Prints the help or version if requested, or the help if the subcommand is missing. Returns any
+/// other parse error as a usage error.
+fn print_help(error: clap::Error) -> Result<Exit, CliError> {
+    let exit = match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Exit::Ok,
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => Exit::Usage,
+        _ => return Err(CliError::from_clap(error)),
     };
-    if let Some(exit) = is_help {
-        // If the stream is closed, the error cannot be reported anywhere.
-        drop(error.print());
-        return exit;
-    }
-    let json_requested = std::env::args_os().any(|argument| argument == "--json");
-    let format = if json_requested {
-        Format::Json
-    } else {
-        Format::Text
-    };
-    let error = CliError::from_clap(error);
-    Output::new(format, error_style()).error(&error);
-    error.exit()
+    // If the stream is closed, the error cannot be reported anywhere.
+    drop(error.print());
+    Ok(exit)
 }
 
-/// Chooses the error style from the raw subcommand name, so that it also applies if the other
-/// arguments do not parse.
-fn error_style() -> ErrorStyle {
-    let mut words = std::env::args_os().skip(1);
-    match words.find(|word| !word.as_encoded_bytes().starts_with(b"-")) {
-        Some(verb)
-            if ["serve", "init", "inspect", "restore"]
-                .iter()
-                .any(|name| verb == *name) =>
-        {
-            ErrorStyle::SingleLine
+fn print_version(output: &Output) -> Result<Exit, CliError> {
+    let version = env!("CARGO_PKG_VERSION");
+    output.data(format!("highwater {version}"), &json!({"version": version}))?;
+    Ok(Exit::Ok)
+}
+
+fn run(invocation: Invocation, output: &Output) -> Result<Exit, CliError> {
+    let Invocation {
+        cli,
+        settings,
+        matches,
+    } = invocation;
+    // A node writes the warnings to its log, which may be JSON.
+    if !matches!(cli.verb, CliCommand::Serve(_)) {
+        for warning in &settings.warnings {
+            output.note(format_args!("highwater: warning: {warning}"));
         }
-        _ => ErrorStyle::MultiLine,
     }
-}
-
-fn run(verb: CliCommand, output: &Output) -> Result<Exit, CliError> {
-    match verb {
-        CliCommand::Serve(args) => serve::run(*args),
+    match cli.verb {
+        CliCommand::Serve(args) => serve::run(*args, &settings),
+        CliCommand::Config(args) => serve::show::run(*args, &settings, &matches, output),
+        CliCommand::Version => print_version(output),
         CliCommand::Init(args) => init::run(&args, output),
         CliCommand::Demo(args) => demo::run(args, output),
         CliCommand::Chaos(args) => chaos::run(args, output),
         CliCommand::Lease(args) => lease::run(&args, output),
         CliCommand::Next(args) => next::run(&args, output),
-        CliCommand::Agent(args) => agent::run(args, output),
+        CliCommand::Agent { args, log } => {
+            logging::start(LogFormat::Text, &Filter::new(log.log_level, &settings));
+            agent::run(args, output)
+        }
         CliCommand::Sequence(args) => sequence::run(args, output),
         CliCommand::Cluster(args) => cluster::run(&args, output),
         CliCommand::Member(args) => member::run(&args, output),
@@ -209,8 +246,6 @@ fn run(verb: CliCommand, output: &Output) -> Result<Exit, CliError> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     // I10 (liveness or exit): this holds for every subcommand and every thread.
@@ -238,7 +273,7 @@ mod tests {
         );
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1), "{stderr}");
-        let line = "highwater: internal error, the process ends: the queue is gone";
+        let line = "highwater: internal error, exiting: the queue is gone";
         assert!(stderr.contains(line), "{stderr}");
     }
 

@@ -1,10 +1,10 @@
 //! Parses and validates the cluster file, which lists the initial members of a new cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
-use serde::Deserialize;
+use toml::de::DeValue;
 
+use super::toml_file::{Document, Entry, scalar};
 use super::{ConfigError, MemberConfig};
 use crate::types::{Address, NodeId};
 
@@ -22,50 +22,16 @@ pub struct ClusterFile {
 }
 
 impl ClusterFile {
-    /// Reads and validates a cluster file.
-    pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Unreadable {
-            path: path.to_owned(),
-            source,
-        })?;
-        Self::parse(&text).map_err(|source| ConfigError::File {
-            path: path.to_owned(),
-            source: Box::new(source),
-        })
-    }
-
-    pub(super) fn parse(text: &str) -> Result<Self, ConfigError> {
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct File {
-            cluster: Cluster,
-            #[serde(default)]
-            node: Vec<Node>,
-        }
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct Cluster {
-            name: String,
-        }
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct Node {
-            id: NodeId,
-            api: Address,
-            peer: Address,
-        }
-
-        let file: File = toml::from_str(text).map_err(|error| ConfigError::Syntax {
-            reason: toml_reason(text, &error),
-        })?;
-        if file.node.is_empty() || NODES_MAX < file.node.len() {
-            return Err(ConfigError::NodeCount {
-                found: file.node.len(),
-            });
+    /// Parses and validates the text of a cluster file.
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
+        let (name, nodes) =
+            sections(&Document::new(text)).map_err(|reason| ConfigError::Syntax { reason })?;
+        if nodes.is_empty() || NODES_MAX < nodes.len() {
+            return Err(ConfigError::NodeCount { found: nodes.len() });
         }
         let mut members = BTreeMap::new();
         let mut addresses = BTreeSet::new();
-        for Node { id, api, peer } in file.node {
+        for (id, MemberConfig { api, peer }) in nodes {
             for address in [&api, &peer] {
                 if address.port() == 0 {
                     return Err(ConfigError::NoPort {
@@ -86,19 +52,114 @@ impl ClusterFile {
                 return Err(ConfigError::DuplicateId { id });
             }
         }
-        Ok(Self {
-            name: file.cluster.name,
-            members,
-        })
+        Ok(Self { name, members })
     }
 }
 
-/// Formats a TOML error on one line, with its line number if known.
-pub fn toml_reason(text: &str, error: &toml::de::Error) -> String {
-    let message = error.message().replace('\n', " ");
-    let before = error.span().and_then(|span| text.get(..span.start));
-    match before {
-        Some(before) => format!("line {}: {message}", before.matches('\n').count() + 1),
-        None => message,
+/// Returns the cluster's name and its nodes, or a description of the first mistake.
+fn sections(document: &Document) -> Result<(String, Vec<(NodeId, MemberConfig)>), String> {
+    let table = document.parse()?;
+    let entries = document.entries(&table);
+    let has_sections = entries.iter().any(Entry::is_section);
+    let (mut name, mut nodes) = (None, Vec::new());
+    for entry in &entries {
+        let key = entry.key;
+        let problem = match (key, entry.value) {
+            ("cluster", value @ DeValue::Table(_)) => {
+                let missing = |_key: &str| entry.locate("[cluster] has no name; add one");
+                let [(_, text)] = fields(document, value, ["name"], missing)?;
+                name = Some(text);
+                continue;
+            }
+            ("node", DeValue::Array(items)) => {
+                for (index, item) in items.iter().enumerate() {
+                    nodes.push(node(document, item.get_ref(), index + 1)?);
+                }
+                continue;
+            }
+            ("node", DeValue::Table(_)) => {
+                "each node needs its own [[node]] header, with double brackets".to_owned()
+            }
+            ("name", _) => "name needs a [cluster] header above it".to_owned(),
+            ("id" | "api" | "peer", _) => format!("{key} needs a [[node]] header above it"),
+            _ if entry.is_section() => {
+                format!("unknown section {key:?}; use [cluster] or [[node]]")
+            }
+            _ if has_sections => {
+                format!("unknown key {key:?}; a node's settings belong in the --config file")
+            }
+            _ => format!(
+                "{key:?} is not part of a cluster file; if this is a config file, pass it with \
+                 --config, not --cluster"
+            ),
+        };
+        return Err(entry.locate(&problem));
     }
+    let missing = "the [cluster] section is missing; add it, with name = \"NAME\" below it";
+    Ok((name.ok_or(missing)?, nodes))
+}
+
+/// Parses a `[[node]]` section. `position` counts the sections from 1.
+fn node(
+    document: &Document,
+    section: &DeValue<'_>,
+    position: usize,
+) -> Result<(NodeId, MemberConfig), String> {
+    let missing = |key: &str| format!("[[node]] section {position} has no {key}; add one");
+    let [(entry, id), api, peer] = fields(document, section, ["id", "api", "peer"], missing)?;
+    let id = id.parse().map_err(|_not_a_number| {
+        entry.locate(&format!("invalid id {id:?}: use a whole number, such as 1"))
+    })?;
+    let address = |(entry, text): (Entry<'_>, String)| {
+        let invalid = |reason| entry.locate(&format!("invalid {}: {reason}", entry.key));
+        match url_advice(&text) {
+            Some(advice) => Err(invalid(advice)),
+            None => text
+                .parse::<Address>()
+                .map_err(|error| invalid(error.to_string())),
+        }
+    };
+    let (api, peer) = (address(api)?, address(peer)?);
+    Ok((id, MemberConfig { api, peer }))
+}
+
+/// Returns the entry and trimmed value for each of `keys`. The section must have exactly these keys.
+fn fields<'a, const N: usize>(
+    document: &'a Document,
+    section: &'a DeValue<'a>,
+    keys: [&str; N],
+    missing: impl Fn(&str) -> String,
+) -> Result<[(Entry<'a>, String); N], String> {
+    let entries = section.as_table().map(|table| document.entries(table));
+    let mut found = BTreeMap::new();
+    for entry in entries.unwrap_or_default() {
+        let key = entry.key;
+        if !keys.contains(&key) {
+            let keys = keys.join(", ");
+            return Err(entry.locate(&format!("unknown key {key:?}; this section takes {keys}")));
+        }
+        let text = scalar(entry.value)
+            .ok_or_else(|| entry.locate(&format!("{key} takes one value; remove the brackets")))?;
+        found.insert(key, (entry, text.trim().to_owned()));
+    }
+    let absent = keys.into_iter().find(|key| !found.contains_key(*key));
+    let fields: Vec<_> = keys.iter().filter_map(|key| found.remove(*key)).collect();
+    let fields = fields.try_into();
+    fields.map_err(|_too_few| missing(absent.unwrap_or_default()))
+}
+
+/// Explains what to write instead, if `text` is a URL in place of an address.
+///
+/// `Address` itself accepts a scheme as part of the host, and stored addresses must still decode.
+#[must_use]
+pub fn url_advice(text: &str) -> Option<String> {
+    let (scheme, rest) = text.split_once("://")?;
+    let authority = rest.split('/').next().unwrap_or_default();
+    let address = match authority.parse::<Address>() {
+        Ok(_) => authority,
+        Err(_) => "host:port",
+    };
+    Some(format!(
+        "{text:?} is a URL, not an address; drop {scheme}:// and write {address}"
+    ))
 }

@@ -7,9 +7,10 @@ mod cluster_file;
 mod numbers;
 mod quota;
 mod security;
+pub mod toml_file;
 
 pub use bootstrap::BootstrapGuard;
-pub use cluster_file::{ClusterFile, toml_reason};
+pub use cluster_file::{ClusterFile, url_advice};
 pub use numbers::{FreeSpaceThreshold, SnapshotInterval, Threads};
 pub use quota::QuotaRule;
 pub(crate) use security::ListenerKind;
@@ -34,6 +35,8 @@ use crate::types::{Address, NodeId};
 pub const API_LISTEN_DEFAULT: &str = "127.0.0.1:7101";
 /// The default peer address.
 pub const PEER_LISTEN_DEFAULT: &str = "127.0.0.1:7201";
+/// The default for the highest feature level that a node advertises.
+pub const LEVEL_MAX_DEFAULT: FeatureLevel = FeatureLevel::LATEST;
 /// The allowed heartbeat intervals, in milliseconds.
 const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 10..=10_000;
 
@@ -41,7 +44,7 @@ const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 10..=10_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// The directory that holds all durable state.
-    pub(crate) data_dir: PathBuf,
+    pub data_dir: PathBuf,
     /// How the node becomes part of a cluster.
     pub mode: ClusterMode,
     /// Whether the node may start a new cluster.
@@ -143,7 +146,7 @@ impl Config {
             auto_create: AutoCreate::Off,
             disk_free_min: FreeSpaceThreshold::default(),
             snapshot_interval: SnapshotInterval::default(),
-            level_max: FeatureLevel::LATEST,
+            level_max: LEVEL_MAX_DEFAULT,
             threads: Threads::default(),
             quotas: Vec::new(),
             allowed_origins: Vec::new(),
@@ -305,8 +308,8 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// The default heartbeat interval.
-    pub(crate) const HEARTBEAT_DEFAULT: Duration = Duration::from_millis(40);
+    /// The default heartbeat interval, in milliseconds.
+    pub const HEARTBEAT_MS_DEFAULT: u64 = 40;
 
     /// Returns the timeouts for this heartbeat interval. Fails below 10 ms, which a busy machine
     /// cannot sustain, and above 10 s.
@@ -347,7 +350,7 @@ impl Timing {
 impl Default for Timing {
     fn default() -> Self {
         Self {
-            heartbeat: Self::HEARTBEAT_DEFAULT,
+            heartbeat: Duration::from_millis(Self::HEARTBEAT_MS_DEFAULT),
         }
     }
 }
@@ -427,12 +430,12 @@ mod tests {
             ),
             (
                 TWO.replace("name", "nmae"),
-                format!("line 3: unknown field `nmae`, expected `name` {help}"),
+                format!("line 3: unknown key \"nmae\"; this section takes name {help}"),
             ),
             (
                 TWO.replace("127.0.0.1:7202", "nowhere"),
                 format!(
-                    "line 11: \"nowhere\" is not a valid address; use host:port, for example \
+                    "line 11: invalid peer: \"nowhere\" is not a valid address; use host:port, for example \
                      127.0.0.1:7101 {help}"
                 ),
             ),

@@ -31,7 +31,7 @@ impl FreeSpaceThreshold {
 
     /// Returns the threshold in bytes.
     #[must_use]
-    pub(crate) const fn bytes(self) -> u64 {
+    pub const fn bytes(self) -> u64 {
         self.bytes
     }
 }
@@ -66,7 +66,7 @@ impl SnapshotInterval {
 
     /// Returns the number of entries between snapshots.
     #[must_use]
-    pub(crate) const fn entries(self) -> u64 {
+    pub const fn entries(self) -> u64 {
         self.entries
     }
 }

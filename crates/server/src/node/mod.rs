@@ -3,6 +3,7 @@
 //! [`run`] starts the listeners first, then the store, Raft and the service. At shutdown it drains
 //! client requests before it stops Raft and closes the store.
 
+mod check;
 pub(crate) mod engine;
 mod error;
 mod join;
@@ -24,6 +25,7 @@ use futures::future::{BoxFuture, Either, select};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use self::check::check;
 use self::engine::{Engine, EngineStore};
 pub use self::error::ServerError;
 use self::start_mode::StartMode;

@@ -1,0 +1,23 @@
+//! Checks a configuration against this machine without starting a node.
+
+use highwater_common::secrets;
+
+use super::ServerError;
+use crate::config::{Config, ConfigError, ListenerKind};
+use crate::security::NodeCredentials;
+use crate::telemetry::metrics::Metrics;
+
+/// Runs the startup checks that have no side effects: the token, certificate and secret files are
+/// usable, and each address resolves and is secured or allowed. Binds no socket and writes no file.
+pub fn check(config: &Config) -> Result<(), ServerError> {
+    // A node creates its token file if it is missing.
+    let token_file = config.admin_token_file.as_deref();
+    if let Some(file) = token_file.filter(|file| !matches!(file.try_exists(), Ok(false))) {
+        secrets::read_token(file).map_err(ConfigError::from)?;
+    }
+    NodeCredentials::load(&config.security, Metrics::default())?;
+    for kind in [ListenerKind::Peers, ListenerKind::Api, ListenerKind::Admin] {
+        config.bind_address(kind)?;
+    }
+    Ok(())
+}

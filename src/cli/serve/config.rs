@@ -1,0 +1,118 @@
+//! Builds a node's configuration from its options and its cluster file.
+
+use std::path::{Path, PathBuf};
+
+use highwater_client::Client;
+use highwater_server::config::{
+    API_LISTEN_DEFAULT, AutoCreate, BootstrapGuard, ClusterFile, ClusterMode, Config, ConfigError,
+    Exposure, FreeSpaceThreshold, JoinConfig, PEER_LISTEN_DEFAULT, SnapshotInterval, Threads,
+    Timing,
+};
+use highwater_server::table::FeatureLevel;
+use highwater_server::types::{Address, AddressError};
+
+use super::options::Options;
+use crate::cli::error::CliError;
+use crate::cli::input;
+use crate::cli::settings::TOML_BYTES_MAX;
+
+const DATA_DIR_DEFAULT: &str = "./highwater-data";
+
+/// Validates the options and returns the configuration. Creates no file.
+pub(super) fn build(options: Options) -> Result<Config, CliError> {
+    let mut config = base(&options)?;
+    if !options.join.is_empty() {
+        if let ClusterMode::Formation { .. } = config.mode {
+            return Err(CliError::usage(
+                "--join and --cluster cannot be combined; use --cluster to form a new cluster, \
+                 or --join to add a node to a running one",
+            ));
+        }
+        // Validate the URLs and CA certificates now, before the node creates any file.
+        let nodes = Client::builder().nodes(&options.join);
+        let ca_file = options.security.ca_cert.clone();
+        match &ca_file {
+            Some(file) => nodes.ca_certificate(file).build()?,
+            None => nodes.build()?,
+        };
+        let urls = options.join;
+        config.mode = ClusterMode::Join(JoinConfig { urls, ca_file });
+    }
+    config.bootstrap = BootstrapGuard {
+        cluster_id: options.cluster_id,
+        require_init: options.require_init,
+    };
+    config.security = options.security.into_config()?;
+    config.api_listen = options.listen.unwrap_or(config.api_listen);
+    config.peer_listen = options.peer_listen.unwrap_or(config.peer_listen);
+    config.admin_listen = options.admin_listen;
+    config.check_distinct_addresses()?;
+    if options.insecure {
+        config.exposure = Exposure::Insecure;
+    }
+    if options.auto_create {
+        config.auto_create = AutoCreate::On;
+    }
+    config.admin_token_file = options.admin_token_file;
+    config.allowed_origins = options.allowed_origin;
+    config.audit_log = options.audit_log;
+    config.grant_log = options.grant_log;
+    config.timing = Timing::from_heartbeat_ms(options.heartbeat_ms)?;
+    config.disk_free_min = FreeSpaceThreshold::from_mib(options.disk_free_mib_min)?;
+    if let Some(threads) = options.threads {
+        config.threads = Threads::from_count(threads)?;
+    }
+    config.snapshot_interval = SnapshotInterval::from_entries(options.snapshot_entries)?;
+    let level = options.feature_level_max;
+    config.level_max = FeatureLevel::supported(level).ok_or(ConfigError::FeatureLevel { level })?;
+    config.set_quotas(options.quota)?;
+    Ok(config)
+}
+
+/// Returns the default configuration for a member of the cluster file, or for a node without one.
+fn base(options: &Options) -> Result<Config, CliError> {
+    let data_dir = options.data_dir.clone();
+    match (&options.cluster, options.node) {
+        (Some(path), Some(node)) => {
+            let own = PathBuf::from(DATA_DIR_DEFAULT).join(node.to_string());
+            let file = read_cluster_file(path)?;
+            Ok(Config::member(&file, node, data_dir.unwrap_or(own))?)
+        }
+        (Some(_), None) => Err(CliError::usage(
+            "--cluster requires --node, the id of this node in the cluster file",
+        )),
+        (None, Some(_)) => Err(CliError::usage(
+            "--node requires --cluster, the file that lists the nodes",
+        )),
+        (None, None) => Ok(Config::new(
+            data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
+            address(&None, API_LISTEN_DEFAULT)?,
+            address(&None, PEER_LISTEN_DEFAULT)?,
+        )),
+    }
+}
+
+fn read_cluster_file(path: &Path) -> Result<ClusterFile, CliError> {
+    let text = input::read_text(path, TOML_BYTES_MAX).map_err(|error| match error {
+        CliError::Open { source, .. } | CliError::Read { source, .. } => {
+            let path = path.to_owned();
+            ConfigError::Unreadable { path, source }.into()
+        }
+        error => error,
+    })?;
+    let invalid = |source| ConfigError::File {
+        path: path.to_owned(),
+        source: Box::new(source),
+    };
+    Ok(ClusterFile::parse(&text).map_err(invalid)?)
+}
+
+/// Returns the given address, or else the default.
+pub(in crate::cli) fn address(given: &Option<Address>, default: &str) -> Result<Address, CliError> {
+    match given {
+        Some(address) => Ok(address.clone()),
+        None => default
+            .parse()
+            .map_err(|error: AddressError| CliError::usage(&error.to_string())),
+    }
+}
